@@ -36,7 +36,9 @@ if #parts == 0 and not redis.acl_check_cmd('ZRANGEBYSCORE', JOBS, '0', '0') then
 end
 
 -- The entries to claim, in the order in which they should start. Each one is one place in all three lists.
-local members, dues, from_part = {}, {}, {}
+local members, dues, from_part, claimed = {}, {}, {}, 0
+-- How many of them are from each index.
+local taken = { 0, 0, 0 }
 local function choose(from, to, most)
   for _, part in ipairs(parts) do
     if most > 0 then
@@ -45,25 +47,29 @@ local function choose(from, to, most)
         return false
       end
       for i = 1, #found, 2 do
-        local n = #members + 1
-        members[n], dues[n], from_part[n] = found[i], found[i + 1], part
+        claimed = claimed + 1
+        members[claimed], dues[claimed], from_part[claimed] = found[i], found[i + 1], part
       end
-      most = most - #found / 2
+      most, taken[part] = most - #found / 2, taken[part] + #found / 2
     end
   end
   return true
 end
 
 local lane = leasing_lane(queue, kind, max)
-if not choose('-inf', NOW_TEXT, tonumber(due_max))
-  or ahead_max ~= '0' and not choose('(' .. NOW_TEXT, digits(NOW_MS + look_ahead_ms), tonumber(ahead_max)) then
+if not choose('-inf', NOW_TEXT, tonumber(due_max)) then
   return nil
 end
-local claimed, rids = #members, {}
-for n, member in ipairs(members) do
+local due_jobs = claimed
+if ahead_max ~= '0' and not choose('(' .. NOW_TEXT, digits(NOW_MS + look_ahead_ms), tonumber(ahead_max)) then
+  return nil
+end
+local rids = {}
+for n = 1, claimed do
+  local member = members[n]
   rids[n] = #member == 14 and member or member_parse(member)
   -- A positive number begins with a digit from 1 on.
-  if not rids[n] or string.byte(dues[n]) <= 48 then
+  if not rids[n] or dues[n] ~= dues[n - 1] and string.byte(dues[n]) <= 48 then
     return nil
   end
 end
@@ -73,19 +79,19 @@ end
 
 local reply = { NOW_US, '', '0', beat or '0' }
 if claimed > 0 then
-  local leases, leaving = {}, { {}, {}, {} }
-  for n, record in ipairs(redis.call('HMGET', JOBS, unpack(rids))) do
-    local rid, member, part = rids[n], members[n], from_part[n]
-    local lease = lease_text(session, first_token + n - 1, lane, part, rid, member, dues[n], record)
+  local leases, records, token = {}, redis.call('HMGET', JOBS, unpack(rids)), first_token - 1
+  for n = 1, claimed do
+    local rid, record = rids[n], records[n]
+    local lease = lease_text(session, token + n, lane, from_part[n], rid, members[n], dues[n], record)
     if not lease then
       return nil
     end
-    leases[2 * n - 1], leases[2 * n] = rid, lease
-    leaving[part][#leaving[part] + 1] = member
-    reply[3 * n + 2], reply[3 * n + 3], reply[3 * n + 4] = rid, record, lease
+    leases[2 * n - 1], reply[3 * n + 2] = rid, rid
+    reply[3 * n + 3] = record
+    leases[2 * n], reply[3 * n + 4] = lease, lease
   end
   -- Who could not write the completion of a job gets none.
-  for _, command in ipairs({ 'HSET', 'HDEL', 'HINCRBY', 'ZADD', 'ZREM' }) do
+  for _, command in ipairs({ 'HSET', 'HDEL', 'HINCRBY', 'ZADD', 'ZREM', 'ZREMRANGEBYRANK' }) do
     if not redis.acl_check_cmd(command, JOBS, '0', '0') then
       return nil
     end
@@ -95,9 +101,17 @@ if claimed > 0 then
       return nil
     end
   end
-  for part, list in ipairs(leaving) do
-    if #list > 0 then
-      redis.call('ZREM', KEYS[INDEXES + part], unpack(list))
+  -- They are the first entries of their indexes, unless jobs were prefetched while due ones may be left.
+  local are_first = claimed == due_jobs or due_jobs < tonumber(due_max)
+  for _, part in ipairs(parts) do
+    if taken[part] > 0 and are_first then
+      redis.call('ZREMRANGEBYRANK', KEYS[INDEXES + part], '0', digits(taken[part] - 1))
+    elseif taken[part] > 0 then
+      local leaving = {}
+      for n = 1, claimed do
+        leaving[#leaving + 1] = from_part[n] == part and members[n] or nil
+      end
+      redis.call('ZREM', KEYS[INDEXES + part], unpack(leaving))
     end
   end
   redis.call('HSET', RUNNING, unpack(leases))

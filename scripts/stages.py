@@ -17,7 +17,7 @@ import tempfile
 import time
 
 TOP = pathlib.Path(__file__).resolve().parent.parent
-BINARY = TOP / "target" / "release" / "hourhand"
+BINARY = pathlib.Path(os.environ.get("HOURHAND_BIN", TOP / "target" / "release" / "hourhand")).resolve()
 JOBS = int(sys.argv[1]) if len(sys.argv) > 1 else 500_000
 CONCURRENCY = sys.argv[2] if len(sys.argv) > 2 else "128"
 PAYLOAD = '{"n":1,"text":"' + "x" * 133 + '"}'

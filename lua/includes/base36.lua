@@ -1,10 +1,8 @@
--- A whole number in base 36, as records have it; empty for 0.
-local function base36(number)
-  local text = ''
-  while number > 0 do
-    local digit = number % 36
-    text = string.sub('0123456789abcdefghijklmnopqrstuvwxyz', digit + 1, digit + 1) .. text
-    number = (number - digit) / 36
+-- A whole number in base 36, as records have it; empty for 0. It makes one text, because each costs more than a digit.
+local function base36(number, ...)
+  if number <= 0 then
+    return string.char(...)
   end
-  return text
+  local digit = number % 36
+  return base36((number - digit) / 36, digit + (digit < 10 and 48 or 87), ...)
 end

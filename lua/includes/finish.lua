@@ -178,7 +178,8 @@ local function trim_done(batch)
   local dropped, gone = 0, 0
   local jobs, pasts, match = stage(JOBS, 'hash').del, stage(PAST, 'hash').del, string.match
   local n = #jobs
-  for _, member in ipairs(redis.call('ZRANGE', batch.key, 0, math.min(2 * batch.added + 9, CHUNK - 1))) do
+  local most = math.min(2 * batch.added + 10, CHUNK, bytes <= bytes_max and over or CHUNK)
+  for _, member in ipairs(redis.call('ZRANGE', batch.key, 0, most - 1)) do
     if over <= 0 and bytes <= bytes_max then
       break
     end

@@ -2,10 +2,11 @@
 -- look far.
 --- @include member
 -- Attempts, queue, kind and id of a record. Its priority is among its options.
-local RECORD = '^(%d*)\31([^\31]*)\31([^\31]*)\31([^\31]*)\31%w+\31%w*\31p?([hl]?)[^\31]*\31'
+local RECORD = '^(%d*)\31([^\31]*)\31([^\31]*)\31(\30?)([^\31]*)\31%w+\31%w*\31p?([hl]?)[^\31]*\31()'
 -- The same from after the lane on, for the id alone. Generated ids begin with \30.
-local ID = '^(\30?)([^\31]*)\31%w+\31%w*\31[^\31]*\31'
+local ID = '^(\30?)([^\31]*)\31%w+\31%w*\31[^\31]*\31()'
 local PRIORITIES = { 'h', 'n', 'l' }
+local CLAIMED, sub, match = ' ' .. NOW_TEXT .. ' ', string.sub, string.match
 -- Many records are of the same length.
 local lengths = {}
 
@@ -18,19 +19,19 @@ local function leasing_lane(queue, kind, max)
   }
 end
 
--- The lease of a job; nil if it has no record of this lane. `lane.cap` are the most attempts of any job.
-local function lease_text(session, token, lane, part, rid, member, due, record)
+-- What the record of a job says for its lease: attempts, priority, and its id if that was chosen. Also the length of the
+-- record without its payload. nil if it is no record of this lane. `lane.cap` are the most attempts of any job.
+local function read_header(lane, part, record)
   local head, max, priority = lane.head, '', PRIORITIES[part]
-  local generated, id = nil, nil
-  if record and priority and string.sub(record, 1, #head) == head then
-    generated, id = string.match(record, ID, #head + 1)
-  elseif record then
+  local generated, id, payload_at = nil, nil, nil
+  if priority and sub(record, 1, #head) == head then
+    generated, id, payload_at = match(record, ID, #head + 1)
+  else
     local queue, kind = nil, nil
-    max, queue, kind, id, priority = string.match(record, RECORD)
+    max, queue, kind, generated, id, priority, payload_at = match(record, RECORD)
     if not max or queue ~= lane.queue or (kind == '' and queue or kind) ~= lane.kind then
       return nil
     end
-    generated, priority = string.match(id, '^\30'), priority == '' and 'n' or priority
   end
   if not id then
     return nil
@@ -41,13 +42,37 @@ local function lease_text(session, token, lane, part, rid, member, due, record)
   if lane.cap and tonumber(max) > lane.cap then
     max = digits(lane.cap)
   end
-  local order, first, crashes = member, '1', '0'
+  return max, priority == '' and 'n' or priority, generated == '' and id or '', payload_at - 1
+end
+
+-- The header that was read last. Jobs of one enqueue have the same, unless their ids were chosen.
+local last_header, last_lane, last_part, last_max, last_priority = nil, nil, nil, nil, nil
+
+-- The lease of a job; nil if it has no record of this lane.
+local function lease_text(session, token, lane, part, rid, member, due, record)
+  if not record then
+    return nil
+  end
+  local max, priority, id = last_max, last_priority, ''
+  if lane ~= last_lane or part ~= last_part or sub(record, 1, #last_header) ~= last_header then
+    local header_bytes = nil
+    max, priority, id, header_bytes = read_header(lane, part, record)
+    if not max then
+      return nil
+    elseif id == '' then
+      last_header, last_lane, last_part, last_max, last_priority = sub(record, 1, header_bytes), lane, part, max, priority
+    end
+  end
+  local order, attempt, crashes = member, ' 1 ', ' 0 '
   if member ~= rid then
     local _, attempts, crashed = member_parse(member)
-    order, first, crashes = string.sub(member, 1, 14), digits(attempts + 1), digits(crashed)
+    order, attempt, crashes = sub(member, 1, 14), ' ' .. digits(attempts + 1) .. ' ', ' ' .. digits(crashed) .. ' '
   end
-  local length = #record
-  lengths[length] = lengths[length] or digits(length)
-  return session .. ' ' .. digits(token) .. ' ' .. first .. ' ' .. max .. ' ' .. crashes .. ' ' .. due .. ' ' .. order .. ' ' .. NOW_TEXT
-    .. ' ' .. member .. lane.words .. priority .. ' ' .. lengths[length] .. (generated ~= '' and generated and ' ' or ' ' .. id)
+  local length = lengths[#record]
+  if not length then
+    length = ' ' .. digits(#record) .. ' '
+    lengths[#record] = length
+  end
+  return session .. ' ' .. digits(token) .. attempt .. max .. crashes .. due .. ' ' .. order .. CLAIMED .. member .. lane.words .. priority
+    .. length .. id
 end

@@ -12,6 +12,7 @@ mod command;
 mod compile;
 mod compile_process;
 mod cpu_slots;
+mod direct;
 mod dirs;
 mod engine;
 mod enqueued_jobs;

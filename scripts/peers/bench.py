@@ -165,7 +165,7 @@ def main() -> int:
         print("bench-peers: it runs in this folder already, and two would measure each other", file=sys.stderr)
         return 1
     try:
-        binary = Path(os.environ.get("HOURHAND_BIN", queues.ROOT / "target/release/hourhand"))
+        binary = Path(os.environ.get("HOURHAND_BIN", queues.ROOT / "target/release/hourhand")).resolve()
         hourhand = queues.Hourhand(binary, queues.ROOT / "target/guests")
         here = machine()
     except (Failure, OSError) as why:

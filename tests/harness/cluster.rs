@@ -74,11 +74,29 @@ impl Cluster {
 
     /// The primary that has our slot, by its own word.
     pub fn owner(&self) -> Option<&RedisServer> {
-        self.nodes.iter().filter(|node| node.pid() != 0).find(|node| {
-            let known = text(node, &["CLUSTER", "NODES"]);
-            let own = known.lines().find(|line| line.contains("myself")).unwrap_or_default().to_owned();
-            own.contains("master") && own.split(' ').skip(8).any(has_our_slot)
-        })
+        self.nodes.iter().filter(|node| node.pid() != 0).find(|node| has_slot_by(node, &id(node)))
+    }
+
+    /// Kills the primary that has a replica, once that has all writes so far, and all nodes know who has our slot.
+    pub fn kill_primary(&mut self) {
+        let primary = id(&self.nodes[2]);
+        eventually("all know who has our slot", PATIENCE, || {
+            self.nodes.iter().all(|node| has_slot_by(node, &primary)).then_some(())
+        });
+        // WAIT covers the writes of its own connection, and so all that came before them.
+        let mut calls = redis::pipe();
+        calls.set("{0}replicated", 1).ignore().del("{0}replicated").ignore().cmd("WAIT").arg(1).arg(60_000);
+        assert_eq!(calls.query::<(u32,)>(&mut self.nodes[2].client()).expect("replicas"), (1,));
+        self.nodes[2].kill();
+    }
+
+    /// Waits until all nodes know that the replica has our slot.
+    pub fn wait_for_promotion(&self) {
+        let replica = id(&self.nodes[3]);
+        for node in self.nodes.iter().filter(|node| node.pid() != 0) {
+            eventually("the replica is promoted", PATIENCE, || has_slot_by(node, &replica).then_some(()));
+            node.wait_for_slots();
+        }
     }
 
     /// Moves our slot to a primary, key by key, as `redis-cli --cluster reshard` does.
@@ -101,6 +119,12 @@ impl Cluster {
             node.ask(&["CLUSTER", "SETSLOT", SLOT, "NODE", &id(to)]);
         }
     }
+}
+
+/// Whether the primary with this id has our slot, as far as `node` knows.
+fn has_slot_by(node: &RedisServer, id: &str) -> bool {
+    let known = text(node, &["CLUSTER", "NODES"]);
+    known.lines().any(|line| line.starts_with(id) && line.split(' ').skip(8).any(has_our_slot))
 }
 
 /// Whether a range of slots, as `CLUSTER NODES` has it, has ours. One that is moving stands in brackets.

@@ -34,6 +34,14 @@ struct Member {
     started: u32,
 }
 
+impl Member {
+    fn wait_until_it_serves(&self) {
+        eventually("a runner serves", Duration::from_secs(120), || {
+            self.runner.log().contains("the runner serves").then_some(())
+        });
+    }
+}
+
 impl<'a> Fleet<'a> {
     /// So many runners with these arguments, once all of them serve.
     pub fn start(
@@ -49,11 +57,7 @@ impl<'a> Fleet<'a> {
             let member = fleet.member(number, 1);
             fleet.members.push(member);
         }
-        for member in &fleet.members {
-            eventually("a runner serves", Duration::from_secs(120), || {
-                member.runner.log().contains("the runner serves").then_some(())
-            });
-        }
+        fleet.members.iter().for_each(Member::wait_until_it_serves);
         fleet
     }
 
@@ -96,6 +100,15 @@ impl<'a> Fleet<'a> {
         let started = member.started + 1;
         self.members[number] = self.member(number, started);
         self.kills += 1;
+    }
+
+    /// Stops one gracefully and starts another in its place, as an upgrade does. No job may run again for it.
+    pub fn replace(&mut self, number: usize) {
+        let member = &mut self.members[number];
+        assert!(member.runner.stop().success(), "{}", member.runner.log());
+        let started = member.started + 1;
+        self.members[number] = self.member(number, started);
+        self.members[number].wait_until_it_serves();
     }
 
     /// SIGSTOP, and SIGCONT after a while. When that is about as long as the lease, others may have run what it had in hand.

@@ -39,6 +39,7 @@ mod connection;
 mod counts;
 mod doctor;
 mod enqueue;
+mod enqueue_lane;
 mod erase;
 mod errors;
 mod examine;

@@ -11,6 +11,7 @@ use crate::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd, capped};
 
 use super::bindings::hourhand::job::types::Failure;
 use super::command;
+use super::direct::TooMuchAtOnce;
 use super::engine::STACK_BYTES;
 use super::guest::GuestState;
 use super::host_calls::TooManyCalls;
@@ -180,7 +181,7 @@ fn cause_beginning_with(error: &wasmtime::Error, words: &str) -> Option<String> 
 }
 
 fn too_much_at_once(error: &wasmtime::Error) -> bool {
-    cause_beginning_with(error, "too much data is being copied").is_some()
+    error.is::<TooMuchAtOnce>() || cause_beginning_with(error, "too much data is being copied").is_some()
 }
 
 /// Without a pool, each instance maps new memory, and the system may have none. An error after the module's code has

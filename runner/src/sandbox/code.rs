@@ -1,17 +1,17 @@
-//! Compiled code in the two forms that the sandbox runs: components, and plain WASI programs.
+//! Compiled code in the two forms that the sandbox runs: components, and core modules.
 
 use wasmtime::component::Component;
 use wasmtime::{Engine, Module, Precompiled, ResourcesRequired};
 
 use super::module_info::{Form, ModuleInfo};
-use super::{LoadError, Role, check, wrap};
+use super::{LoadError, Role, check, direct, wrap};
 
 /// The input of the compiler.
 pub(super) enum Source {
     /// A component, or a core module wrapped as one.
     Component(Vec<u8>),
-    /// A core module that imports only WASI preview 1. It runs unchanged.
-    Program(Vec<u8>),
+    /// A core module that runs unchanged: a plain WASI program, or a handler that needs no wrapper.
+    Core(Vec<u8>),
 }
 
 impl Source {
@@ -19,7 +19,11 @@ impl Source {
     pub(super) fn of(bytes: &[u8], info: &ModuleInfo, role: Role) -> Result<Self, LoadError> {
         match info.form {
             Form::Component => Ok(Self::Component(bytes.to_vec())),
-            Form::Core if check::is_plain_program(info, role) => Ok(Self::Program(bytes.to_vec())),
+            Form::Core if check::is_plain_program(info, role) => Ok(Self::Core(bytes.to_vec())),
+            Form::Core if role == Role::Handler && direct::is_possible(info) => {
+                // Wrapping checks its world and the types of its functions.
+                wrap::core_module(bytes, info, role).map(|_| Self::Core(bytes.to_vec()))
+            }
             Form::Core => wrap::core_module(bytes, info, role).map(Self::Component),
         }
     }
@@ -28,7 +32,7 @@ impl Source {
     pub(super) fn compile(&self, engine: &Engine) -> wasmtime::Result<Vec<u8>> {
         match self {
             Self::Component(bytes) => engine.precompile_component(bytes),
-            Self::Program(bytes) => engine.precompile_module(bytes),
+            Self::Core(bytes) => engine.precompile_module(bytes),
         }
     }
 }
@@ -36,7 +40,7 @@ impl Source {
 /// Compiled code that can be linked.
 pub(super) enum Code {
     Component(Component),
-    Program(Module),
+    Core(Module),
 }
 
 impl Code {
@@ -47,7 +51,7 @@ impl Code {
     pub(super) unsafe fn deserialize(engine: &Engine, bytes: &[u8]) -> wasmtime::Result<Self> {
         match Engine::detect_precompiled(bytes) {
             // SAFETY: as the caller promises.
-            Some(Precompiled::Module) => unsafe { Module::deserialize(engine, bytes) }.map(Self::Program),
+            Some(Precompiled::Module) => unsafe { Module::deserialize(engine, bytes) }.map(Self::Core),
             // SAFETY: as the caller promises.
             _ => unsafe { Component::deserialize(engine, bytes) }.map(Self::Component),
         }
@@ -56,7 +60,7 @@ impl Code {
     pub(super) fn prepare_memory(&self) -> wasmtime::Result<()> {
         match self {
             Self::Component(component) => component.initialize_copy_on_write_image(),
-            Self::Program(module) => module.initialize_copy_on_write_image(),
+            Self::Core(module) => module.initialize_copy_on_write_image(),
         }
     }
 
@@ -64,7 +68,7 @@ impl Code {
     pub(super) fn resources_required(&self) -> Option<ResourcesRequired> {
         match self {
             Self::Component(component) => component.resources_required(),
-            Self::Program(module) => Some(module.resources_required()),
+            Self::Core(module) => Some(module.resources_required()),
         }
     }
 }

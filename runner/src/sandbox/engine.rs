@@ -167,7 +167,8 @@ fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
         .total_core_instances(slots.saturating_mul(CORE_INSTANCES_MAX))
         .total_memories(slots.saturating_mul(2).max(MEMORIES_MAX))
         .total_tables(slots.saturating_mul(4).max(TABLES_MAX))
-        .total_stacks(slots)
+        // The allocator of a handler that runs directly takes a second one during a host call.
+        .total_stacks(slots.saturating_mul(2))
         .max_component_instance_size(INSTANCE_BYTES_MAX)
         .max_core_instance_size(INSTANCE_BYTES_MAX)
         .max_core_instances_per_component(CORE_INSTANCES_MAX)

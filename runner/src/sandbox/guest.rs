@@ -12,6 +12,7 @@ use crate::effects::Effects;
 
 use super::command::Command;
 use super::cpu_slots::Preempted;
+use super::direct::Heap;
 use super::enqueued_jobs::EnqueuedJobs;
 use super::file_calls::Opened;
 use super::host_usage::HostUsage;
@@ -62,6 +63,8 @@ pub(super) struct GuestState {
     pub(super) command: Option<Command>,
     /// Random numbers of a program whose run has a tape.
     pub(super) chance: Option<Chance>,
+    /// Of a handler that runs directly, while it may call the host.
+    pub(super) heap: Option<Arc<Heap>>,
 }
 
 /// The report of the guest's panic hook. The last one counts.
@@ -143,6 +146,7 @@ impl GuestState {
             module: module.clone(),
             command,
             chance,
+            heap: None,
         }
     }
 

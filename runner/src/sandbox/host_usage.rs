@@ -101,7 +101,7 @@ impl Drop for HostUsage {
 /// most do not need it.
 pub(super) fn may_be_much(module: &Module, grants: &Grants) -> bool {
     let is_granted = !grants.dirs.is_empty() || grants.enqueue.is_some() || grants.state.is_some();
-    is_granted || module.imports_http() || !matches!(module.entry(), Entry::Handler(_))
+    is_granted || module.imports_http() || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
 }
 
 /// Runs after each host call. Ends a job for which the host holds too much.

@@ -17,6 +17,7 @@ use super::bindings::JobHandlerPre;
 use super::cache::CodeCache;
 use super::code::{Code, Source};
 use super::compile::{Bounds, Compiled, Compiler};
+use super::direct::{self, DirectHandler};
 use super::engine::CodeSettings;
 use super::engine::{MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
 use super::guest::GuestState;
@@ -94,6 +95,8 @@ struct Loaded {
 pub(super) enum Entry {
     /// The handler of `hourhand:job`.
     Handler(JobHandlerPre<GuestState>),
+    /// The same in a core module that is not wrapped.
+    Direct(DirectHandler),
     /// A command's `wasi:cli/run`.
     Command(CommandPre<GuestState>),
     /// A plain program's `_start`.
@@ -173,6 +176,7 @@ pub(super) struct Loader {
     engine: Engine,
     linker: Linker<GuestState>,
     programs: wasmtime::Linker<GuestState>,
+    direct: wasmtime::Linker<GuestState>,
     cache: Option<CodeCache>,
     /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
     compiler: Mutex<Compiler>,
@@ -197,6 +201,7 @@ impl Loader {
             engine: engine.clone(),
             linker: imports::linker(engine).map_err(text)?,
             programs: preview1::linker(engine).map_err(text)?,
+            direct: direct::linker(engine).map_err(text)?,
             cache,
             compiler: Mutex::new(Compiler::new(engine, settings, bounds)),
             memory_bytes_max: config.memory_bytes_max,
@@ -284,7 +289,10 @@ impl Loader {
     fn link(&self, code: &Code, role: Role) -> Result<Entry, LoadError> {
         let component = match code {
             Code::Component(component) => component,
-            Code::Program(module) => return preview1::link(&self.programs, module).map(Entry::Program),
+            Code::Core(module) if role == Role::Handler => {
+                return DirectHandler::link(&self.direct, module).map(Entry::Direct);
+            }
+            Code::Core(module) => return preview1::link(&self.programs, module).map(Entry::Program),
         };
         let pre = self.linker.instantiate_pre(component).map_err(|error| {
             LoadError::Refused(format!(

@@ -17,7 +17,7 @@ mod transfer;
 pub(super) use listing::Listing;
 use transfer::{Buffers, Transfer};
 
-const WASI: &str = "wasi_snapshot_preview1";
+pub(super) const WASI: &str = "wasi_snapshot_preview1";
 const START: &str = "_start";
 /// Random bytes that are generated at once. Other jobs can use the thread between two portions.
 const RANDOM_BYTES_AT_ONCE: usize = 1 << 20;
@@ -28,16 +28,24 @@ pub(super) type Program = InstancePre<GuestState>;
 
 /// A linker with all that programs may import.
 pub(super) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
+    let mut linker = wasi_linker(engine)?;
+    linker.allow_shadowing(true);
+    // The function of the library generates the bytes in the host's memory first, and limits their number.
+    linker.func_wrap_async(WASI, "random_get", |caller, (at, length): (u32, u32)| {
+        Box::new(random_get(caller, at as usize, length as usize))
+    })?;
+    Ok(linker)
+}
+
+/// A linker with WASI preview 1. Its random numbers are those of WASI 0.2, so a journal fits a handler whether that is
+/// wrapped or not.
+pub(super) fn wasi_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
     let mut linker = Linker::new(engine);
     p1::add_to_linker_async(&mut linker, |state: &mut GuestState| &mut state.wasi)?;
     linker.allow_shadowing(true);
     // The function of the library refuses codes above 125. As usual, the low 8 bits of a code count.
     linker.func_wrap(WASI, "proc_exit", |code: u32| -> wasmtime::Result<()> {
         Err(I32Exit(i32::from(code as u8)).into())
-    })?;
-    // The function of the library generates the bytes in the host's memory first, and limits their number.
-    linker.func_wrap_async(WASI, "random_get", |caller, (at, length): (u32, u32)| {
-        Box::new(random_get(caller, at as usize, length as usize))
     })?;
     linker.func_wrap_async(WASI, "fd_readdir", |caller, arguments| {
         Box::new(listing::read(caller, arguments))

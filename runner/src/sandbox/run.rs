@@ -138,7 +138,7 @@ impl Sandbox {
         };
         let memory = JobMemory::new(Arc::clone(meter), limits.memory_bytes);
         let command = match module.entry() {
-            Entry::Handler(_) => None,
+            Entry::Handler(_) | Entry::Direct(_) => None,
             Entry::Command(_) | Entry::Program(_) => Some(Command::new(
                 module.name(),
                 &job,
@@ -290,17 +290,6 @@ fn at_tick(mut store: StoreContextMut<'_, GuestState>) -> wasmtime::Result<Updat
 }
 
 async fn call(store: &mut Store<GuestState>, module: &Module, job: &GuestJob, deadline: u64) -> Called {
-    let handler = match module.entry() {
-        Entry::Handler(handler) => handler,
-        Entry::Command(command) => {
-            let command = command.instantiate_async(&mut *store).await?;
-            let ended = command.wasi_cli_run().call_run(store).await?;
-            // A return counts as an exit code.
-            return Err(I32Exit(i32::from(ended.is_err())).into());
-        }
-        Entry::Program(program) => return Err(preview1::run(program, store).await),
-    };
-    let instance = handler.instantiate_async(&mut *store).await?;
     let meta = borrowed(&job.meta);
     let facts = borrowed(&job.facts);
     let job = Job {
@@ -316,7 +305,20 @@ async fn call(store: &mut Store<GuestState>, module: &Module, job: &GuestJob, de
         facts: &facts,
         payload: &job.payload,
     };
-    instance.hourhand_job_handler().call_handle(store, job).await
+    match module.entry() {
+        Entry::Direct(handler) => handler.call(store, job).await,
+        Entry::Handler(handler) => {
+            let instance = handler.instantiate_async(&mut *store).await?;
+            instance.hourhand_job_handler().call_handle(store, job).await
+        }
+        Entry::Command(command) => {
+            let command = command.instantiate_async(&mut *store).await?;
+            let ended = command.wasi_cli_run().call_run(store).await?;
+            // A return counts as an exit code.
+            Err(I32Exit(i32::from(ended.is_err())).into())
+        }
+        Entry::Program(program) => Err(preview1::run(program, store).await),
+    }
 }
 
 /// The time in milliseconds since 1970 at which an attempt that begins now is stopped.

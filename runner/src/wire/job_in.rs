@@ -40,8 +40,8 @@ pub const KEYS: [&str; 20] = [
     "after_batch",
 ];
 
-/// The raw values of one object, by the position of their key in [`KEYS`].
-type Fields<'a> = [Option<&'a RawValue>; KEYS.len()];
+/// The raw values of one object, each with its key.
+type Fields<'a> = Vec<(&'static str, &'a RawValue)>;
 
 /// Parses a job. `now_ms` is the current time since 1970, and `source` says who enqueues.
 ///
@@ -51,7 +51,7 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     let text = std::str::from_utf8(text)
         .map_err(|e| format!("not UTF-8 at byte {}: expected one JSON object", e.valid_up_to() + 1))?;
     let fields = fields(text)?;
-    let field = |key: &str| position(key).and_then(|at| fields[at]).map(RawValue::get);
+    let field = |key: &str| fields.iter().find(|(name, _)| *name == key).map(|(_, raw)| raw.get());
     let given = |key: &str| field(key).filter(|raw| *raw != "null");
 
     let kind = given("kind").ok_or_else(|| "kind: expected the kind of the job, got none".to_owned())?;
@@ -221,10 +221,6 @@ fn shown(raw: &str) -> String {
     }
 }
 
-fn position(key: &str) -> Option<usize> {
-    KEYS.iter().position(|k| *k == key)
-}
-
 /// The unparsed values of the object in `text`.
 fn fields(text: &str) -> Result<Fields<'_>, String> {
     struct Object;
@@ -236,15 +232,15 @@ fn fields(text: &str) -> Result<Fields<'_>, String> {
         }
 
         fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut fields: Fields<'de> = [None; KEYS.len()];
+            let mut fields: Fields<'de> = Vec::new();
             // Reads on after a problem, as broken JSON is reported first.
             let mut problem = None;
             while let Some(key) = map.next_key::<Key>()? {
                 let raw: &'de RawValue = map.next_value()?;
                 match key {
-                    Key::Known(at) if fields[at].is_none() => fields[at] = Some(raw),
-                    Key::Known(at) => {
-                        problem.get_or_insert_with(|| format!("{}: expected once, got it twice", KEYS[at]));
+                    Key::Known(key) if fields.iter().all(|(name, _)| *name != key) => fields.push((key, raw)),
+                    Key::Known(key) => {
+                        problem.get_or_insert_with(|| format!("{key}: expected once, got it twice"));
                     }
                     Key::Unknown(key) => {
                         problem.get_or_insert_with(|| {
@@ -263,7 +259,7 @@ fn fields(text: &str) -> Result<Fields<'_>, String> {
 
 /// A key. A known one needs no allocation.
 enum Key {
-    Known(usize),
+    Known(&'static str),
     Unknown(String),
 }
 
@@ -278,7 +274,11 @@ impl<'de> serde::Deserialize<'de> for Key {
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Key, E> {
-                Ok(position(text).map_or_else(|| Key::Unknown(shown(text)), Key::Known))
+                Ok(KEYS
+                    .iter()
+                    .copied()
+                    .find(|key| *key == text)
+                    .map_or_else(|| Key::Unknown(shown(text)), Key::Known))
             }
         }
         deserializer.deserialize_str(KeyVisitor)

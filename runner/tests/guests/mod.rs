@@ -6,13 +6,14 @@
 
 #![allow(dead_code, unused_imports, unreachable_pub, reason = "each test uses some of them")]
 
+use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER;
 use wasm_encoder::{
     CodeSection, ConstExpr, CustomSection, DataSection, EntityType, ExportKind, ExportSection, Function,
     FunctionSection, GlobalSection, GlobalType, ImportSection, Instruction as I, MemArg, MemorySection,
     MemoryType, Module, NameMap, NameSection, RefType, StartSection, TableSection, TableType, TypeSection,
     ValType,
 };
-use wit_component::{StringEncoding, embed_component_metadata};
+use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
 mod examples;
@@ -31,7 +32,7 @@ pub const RESULT: i32 = 16;
 /// Where the guests' own text lies.
 pub const TEXT: i32 = 1024;
 /// Where the allocator begins.
-const HEAP: i32 = 65_536;
+pub const HEAP: i32 = 65_536;
 
 /// A guest under construction.
 pub struct Guest {
@@ -283,6 +284,13 @@ impl Guest {
         }
         module.finish()
     }
+}
+
+/// The core module of a handler, wrapped as a component.
+pub fn as_component(module: &[u8]) -> Vec<u8> {
+    let encoder = ComponentEncoder::default().module(module).expect("a module with its world");
+    let encoder = encoder.adapter("wasi_snapshot_preview1", WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER);
+    encoder.expect("the adapter").encode().expect("a component")
 }
 
 fn function(locals: &[ValType], body: &[I<'static>]) -> Function {

@@ -17,6 +17,7 @@ mod guests;
 mod address_space;
 mod commands;
 mod compile_process;
+mod direct;
 mod ends;
 mod examples;
 mod guest_examples;

@@ -31,8 +31,9 @@ fn sandbox() -> Arc<Sandbox> {
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }
 
-fn module() -> Module {
+fn module(is_wrapped: bool) -> Module {
     let bytes = fs::read(guest("reach")).expect("read the module");
+    let bytes = if is_wrapped { crate::guests::as_component(&bytes) } else { bytes };
     sandbox().load("reach", &bytes).expect("loads")
 }
 
@@ -103,6 +104,7 @@ struct Fixture {
     meta: Vec<(String, String)>,
     timeout_ms: u64,
     log: Arc<JobLog>,
+    is_wrapped: bool,
 }
 
 fn fixture(entries: &[(&str, &'static str)]) -> Fixture {
@@ -114,6 +116,7 @@ fn fixture(entries: &[(&str, &'static str)]) -> Fixture {
         meta: Vec::new(),
         timeout_ms: 20_000,
         log: Arc::new(JobLog::new(1_000)),
+        is_wrapped: false,
     }
 }
 
@@ -142,7 +145,9 @@ impl Fixture {
             services: Some(services),
             ..HostAccess::default()
         };
-        sandbox().run_with(&module(), job, &limits, offer, self.stop.clone(), Arc::clone(&self.log)).await
+        sandbox()
+            .run_with(&module(self.is_wrapped), job, &limits, offer, self.stop.clone(), Arc::clone(&self.log))
+            .await
     }
 }
 
@@ -407,4 +412,26 @@ fn a_runner_that_stops_waits_for_nobody_who_asks() {
     let asks = json!({"do": "until_cancelled", "nap_ms": 5});
     let report = stopped_once_it_runs(&fixture(&[]), &[asks], Stop::Release);
     assert!(matches!(report.end, RunEnd::Released(_)), "{:?}", report.end);
+}
+
+#[test]
+fn every_call_has_the_same_answer_and_effect_when_the_handler_is_wrapped() {
+    let script = json!({"steps": [
+        {"do": "enqueue", "kind": "part", "text": "x", "at_ms": 1_u64 << 41, "id": "i", "queue": "part", "high": true,
+         "max_attempts": 7, "timeout_ms": 900, "meta": [["k", "v"], ["l", ""]]},
+        {"do": "enqueue", "kind": "part", "delay_ms": 5},
+        {"do": "enqueue", "kind": "part", "times": 20},
+        {"do": "enqueue", "kind": "other"},
+        {"do": "get", "key": "n"}, {"do": "get", "key": "none"}, {"do": "get", "key": ""},
+        {"do": "increment", "key": "n", "by": -(1_i64 << 40)}, {"do": "increment", "key": "word", "by": 1},
+        {"do": "set", "key": "m", "value": [1]}, {"do": "delete", "key": "word"},
+        {"do": "secret", "name": "readable"}, {"do": "secret", "name": "injected"},
+        {"do": "progress", "percent": 40, "message": "some"}, {"do": "ask_cancelled", "times": 1},
+    ]});
+    let [direct, wrapped] = [false, true].map(|is_wrapped| {
+        let fixture = Fixture { is_wrapped, ..fixture(&[("n", "4"), ("word", "\"w\"")]) };
+        (completed(fixture.run(&script)), fixture.runner.told.lock().clone())
+    });
+    assert_eq!(direct, wrapped);
+    assert_eq!(direct.0.1.expect("effects").children.len(), 10);
 }

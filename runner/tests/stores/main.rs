@@ -3,12 +3,17 @@
 
 #![allow(unreachable_pub, reason = "modules that the end-to-end tests share")]
 
+#[path = "../../../tests/harness/cluster.rs"]
+mod cluster;
 #[path = "../../../tests/harness/disk.rs"]
 mod disk;
 #[path = "../../../tests/harness/proxy.rs"]
 mod proxy;
 #[path = "../../../tests/harness/redis_server.rs"]
 mod redis_server;
+#[allow(dead_code, reason = "the end-to-end tests use the rest")]
+#[path = "../../../tests/harness/waiting.rs"]
+mod waiting;
 
 mod conformance;
 mod protocol_python;

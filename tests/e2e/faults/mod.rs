@@ -4,6 +4,7 @@
 //! Small by default; `make faults` runs all of them at full size.
 
 mod clocks;
+mod cluster;
 mod disk;
 mod kills;
 mod network;

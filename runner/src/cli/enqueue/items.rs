@@ -229,7 +229,7 @@ fn unreadable(error: io::Error) -> String {
 }
 
 fn line_ends(bytes: &[u8]) -> u64 {
-    bytes.iter().filter(|byte| **byte == b'\n').count() as u64
+    memchr::memchr_iter(b'\n', bytes).count() as u64
 }
 
 /// Brackets that are open, and whether a string is.
@@ -246,13 +246,16 @@ impl Nesting {
         if end == b'\n' { self.depth == 0 || self.in_string } else { self.depth == 0 && !self.in_string }
     }
 
-    fn add(&mut self, text: &[u8]) {
-        for byte in text {
+    fn add(&mut self, mut text: &[u8]) {
+        loop {
+            if self.in_string && !self.is_escaped {
+                text = &text[memchr::memchr2(b'"', b'\\', text).unwrap_or(text.len())..];
+            }
+            let Some(byte) = text.split_off_first() else { return };
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
                 b'\\' => self.is_escaped = self.in_string,
                 b'"' => self.in_string = !self.in_string,
-                _ if self.in_string => {}
                 b'{' | b'[' => self.depth += 1,
                 b'}' | b']' => self.depth = self.depth.saturating_sub(1),
                 _ => {}

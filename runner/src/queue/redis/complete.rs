@@ -8,7 +8,7 @@ use redis::Value;
 use super::RedisStore;
 use super::arguments::Arguments;
 use super::connection::Repeat;
-use super::record::{LeaseParts, lease_parts, rid_text};
+use super::record::{LeaseParts, is_rid_of, lease_parts};
 use super::reply::text;
 use super::settle::{push_policy, read_answers};
 use crate::outcome::Outcome;
@@ -167,7 +167,7 @@ impl<'a> Usual<'a> {
         // Without a run, the script has to add the time.
         settlement.run.as_ref()?;
         let lease = lease_parts(std::str::from_utf8(&settlement.receipt).ok()?)?;
-        let fits = lease.member == rid_text(settlement.lease.record)
+        let fits = is_rid_of(lease.member, settlement.lease.record)
             && lease.token == settlement.lease.token
             && lease.session == &*settlement.lease.session.0
             && (lease.queue, lease.kind) == (settlement.lane.queue.as_str(), settlement.lane.kind.as_str())

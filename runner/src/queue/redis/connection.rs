@@ -27,6 +27,7 @@ mod foreign_data;
 mod lone;
 
 use lone::Lone;
+pub(super) use lone::OnceCall;
 
 /// Whether a call may be sent again after its connection was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

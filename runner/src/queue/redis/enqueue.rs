@@ -5,6 +5,8 @@ use redis::Value;
 
 use super::RedisStore;
 use super::arguments::Arguments;
+use super::connection::OnceCall;
+use super::keys::ONCE_KEY;
 use super::lanes::Lanes;
 use super::reply::{Items, unexpected};
 use crate::job::{Due, NewJob, OnConflict, Priority};
@@ -16,6 +18,13 @@ const PROTOCOLS: [&str; 2] = ["1", "2"];
 /// How long lua/enqueue.lua keeps its answer for a repeat, in seconds.
 pub(super) const ONCE_SECONDS: u64 = 20;
 
+/// What lets the store recognise a repeat of an enqueue, whichever script has done it.
+pub(super) struct Once<'a> {
+    pub(super) token: &'a str,
+    /// The key with the answer.
+    pub(super) key: String,
+}
+
 #[async_trait]
 impl EnqueueJobs for RedisStore {
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
@@ -24,19 +33,26 @@ impl EnqueueJobs for RedisStore {
         }
         check_batch(jobs)?;
         let random = random_text(25)?;
-        let (once, suffix) = random.split_at(20);
+        let (token, suffix) = random.split_at(20);
+        let mut once = Once { token, key: self.keys.once(token) };
+        if let Some(created) = self.enqueue_lane(jobs, &mut once, suffix).await? {
+            return Ok(created);
+        }
         let lanes = Lanes::of(jobs.iter().map(Lane::from));
         self.learn_lanes(&lanes.list);
         // A job that is replaced may be in a batch.
         let replaces = || jobs.iter().any(|job| job.on_conflict == OnConflict::Replace);
         let uses_gates = jobs.iter().any(|job| job.key().is_some() || job.batch().is_some())
             || self.keys.are_gates_used() && replaces();
-        let mut keys = self.keys.for_enqueue(once, uses_gates);
+        let mut keys = self.keys.for_enqueue(uses_gates);
         for lane in &lanes.list {
             keys.extend(self.keys.due(lane));
         }
-        let args = arguments(jobs, &lanes, PROTOCOLS[usize::from(uses_gates)], (once, suffix));
-        let reply = self.run_enqueue(&keys, &args.slices(), &self.keys.once(once), jobs.len() == 1).await?;
+        let args = arguments(jobs, &lanes, PROTOCOLS[usize::from(uses_gates)], (token, suffix));
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        let call =
+            OnceCall { script: &self.scripts.enqueue, keys: &keys, once_at: ONCE_KEY, args: &args.slices() };
+        let reply = self.run_enqueue(call, &mut once.key, jobs.len() == 1).await?;
         if uses_gates {
             self.keys.use_gates();
         }

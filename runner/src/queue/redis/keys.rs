@@ -213,10 +213,10 @@ impl Keys {
         GATES.iter().position(|(known, _)| *known == name).map_or("", |place| &self.of_gates()[place])
     }
 
-    /// The keys for lua/enqueue.lua, with the key of its once token at [`ONCE_KEY`]; `keyed` if any job has a key.
-    pub(super) fn for_enqueue(&self, once: &str, keyed: bool) -> Vec<String> {
+    /// The keys for lua/enqueue.lua, with room for that of its answer at [`ONCE_KEY`]; `keyed` if any job has a key.
+    pub(super) fn for_enqueue(&self, keyed: bool) -> Vec<String> {
         let mut keys = self.enqueue.clone();
-        keys.push(self.once(once));
+        keys.push(String::new());
         if keyed {
             keys.extend(ENQUEUE_GATES.map(|place| self.of_gates()[place].clone()));
         }
@@ -230,7 +230,12 @@ impl Keys {
 
     /// A lane's due indexes: high, normal, low, suspects.
     pub(super) fn due(&self, lane: &Lane) -> [String; 4] {
-        DUE_PARTS.map(|part| format!("{}due:{}:{}:{part}", self.prefix, lane.queue, lane.kind))
+        DUE_PARTS.map(|part| self.due_part(lane, part))
+    }
+
+    /// One of them, by its letter.
+    pub(super) fn due_part(&self, lane: &Lane, part: impl std::fmt::Display) -> String {
+        format!("{}due:{}:{}:{part}", self.prefix, lane.queue, lane.kind)
     }
 
     /// A lane's finished indexes: completed, cancelled, dead. See [`done_name`].

@@ -18,11 +18,16 @@ use crate::queue::{Lane, served_kind};
 /// Separates the parts of a record.
 pub(super) const UNIT: u8 = 0x1f;
 /// Separates the options of a record, and marks a generated id.
-const MARK: char = '\u{1e}';
+pub(super) const MARK: char = '\u{1e}';
 
 /// A record id in Redis, with 14 digits: the value of the sequence at the enqueue.
 pub(super) fn rid_text(record: u64) -> String {
     format!("{record:014}")
+}
+
+/// Whether `text` is the id of this record.
+pub(super) fn is_rid_of(text: &str, record: u64) -> bool {
+    text.len() == 14 && text.parse() == Ok(record)
 }
 
 /// Parses a record. Returns the job and its first due time.
@@ -136,6 +141,7 @@ pub(super) fn record_around_id(job: &Job, lane: &Lane, due_ms: u64) -> (Vec<u8>,
 }
 
 /// The parts of a record, without id, times and payload.
+#[derive(PartialEq)]
 pub(super) struct Head<'a> {
     pub(super) max_attempts: Option<u32>,
     pub(super) lane: &'a Lane,
@@ -224,7 +230,8 @@ pub(super) struct LeaseParts<'a> {
 
 /// Parses a lease. `None` if it is not one of ours.
 pub(super) fn lease_parts(text: &str) -> Option<LeaseParts<'_>> {
-    let mut parts = text.splitn(14, ' ');
+    // The parts are short: a search for a set of characters finds their ends sooner than one for a single character.
+    let mut parts = text.splitn(14, [' ']);
     let mut part = || parts.next();
     let session = part()?;
     let token = part()?.parse().ok()?;

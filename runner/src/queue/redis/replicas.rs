@@ -9,9 +9,8 @@ use redis::Value;
 use tokio::time::timeout;
 
 use super::RedisStore;
-use super::connection::{Repeat, Sent, SharedConnection, left};
+use super::connection::{OnceCall, Repeat, Sent, SharedConnection, left};
 use super::errors::store_error;
-use super::keys::ONCE_KEY;
 use crate::clock::Monotonic;
 use crate::queue::{HAS_TAKEN, StoreError};
 
@@ -44,24 +43,30 @@ impl Replicas {
 }
 
 impl RedisStore {
-    /// Runs lua/enqueue.lua, and waits for replicas if there are any to wait for. `once` is the key with the answer for
-    /// a repeat. A small call has one job.
+    /// Runs a script that enqueues, and waits for replicas if there are any to wait for. `once` is the key with the
+    /// answer for a repeat. A small call has one job, and may change that key.
     pub(super) async fn run_enqueue(
         &self,
-        keys: &[String],
-        args: &[&[u8]],
-        once: &str,
+        call: OnceCall<'_>,
+        once: &mut String,
         is_small: bool,
     ) -> Result<Value, StoreError> {
-        let script = &self.scripts.enqueue;
+        let OnceCall { script, args, .. } = call;
         let Some(replicas) = self.replicas.as_deref() else {
             if is_small {
-                return self.connection.small_script(script, keys, ONCE_KEY, args).await;
+                return self.connection.small_script(call, once).await;
             }
-            return self.connection.script(script, keys, args, Repeat::Once).await;
+            return self.connection.script(script, &call.keys_with(once), args, Repeat::Once).await;
         };
         let deadline = replicas.connection.deadline();
-        let sent = replicas.connection.run(script, keys, args, Repeat::Once, deadline, false).await?;
+        let sent = replicas
+            .connection
+            .run(script, &call.keys_with(once), args, Repeat::Once, deadline, false)
+            .await?;
+        if sent.value == Value::Nil {
+            // Nothing was written.
+            return Ok(sent.value);
+        }
         // On a slow network the script may have used all of the time.
         let left = left(deadline).max(Duration::from_millis(PATIENCE_MS) + REPLY_PATIENCE);
         replicas.wait(&sent, once, left).await?;

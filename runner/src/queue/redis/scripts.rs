@@ -1,6 +1,6 @@
 //! The Lua scripts, embedded in the binary. Each file in lua/ is one command; lua/includes/ has the shared parts. A
-//! line `--- @include name` is replaced by that part, once in a script. `facts`, `keys` and
-//! `id_until` are parts of enqueue.lua.
+//! line `--- @include name` is replaced by that part, once in a script. Some parts are in enqueue.lua, between
+//! `--- @begin name` and `--- @end name`, because programs copy that as one file.
 
 /// A script for Redis, with the digest by which it is called.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ macro_rules! lua {
                        include_str!(concat!("../../../lua/", stringify!($name), ".lua")).to_owned())),*];
                 files.extend(INCLUDES.iter().map(|(name, text)| (format!("includes/{name}"), (*text).to_owned())));
                 apply(edits, &mut files)?;
-                for name in ["facts", "keys", "id_until"] {
+                for name in ["facts", "keys", "id_until", "limits", "order", "permissions"] {
                     let shared = lookup("enqueue", &files).and_then(|text| part(text, name)).map(str::to_owned);
                     files.extend(shared.map(|text| (format!("includes/{name}"), text)));
                 }
@@ -84,6 +84,7 @@ lua!(
     counts,
     delete,
     enqueue,
+    enqueue_lane,
     examine,
     export,
     free_ids,

@@ -207,7 +207,7 @@ impl<'a> Acting<'a> {
             return self.give_back(lease);
         }
         match Old::of(job) {
-            Some(old) => self.gone.drop(tx, old)?,
+            Some(old) => self.gone.drop(tx, vec![old])?,
             None => {
                 job.waiting().delete(tx)?;
                 drop_record(tx, job.record, job.queue, job.given.then_some(&*job.id), None)?;

@@ -294,7 +294,7 @@ impl<'a> Batch<'a> {
             // The old job has not ended for its batch.
             tx.exec("DELETE FROM members WHERE record = ?1", [record])?;
         }
-        tx.forget_job(record)?;
+        tx.forget_jobs(record, record)?;
         insert_job(tx, record, lane, new, due_ms, old.given)?;
         let mut place = record;
         if !self.made.contains(&record) {

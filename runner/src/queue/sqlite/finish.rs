@@ -1,6 +1,6 @@
 //! The end of a job: its place among the finished, retention (rule 14), and removing a record with what belongs to it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::logs::drop_progress;
 use super::rows::{End, JobRow, PastRow};
@@ -160,17 +160,22 @@ fn trim_kept(tx: &Tx<'_>, lane: LaneNumbers, letter: &str, batch: &Batch) -> Res
     if !over(jobs, bytes) {
         return Ok(0);
     }
-    let mut gone = Gone::default();
-    let mut dropped = 0;
-    for old in oldest(tx, lane, letter, 2 * batch.added + 10)? {
+    let mut most = 2 * batch.added + 10;
+    if let Some(max) = retention.count.filter(|_| !over(0, bytes)) {
+        most = most.min(jobs - max);
+    }
+    let (mut leaving, mut dropped) = (Vec::new(), 0);
+    for old in oldest(tx, lane, letter, most)? {
         if !over(jobs, bytes) {
             break;
         }
         (jobs, bytes) = (jobs.saturating_sub(1), bytes.saturating_sub(old.bytes));
         dropped +=
             u64::from(letter == letter_of(State::Dead) && old.expire_ms.is_none_or(|at| at > tx.now_ms));
-        gone.drop(tx, old)?;
+        leaving.push(old);
     }
+    let mut gone = Gone::default();
+    gone.drop(tx, leaving)?;
     count_dropped(tx, lane.queue, dropped)?;
     gone.count(tx)
 }
@@ -249,13 +254,18 @@ pub(super) struct Gone {
 }
 
 impl Gone {
-    /// Removes a job with everything that belongs to it.
-    pub(super) fn drop(&mut self, tx: &Tx<'_>, old: Old) -> Result<(), StoreError> {
-        let Old { record, lane, given_id, state, bytes, due_ms, forget_ms, expire_ms: _ } = old;
-        let memory = Memory { state: &state, due_ms, forget_ms };
-        self.remembered += drop_record(tx, record, lane.queue, given_id.as_deref(), Some(memory))?;
-        let kept = self.kept.entry((lane.lane, state)).or_default();
-        (kept.0, kept.1) = (kept.0 - 1, kept.1 - bytes as i64);
+    /// Removes jobs with everything that belongs to them. Records that follow each other go in one statement.
+    pub(super) fn drop(&mut self, tx: &Tx<'_>, mut jobs: Vec<Old>) -> Result<(), StoreError> {
+        jobs.sort_unstable_by_key(|old| old.record);
+        for run in jobs.chunk_by(|old, next| old.record + 1 == next.record) {
+            drop_rows(tx, run[0].record, run[run.len() - 1].record)?;
+        }
+        for Old { record, lane, given_id, state, bytes, due_ms, forget_ms, expire_ms: _ } in jobs {
+            let memory = Memory { state: &state, due_ms, forget_ms };
+            self.remembered += drop_id(tx, record, lane.queue, given_id.as_deref(), Some(memory))?;
+            let kept = self.kept.entry((lane.lane, state)).or_default();
+            (kept.0, kept.1) = (kept.0 - 1, kept.1 - bytes as i64);
+        }
         Ok(())
     }
 
@@ -284,9 +294,29 @@ pub(super) fn drop_record(
     given_id: Option<&str>,
     memory: Option<Memory<'_>>,
 ) -> Result<u64, StoreError> {
-    tx.forget_job(record)?;
-    tx.exec("DELETE FROM past WHERE record = ?1", [record])?;
-    drop_logs(tx, record)?;
+    drop_rows(tx, record, record)?;
+    drop_id(tx, record, queue, given_id, memory)
+}
+
+/// Removes the records from `first` to `last` with their pasts and logs.
+fn drop_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError> {
+    tx.forget_jobs(first, last)?;
+    tx.exec("DELETE FROM past WHERE record BETWEEN ?1 AND ?2", (first, last))?;
+    let with_logs = "SELECT record FROM logs WHERE record BETWEEN ?1 AND ?2 \
+                     UNION ALL SELECT record FROM journals WHERE record BETWEEN ?1 AND ?2 \
+                     UNION ALL SELECT record FROM progress WHERE record BETWEEN ?1 AND ?2";
+    let with_logs = BTreeSet::from_iter(tx.rows(with_logs, (first, last), |row| row.get::<_, u64>(0))?);
+    with_logs.into_iter().try_for_each(|record| drop_logs(tx, record))
+}
+
+/// Remembers or frees the id of a record that is gone. Returns how many ids are remembered by it.
+fn drop_id(
+    tx: &Tx<'_>,
+    record: u64,
+    queue: i64,
+    given_id: Option<&str>,
+    memory: Option<Memory<'_>>,
+) -> Result<u64, StoreError> {
     let Some(id) = given_id else { return Ok(0) };
     match memory.filter(|memory| memory.forget_ms > tx.now_ms) {
         Some(Memory { state, due_ms, forget_ms }) => {
@@ -307,11 +337,6 @@ pub(super) fn drop_record(
 
 /// Removes a job's logs and progress.
 pub(super) fn drop_logs(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-    let any = "SELECT 1 FROM logs WHERE record = ?1 UNION ALL SELECT 1 FROM journals WHERE record = ?1 \
-               UNION ALL SELECT 1 FROM progress WHERE record = ?1 LIMIT 1";
-    if tx.number(any, [record])? == 0 {
-        return Ok(());
-    }
     tx.exec("DELETE FROM logs WHERE record = ?1", [record])?;
     tx.exec("DELETE FROM journals WHERE record = ?1", [record])?;
     drop_progress(tx, record)

@@ -74,10 +74,9 @@ fn prune(tx: &Tx<'_>, mut round: Round) -> Result<(Pruned, Round), StoreError> {
     let lanes = (round.after, last.unwrap_or(i64::MAX));
     let mut pruned = Pruned::default();
     let mut gone = Gone::default();
-    for old in expired(tx, lanes, JOBS)? {
-        gone.drop(tx, old)?;
-        pruned.jobs += 1;
-    }
+    let old = expired(tx, lanes, JOBS)?;
+    pruned.jobs += old.len() as u64;
+    gone.drop(tx, old)?;
     let newly_remembered = gone.count(tx)?;
     for (queue, id) in remembered(tx, tx.now_ms, JOBS)? {
         forget(tx, queue, &id)?;

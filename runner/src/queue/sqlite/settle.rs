@@ -156,7 +156,7 @@ impl Writing<'_> {
         let before = past.settled.as_ref().map_or("", |(session, _)| session);
         let conflicts = if released.is_some() { conflicts_of(before) } else { 0 };
         let marks = if released.is_some() { conflicts.min(CONFLICTS_COUNTED) + 1 } else { 0 };
-        past.settled = Some((format!("{}{}", "\u{1e}".repeat(marks), lease.session), lease.token));
+        past.settled = Some(("\u{1e}".repeat(marks) + &lease.session, lease.token));
         past.max_attempts = lease.max_attempts;
         (past.attempt, past.crashes, past.due_ms) = (lease.attempt, lease.crashes, lease.due_ms);
         add_event(tx, &mut past, settlement, outcome, &skipped);

@@ -304,10 +304,13 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    /// A job's record is gone.
-    pub(super) fn forget_job(&self, record: u64) -> Result<(), StoreError> {
-        self.exec("DELETE FROM jobs WHERE record = ?1", [record])?;
-        if self.uses_gates()? {
+    /// Deletes the records from `first` to `last`.
+    pub(super) fn forget_jobs(&self, first: u64, last: u64) -> Result<(), StoreError> {
+        self.exec("DELETE FROM jobs WHERE record BETWEEN ?1 AND ?2", (first, last))?;
+        if !self.uses_gates()? {
+            return Ok(());
+        }
+        for record in first..=last {
             let known =
                 "SELECT 1 FROM keyed WHERE record = ?1 UNION ALL SELECT 1 FROM members WHERE record = ?1";
             if self.row(known, [record], |_| Ok(()))?.is_some() {

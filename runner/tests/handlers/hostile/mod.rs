@@ -73,10 +73,16 @@ impl Call {
     }
 }
 
-/// Runs one, which must fail by itself with a reason, and then a good one.
+/// Runs one directly and wrapped.
 async fn must_fail(what: &str, hostile: &Guest) {
-    let module =
-        sandbox().load("hostile", &hostile.build()).unwrap_or_else(|error| panic!("{what}: {error}"));
+    let module = hostile.build();
+    module_must_fail(what, &module).await;
+    module_must_fail(&format!("{what}, wrapped"), &as_component(&module)).await;
+}
+
+/// Runs a module, which must fail by itself with a reason, and then a good one.
+async fn module_must_fail(what: &str, hostile: &[u8]) {
+    let module = sandbox().load("hostile", hostile).unwrap_or_else(|error| panic!("{what}: {error}"));
     let log = || Arc::new(JobLog::new(1_000));
     let report = sandbox().run(&module, job("x"), &limits(5_000), StopSignal::new(), log()).await;
     match &report.end {

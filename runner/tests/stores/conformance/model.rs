@@ -27,11 +27,16 @@ mod settle;
 mod state;
 mod window;
 
+use std::sync::Arc;
+
 use hourhand::clock::monotonic;
+use parking_lot::Mutex;
 
 use self::driver::World;
+use crate::cluster::Cluster;
 use crate::conformance::fixture::Fixture;
 use crate::conformance::random::{given_seed, new_seed};
+use crate::conformance::redis_fixture::RedisFixture;
 
 /// Steps of one run. Eight runs of each store are part of the suite.
 const STEPS: u64 = 2_600;
@@ -63,6 +68,26 @@ runs! {
     every_step_agrees_with_the_model_2 2
     every_step_agrees_with_the_model_3 3
     every_step_agrees_with_the_model_4 4
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_step_agrees_on_a_cluster_whose_slot_moves_and_whose_primary_dies() {
+    let cluster = Arc::new(Mutex::new(Cluster::start()));
+    let fixture = RedisFixture::on_cluster(&cluster);
+    let mut world = World::new(&fixture, given_seed().unwrap_or(5)).await;
+    for step in 0..800 {
+        match step {
+            200 => cluster.lock().move_slot(0),
+            400 => cluster.lock().move_slot(2),
+            600 => {
+                cluster.lock().kill_primary();
+                cluster.lock().wait_for_promotion();
+            }
+            _ => {}
+        }
+        world.step(step).await;
+    }
+    world.end().await;
 }
 
 /// Tries new seeds for the given time.

@@ -1,29 +1,64 @@
 //! The Redis store's fixture: a server of its own, with direct access.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use hourhand::job::JobView;
 use hourhand::queue::redis::{RedisOptions, RedisStore, ScriptEdit};
 use hourhand::queue::{IdMemory, Lane, SessionId};
+use parking_lot::Mutex;
 use redis::{Commands, Connection};
 
+use crate::cluster::Cluster;
 use crate::conformance::fixture::{Fixture, NAMESPACE, name};
 use crate::conformance::redis_audit::audit;
 use crate::redis_server::RedisServer;
 
 /// A Redis with one namespace in use.
 pub(crate) struct RedisFixture {
-    server: RedisServer,
+    server: Server,
     store: RedisStore,
 }
 
+enum Server {
+    One(RedisServer),
+    Cluster(Arc<Mutex<Cluster>>),
+}
+
+impl Server {
+    fn url(&self) -> String {
+        match self {
+            Self::One(server) => server.url(),
+            Self::Cluster(cluster) => cluster.lock().url(),
+        }
+    }
+
+    fn client(&self) -> Connection {
+        match self {
+            Self::One(server) => server.client(),
+            Self::Cluster(cluster) => cluster.lock().owner().expect("a primary").client(),
+        }
+    }
+}
+
 /// The fault of tests/mutants/run.py for the scripts: a JSON array of file, text, replacement.
-fn faults() -> Vec<ScriptEdit> {
+pub(crate) fn faults() -> Vec<ScriptEdit> {
     let Ok(text) = std::env::var("HOURHAND_MUTANT") else { return Vec::new() };
     let (file, find, replace): (String, String, String) = serde_json::from_str(&text).expect("a mutant");
     vec![ScriptEdit { file, find, replace }]
 }
 
 impl RedisFixture {
+    fn on(server: Server) -> Self {
+        let options = RedisOptions { script_edits: faults(), ..RedisOptions::default() };
+        let store = RedisStore::connect(&server.url(), &name(NAMESPACE), options).expect("a URL");
+        Self { server, store }
+    }
+
+    pub(crate) fn on_cluster(cluster: &Arc<Mutex<Cluster>>) -> Self {
+        Self::on(Server::Cluster(Arc::clone(cluster)))
+    }
+
     fn connect(&self, namespace: &str, id_memory: IdMemory) -> RedisStore {
         let options = RedisOptions { id_memory, script_edits: faults(), ..RedisOptions::default() };
         RedisStore::connect(&self.server.url(), &name(namespace), options).expect("a URL")
@@ -56,10 +91,7 @@ impl Fixture for RedisFixture {
     type S = RedisStore;
 
     async fn start() -> Self {
-        let server = RedisServer::start();
-        let options = RedisOptions { script_edits: faults(), ..RedisOptions::default() };
-        let store = RedisStore::connect(&server.url(), &name(NAMESPACE), options).expect("a URL");
-        Self { server, store }
+        Self::on(Server::One(RedisServer::start()))
     }
 
     fn store(&self) -> &RedisStore {

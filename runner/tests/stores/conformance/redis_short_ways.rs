@@ -8,40 +8,42 @@ use hourhand::queue::{ClaimRequest, ClaimedJob, Retention, Settlement};
 
 use crate::conformance::fixture::*;
 use crate::conformance::random::Random;
-use crate::conformance::redis_fixture::{RedisFixture, key};
+use crate::conformance::redis_fixture::{RedisFixture, faults, key};
 
 /// The times at which there are steps, in seconds since 1970.
 const TIMES: [u64; 6] =
     [1_796_000_000, 1_796_000_001, 1_796_000_002, 1_796_000_005, 1_796_000_060, 1_796_010_000];
 const STEPS: usize = 40;
 
-/// A store at a fixed time, with or without the short ways.
-fn at(fixture: &RedisFixture, time: u64, has_short_ways: bool) -> RedisStore {
-    let edit = |file: &str, find: &str, replace: &str| ScriptEdit {
-        file: file.to_owned(),
-        find: find.to_owned(),
-        replace: replace.to_owned(),
-    };
+pub(crate) fn edit(file: &str, find: &str, replace: &str) -> ScriptEdit {
+    ScriptEdit { file: file.to_owned(), find: find.to_owned(), replace: replace.to_owned() }
+}
+
+pub(crate) fn without_short_ways() -> Vec<ScriptEdit> {
+    let leave = |file| edit(file, "--- @include", "if KEYS then return nil end\n--- @include");
+    ["enqueue_lane", "claim_lane", "complete"].map(leave).to_vec()
+}
+
+/// A store at a fixed time, with these changes of its scripts.
+pub(crate) fn at(fixture: &RedisFixture, time: u64, edits: Vec<ScriptEdit>) -> RedisStore {
     let clock = format!("{{ '{time}', '123456' }}");
-    let mut script_edits =
-        ["enqueue", "includes/clock"].map(|file| edit(file, "redis.call('TIME')", &clock)).to_vec();
+    let mut script_edits = [faults(), edits].concat();
+    script_edits.extend(
+        ["enqueue", "enqueue_lane", "includes/clock"].map(|file| edit(file, "redis.call('TIME')", &clock)),
+    );
     // lua/settle.lua leaves some of many jobs over a limit to a later call, and lua/trim.lua removes them.
-    script_edits.push(edit("includes/finish", "math.min(2 * batch.added + 9, CHUNK - 1)", "CHUNK - 1"));
-    if !has_short_ways {
-        script_edits.push(edit("claim_lane", "--- @include clock", "if KEYS then return nil end"));
-        script_edits.push(edit("complete", "--- @include clock", "if KEYS then return nil end"));
-    }
+    script_edits.push(edit("includes/finish", "2 * batch.added + 10, ", ""));
     fixture.connect_with(RedisOptions { script_edits, ..RedisOptions::default() })
 }
 
 /// What is in a store, without what is random.
-async fn comparable(fixture: &RedisFixture) -> String {
+pub(crate) async fn comparable(fixture: &RedisFixture) -> String {
     let all = String::from_utf8_lossy(&fixture.contents().await).into_owned();
     let once = key("once:");
     let lines = all.lines().filter(|line| !line.starts_with(&once));
     let mut text = String::new();
     for line in lines {
-        let mut parts = line.split("\\u{1e}");
+        let mut parts = line.split("\\u{1f}\\u{1e}");
         text.extend(parts.next());
         // The random part of a generated id.
         parts.for_each(|part| text.push_str(part.get(5..).unwrap_or(part)));
@@ -88,7 +90,7 @@ async fn compare(has_keys: bool) {
     let mut held: Vec<[ClaimedJob; 2]> = Vec::new();
     let mut token = 1;
     for time in TIMES {
-        let stores = [at(&fixtures[0], time, true), at(&fixtures[1], time, false)];
+        let stores = [at(&fixtures[0], time, Vec::new()), at(&fixtures[1], time, without_short_ways())];
         for store in &stores {
             Hand::new(&**store, "s").beat().await;
             store.lanes().await.expect("lanes");

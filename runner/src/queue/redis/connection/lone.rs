@@ -50,6 +50,24 @@ struct Free {
     name: String,
 }
 
+/// A call of a script that keeps its answer for a repeat.
+#[derive(Clone, Copy)]
+pub(in crate::queue::redis) struct OnceCall<'a> {
+    pub(in crate::queue::redis) script: &'a Script,
+    pub(in crate::queue::redis) keys: &'a [&'a str],
+    /// The place among them that is left for the key of the answer.
+    pub(in crate::queue::redis) once_at: usize,
+    pub(in crate::queue::redis) args: &'a [&'a [u8]],
+}
+
+impl OnceCall<'_> {
+    pub(in crate::queue::redis) fn keys_with<'a>(&'a self, once: &'a str) -> Vec<&'a str> {
+        let mut keys = self.keys.to_vec();
+        keys[self.once_at] = once;
+        keys
+    }
+}
+
 /// What became of a call.
 #[derive(Debug, PartialEq)]
 pub(super) enum Asked {
@@ -112,37 +130,42 @@ impl SharedConnection {
     /// Runs a script in a small call that may be repeated, and writes nothing if it returns an error. It takes the lone
     /// connection if that is free. What that does not answer, the shared one does.
     ///
-    /// The script keeps its answer for a repeat in `keys[once]`. Calls on the lone connection share one such key, because a
-    /// key for each call costs the server memory, and later the time to delete it.
+    /// The script keeps its answer for a repeat in the key `once`. Calls on the lone connection share one such key,
+    /// because a key for each call costs the server memory, and later the time to delete it. After a lost reply, `once`
+    /// is that key: the lost call may still arrive, and must find the answer of any later script for the same jobs.
     pub(in crate::queue::redis) async fn small_script(
         &self,
-        script: &Script,
-        keys: &[String],
-        once: usize,
-        args: &[impl AsRef<[u8]>],
+        small: OnceCall<'_>,
+        once: &mut String,
     ) -> Result<Value, StoreError> {
+        let OnceCall { script, args, .. } = small;
         let Target::One(server) = &self.target else {
-            return self.script(script, keys, args, Repeat::Once).await;
+            return self.script(script, &small.keys_with(once), args, Repeat::Once).await;
         };
         let (number, ..) = self.connection(self.deadline()).await?;
-        let mut lone_keys = keys.to_vec();
+        let mut lone_once = String::new();
         let cmd = |name: &str| {
-            lone_keys[once] = self.keys.once(name);
-            call("EVALSHA", &script.sha, &lone_keys, args)
+            lone_once = self.keys.once(name);
+            call("EVALSHA", &script.sha, &small.keys_with(&lone_once), args)
         };
         let began = monotonic();
         // The shared connection has the other half of the time.
         match self.lone.ask(cmd, number, self.call_timeout / 2, || self.opening_lone(server)).await {
             Asked::Answered(Ok(value)) => Ok(value),
-            Asked::Answered(Err(_)) | Asked::Unsent => self.script(script, keys, args, Repeat::Once).await,
+            Asked::Answered(Err(_)) | Asked::Unsent => {
+                self.script(script, &small.keys_with(once), args, Repeat::Once).await
+            }
             Asked::Lost => {
                 // It led to the same server, so the shared one may be dead too, and this call is repeated only once.
                 self.forget(number).await;
                 if monotonic().saturating_duration_since(began) >= REPEAT_WITHIN {
                     return Err(self.no_answer());
                 }
+                *once = lone_once;
                 let deadline = self.deadline();
-                self.run(script, &lone_keys, args, Repeat::Never, deadline, true).await.map(|sent| sent.value)
+                self.run(script, &small.keys_with(once), args, Repeat::Never, deadline, true)
+                    .await
+                    .map(|sent| sent.value)
             }
         }
     }

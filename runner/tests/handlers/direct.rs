@@ -1,0 +1,86 @@
+//! Handlers without HTTP and files run directly. They see and do the same as when they are wrapped as components.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand::outcome::RunEnd;
+use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Module, RunReport, Scrub, StopSignal, Tape};
+use wasm_encoder::Instruction as I;
+
+use crate::built;
+use crate::guests::*;
+
+fn example(name: &str) -> Vec<u8> {
+    std::fs::read(built::guest(name)).expect("read the module")
+}
+
+fn both_ways(module: &[u8]) -> [Module; 2] {
+    [module, &as_component(module)].map(|bytes| sandbox().load("test", bytes).expect("loads"))
+}
+
+fn run_taped(module: &Module, job: &GuestJob, tape: Option<Arc<Tape>>) -> (RunReport, String) {
+    let (log, access) = (Arc::new(JobLog::new(10_000)), HostAccess { tape, ..HostAccess::default() });
+    let (sandbox, limits) = (sandbox(), limits(20_000));
+    let run = sandbox.run_with(module, job.clone(), &limits, access, StopSignal::new(), Arc::clone(&log));
+    (in_a_guest_runtime(run), log.text())
+}
+
+#[test]
+fn only_handlers_with_http_or_files_are_wrapped() {
+    // The wrapper has a table of its own.
+    for (name, tables) in [("noop", 1), ("reach", 1), ("nonce", 1), ("files", 2), ("fetch", 2)] {
+        assert_eq!(sandbox().load(name, &example(name)).expect("loads").build().tables, tables, "{name}");
+    }
+}
+
+#[test]
+fn a_job_arrives_with_the_same_bytes_both_ways() {
+    // Returns all memory that was allocated for the job.
+    let mut body = [put(0, 0), put(8, HEAP), put(12, 1_000)].concat();
+    body.push(I::I32Const(RESULT));
+    let [direct, wrapped] = both_ways(&guest(body).build());
+    let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
+    let job = GuestJob {
+        queue: "another".to_owned(),
+        attempt: 3,
+        due_ms: 1 << 40,
+        meta: vec![pair("a", ""), pair("\u{fc}", "b")],
+        facts: vec![pair("traceparent", "00-1")],
+        ..job(&b"\0\xffpayload"[..])
+    };
+    let (end, _) = same_both_ways(&wrapped, &direct, &job);
+    assert!(
+        matches!(&end, RunEnd::Completed(memory) if memory.windows(7).any(|part| part == b"payload")),
+        "{end:?}"
+    );
+}
+
+#[test]
+fn a_journal_of_one_way_is_replayed_by_the_other() {
+    let [direct, wrapped] = both_ways(&example("nonce"));
+    let job = GuestJob { kind: "nonce".to_owned(), ..job("") };
+    let (first, second) = (same_both_ways(&direct, &wrapped, &job), same_both_ways(&wrapped, &direct, &job));
+    assert!(matches!(first.0, RunEnd::Completed(_)) && first.1.contains("nonce"), "{first:?}");
+    assert_ne!(first, second, "each run has its own random numbers");
+}
+
+/// Records a run of one module, and replays it on the other. Returns the end and the log that both have.
+fn same_both_ways(one: &Module, other: &Module, job: &GuestJob) -> (RunEnd, String) {
+    let tape = Tape::record("test", job).expect("a tape");
+    let (report, log) = run_taped(one, job, Some(Arc::clone(&tape)));
+    let journal = tape.journal(&report, Duration::ZERO).expect("a journal");
+    let (again, log_again) = run_taped(other, job, Some(Tape::again(&journal, Scrub::new(&[], &[]))));
+    assert_eq!((&again.end, &log_again), (&report.end, &log));
+    (report.end, log)
+}
+
+#[test]
+fn every_end_and_all_output_is_the_same_both_ways() {
+    let later = [put(24, 1).to_vec(), put(32, 70).to_vec(), put(36, 1).to_vec(), failure(0, 3)].concat();
+    let ends = (0..4).map(|case| failure(case, 3)).chain([later, ok(TEXT, 3)]);
+    for guest in ends.map(|body| guest(body).text("why")).chain([print(1, b"out\n", 3), print(2, b"\xff", 2)])
+    {
+        let [direct, wrapped] = both_ways(&guest.build());
+        same_both_ways(&direct, &wrapped, &job("x"));
+    }
+}

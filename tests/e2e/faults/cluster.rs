@@ -1,0 +1,65 @@
+//! A Redis Cluster under load: our slot moves, its primary dies, and the runners are replaced one after the other.
+
+use hourhand::clock::wall_us;
+
+use super::scene::PATIENCE;
+use crate::harness::balance::Balance;
+use crate::harness::clerks::Work;
+use crate::harness::cluster::Cluster;
+use crate::harness::faults::{Plan, sized};
+use crate::harness::site::Site;
+
+const RUNNERS: usize = 3;
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    MoveSlot(usize),
+    KillPrimary,
+    ReplaceRunner(usize),
+    /// The load goes on.
+    Nothing,
+}
+
+fn under_load(what: &str, steps: &[Step]) -> Balance {
+    let mut cluster = Cluster::start();
+    let mut site = Site::new(&cluster.url());
+    // Outcomes are retried every second at the latest, once the slot has a primary.
+    site.ledger.settled_within_us = 2_500_000;
+    let mut next = steps.iter().copied();
+    let plan = Plan::draw(&mut site.dice, steps.len() as u64 + 1, 300..=sized(900, 4_000), |_| {
+        next.next().unwrap_or(Step::Nothing)
+    });
+    let hands = [(); 2].map(|()| (site.dice.apart(), cluster.url())).to_vec();
+    let mut fleet = site.fleet(RUNNERS, &["--concurrency", "16"]);
+    site.clerks(Work { pause_ms: 30..=200, ..Work::default() }).during(hands, || {
+        plan.run(|step| match step {
+            Step::MoveSlot(to) => cluster.move_slot(to),
+            Step::ReplaceRunner(number) => fleet.replace(number),
+            Step::KillPrimary => {
+                // The replica has all that was written before this moment. Later writes may be lost.
+                let replicated = wall_us();
+                cluster.kill_primary();
+                site.ledger.cut(replicated, wall_us());
+                cluster.wait_for_promotion();
+                site.ledger.excuse_until(None, replicated, wall_us() + 2_000_000);
+            }
+            Step::Nothing => {}
+        });
+    });
+    fleet.assert_alive();
+    let balance = site.close(what, PATIENCE);
+    assert!(balance.completed > 0, "nothing was tried: {balance}");
+    balance
+}
+
+#[test]
+fn a_slot_that_moves_and_a_primary_that_dies_lose_nothing_that_was_replicated() {
+    under_load("cluster", &[Step::MoveSlot(0), Step::MoveSlot(2), Step::KillPrimary, Step::MoveSlot(1)]);
+}
+
+#[test]
+fn runners_that_are_replaced_one_after_the_other_lose_and_double_nothing() {
+    let steps: Vec<Step> = (0..sized(1, 4) * RUNNERS).map(|n| Step::ReplaceRunner(n % RUNNERS)).collect();
+    let balance = under_load("upgrade on a cluster", &steps);
+    assert_eq!((balance.again, balance.forgotten, balance.lost), (0, 0, 0), "{balance}");
+}
