@@ -101,7 +101,7 @@ bench-peers: setup guests ## Hourhand beside bee-queue, BullMQ, Celery and apali
 	@scripts/peers/bench.py $(if $(QUICK),--quick,--rounds $(ROUNDS) --jobs $(JOBS)) $(if $(PART),--part $(PART)) $(PEERS)
 
 BEFORE ?=
-bench-check: setup ## whether this build is slower than an earlier one: make bench-check BEFORE=path/to/a/copy/of/hourhand (a minute and a half for each of 5 rounds)
+bench-check: setup guests ## whether this build is slower than an earlier one: make bench-check BEFORE=path/to/a/copy/of/hourhand (a minute and a half for each of 5 rounds)
 	@test -x "$(BEFORE)" || { echo "error: BEFORE is no program: copy target/release/hourhand before your change, and name the copy" >&2; exit 2; }
 	@$(MAKE) build
 	@scripts/peers/compare_builds.py "$(BEFORE)" target/release/hourhand $(ROUNDS)
@@ -110,7 +110,7 @@ STAGES ?= 500000 128
 bench-stages: setup guests build ## where the time of a job goes, by thread and script: make bench-stages STAGES="500000 256"
 	@scripts/stages.py $(STAGES)
 
-bench-native: setup guests build ## a handler that computes beside the same code run natively, with and without SIMD (some five minutes)
+bench-native: setup guests build ## a handler that computes beside the same code run natively (some three minutes)
 	@scripts/photographs.sh
 	@scripts/native.py
 

@@ -1,6 +1,6 @@
 #!lua
--- enqueue_lane: a faster enqueue.lua for the usual case: new jobs of one lane and priority, in a known queue. The caller
--- has checked the jobs, and assembled their records but for the times.
+-- enqueue_lane: a faster enqueue.lua for the usual case: new jobs of one lane and priority. The caller has checked the
+-- jobs, and assembled their records but for the times.
 --
 -- KEYS  once, seq, jobs, totals, meta, lanes, the due index; ids if any job has a chosen id
 -- ARGV  once token, `queue:kind`, `queue:enqueued`, count of jobs; for each job: its record before its times, its due time
@@ -23,9 +23,9 @@ end
 --- @include permissions
 
 local meta, sequence = call('HMGET', META, 'record_max', 'lookalikes'), tonumber(call('GET', SEQ) or '0')
-local record_max, first_id = tonumber(meta[1] or ''), 5 + 3 * count
+local record_max, first_id = tonumber(meta[1] or '0') or 0, 5 + 3 * count
 -- A generated id may be taken if chosen ones look the same.
-if not sequence or not record_max or meta[2] and #ARGV - first_id + 1 < 2 * count then
+if not sequence or meta[2] and #ARGV - first_id + 1 < 2 * count then
   return nil
 end
 
@@ -33,7 +33,8 @@ local clock = redis.call('TIME')
 local now_text = format('%s%03d', clock[1], clock[2] / 1000)
 local now = tonumber(now_text)
 local accepted = base36(now) .. '\31'
-local records, entries, earliest, earliest_text, asked, due_text, times = {}, {}, math.huge, nil, nil, nil, nil
+local records, entries, longest, earliest, earliest_text = {}, {}, 0, math.huge, nil
+local asked, due_text, times = nil, nil, nil
 for n = 1, count do
   local at = 2 + 3 * n
   if ARGV[at + 1] ~= asked then
@@ -48,8 +49,8 @@ for n = 1, count do
     end
   end
   local order, record = order_of(sequence + n), ARGV[at] .. times .. ARGV[at + 2]
-  if #record > record_max then
-    return nil
+  if #record > longest then
+    longest = #record
   end
   records[2 * n - 1], entries[2 * n - 1] = order, due_text
   records[2 * n], entries[2 * n] = record, order
@@ -68,10 +69,10 @@ if ids then
   end
 end
 
--- Foreign data and missing permissions must show before the first write (rule 7).
+-- Foreign data and missing permissions must show before the first write (rule 7). That one fails by itself if the totals
+-- are foreign data.
 local head = try('ZRANGE', INDEX, '0', '0', 'WITHSCORES')
-if head.err or type(try('HGET', TOTALS, counter)) ~= 'string' or type(try('HLEN', JOBS)) ~= 'number'
-  or type(try('SCARD', LANES)) ~= 'number' or forbidden_write() then
+if head.err or type(try('HLEN', JOBS)) ~= 'number' or type(try('SCARD', LANES)) ~= 'number' or forbidden_write() then
   return nil
 end
 
@@ -85,6 +86,9 @@ if ids then
   call('HSET', IDS, unpack(ids))
 end
 call('ZADD', INDEX, unpack(entries))
+if longest > record_max then
+  call('HSET', META, 'record_max', longest)
+end
 call('SET', ONCE, token .. answer, 'EX', ONCE_SECONDS)
 if not head[1] or earliest < tonumber(head[2]) then
   try('PUBLISH', string.sub(SEQ, 1, -4) .. 'wake', 'due ' .. lane .. ' ' .. earliest_text)

@@ -1,74 +1,76 @@
 #!/usr/bin/env python3
-"""What a handler that computes costs beside the same code run natively: `thumbnail`, with and without SIMD.
+"""What a handler that computes costs beside the same code run natively: `thumbnail`, as it is shipped and built for size.
 
-Builds the example natively and as modules with the same settings, and runs each on the same photographs in turns, in a fresh sandbox.
-Medians of ROUNDS runs, and their ratio. `make bench-native` calls it, once release build, photographs and guests are there.
+Each photograph is scaled by the native program and by jobs on a runner, interleaved. Prints the medians of the times, and of the ratios of each
+round. `make bench-native` calls it, once release build, photographs and guests are there.
 """
 
+import contextlib
 import json
 import os
-import pathlib
+import shutil
 import statistics
 import subprocess
-import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
 
 ROUNDS = 15
-TOP = pathlib.Path(__file__).resolve().parent.parent
+TOP = Path(__file__).resolve().parent.parent
+BINARY = TOP / "target" / "release" / "hourhand"
 OUT = TOP / "target" / "native"
-STACK = "-Clink-arg=-zstack-size=131072"
-# How the module is built; the first is how `make guests` builds it.
-MODULES = {
-    "as shipped": ("s", STACK),
-    "speed": ("3", STACK),
-    "speed, SIMD": ("3", STACK + " -Ctarget-feature=+simd128"),
-}
+ENV = {key: value for key, value in os.environ.items() if not key.startswith("HOURHAND") and key not in ("REDIS_URL", "RUSTFLAGS")}
+FOR_SIZE = {"CARGO_PROFILE_RELEASE_OPT_LEVEL": "s", "RUSTFLAGS": "-Clink-arg=-zstack-size=131072"}
 
 
-def cargo(level, flags, *arguments):
-    env = {key: value for key, value in os.environ.items() if not key.startswith(("HOURHAND", "CARGO_"))}
-    env |= {"CARGO_PROFILE_RELEASE_OPT_LEVEL": level, "RUSTFLAGS": flags}
-    command = ["cargo", *arguments, "--locked", "--quiet", "--release", "--package", "thumbnail"]
-    subprocess.run(command, cwd=TOP / "guest-examples", env=env, check=True)
+def output(directory: Path, *command: str | Path) -> str:
+    return subprocess.run(command, cwd=directory, env=ENV, check=True, capture_output=True, text=True, timeout=120).stdout
 
 
-def build_native(level):
-    folder = OUT / f"native-{level}"
-    cargo(level, "", "build", "--example", "native", "--target-dir", str(folder))
-    return folder / "release" / "examples" / "native"
+def build(settings: dict[str, str], *arguments: str) -> None:
+    command = ["cargo", "build", *arguments, "--locked", "--quiet", "--release", "--package", "thumbnail", "--target-dir", str(OUT)]
+    subprocess.run(command, cwd=TOP / "guest-examples", env=ENV | settings, check=True)
 
 
-def build_module(name, level, flags):
-    folder = OUT / name.replace(", ", "-").replace(" ", "-")
-    cargo(level, flags, "build", "--lib", "--target", "wasm32-wasip1", "--target-dir", str(folder))
-    module = folder / "thumbnail.wasm"
-    module.write_bytes((folder / "wasm32-wasip1" / "release" / "thumbnail.wasm").read_bytes())
-    return module
+@contextlib.contextmanager
+def runner_with(module: Path) -> Iterator[Path]:
+    """The directory of a runner that serves this module."""
+    with tempfile.TemporaryDirectory() as name:
+        home = Path(name)
+        (home / "handlers").mkdir()
+        shutil.copy(module, home / "handlers")
+        command = [str(BINARY), "run", "--http", "off", "--state-dir", name]
+        with subprocess.Popen(command, cwd=home, env=ENV, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as runner:
+            try:
+                yield home
+            finally:
+                runner.terminate()
 
 
-def run_native(binary, picture):
-    said = subprocess.run([binary, picture], check=True, capture_output=True, text=True).stdout
-    return float(said.split()[-1])
+def job_ms(home: Path, picture: Path) -> float:
+    job = json.loads(output(home, BINARY, "enqueue", "thumbnail", "--payload-file", picture, "--wait", "--json"))
+    return float(job["duration_ms"])
 
 
-def run_module(module, picture):
-    command = [TOP / "target" / "release" / "hourhand", "handler", "run", module, "--payload-file", picture, "--json"]
-    said = json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout)
-    if said["outcome"] != "completed":
-        sys.exit(f"{module} did not complete: {said['error']}")
-    return said["duration_ms"]
+def native_ms(picture: Path) -> float:
+    return float(output(TOP, OUT / "release" / "examples" / "native", picture).split()[-1])
 
 
-def main():
-    natives = {level: build_native(level) for level in ("s", "3")}
-    modules = {name: (level, build_module(name, level, flags)) for name, (level, flags) in MODULES.items()}
-    print(f"milliseconds a picture, medians of {ROUNDS}; the ratio is to the native program of the same optimisation level")
-    for picture in sorted((TOP / "target" / "photographs").iterdir()):
-        took = {level: run_native(binary, picture) for level, binary in natives.items()}
-        line = [f"native s {took['s']:.1f}, 3 {took['3']:.1f}"]
-        for name, (level, module) in modules.items():
-            ms = statistics.median(run_module(module, picture) for _ in range(ROUNDS))
-            line.append(f"{name} {ms:.1f} ({ms / took[level]:.2f} times)")
-        print(f"{picture.name}: " + "; ".join(line), flush=True)
+def main() -> None:
+    build({}, "--example", "native")
+    build(FOR_SIZE, "--lib", "--target", "wasm32-wasip1")
+    with (
+        runner_with(TOP / "target" / "guests" / "thumbnail.wasm") as shipped,
+        runner_with(OUT / "wasm32-wasip1" / "release" / "thumbnail.wasm") as small,
+    ):
+        print(f"milliseconds for a picture, medians of {ROUNDS}")
+        for picture in sorted((TOP / "target" / "photographs").iterdir()):
+            rounds = [(native_ms(picture), job_ms(shipped, picture), job_ms(small, picture)) for _ in range(ROUNDS)]
+            line = [f"native {statistics.median(times[0] for times in rounds):.1f}"]
+            for place, name in enumerate(["as shipped", "for size, without SIMD"], 1):
+                ratio = statistics.median(times[place] / times[0] for times in rounds)
+                line.append(f"{name} {statistics.median(times[place] for times in rounds):.1f} ({ratio:.2f} times)")
+            print(f"{picture.name}: " + "; ".join(line), flush=True)
 
 
 main()

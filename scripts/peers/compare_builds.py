@@ -18,6 +18,8 @@ from processes import Failure, Redis, run
 
 ROUNDS = 5
 NOISE = 0.05
+# The built-in handler of `bench` is a plain program: it would not show what handlers of the SDK cost.
+HANDLER = Path(__file__).resolve().parents[2] / "target" / "guests" / "noop.wasm"
 # Store, part and name in the answer of `hourhand bench`; what it is, and whether more is better.
 FIGURES = [
     ("redis", "throughput", "jobs_per_second", "Redis: jobs run a second", True),
@@ -33,7 +35,7 @@ FIGURES = [
 
 def measure(binary: Path) -> list[float]:
     def bench(*arguments: str) -> dict[str, dict[str, float]]:
-        command = [str(binary), "--json", "bench", *arguments, "--rounds", "1", "--jobs", "100000"]
+        command = [str(binary), "--json", "bench", *arguments, "--rounds", "1", "--jobs", "100000", "--handler", str(HANDLER)]
         return json.loads(run(command, Path.cwd()))
 
     with tempfile.TemporaryDirectory() as folder, Redis(Path(folder) / "redis") as redis:

@@ -149,7 +149,7 @@ class Redis:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def ask(self, *words: str) -> int | str:
-        """A command whose answer is a number or a text."""
+        """A command whose answer is a number or a text; empty for none."""
         parts = [f"*{len(words)}\r\n"] + [f"${len(word.encode())}\r\n{word}\r\n" for word in words]
         self.wire.sendall("".join(parts).encode())
         answer = self.lines.readline().decode().rstrip()
@@ -157,7 +157,7 @@ class Redis:
         if kind == ":":
             return int(rest)
         if kind == "$":
-            return self.lines.read(int(rest) + 2)[:-2].decode()
+            return "" if rest == "-1" else self.lines.read(int(rest) + 2)[:-2].decode()
         raise Failure(f"{words[0]} was answered with {answer or 'nothing'}")
 
     def memory_bytes(self) -> int:

@@ -205,22 +205,20 @@ class Hourhand:
         return runner
 
     def until_settled(self, redis: Redis, runner: Process, count: int, patience_s: float) -> None:
-        """Looks ever more often as the end comes near: each look is a process that takes time from the runner."""
-        begun = time.monotonic()
-        while True:
-            queue, = json.loads(self.ask(redis, "queue", "list", "--json"))["items"]
-            done, took = queue["completed_total"], time.monotonic() - begun
-            if queue["failed_total"]:
-                raise Failure(f"jobs failed: {self.ask(redis, 'job', 'list', '--limit', '1')}")
-            if done == count:
-                break
+        """Reads the counters in Redis every 10 ms, as for the peers."""
+        def total(name: str) -> int:
+            return int(redis.ask("HGET", "hourhand:{0}:totals", f"{self.kind}:{name}") or 0)
+
+        give_up = time.monotonic() + patience_s
+        while (done := total("completed")) < count:
             runner.check()
-            if took > patience_s:
+            if total("failed"):
+                raise Failure(f"jobs failed: {self.ask(redis, 'job', 'list', '--limit', '1')}")
+            if time.monotonic() > give_up:
                 raise Failure(f"{count - done} jobs were left after {patience_s:.0f} s")
-            rest_s = (count - done) * took / done if done else 0.1
-            time.sleep(min(max(rest_s / 2, 0.005), 1))
-        if queue["ready"] or queue["running"]:
-            raise Failure(f"expected {count} completed jobs and nothing else, got {queue}")
+            time.sleep(0.01)
+        if done != count or total("running"):
+            raise Failure(f"expected {count} completed jobs and nothing else, got {self.ask(redis, 'queue', 'list')}")
 
     def work(self, redis: Redis, count: int) -> Run:
         """From before the paused queue is told to resume, which is before the first job, until all are settled."""

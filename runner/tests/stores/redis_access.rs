@@ -145,7 +145,7 @@ async fn a_user_who_may_not_write_all_of_a_job_writes_nothing() {
 const TO_ENQUEUE: &str = "+eval +evalsha +script|load +time +get +set +hget +hmget +hexists +hlen +hset +hdel +hincrby +sadd +scard \
                           +zadd +zrem +zcard +zrange +publish";
 
-/// The first job takes lua/enqueue_lane.lua, the second one lua/enqueue.lua, because it is longer than any before.
+/// The first job takes lua/enqueue_lane.lua, the second one lua/enqueue.lua, because it was accepted earlier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_permission_all_enqueues_into_a_known_queue_have_the_same_answer_and_none_fails_half_done()
 {
@@ -170,9 +170,9 @@ async fn without_a_permission_all_enqueues_into_a_known_queue_have_the_same_answ
             .query(&mut server.client())
             .expect("a user");
         let store = connect(&format!("redis://lacking:pw@127.0.0.1:{}", server.port()));
-        let (mut longer, mut answers) = (job("a"), Vec::new());
-        longer.payload = vec![b'x'; 1_000].into();
-        for jobs in [vec![job("a")], vec![longer], vec![job("a"), job("a")]] {
+        let (mut older, mut answers) = (job("a"), Vec::new());
+        older.age_ms = 1;
+        for jobs in [vec![job("a")], vec![older], vec![job("a"), job("a")]] {
             answers.push(store.enqueue(&jobs).await.map(|taken| taken.len()));
         }
         let stored: usize =

@@ -161,6 +161,13 @@ async fn an_enqueue_whose_reply_was_lost_is_one_job() {
     let with_id = NewJob { id: Some(JobId::new("x").expect("an id")), ..job("b") };
     let enqueued = store.enqueue(&[with_id]).await.expect("sent again by itself");
     assert_eq!(enqueued[0].disposition, Disposition::Created);
+
+    // Jobs of two lanes go to the other script.
+    store.enqueue(&[job("warm"), job("b")]).await.expect("that script is known now");
+    proxy.lose_next_reply();
+    let enqueued = store.enqueue(&[job("c"), job("d")]).await.expect("sent again by itself");
+    let claimed = store.claim(&claim_of("c", "s", 20, 10)).await.expect("claimed").jobs;
+    assert_eq!(claimed.iter().map(|c| &c.job.id).collect::<Vec<_>>(), [&enqueued[0].id]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

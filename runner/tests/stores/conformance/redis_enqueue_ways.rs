@@ -25,9 +25,12 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
         ..a()
     };
     vec![
-        (vec![a()], false),
+        (vec![due(Due::In(900))], true),
+        // Only the second of these is due before all others.
+        (vec![due(Due::In(950))], true),
+        (vec![due(Due::In(990)), due(Due::In(800))], true),
         // Longer than any record before.
-        (vec![NewJob { payload: vec![b'x'; 300].into(), ..a() }], false),
+        (vec![NewJob { payload: vec![b'x'; 300].into(), ..a() }], true),
         (vec![NewJob { payload: b"\0\xff\x1f\r\n"[..].into(), ..a() }], true),
         (vec![with_all.clone(), NewJob { timeout_ms: None, ..with_all.clone() }, with_all], true),
         (vec![NewJob { priority: Priority::Low, traceparent: Some(String::new()), ..a() }], true),
@@ -44,7 +47,7 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
         (vec![NewJob { on_conflict: OnConflict::Reject, ..named("once") }], false),
         (vec![NewJob { on_conflict: OnConflict::Replace, ..named("once") }], false),
         (vec![NewJob { queue: name("a"), ..job("b") }], true),
-        (vec![job("b")], false),
+        (vec![job("b")], true),
         (vec![a(), job("b")], false),
         (vec![a().with_key(Key::Ordering("x"))], false),
         (vec![a().in_batch("b")], false),
@@ -59,6 +62,14 @@ fn calls() -> Vec<(Vec<NewJob>, bool)> {
 /// An answer without the random part of its id.
 fn comparable_answer(answer: &Enqueued) -> Enqueued {
     Enqueued { id: id(answer.id.as_str().split('-').next().expect("a part")), ..answer.clone() }
+}
+
+/// How often runners were signalled.
+fn signals(fixture: &RedisFixture) -> String {
+    let stats: String =
+        redis::cmd("INFO").arg("commandstats").query(&mut fixture.client()).expect("statistics");
+    let (_, calls) = stats.split_once("cmdstat_publish:").expect("a signal");
+    calls.split(',').next().expect("a count").to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -78,5 +89,6 @@ async fn the_short_way_of_an_enqueue_answers_and_writes_what_the_long_way_does()
             .map(|answers| answers.map(|all| all.iter().map(comparable_answer).collect::<Vec<_>>()));
         assert_eq!(answers, wanted, "{jobs:?}");
         assert_eq!(comparable(&one).await, comparable(&other).await, "{jobs:?}");
+        assert_eq!(signals(&one), signals(&other), "{jobs:?}");
     }
 }
