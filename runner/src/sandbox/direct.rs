@@ -26,11 +26,13 @@ const HANDLE: &str = "hourhand:job/handler@0.1.0#handle";
 const AFTER_HANDLE: &str = "cabi_post_hourhand:job/handler@0.1.0#handle";
 const INITIALIZE: &str = "_initialize";
 const REALLOC: &str = "cabi_realloc";
+/// The SDK exports a function with this and the kind as its name.
+const SDK_EXPORT: &str = "the handler of the kind ";
 const MEMORY: &str = "memory";
 /// The sizes of the argument and of the result of the handler.
 const JOB_BYTES: usize = 80;
 const RESULT_BYTES: usize = 40;
-/// The functions of WASI preview 1 that do the same with and without the adapter.
+/// The functions of WASI preview 1 that do the same with and without the adapter, for valid arguments.
 const WASI: [&str; 11] = [
     "args_get",
     "args_sizes_get",
@@ -45,7 +47,8 @@ const WASI: [&str; 11] = [
     "sched_yield",
 ];
 
-/// Whether the core module of a handler can run directly.
+/// Whether the core module of a handler can run directly. Only those of the SDK do: the adapter accepts arguments that
+/// WASI does not allow, such as unaligned addresses, and modules of other tools may rely on that.
 pub(super) fn is_possible(info: &ModuleInfo) -> bool {
     let is_offered = |import: &String| match import.rsplit_once('.') {
         Some((preview1::WASI, name)) => WASI.contains(&name),
@@ -56,7 +59,8 @@ pub(super) fn is_possible(info: &ModuleInfo) -> bool {
     let is_other_name = |export: &String| {
         export.starts_with("cm32p2") || export.starts_with("cabi_post_") && export != AFTER_HANDLE
     };
-    info.imports.iter().all(is_offered)
+    info.exports.iter().any(|export| export.starts_with(SDK_EXPORT))
+        && info.imports.iter().all(is_offered)
         && [HANDLE, REALLOC, MEMORY].iter().all(|name| info.exports.iter().any(|export| export == name))
         && !info.exports.iter().any(is_other_name)
 }

@@ -17,7 +17,7 @@ const PRODUCER_BYTES_MAX: usize = 256;
 /// Core module or component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// A core module, as the target `wasm32-wasip1` makes it. It is wrapped as a component if it needs WASI 0.2.
+    /// A core module, as the target `wasm32-wasip1` makes it. Some are wrapped as components: see `code`.
     Core,
     /// A component. It runs unchanged.
     Component,

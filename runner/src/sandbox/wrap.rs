@@ -11,7 +11,7 @@ use super::{LoadError, Role, sections};
 
 /// Part of the cache keys: change it with the versions of wit-component and the adapter in Cargo.toml, and with
 /// the rule for which modules are wrapped.
-pub(super) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2.12, direct 1";
+pub(super) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2.12, direct 2";
 
 /// Wraps the core module of a handler, or a command that needs WASI 0.2.
 pub(super) fn core_module(bytes: &[u8], info: &ModuleInfo, role: Role) -> Result<Vec<u8>, LoadError> {

@@ -48,6 +48,7 @@ pub struct Guest {
     realloc: Option<Vec<I<'static>>>,
     post_return: Option<Vec<I<'static>>>,
     handlers: Option<String>,
+    is_of_sdk: bool,
     extra_export: Option<String>,
     export: String,
     handle_params: Vec<ValType>,
@@ -77,6 +78,7 @@ pub fn guest(body: impl IntoIterator<Item = I<'static>>) -> Guest {
         realloc: None,
         post_return: None,
         handlers: None,
+        is_of_sdk: true,
         extra_export: None,
         export: "hourhand:job/handler@0.1.0#handle".to_owned(),
         handle_params: vec![ValType::I32],
@@ -168,6 +170,12 @@ impl Guest {
         self
     }
 
+    /// Without the export that marks modules of the SDK, as other tools build it. The runner wraps such a module.
+    pub fn without_sdk(mut self) -> Self {
+        self.is_of_sdk = false;
+        self
+    }
+
     pub fn extra_export(mut self, name: &str) -> Self {
         self.extra_export = Some(name.to_owned());
         self
@@ -245,6 +253,9 @@ impl Guest {
         exports.export("memory", ExportKind::Memory, 0);
         exports.export(&self.export, ExportKind::Func, handle);
         exports.export("cabi_realloc", ExportKind::Func, realloc);
+        if self.is_of_sdk {
+            exports.export("the handler of the kind k", ExportKind::Func, start);
+        }
         if let Some(name) = &self.extra_export {
             exports.export(name, ExportKind::Func, start);
         }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Module, RunReport, Scrub, StopSignal, Tape};
-use wasm_encoder::Instruction as I;
+use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Module, RunReport, Scrub, Stop, StopSignal, Tape};
+use wasm_encoder::{Instruction as I, ValType};
 
 use crate::built;
 use crate::guests::*;
@@ -26,7 +26,7 @@ fn run_taped(module: &Module, job: &GuestJob, tape: Option<Arc<Tape>>) -> (RunRe
 }
 
 #[test]
-fn only_handlers_with_http_or_files_are_wrapped() {
+fn handlers_of_the_sdk_are_wrapped_only_for_http_or_files() {
     // The wrapper has a table of its own.
     for (name, tables) in [("noop", 1), ("reach", 1), ("nonce", 1), ("files", 2), ("fetch", 2)] {
         assert_eq!(sandbox().load(name, &example(name)).expect("loads").build().tables, tables, "{name}");
@@ -83,4 +83,36 @@ fn every_end_and_all_output_is_the_same_both_ways() {
         let [direct, wrapped] = both_ways(&guest.build());
         same_both_ways(&direct, &wrapped, &job("x"));
     }
+}
+
+#[test]
+fn a_module_of_another_tool_may_pass_what_only_the_adapter_accepts() {
+    for (clock, address) in [(0, 604), (9, 600)] {
+        let call = vec![I::I32Const(clock), I::I64Const(0), I::I32Const(address), I::Call(0), I::Drop];
+        let module = guest([call, ok(0, 0)].concat())
+            .wasi("clock_time_get", &[ValType::I32, ValType::I64, ValType::I32]);
+        assert_eq!(load(&module).build().tables, 0, "as a module of the SDK it runs directly");
+        let (report, _) = run_taped(&load(&module.without_sdk()), &job(""), None);
+        assert_eq!(report.end, RunEnd::Completed("".into()));
+    }
+}
+
+#[test]
+fn one_large_print_can_be_stopped() {
+    let list = [put(0, 0), put(4, 32 << 20)].concat();
+    let call = [1, RESULT, 1, TEXT].map(I::I32Const).into_iter().chain([I::Call(0), I::Drop]).collect();
+    let module =
+        load(&guest([list, call, ok(0, 0)].concat()).pages(600).wasi("fd_write", &[ValType::I32; 4]));
+    let (sandbox, limits) = (sandbox(), limits(20_000));
+    let (stop, log) = (StopSignal::new(), Arc::new(JobLog::new(1_000)));
+    let run = sandbox.run(&module, job(""), &limits, stop.clone(), Arc::clone(&log));
+    // On the same thread, so only while the print lets others run.
+    let cancel = async {
+        while log.version() == 0 {
+            tokio::task::yield_now().await;
+        }
+        stop.stop(Stop::Cancel);
+    };
+    let (report, ()) = in_a_guest_runtime(async { tokio::join!(run, cancel) });
+    assert_eq!(report.end, RunEnd::Cancelled);
 }

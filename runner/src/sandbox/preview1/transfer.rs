@@ -60,6 +60,8 @@ impl Transfer {
             if moved < piece || matches!(self, Self::Read | Self::ReadAt(_)) {
                 break;
             }
+            // Writes to the log never wait. Without this, neither other jobs nor a stop would get the thread.
+            tokio::task::yield_now().await;
         }
         put(bytes, entry, start)?;
         put(bytes, entry + 4, length)?;
