@@ -13,7 +13,7 @@
 
 local order, bytes = tonumber(ARGV[2]), tonumber(ARGV[3])
 local sequence = redis.call('GET', SEQ)
-local raised = not (sequence and tonumber(sequence) and tonumber(sequence) >= order) and order > 0
+local raised = (tonumber(sequence or '0') or 0) < order
 if raised then
   found('sequence', 'seq', (sequence or 'nothing') .. ' is behind the last order in use, ' .. digits(order), 'raised to it')
 end

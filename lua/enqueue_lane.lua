@@ -25,7 +25,7 @@ end
 local meta, sequence = call('HMGET', META, 'record_max', 'lookalikes'), tonumber(call('GET', SEQ) or '0')
 local record_max, first_id = tonumber(meta[1] or '0') or 0, 5 + 3 * count
 -- A generated id may be taken if chosen ones look the same.
-if not sequence or meta[2] and #ARGV - first_id + 1 < 2 * count then
+if not sequence or sequence < 0 or meta[2] and #ARGV - first_id + 1 < 2 * count then
   return nil
 end
 
@@ -58,6 +58,10 @@ end
 
 local ids = IDS and { unpack(ARGV, first_id) }
 if ids then
+  -- enqueue.lua needs it for an id that is taken.
+  if not redis.acl_check_cmd('HGET', IDS, '0') then
+    return nil
+  end
   local fields = {}
   for i = 2, #ids, 2 do
     fields[i / 2], ids[i] = ids[i - 1], entries[2 * ids[i]]

@@ -58,7 +58,7 @@ end
 local function sequence_read()
   local text = redis.pcall('GET', SEQ)
   local sequence = tonumber(type(text) == 'table' and 'none' or text or '0')
-  if not sequence then
+  if not sequence or sequence < 0 then
     error({ err = 'HOURHAND_WRONGTYPE ' .. SEQ .. ' is not ours: expected a number' })
   end
   return sequence

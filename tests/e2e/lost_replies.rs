@@ -61,19 +61,19 @@ pub fn run_at(here: &Hourhand, port: u16, args: &[&str]) -> Output {
 
 #[test]
 fn an_enqueue_without_a_reply_may_have_been_taken() {
-    let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &[]);
-    let port = losing(redis.port(), "-- enqueue: enqueues");
-    check(&run_at(&here, port, &["enqueue", "k"]), 5, "the job may or may not have been enqueued");
-    assert_eq!(here.json(&["stats"])["queues"][0]["enqueued_total"], 1, "it was taken, once");
-    let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &[]);
-    let port = losing(redis.port(), "-- enqueue: enqueues");
-    check(
-        &run_at(&here, port, &["enqueue", "k", "--id", "x"]),
-        5,
-        "x may or may not have been enqueued: its id makes",
-    );
+    let (without_id, with_id) =
+        ("the job may or may not have been enqueued", "x may or may not have been enqueued: its id makes");
+    for (script, flags, message) in [
+        ("-- enqueue_lane: ", &[][..], without_id),
+        ("-- enqueue_lane: ", &["--id", "x"], with_id),
+        ("-- enqueue: ", &["--ordering-key", "a"], without_id),
+        ("-- enqueue: ", &["--ordering-key", "a", "--id", "x"], with_id),
+    ] {
+        let redis = RedisServer::start();
+        let here = Hourhand::new(&redis.url(), &[]);
+        check(&run_at(&here, losing(redis.port(), script), &[&["enqueue", "k"], flags].concat()), 5, message);
+        assert_eq!(here.json(&["stats"])["queues"][0]["enqueued_total"], 1, "it was taken, once: {flags:?}");
+    }
 }
 
 #[test]

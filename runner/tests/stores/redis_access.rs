@@ -179,6 +179,10 @@ async fn without_a_permission_all_enqueues_into_a_known_queue_have_the_same_answ
             redis::cmd("HLEN").arg("faults:{0}:jobs").query(&mut server.client()).expect("jobs");
         assert_eq!(stored, 1 + answers.iter().flatten().sum::<usize>(), "{missing}: {answers:?}");
         assert!(answers.iter().all(|answer| answer.is_ok() == answers[0].is_ok()), "{missing}: {answers:?}");
+        let mut named = [job("a")];
+        named[0].id = "mine".parse().ok();
+        let (first, repeat) = (store.enqueue(&named).await, store.enqueue(&named).await);
+        assert_eq!(first.is_ok(), repeat.is_ok(), "{missing}: {first:?}, then {repeat:?}");
         refused.extend(answers[0].is_err().then_some(missing));
     }
     assert!(
