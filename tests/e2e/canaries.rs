@@ -117,9 +117,11 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
         };
         web.seen().iter().any(|seen| is_it(&seen.body)).then_some(())
     });
+    followed();
     enqueue(&here, "later", 50, &json!({}));
     here.counts("versioned", "all jobs complete", LONG, |q| q["completed"] == 350);
-    assert_eq!(versions_of(&here, "later-7"), [stable], "the candidate gets no more");
+    let retried = here.all_jobs(&["--queue", "versioned"]).iter().filter(|job| job["attempt"] == 2).count();
+    assert_eq!(retried, on_both, "the candidate gets no more");
 }
 
 fn a_ramp_ends_in_a_promotion_that_survives_a_restart(on: StoreKind) {
