@@ -105,7 +105,8 @@ def main() -> int:
         is_slower = is_slower or told == "SLOWER"
         before, after = (statistics.median(pair[build][place] for pair in seen) for build in (0, 1))
         spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        print(f"{title:<50}{before:>10,.5g}{after:>10,.5g}   {spread} {told}".rstrip())
+        decimals = 3 if before < 100 else 0
+        print(f"{title:<50}{before:>10,.{decimals}f}{after:>10,.{decimals}f}   {spread} {told}".rstrip())
     if rounds < ROUNDS:
         print(f"No verdict: that takes {ROUNDS} rounds.")
     return int(is_slower)
