@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::harness::api::runner_with_api;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::versions::marked;
@@ -84,9 +85,16 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
     let web = Web::start(|_| Reply::status(200));
     let alerts = ["--alert-after", "1s", "--alert-webhook", &web.url("/alerts")].map(str::to_owned);
     let alerts: Vec<&str> = alerts.iter().map(String::as_str).collect();
-    let (one, two) = (here.runner(&alerts), here.runner(&alerts));
+    let runners = [(); 2].map(|()| runner_with_api(&here, &alerts));
+    let wait_for_runners_with_a_canary = |wanted: usize| {
+        eventually(&format!("{wanted} runners give jobs to the candidate"), LONG, || {
+            let pages = runners.iter().map(|(_, api)| api.get("/metrics").text);
+            let with_canary = pages.filter(|page| page.contains("hourhand_canary_share_ratio{"));
+            (with_canary.count() == wanted).then_some(())
+        });
+    };
     here.ok(&["handler", "canary", "versioned", "--percent", "30"]);
-    followed();
+    wait_for_runners_with_a_canary(2);
     // Its only attempt fails on the candidate: the stable version has another one.
     let lines: Vec<String> = (0..300)
         .map(|n| {
@@ -109,7 +117,7 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
     let error = here.job(&retried)["history"].to_string();
     assert!(error.contains("on a candidate: the stable version retries it"), "{error}");
 
-    let logs = one.log() + &two.log();
+    let logs: String = runners.iter().map(|(runner, _)| runner.log()).collect();
     assert_eq!(logs.matches("canary aborted").count(), 1, "{logs}");
     eventually("the webhook is called", LONG, || {
         let is_it = |body: &[u8]| {
@@ -117,7 +125,7 @@ fn a_candidate_that_fails_is_aborted_and_its_jobs_complete_on_the_stable_version
         };
         web.seen().iter().any(|seen| is_it(&seen.body)).then_some(())
     });
-    followed();
+    wait_for_runners_with_a_canary(0);
     enqueue(&here, "later", 50, &json!({}));
     here.counts("versioned", "all jobs complete", LONG, |q| q["completed"] == 350);
     let retried = here.all_jobs(&["--queue", "versioned"]).iter().filter(|job| job["attempt"] == 2).count();

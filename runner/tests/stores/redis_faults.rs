@@ -629,10 +629,13 @@ async fn all_calls_share_two_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sequence_below_zero_is_named_and_no_job_is_written() {
+async fn a_sequence_below_zero_refuses_jobs_until_the_doctor_repairs_it() {
     let server = RedisServer::start();
     redis::cmd("SET").arg("faults:{0}:seq").arg(-1).exec(&mut server.client()).expect("set");
-    let error = connect(&server.url()).enqueue(&[job("a")]).await.expect_err("refused");
+    let store = connect(&server.url());
+    let error = store.enqueue(&[job("a")]).await.expect_err("refused");
     assert!(error.to_string().contains("faults:{0}:seq"), "{error}");
     assert_eq!(redis::cmd("HLEN").arg("faults:{0}:jobs").query(&mut server.client()), Ok(0));
+    store.doctor(true).await.expect("repaired");
+    assert_eq!(store.enqueue(&[job("a")]).await.expect("accepted")[0].disposition, Disposition::Created);
 }
