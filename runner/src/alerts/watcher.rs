@@ -14,7 +14,7 @@ use super::unserved;
 use crate::canary::Event;
 use crate::clock::{Monotonic, monotonic};
 use crate::names::Name;
-use crate::queue::StoreError;
+use crate::queue::{SessionSeen, StoreError};
 use crate::status::{NotReady, READY_FOR, RunnerStatus};
 use crate::store_view::{Seen, StoreView};
 use crate::wire::stats_out::{is_live, serving};
@@ -168,14 +168,19 @@ impl Watcher {
 
     async fn look_at_queues(&mut self, board: &Board, seen: &Seen, now: Monotonic) -> Result<(), StoreError> {
         let found = self.store.late.look(&seen.counts, now);
-        let is_dead = !seen.sessions.iter().any(|session| is_live(session, seen.counts.now_ms));
+        let is_dead = !seen.sessions.iter().any(|session| has_started(session, seen.counts.now_ms));
         if is_dead && self.runner.is_some() {
             // This one is live. If its heartbeats fail, so do its claims.
             return Ok(());
         }
+        let was_dead = board.is_open(&self.key("runners"));
         let open = self.resolve_queues(board, is_dead);
         if is_dead {
             self.report_queues(board, "runners", &found, Some(cause::no_runner()));
+            return Ok(());
+        }
+        if was_dead {
+            // The new runner has until the next look to catch up.
             return Ok(());
         }
         let alone = found.into_iter().filter(|one| !self.store.sharing.contains(&one.queue.queue));
@@ -289,6 +294,11 @@ impl Watcher {
     }
 }
 
+/// Whether a runner is live, and has loaded its modules. Before that, it would seem to have no handler for late jobs.
+fn has_started(session: &SessionSeen, now_ms: u64) -> bool {
+    is_live(session, now_ms) && !session.info.as_ref().is_some_and(|info| info.loading)
+}
+
 /// Sleeps until the next look. If the process has stood still meanwhile, its other loops first catch up: what they have
 /// missed is no reason for an alert.
 async fn rest(mut until: Monotonic, pause: Duration) {
@@ -299,5 +309,19 @@ async fn rest(mut until: Monotonic, pause: Duration) {
             return;
         }
         until = now + pause;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::stats_out::tests::{NOW, session};
+
+    #[test]
+    fn a_runner_that_still_loads_its_modules_has_not_started() {
+        let mut runner = session(&[], 0);
+        assert!(has_started(&runner, NOW));
+        runner.info.as_mut().expect("info").loading = true;
+        assert!(!has_started(&runner, NOW));
     }
 }

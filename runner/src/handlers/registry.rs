@@ -193,6 +193,11 @@ impl Registry {
         // The sender lives as long as `self`.
         let _ = settled.wait_for(|settled| *settled).await;
     }
+
+    /// Whether [`settled`](Self::settled) would return at once.
+    pub(crate) fn is_settled(&self) -> bool {
+        *self.0.shared.settled.borrow()
+    }
 }
 
 impl Drop for Watching {

@@ -69,6 +69,9 @@ pub struct RunnerInfo {
     /// The share of the fleet's work that it takes at most, in percent; `None` without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<u8>,
+    /// Whether it still loads the modules of its start. Earlier versions do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub loading: bool,
 }
 
 /// A candidate that a runner has, by the first 12 hex digits of the hashes.

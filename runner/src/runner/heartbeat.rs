@@ -75,6 +75,7 @@ impl Heartbeat {
             candidates: Vec::new(),
             reports: None,
             share: Some(settings.share).filter(|share| *share < 100),
+            loading: true,
         };
         Self {
             about,
@@ -193,6 +194,8 @@ impl Heartbeat {
             started_ms: self.started_ms.load(SeqCst),
             running: counts.running as u32,
             held: counts.prefetched as u32,
+            // Before the kinds: once it is false, they are all there.
+            loading: !self.next_due.served.registry.is_settled(),
             kinds: self.next_due.served.kinds(),
             stopping: self.shutdown.is_begun(),
             broken: self.next_due.served.broken(),

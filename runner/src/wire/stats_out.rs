@@ -253,6 +253,7 @@ pub(crate) mod tests {
                 candidates: Vec::new(),
                 reports: None,
                 share: None,
+                loading: false,
             }),
             lease_ms: 5_000,
         }

@@ -310,6 +310,7 @@ pub(crate) fn runner() -> hourhand::queue::RunnerInfo {
         candidates: Vec::new(),
         reports: None,
         share: None,
+        loading: false,
     }
 }
 

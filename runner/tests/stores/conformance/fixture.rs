@@ -328,6 +328,7 @@ pub(crate) fn info(session: &SessionId) -> RunnerInfo {
         candidates: Vec::new(),
         reports: None,
         share: None,
+        loading: false,
     }
 }
 
