@@ -2,13 +2,14 @@
 -- commit: writes completions together with their effects (rule 12): new jobs, and changes of state.
 --
 -- KEYS  the globals; seven for each lane (see includes/lanes.lua); the due indexes high, normal and low of each
---       lane of the new jobs; each bucket's entries; the once key
+--       lane of the new jobs; each bucket's entries; in a cluster the outbox; the once key
 -- ARGV  seconds for which the answer is kept; lanes; lanes of the new jobs, in the same form; count of buckets,
 --       and for each its name and its limits in entries and bytes (a bucket may come twice, with other limits); count
 --       of policies, and five arguments for each (see includes/finish.lua); count of classes, and for each what its new
 --       jobs share: lane, priority (1 to 3), due time (`+ms` or `@ms`), the record up to the id, the record from after
---       the times to the payload (see enqueue.lua), 1 when their ids contain a record (see includes/name.lua); then for
---       each completion: lane, record id, session, token, policy, its event and that of a conflict (as in settle.lua),
+--       the times to the payload (see enqueue.lua), 1 when their ids contain a record (see includes/name.lua), the
+--       shard to which they go through the outbox or '';
+--       then for each completion: lane, record id, session, token, policy, its event and that of a conflict (as in settle.lua),
 --       result, bucket or 0; count of reads, and key and version of each; count of changes, and key, letter (s set, d
 --       delete, a add) and value of each; count of new jobs, and class, id and payload of each
 -- Returns a string with one letter for each completion: D done, S stale, C conflict. A line follows for each
@@ -36,11 +37,12 @@
 --- @include name
 --- @include state
 --- @include base36
+--- @include outbox
 
 local DELAY_MAX, CONFLICTED = 3155760000000, '\30'
 -- The wait doubles from the second conflict in a row to the eleventh: 20 ms to 10 s, and up to the same again.
 local CONFLICTS_COUNTED, CONFLICT_MS, SPREAD = 10, 10, 7919
-local PER_JOB, PER_CLASS = 3, 6
+local PER_JOB, PER_CLASS = 3, 7
 local LEFT_OUT_NAMED = 5
 local once = KEYS[#KEYS]
 local answered = redis.call('GET', once)
@@ -83,7 +85,7 @@ for i = 1, class_count do
   classes[tostring(i)] = {
     place = place, key = place[tonumber(ARGV[from + 1])], due = due, due_text = digits(due), before = ARGV[from + 3],
     after = '\31' .. base36(NOW_MS) .. '\31' .. base36(due - NOW_MS) .. ARGV[from + 4], numbered = ARGV[from + 5] == '1',
-    prefix = place.queue .. '/',
+    prefix = place.queue .. '/', shard = tonumber(ARGV[from + 6]),
   }
 end
 at = at + 1 + PER_CLASS * class_count
@@ -226,10 +228,14 @@ local function rid_in(class, id)
 end
 
 -- Whether the job with this record id was enqueued by the job `field`, by its metadata (runner/src/effects.rs).
+local metadata = {}
 local function was_enqueued_by(rid, field)
-  local options = string.match(redis.call('HGET', JOBS, rid) or '', '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31([^\31]*)\31')
-  local meta = string.match('\30' .. (options or ''), '\30m([^\30]*)')
-  for _, pair in ipairs(meta and cjson.decode(meta) or {}) do
+  if not metadata[rid] then
+    local options = string.match(redis.call('HGET', JOBS, rid) or '', '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31%w+\31%w*\31([^\31]*)\31')
+    local meta = string.match('\30' .. (options or ''), '\30m([^\30]*)')
+    metadata[rid] = meta and cjson.decode(meta) or {}
+  end
+  for _, pair in ipairs(metadata[rid]) do
     if pair[1] == 'hourhand.parent' and pair[2] == field then
       return true
     end
@@ -287,6 +293,11 @@ local function enqueue(item)
     local other = taken[field] or ((ids[i] or class.numbered) and in_the_way(item, class, id, ids[i]))
     if other then
       left[#left + 1] = field .. ' (' .. other .. ')'
+    elseif class.shard then
+      local letter = (ids[i] == item.rid or was_enqueued_by(item.rid, field)) and 'c' or 'n'
+      local record = class.before .. id .. class.after .. ARGV[from + 2]
+      post(KEYS[#KEYS - 1], class.shard, item.has_posted and letter or string.upper(letter), '', record)
+      taken[field], item.has_posted = 'not ended', true
     else
       taken[field], sequence = 'not ended', sequence + 1
       local rid = string.format('%014.0f', sequence)

@@ -11,8 +11,8 @@
 --       '', the last time without any runner as `from_ms to_ms` or '', how many jobs have places in gates,
 --       the version of the canaries }. The first list has every session that is registered or has a lease, the second
 --       this session's recalls. Paused queues and indexes with foreign data are skipped, as in a claim.
--- Error HOURHAND_LAYOUT with the number of the data's layout, when that is higher. Then nothing is written. A
---       lower number is raised.
+-- Error HOURHAND_LAYOUT with the number of the data's layout, when that is higher. Then nothing is written. Data
+--       without a number gets 1.
 --
 -- The beat of a registered session counts up here and with each claim that takes jobs. If it is lower than the runner
 -- knows, the store has lost data. Then it does not count up, so that a lost answer hides nothing. A first beat is the
@@ -38,8 +38,8 @@ if before then
 end
 local number = sequence_read() + 1
 hset(SESSIONS, session, digits(beat) .. ' ' .. digits(NOW_MS) .. '\31' .. info)
-if laid_out < layout then
-  hset(META, 'layout', digits(layout))
+if laid_out < 1 then
+  hset(META, 'layout', '1')
 end
 -- The rule is that of runner/src/queue/schedules.rs (`away_after`).
 local lived, away = tonumber(meta[4] or ''), meta[5] or ''

@@ -41,6 +41,7 @@ mod queue;
 mod run;
 mod runner;
 mod secret;
+mod shards;
 mod show;
 mod spool;
 mod state;
@@ -66,6 +67,7 @@ use output::{complain, explain};
 use plan::PlanArgs;
 use queue::QueueCommand;
 use runner::RunnerCommand;
+use shards::ShardsCommand;
 use spool::SpoolCommand;
 use state::StateCommand;
 use token::TokenCommand;
@@ -134,6 +136,9 @@ enum Command {
     /// List, show, pause, resume or purge queues
     #[command(subcommand)]
     Queue(QueueCommand),
+    /// Spread queues over the nodes of a Redis Cluster, or list the shards
+    #[command(subcommand)]
+    Shards(ShardsCommand),
     /// List, count, retry or delete dead letters
     #[command(subcommand)]
     Dead(DeadCommand),
@@ -246,6 +251,7 @@ fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
         Command::Cron(command) => finish(cron::run(context, command)),
         Command::Spool(command) => finish(spool::run(context, command)),
         Command::Job(command) => finish(job::run(context, command)),
+        Command::Shards(command) => finish(shards::run(context, command)),
         Command::Queue(command) => finish(queue::run(context, command)),
         Command::Dead(command) => finish(dead::run(context, command)),
         Command::State(command) => finish(state::run(context, command)),

@@ -52,6 +52,7 @@ pub mod canaries;
 mod change;
 pub(crate) mod checks;
 mod claim;
+pub(crate) mod continuity;
 pub mod copy;
 pub(crate) mod counts;
 mod enqueued;
@@ -88,7 +89,7 @@ pub(crate) fn unused() -> std::sync::Arc<dyn Store> {
 /// What holds the jobs of one namespace.
 ///
 /// Every call has a deadline and may fail with [`StoreError`]. Every call is atomic: it does all of what its method
-/// says, or nothing.
+/// says, or nothing. With [shards](redis::ClusterStore), that holds for the part of a call in each shard.
 ///
 /// The methods are in smaller traits, one for each file of a store. To call them, a program imports `Store` alone: a
 /// `dyn Store` has the methods of all, and both stores deref to it.
@@ -275,6 +276,9 @@ pub trait HandlerState: Send + Sync {
     /// Up to [`STATE_ENTRIES_MAX`](crate::effects::STATE_ENTRIES_MAX) entries of a bucket, as they are at one moment.
     /// An unknown bucket is empty.
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError>;
+
+    /// Says that jobs of this kind may use state. A store with shards runs them in the one that has the state.
+    fn expect_state(&self, _kind: &Name) {}
 
     /// A page of the buckets that hold anything, in order of name.
     async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError>;

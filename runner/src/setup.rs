@@ -9,7 +9,7 @@ use anyhow::Context;
 use crate::client::{Spool, SpoolOptions};
 use crate::config::{Problems, SpoolSettings, StoreSettings};
 use crate::handlers::manifest::{Operator, OperatorSettings};
-use crate::queue::redis::{RedisOptions, RedisStore};
+use crate::queue::redis::{ClusterStore, RedisOptions, RedisStore, is_cluster};
 use crate::queue::sqlite::{SqliteOptions, SqliteStore};
 use crate::queue::{Store, StoreError};
 
@@ -30,16 +30,33 @@ pub fn open_again(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError
     open(settings, true)
 }
 
+/// The same store with what only a Redis Cluster has; `None` for any other store.
+///
+/// # Errors
+/// As [`open_store`].
+pub(crate) fn open_cluster(settings: &StoreSettings) -> Result<Option<ClusterStore>, StoreError> {
+    let url = settings.url.expose();
+    is_cluster(url)
+        .then(|| ClusterStore::connect(url, &settings.namespace, redis_options(settings)))
+        .transpose()
+}
+
+fn redis_options(settings: &StoreSettings) -> RedisOptions {
+    RedisOptions {
+        wait_replicas: settings.wait_replicas,
+        id_memory: settings.id_memory,
+        lease: settings.lease,
+        ..RedisOptions::default()
+    }
+}
+
 fn open(settings: &StoreSettings, is_second: bool) -> Result<Arc<dyn Store>, StoreError> {
     let (url, namespace) = (&settings.url, &settings.namespace);
     let Some(file) = url.file() else {
-        let options = RedisOptions {
-            is_second,
-            wait_replicas: settings.wait_replicas,
-            id_memory: settings.id_memory,
-            lease: settings.lease,
-            ..RedisOptions::default()
-        };
+        let options = RedisOptions { is_second, ..redis_options(settings) };
+        if is_cluster(url.expose()) {
+            return Ok(Arc::new(ClusterStore::connect(url.expose(), namespace, options)?));
+        }
         return Ok(Arc::new(RedisStore::connect(url.expose(), namespace, options)?));
     };
     let options = SqliteOptions {

@@ -92,25 +92,46 @@ struct CopyOut {
 /// Runs `store`.
 pub(super) async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCode, CliError> {
     let StoreCommand::Copy(args) = command;
-    let (from, to) = open(context, args).await?;
-    let Some((mut source, line)) = copy::begin(&*from, &*to).await? else {
+    let stores = open(context, args).await?;
+    let (mut done, mut watched) = (CopyOut::default(), None);
+    for part in &stores.parts {
+        done = copy_part(context, args, &stores, &**part, &mut watched, done).await?;
+    }
+    say(context, &done);
+    Ok(ExitCode::Done)
+}
+
+/// Copies one part of the source, and adds to what is `done`. The first part starts to watch for runners.
+async fn copy_part(
+    context: &mut Context,
+    args: &CopyArgs,
+    stores: &Stores,
+    from: &dyn Store,
+    watched: &mut Option<RunnerWatch>,
+    done: CopyOut,
+) -> Result<CopyOut, CliError> {
+    let (whole, to, is_first) = (&*stores.from, &*stores.to, watched.is_none());
+    let Some((mut source, line)) = copy::begin(from, to).await? else {
         return Err(CliError::usage("--from and --to name the same store"));
     };
-    let watched = RunnerWatch::start(&*from).await?.wait(&*from).await?;
-    let expected = jobs_of(&*from).await?;
+    let watched = match watched {
+        Some(watched) => watched,
+        None => watched.insert(RunnerWatch::start(whole).await?.wait(whole).await?),
+    };
+    let expected = jobs_of(from).await?;
     source.last = from.export_source().await?.last;
     let begun_us = to.counts_of(Counted::None).await?.now_ms * 1_000;
-    let (done, seen) = (CopyOut::default(), HashSet::new());
+    let seen = HashSet::new();
     let mut copy =
-        Copy { to: &*to, source: &source, begun_us, done, seen, said: monotonic(), journals: args.journals };
-    let copied = copy.all(&*from).await;
+        Copy { to, source: &source, begun_us, done, seen, said: monotonic(), journals: args.journals };
+    let copied = copy.all(from).await;
     copied.map_err(|error| {
         CliError::from(error).and(&format!(
             "{} jobs were copied before that; run the same command again for the rest",
             copy.done.copied
         ))
     })?;
-    watched.check_again(&*from).await?;
+    watched.check_again(whole).await?;
     let seen = copy.seen.len() as u64;
     if seen < expected {
         say(context, &copy.done);
@@ -120,17 +141,24 @@ pub(super) async fn run(context: &mut Context, command: &StoreCommand) -> Result
             expected - seen
         )));
     }
-    copy.cancel_gone(&line).await?;
-    copy.bring_tokens(&*from, &line).await?;
-    copy.bring_schedules(&*from, &line).await?;
-    bring_canaries(&*from, &*to).await?;
+    copy.cancel_gone(&line, Some(whole).filter(|_| !is_first)).await?;
+    if is_first {
+        copy.done.queues = whole.counts().await?.queues.len() as u64;
+        copy.bring_tokens(from, &line).await?;
+        copy.bring_schedules(from, &line).await?;
+        bring_canaries(from, to).await?;
+    }
     to.import_done(&source).await?;
-    say(context, &copy.done);
-    Ok(ExitCode::Done)
+    Ok(copy.done)
 }
 
 /// Source and target.
-type Stores = (Arc<dyn Store>, Arc<dyn Store>);
+struct Stores {
+    from: Arc<dyn Store>,
+    /// The shards of the source, or the source itself. Each has its own sequence, so it is copied by itself.
+    parts: Vec<Arc<dyn Store>>,
+    to: Arc<dyn Store>,
+}
 
 async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
     let (from, to) = StoreSettings::pair(&context.layers, &args.from, &args.to)?;
@@ -138,8 +166,13 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
         return Err(StoreError::Unreachable(format!("{}: no such file", file.display())).into());
     }
     let source = setup::open_store(&from)?;
+    let parts = match setup::open_cluster(&from)? {
+        Some(cluster) => cluster.parts().await?,
+        None => vec![source.clone()],
+    };
     // Without --namespace an empty store is fine: it may be an outbox that is copied every hour.
     if context.layers.find("namespace").is_some_and(|found| found.origin == "--namespace")
+        && parts.len() == 1
         && is_empty(&*source).await?
     {
         return Err(CliError::not_found(format!(
@@ -147,7 +180,7 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
             source.address()
         )));
     }
-    Ok((source, open_or_create(&to)?))
+    Ok(Stores { from: source, parts, to: open_or_create(&to)? })
 }
 
 /// Whether nothing was ever in this namespace. Most likely its name is mistyped.
@@ -360,8 +393,8 @@ impl Copy<'_> {
     }
 
     /// Cancels waiting jobs of an earlier copy that have finished and left the source since. If a runner works on the
-    /// target, it does nothing.
-    async fn cancel_gone(&mut self, line: &Line) -> Result<(), CliError> {
+    /// target, it does nothing. Jobs that have left a shard may be in another one of the `whole` source.
+    async fn cancel_gone(&mut self, line: &Line, whole: Option<&dyn Store>) -> Result<(), CliError> {
         let back = self.source.back.as_ref();
         if !line.has_brought() && back.is_none() || has_live_runner(self.to).await? {
             return Ok(());
@@ -382,7 +415,16 @@ impl Copy<'_> {
                 let record = in_source(job.record).filter(|_| in_source(job.place).is_some());
                 record.is_some_and(|record| !self.seen.contains(&record))
             };
-            let gone: Vec<JobRef> = waiting.filter(|job| is_gone(job)).map(|job| job.reference()).collect();
+            let mut gone: Vec<JobRef> = Vec::new();
+            for left in waiting.filter(|job| is_gone(job)) {
+                let found = match whole {
+                    Some(whole) => whole.find(Some(&left.job.queue), &left.job.id).await?,
+                    None => Vec::new(),
+                };
+                if found.iter().all(|view| view.job.enqueued_ms != left.job.enqueued_ms) {
+                    gone.push(left.reference());
+                }
+            }
             let verdicts = self.to.cancel(&gone, Retention::FINISHED).await?;
             self.done.gone += verdicts.iter().filter(|verdict| **verdict == Verdict::Done).count() as u64;
             match page.cursor {
@@ -457,7 +499,7 @@ impl Copy<'_> {
             // Counted when it is copied as a dead letter.
             (Exported::Job(_), Imported::Doubtful) => {}
             (Exported::Id(_), answer) => done.remembered_ids += u64::from(answer == Imported::Copied),
-            (Exported::Queue(_), _) => done.queues += 1,
+            (Exported::Queue(_), _) => {}
             (Exported::State(_), answer) => {
                 done.state += u64::from(matches!(answer, Imported::Copied | Imported::Renewed));
             }

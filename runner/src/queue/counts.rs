@@ -77,6 +77,26 @@ impl QueueCounts {
         }
     }
 
+    /// Adds the counts of the same queue in another shard.
+    pub(super) fn add(&mut self, other: &Self) {
+        other.kinds.iter().for_each(|kind| self.add_kind(kind));
+        self.kinds.sort_unstable();
+        self.oldest_due_ms = self.oldest_due_ms.into_iter().chain(other.oldest_due_ms).min();
+        self.paused |= other.paused;
+        self.scheduled += other.scheduled;
+        self.ready += other.ready;
+        self.blocked += other.blocked;
+        self.overdue += other.overdue;
+        self.running += other.running;
+        self.dead += other.dead;
+        self.completed += other.completed;
+        self.cancelled += other.cancelled;
+        self.enqueued_total += other.enqueued_total;
+        self.completed_total += other.completed_total;
+        self.failed_total += other.failed_total;
+        self.dead_dropped_total += other.dead_dropped_total;
+    }
+
     /// The totals, in the order of [`ExportedQueue::totals`](super::copy::ExportedQueue::totals).
     pub(crate) fn totals(&self) -> [u64; 4] {
         [self.enqueued_total, self.completed_total, self.failed_total, self.dead_dropped_total]

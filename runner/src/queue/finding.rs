@@ -63,7 +63,7 @@ pub const CHECKS: [&str; 26] = [
 ];
 
 /// The checks of the server, or of the file and its disk.
-pub const SERVER_CHECKS: [&str; 19] = [
+pub const SERVER_CHECKS: [&str; 20] = [
     "access",        // what this user may not do
     "aof-rewrite",   // the append-only file is never rewritten, or all the time
     "claim-latency", // claims take long
@@ -81,6 +81,7 @@ pub const SERVER_CHECKS: [&str; 19] = [
     "replica",       // it is a copy of another server
     "replication",   // its own copies are not what it waits for
     "round-trip",    // calls take long
+    "shards",        // what is wrong between the shards of a cluster
     "smoke",         // a job that was to show that jobs run did not
     "unserved",      // jobs are due, and nothing starts them
 ];

@@ -12,7 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use self::address::Address;
-use self::cluster_address::is_cluster;
+pub(crate) use self::cluster_address::is_cluster;
 use self::connection::{Repeat, SharedConnection, Target};
 use self::keys::Keys;
 use self::primary::Finder;
@@ -21,6 +21,8 @@ use self::reply::text;
 pub use self::scripts::ScriptEdit;
 use self::scripts::Scripts;
 use self::sentinel_address::is_sentinel;
+use self::shards::Guard;
+pub use self::shards::{ClusterStore, SHARDS_MAX, ShardSeen, Sharding};
 use crate::clock::Monotonic;
 use crate::names::Name;
 use crate::queue::checks::random_text;
@@ -69,6 +71,7 @@ mod schedules;
 mod scripts;
 mod sentinel_address;
 mod settle;
+mod shards;
 mod slot;
 mod state;
 mod stream;
@@ -137,6 +140,8 @@ pub struct RedisStore {
     id_memory: IdMemory,
     lease: Option<Duration>,
     with_keys: Arc<LanesWithKeys>,
+    /// What scripts that create jobs check first, in one of several shards.
+    guard: Option<Arc<Guard>>,
     /// Whether claims tell what they leave.
     tells_heads: Arc<AtomicBool>,
     /// How far the current round of pruning is.
@@ -150,14 +155,14 @@ pub struct RedisStore {
 /// # Errors
 /// What is wrong with the URL. The message has no part of it.
 pub fn check_url(url: &str) -> Result<(), &'static str> {
-    target_of(url).map(drop)
+    target_of(url, 0).map(drop)
 }
 
 /// How to reach the server of a URL, and its name for people.
 ///
 /// # Errors
 /// What is wrong with the URL. The message has no part of it.
-fn target_of(url: &str) -> Result<(Target, String), &'static str> {
+fn target_of(url: &str, shard: usize) -> Result<(Target, String), &'static str> {
     let guides = if is_sentinel(url) {
         sentinel_address::read(url)?
     } else if is_cluster(url) {
@@ -167,23 +172,40 @@ fn target_of(url: &str) -> Result<(Target, String), &'static str> {
         return Ok((Target::One(Arc::new(primary::kept_alive(info))), place));
     };
     let place = guides.place.clone();
-    Ok((Target::Found(Arc::new(Finder::new(guides))), place))
+    Ok((Target::Found(Arc::new(Finder::new(guides, shard))), place))
+}
+
+fn load_scripts(options: &RedisOptions) -> Result<Scripts, StoreError> {
+    Scripts::load(&options.script_edits)
+        .map_err(|error| StoreError::Invalid(format!("broken scripts: {error}")))
 }
 
 impl RedisStore {
     /// A store at `redis://` or `rediss://[user][:password@]host[:port][/database]`, or at the primary of some
     /// sentinels: `redis+sentinel://[user:password@]host[:port][,host[:port]…]/master-name[/database]`, or in a cluster:
     /// `redis+cluster://[user:password@]host[:port][,host[:port]…]`. It connects at its first use, and again after a
-    /// failure, so Redis need not run yet.
+    /// failure, so Redis need not run yet. A namespace with shards needs a [`ClusterStore`].
     ///
     /// # Errors
     /// [`StoreError::Invalid`] when the URL is invalid. The message never has the password.
     pub fn connect(url: &str, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
-        let (target, place) =
-            target_of(url).map_err(|problem| StoreError::Invalid(format!("invalid Redis URL: {problem}")))?;
-        let scripts = Scripts::load(&options.script_edits)
-            .map_err(|error| StoreError::Invalid(format!("broken scripts: {error}")))?;
-        let keys = Arc::new(Keys::new(namespace, is_cluster(url)));
+        Self::open(url, namespace, &options, Arc::new(load_scripts(&options)?), None)
+    }
+
+    /// The same, or one `shard` of the namespace, which needs [guarded](Scripts::guarded) scripts.
+    fn open(
+        url: &str,
+        namespace: &Name,
+        options: &RedisOptions,
+        scripts: Arc<Scripts>,
+        shard: Option<usize>,
+    ) -> Result<Self, StoreError> {
+        let (target, mut place) = target_of(url, shard.unwrap_or(0))
+            .map_err(|problem| StoreError::Invalid(format!("invalid Redis URL: {problem}")))?;
+        if let Some(shard @ 1..) = shard {
+            place = format!("{place} (shard {shard})");
+        }
+        let keys = Arc::new(Keys::new(namespace, is_cluster(url), shard));
         let connection = SharedConnection::new(
             target,
             place,
@@ -197,12 +219,13 @@ impl RedisStore {
             heartbeats: Arc::new(connection.beside()),
             connection: Arc::new(connection),
             keys,
-            scripts: Arc::new(scripts),
+            scripts,
             namespace: namespace.clone(),
             names_within: options.names_within,
             id_memory: options.id_memory,
             lease: options.lease,
             with_keys: Arc::default(),
+            guard: shard.map(|_| Arc::new(Guard::open())),
             tells_heads: Arc::default(),
             prune_round: Arc::default(),
             journals_pruned: Arc::default(),

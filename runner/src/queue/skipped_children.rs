@@ -31,6 +31,13 @@ pub(super) fn text(skipped: &[(JobRef, State)]) -> String {
     format!("not enqueued, because another job has the id: {}{more}", named.join(", "))
 }
 
+/// Logs jobs that were skipped when they came from another shard, each as `queue/id`.
+pub(super) fn log_arrived(skipped: &[&str]) {
+    let Some(unsaid) = SAID.lock().admit(monotonic()) else { return };
+    let named = skipped[..skipped.len().min(NAMED)].join(", ");
+    tracing::info!(jobs = skipped.len(), unsaid, "not enqueued, because another job has the id: {named}");
+}
+
 /// Logs the text.
 pub(super) fn log(settlement: &Settlement, text: &str) {
     let Some(unsaid) = SAID.lock().admit(monotonic()) else { return };

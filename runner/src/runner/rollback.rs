@@ -11,11 +11,8 @@ use tokio::sync::{RwLock, RwLockReadGuard};
 use super::InFlight;
 use crate::loop_monitor::MonitoredLoop;
 use crate::queue::batch::calls;
+use crate::queue::continuity::{Continuity, RollbackDetector, Watermark};
 use crate::queue::{ClaimedJob, Offered, Pulse, Store, StoreError};
-
-mod detector;
-
-use detector::{Continuity, RollbackDetector, Watermark};
 
 #[derive(Default)]
 pub(super) struct RollbackGuard {

@@ -8,7 +8,7 @@ const ONE_USER: &str = "user and password stand once, before the first host, and
 const HOSTS_FORM: &str = "expected only hosts with their ports, separated by commas";
 
 /// Whether a URL names the nodes of a cluster.
-pub(super) fn is_cluster(url: &str) -> bool {
+pub(crate) fn is_cluster(url: &str) -> bool {
     scheme_of(url).is_some()
 }
 

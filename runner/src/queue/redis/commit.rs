@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, HashMap};
 
 use redis::Value;
 
-use super::RedisStore;
 use super::connection::Repeat;
 use super::enqueue::{due_text, meta_text};
 use super::lanes::{Lanes, push_lanes};
 use super::record::{Head, rid_text};
 use super::reply::text as reply_text;
 use super::settle::{ONCE_SECONDS, Policies, SCRIPT_BYTES_MAX, read_settled};
+use super::{Guard, RedisStore};
 use crate::effects::{Effects, StateChange, StateEffects};
 use crate::job::{NewJob, Priority};
 use crate::names::{JobId, Name};
@@ -78,9 +78,13 @@ impl RedisStore {
         let mut keys = self.lane_keys(&lanes).await;
         keys.extend(places.list.iter().flat_map(|lane| self.keys.due(lane).into_iter().take(3)));
         keys.extend(named.iter().map(|((bucket, ..), _)| self.keys.state(bucket)));
+        if self.guard.is_some() {
+            let [_, outbox, _] = self.keys.of_shards();
+            keys.push(outbox);
+        }
         keys.push(self.keys.once(&random_text(20)?));
 
-        let (mut policies, mut classes) = (Policies::default(), Classes::new(&places));
+        let (mut policies, mut classes) = (Policies::default(), Classes::new(&places, self.guard.as_deref()));
         let mut items = Vec::new();
         for settlement in settlements {
             let policy = policies.place(settlement.retention, settlement.id_memory);
@@ -101,6 +105,10 @@ impl RedisStore {
         args.push(classes.known.len().to_string().into());
         args.extend(classes.args);
         args.extend(items);
+        if let Some(guard) = &self.guard {
+            keys.extend(Guard::keys(&self.keys));
+            args.push(guard.argument().to_vec());
+        }
         let reply = self.connection.script(&self.scripts.commit, &keys, &args, Repeat::Once).await?;
         let reply = reply_text(reply)?;
         let mut lines = reply.lines();
@@ -194,13 +202,14 @@ pub(super) fn record_parts(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
 /// The common parts of new jobs, which are usually the same for a whole call. They are sent and assembled once.
 struct Classes<'a> {
     lanes: &'a Lanes,
-    known: HashMap<[Vec<u8>; 6], usize>,
+    guard: Option<&'a Guard>,
+    known: HashMap<[Vec<u8>; 7], usize>,
     args: Vec<Vec<u8>>,
 }
 
 impl<'a> Classes<'a> {
-    fn new(lanes: &'a Lanes) -> Self {
-        Self { lanes, known: HashMap::new(), args: Vec::new() }
+    fn new(lanes: &'a Lanes, guard: Option<&'a Guard>) -> Self {
+        Self { lanes, guard, known: HashMap::new(), args: Vec::new() }
     }
 
     /// The number of a job's class, from 1. Adds the class if it is new.
@@ -209,7 +218,17 @@ impl<'a> Classes<'a> {
         let part = part_number(job.priority);
         let (before, after) = record_parts(job);
         let numbered = if named_record(id).is_some() { "1" } else { "" };
-        let class = [lane.to_string().into(), part.into(), due_text(job.due), before, after, numbered.into()];
+        let shard = self.guard.and_then(|guard| guard.posted_to(&job.queue, id));
+        let shard = shard.map(|shard| shard.to_string()).unwrap_or_default();
+        let class = [
+            lane.to_string().into(),
+            part.into(),
+            due_text(job.due),
+            before,
+            after,
+            numbered.into(),
+            shard.into(),
+        ];
         let next = self.known.len() + 1;
         *self.known.entry(class).or_insert_with_key(|class| {
             self.args.extend(class.iter().cloned());

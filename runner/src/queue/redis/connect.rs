@@ -6,6 +6,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, ConnectionInfo, RedisConnectionInfo};
 
 use super::errors::{SUPPORTED, refusal, store_error};
+use super::keys::Keys;
 use super::layout;
 use super::login::{Answer, LoggedIn, log_in};
 use super::traffic::Traffic;
@@ -46,17 +47,17 @@ async fn multiplexed(logged_in: LoggedIn, place: &str) -> Result<Connected, Stor
     Ok((connection, logged_in.traffic))
 }
 
-/// A connection to a server that can run the scripts and has data of a known layout. `meta` is the key with the layout.
+/// A connection to a server that can run the scripts and has data of a known layout.
 ///
 /// # Errors
 /// When the server is unavailable or unfit. This check comes before the scripts, which would fail one by one.
 pub(super) async fn dial(
     server: &ConnectionInfo,
-    meta: &str,
+    keys: &Keys,
     place: &str,
     opening: &Arc<Traffic>,
 ) -> Result<Connected, StoreError> {
-    multiplexed(dial_lone(server, meta, place, opening).await?, place).await
+    multiplexed(dial_lone(server, keys, place, opening).await?, place).await
 }
 
 /// Does the same as [`dial`], for a single caller.
@@ -65,12 +66,12 @@ pub(super) async fn dial(
 /// As [`dial`].
 pub(super) async fn dial_lone(
     server: &ConnectionInfo,
-    meta: &str,
+    keys: &Keys,
     place: &str,
     opening: &Arc<Traffic>,
 ) -> Result<LoggedIn, StoreError> {
-    let logged_in = log_in(server, place, opening, &[info("server"), layout::question(meta)]).await?;
-    check(&logged_in, place, false)?;
+    let logged_in = log_in(server, place, opening, &[info("server"), layout::question(keys)]).await?;
+    check(&logged_in, keys, place, false)?;
     Ok(logged_in)
 }
 
@@ -80,17 +81,17 @@ pub(super) async fn dial_lone(
 /// As [`dial`], and [`StoreError::NotReady`] when it is a replica.
 pub(super) async fn dial_primary(
     server: &ConnectionInfo,
-    meta: &str,
+    keys: &Keys,
     place: &str,
     opening: &Arc<Traffic>,
     in_cluster: bool,
 ) -> Result<Connected, StoreError> {
-    let mut questions = vec![info("server"), layout::question(meta), info("replication")];
+    let mut questions = vec![info("server"), layout::question(keys), info("replication")];
     if in_cluster {
         questions.push(redis::cmd("CLUSTER").arg("INFO").clone());
     }
     let logged_in = log_in(server, place, opening, &questions).await?;
-    check(&logged_in, place, in_cluster)?;
+    check(&logged_in, keys, place, in_cluster)?;
     let role = logged_in.answers.get(2).map(|answer| readable(answer, place)).transpose()?.flatten();
     match role.and_then(|info| field(info, "role:")) {
         Some(role) if role != "master" => Err(StoreError::NotReady(format!("{place} is a replica"))),
@@ -118,13 +119,13 @@ fn readable<'a>(answer: &'a Answer, place: &str) -> Result<Option<&'a str>, Stor
 }
 
 /// Checks the answers to the first two questions of [`dial`], and the database.
-fn check(logged_in: &LoggedIn, place: &str, in_cluster: bool) -> Result<(), StoreError> {
+fn check(logged_in: &LoggedIn, keys: &Keys, place: &str, in_cluster: bool) -> Result<(), StoreError> {
     let [info, layout, ..] = &*logged_in.answers else { return Ok(()) };
     if let Some(info) = readable(info, place)? {
         check_server(info, place, in_cluster)?;
     }
     logged_in.check_database(place)?;
-    layout::check(layout, place)
+    layout::check(layout, keys, place)
 }
 
 /// Checks what a server says of itself.

@@ -403,13 +403,11 @@ impl SharedConnection {
         *self.newest.lock() = Arc::clone(&opening);
         match &self.target {
             Target::One(address) => {
-                let meta = self.keys.global("meta");
-                let (connection, traffic) = dial(address, meta, &self.place, &opening).await?;
+                let (connection, traffic) = dial(address, &self.keys, &self.place, &opening).await?;
                 Ok(Opened { connection, traffic, address: Arc::clone(address), server: None })
             }
             Target::Found(finder) => {
-                let meta = self.keys.global("meta");
-                finder.open(meta, &self.place, self.connect_timeout, &opening).await
+                finder.open(&self.keys, &self.place, self.connect_timeout, &opening).await
             }
         }
     }

@@ -17,6 +17,13 @@ const LANES_STEP: usize = 150;
 #[async_trait]
 impl CountJobs for RedisStore {
     async fn counts_of(&self, which: Counted<'_>) -> Result<Counts, StoreError> {
+        self.counts_with(which, &[]).await
+    }
+}
+
+impl RedisStore {
+    /// The same, and the queues in `busy` count as busy.
+    pub(super) async fn counts_with(&self, which: Counted<'_>, busy: &[Name]) -> Result<Counts, StoreError> {
         let (mut lanes, left_out) = match which {
             Counted::All | Counted::One(_) => (self.all_lanes().await?, false),
             Counted::Busy => (self.listed_lanes().await?, self.has_unlisted_lanes().await?),
@@ -32,7 +39,8 @@ impl CountJobs for RedisStore {
         let mut paused = if which == Counted::None { Vec::new() } else { self.paused_queues().await? };
         paused.retain(is_wanted);
         let listed: HashSet<&Name> = lanes.iter().map(|lane| &lane.queue).collect();
-        let unlisted: HashSet<&Name> = paused.iter().filter(|queue| !listed.contains(queue)).collect();
+        let unlisted: HashSet<&Name> =
+            paused.iter().chain(busy).filter(|queue| !listed.contains(queue)).collect();
         if which == Counted::Busy && !unlisted.is_empty() {
             // Idle but paused queues are counted too.
             let all = self.all_lanes().await?;
@@ -75,10 +83,8 @@ impl CountJobs for RedisStore {
         counts.queues = queues.into_values().collect();
         Ok(counts)
     }
-}
 
-impl RedisStore {
-    async fn paused_queues(&self) -> Result<Vec<Name>, StoreError> {
+    pub(super) async fn paused_queues(&self) -> Result<Vec<Name>, StoreError> {
         let mut cmd = redis::cmd("SMEMBERS");
         cmd.arg(self.keys.global("paused"));
         let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;

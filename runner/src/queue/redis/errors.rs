@@ -37,6 +37,9 @@ const REFUSED: [&str; 6] = ["WRONGPASS", "NOAUTH", "NOPERM", "NOPROTO", "DENIED"
 /// Part of the error of a call that was not done because the slot moves. The connection sends the call again.
 pub(super) const IS_MOVING: &str = ": the slot of Hourhand's keys is moving to another node";
 
+/// The end of the error of a call that lua/includes/guard.lua has refused.
+pub(super) const ELSEWHERE: &str = ": the shard of these jobs has just changed";
+
 /// The servers that Hourhand works with.
 pub(super) const SUPPORTED: &str = "expected Redis 7.0 or newer, or Valkey";
 
@@ -92,6 +95,7 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
     match code {
         "HOURHAND_INVALID" => Invalid(invalid_text(detail)),
         "HOURHAND_WRONGTYPE" => Refused(format!("{place}: key {detail}; {FOREIGN_FIX}")),
+        "HOURHAND_ELSEWHERE" => NotReady(format!("{place}{ELSEWHERE}")),
         NEWER_LAYOUT => Refused(layout::newer(place, detail)),
         "WRONGTYPE" => Refused(format!(
             "{place}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"

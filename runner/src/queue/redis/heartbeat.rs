@@ -6,7 +6,7 @@ use async_trait::async_trait;
 
 use super::RedisStore;
 use super::connection::Repeat;
-use super::layout::LAYOUT;
+use super::layout;
 use super::reply::Items;
 use crate::queue::checks::check_heartbeat;
 use crate::queue::schedules::{AWAY_MS, BACK_MS};
@@ -30,7 +30,8 @@ impl RunnerSessions for RedisStore {
         check_heartbeat(session, lanes)?;
         let json = said(info, self.lease)?;
         let text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
-        let numbers = [known_beat, LAYOUT, AWAY_MS, BACK_MS].map(|number| number.to_string());
+        let numbers =
+            [known_beat, layout::known(&self.keys), AWAY_MS, BACK_MS].map(|number| number.to_string());
         let mut args = vec![&*session.0, &*text];
         args.extend(numbers.iter().map(String::as_str));
         let mut keys = self.keys.globals().to_vec();

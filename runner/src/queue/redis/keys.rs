@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use super::slot::TAGS;
 use crate::names::Name;
 use crate::queue::Lane;
 
@@ -49,6 +50,13 @@ const GATES: [(&str, &str); 7] = [
 /// Those of them that lua/enqueue.lua takes.
 const ENQUEUE_GATES: [usize; 6] = [0, 1, 2, 5, 4, 6];
 
+/// Sorted sets that exist only with several shards.
+const OF_SHARDS: [&str; 3] = [
+    "shards",   // a copy of the map: facts by their versions. `meta` has the highest one under `shards`
+    "outbox",   // lua/includes/outbox.lua. `meta` has its last number under `posted`
+    "reserved", // lua/includes/reserved.lua
+];
+
 /// The keys that lua/enqueue.lua takes, in its order.
 const ENQUEUE: [&str; 9] = ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs"];
 
@@ -62,20 +70,17 @@ const QUARANTINE: &str = "quarantine";
 /// enqueue (`~<namespace>:{0}:*`) can't add a token there, and the doctors of earlier versions don't move it.
 const TOKENS: &str = "tokens";
 
-/// The same in a cluster, where a key without our hash tag would be on another node.
-const TOKENS_IN_CLUSTER: &str = "tokens:{0}";
-
 /// Counts of runs: a string for each minute, which expires. Their keys are `<namespace>:minutes:{<shard>}:<minute>`, with
 /// the hash tag behind the name: the doctors of earlier versions look at `<namespace>:{<shard>}:*`, and would move them.
-const MINUTES: &str = "minutes:{0}:";
+const MINUTES: &str = "minutes";
 
 /// Schedules: a hash of all, and an index of those that want to be looked after. Their keys are
 /// `<namespace>:schedules:{<shard>}:all` and `:due`, for the same reason.
-const SCHEDULES: &str = "schedules:{0}:";
+const SCHEDULES: &str = "schedules";
 
 /// Journals of attempts: a hash of all, and their index by age. Their keys are `<namespace>:journals:{<shard>}:all` and
 /// `:age`, for the same reason, and because they may have credentials.
-const JOURNALS: &str = "journals:{0}:";
+const JOURNALS: &str = "journals";
 
 /// The four due indexes of a lane: by priority, and suspects.
 const DUE_PARTS: [char; 4] = ['h', 'n', 'l', 's'];
@@ -130,14 +135,19 @@ pub(super) struct Keys {
     uses_gates: AtomicBool,
     /// Those of lua/enqueue.lua, in its order.
     enqueue: Vec<String>,
-    tokens: &'static str,
+    tokens: String,
+    /// The hash tag, with its braces.
+    tag: String,
+    knows_shards: bool,
 }
 
 impl Keys {
-    pub(super) fn new(namespace: &Name, in_cluster: bool) -> Self {
-        let prefix = format!("{namespace}:{{0}}:");
+    /// `shard` is `None` for a store that knows no shards. It has the keys of shard 0.
+    pub(super) fn new(namespace: &Name, in_cluster: bool, shard: Option<usize>) -> Self {
+        let tag = format!("{{{}}}", TAGS[shard.unwrap_or(0)].0);
+        let prefix = format!("{namespace}:{tag}:");
         let mut globals: Vec<String> = GLOBALS.iter().map(|(name, _)| format!("{prefix}{name}")).collect();
-        globals.extend(GATES.iter().map(|(name, _)| format!("{namespace}:keyed:{{0}}:{name}")));
+        globals.extend(GATES.iter().map(|(name, _)| format!("{namespace}:keyed:{tag}:{name}")));
         let mut without_gates = globals.clone();
         without_gates[GLOBALS.len()..].fill(globals[0].clone());
         let enqueue = ENQUEUE.map(|name| format!("{prefix}{name}")).to_vec();
@@ -148,7 +158,10 @@ impl Keys {
             without_gates,
             uses_gates: AtomicBool::new(false),
             enqueue,
-            tokens: if in_cluster { TOKENS_IN_CLUSTER } else { TOKENS },
+            // In a cluster, a key without our hash tag would be on another node.
+            tokens: if in_cluster { format!("{TOKENS}:{tag}") } else { TOKENS.to_owned() },
+            tag,
+            knows_shards: shard.is_some(),
         }
     }
 
@@ -191,7 +204,7 @@ impl Keys {
 
     /// A pattern for all keys of gates, for people.
     pub(super) fn gates_pattern(&self) -> String {
-        format!("{}:keyed:{{0}}:*", self.namespace)
+        format!("{}:keyed:{}:*", self.namespace, self.tag)
     }
 
     /// The key of the hash of gates.
@@ -264,6 +277,16 @@ impl Keys {
         format!("{}once:{token}", self.prefix)
     }
 
+    /// Whether they are those of one of several shards.
+    pub(super) fn knows_shards(&self) -> bool {
+        self.knows_shards
+    }
+
+    /// The keys of the map, the outbox and the reserved ids.
+    pub(super) fn of_shards(&self) -> [String; 3] {
+        OF_SHARDS.map(|name| format!("{}{name}", self.prefix))
+    }
+
     /// The key of the tokens.
     pub(super) fn tokens(&self) -> String {
         format!("{}:{}", self.namespace, self.tokens)
@@ -271,32 +294,32 @@ impl Keys {
 
     /// The keys of schedules: a hash of all, and the index of those that want to be looked after.
     pub(super) fn schedules(&self) -> [String; 2] {
-        ["all", "due"].map(|name| format!("{}:{SCHEDULES}{name}", self.namespace))
+        ["all", "due"].map(|name| format!("{}:{SCHEDULES}:{}:{name}", self.namespace, self.tag))
     }
 
     /// A pattern for the keys of schedules.
     pub(super) fn schedules_pattern(&self) -> String {
-        format!("{}:{SCHEDULES}*", self.namespace)
+        format!("{}:{SCHEDULES}:{}:*", self.namespace, self.tag)
     }
 
     /// The keys of journals: a hash of all, and their index by age.
     pub(super) fn journals(&self) -> [String; 2] {
-        ["all", "age"].map(|name| format!("{}:{JOURNALS}{name}", self.namespace))
+        ["all", "age"].map(|name| format!("{}:{JOURNALS}:{}:{name}", self.namespace, self.tag))
     }
 
     /// A pattern for the keys of journals.
     pub(super) fn journals_pattern(&self) -> String {
-        format!("{}:{JOURNALS}*", self.namespace)
+        format!("{}:{JOURNALS}:{}:*", self.namespace, self.tag)
     }
 
     /// The key of a minute's counts of runs.
     pub(super) fn minute(&self, minute: u64) -> String {
-        format!("{}:{MINUTES}{minute}", self.namespace)
+        format!("{}:{MINUTES}:{}:{minute}", self.namespace, self.tag)
     }
 
     /// A pattern for the keys of all minutes.
     pub(super) fn minutes(&self) -> String {
-        format!("{}:{MINUTES}*", self.namespace)
+        format!("{}:{MINUTES}:{}:*", self.namespace, self.tag)
     }
 
     /// The key of the quarantine.
@@ -338,7 +361,7 @@ impl Keys {
         if let Some(place) = self.of_gates().iter().position(|known| key == known.as_bytes()) {
             return KeyName::Global(GATES[place].1);
         }
-        let minute = key.strip_prefix(format!("{}:{MINUTES}", self.namespace).as_bytes());
+        let minute = key.strip_prefix(format!("{}:{MINUTES}:{}:", self.namespace, self.tag).as_bytes());
         if minute.is_some_and(|minute| !minute.is_empty() && minute.iter().all(u8::is_ascii_digit)) {
             return KeyName::Minute;
         }
@@ -388,6 +411,7 @@ fn read_rest(rest: &str) -> Option<KeyName> {
     };
     let parts: Vec<&str> = rest.split(':').collect();
     Some(match parts[..] {
+        [name] if OF_SHARDS.contains(&name) => KeyName::Global("zset"),
         [QUARANTINE] => KeyName::Global("hash"),
         [QUARANTINE, ..] => KeyName::Aside,
         ["once", _] => KeyName::Once,
@@ -410,8 +434,8 @@ mod tests {
     fn keys_of_two_namespaces_never_meet() {
         let name = |text: &str| Name::new(text).expect("a name");
         let lane = Lane { queue: name("b.c"), kind: name("d") };
-        let one = Keys::new(&name("a"), false);
-        let two = Keys::new(&name("a.b"), false);
+        let one = Keys::new(&name("a"), false, None);
+        let two = Keys::new(&name("a.b"), false, None);
         assert_eq!(one.due(&lane)[0], "a:{0}:due:b.c:d:h");
         assert_eq!(two.due(&lane)[3], "a.b:{0}:due:b.c:d:s");
         assert_eq!(one.global("seq"), "a:{0}:seq");
@@ -421,7 +445,7 @@ mod tests {
     fn a_name_reads_back_as_what_it_is() {
         let name = |text: &str| Name::new(text).expect("a name");
         let lane = Lane { queue: name("q.1"), kind: name("k-2") };
-        let keys = Keys::new(&name("a"), false);
+        let keys = Keys::new(&name("a"), false, None);
         keys.use_gates();
         for (key, kind) in keys.globals().iter().zip(GLOBALS.into_iter().chain(GATES)) {
             assert_eq!(keys.read(key.as_bytes()), KeyName::Global(kind.1));

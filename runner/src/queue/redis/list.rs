@@ -1,5 +1,8 @@
 //! Finds and lists jobs in bounded steps, in the order of [`listing`](crate::queue::listing).
 
+use std::cmp::Ordering;
+use std::collections::HashMap;
+
 use async_trait::async_trait;
 
 use super::RedisStore;
@@ -16,11 +19,21 @@ use crate::queue::{FindJobs, Lane, ListQuery, Page, StoreError};
 /// Indexes that one script reads.
 const STEP_INDEXES: usize = 256;
 
+/// Stands before the shard at the end of a cursor.
+const IN_SHARD: char = '_';
+
 /// An entry of an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Entry {
     score: u64,
     member: String,
+}
+
+/// An entry with its shard.
+struct InShard<'a> {
+    shard: usize,
+    store: &'a RedisStore,
+    entry: Entry,
 }
 
 /// Entries in order, and whether the phase has more.
@@ -52,49 +65,81 @@ impl FindJobs for RedisStore {
     }
 
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
-        let Some((phase, after)) = begin(query, |member| Some(member.to_owned()))? else {
-            return Ok(Page { items: Vec::new(), cursor: None });
-        };
-        let after = after.map(|(score, member)| Entry { score, member });
-        let step = match phase {
-            Phase::Waiting => self.waiting_step(query, after).await?,
-            Phase::Running => self.running_step(query, after).await?,
-            Phase::Finished => self.finished_step(query, after).await?,
-        };
-        let (items, last) = self.view_step(query, &step.entries).await?;
-        let cut = last.is_some_and(|last| last + 1 < step.entries.len());
-        let last = last.map(|last| &step.entries[last]).filter(|_| step.more || cut);
-        let cursor = cursor_behind(phase, last.map(|entry| (entry.score, &entry.member)), query);
-        Ok(Page { items, cursor })
+        list_of(&[(0, self)], query).await
     }
 }
 
-impl RedisStore {
-    /// The views of the first entries, as far as the query wants them, and the place of the last entry that was read.
-    async fn view_step(
-        &self,
-        query: &ListQuery,
-        entries: &[Entry],
-    ) -> Result<(Vec<JobView>, Option<usize>), StoreError> {
-        let records: Vec<u64> = entries.iter().map(|entry| record_of(&entry.member)).collect();
-        let (mut items, mut looked, mut bytes) = (Vec::new(), 0, 0);
-        while looked < records.len() && bytes < PAGE_BYTES && items.len() < query.limit {
-            let (views, done) = self.view_some(&records[looked..]).await?;
-            let mut views = views.into_iter().peekable();
-            for record in &records[looked..looked + done] {
-                if items.len() == query.limit {
-                    break;
-                }
-                looked += 1;
-                // The job may have been deleted meanwhile.
-                let Some((_, view)) = views.next_if(|(of, _)| of == record) else { continue };
-                bytes += view.job.payload.len();
-                items.extend(Some(view).filter(|view| wanted(view, query)));
-            }
-        }
-        Ok((items, looked.checked_sub(1)))
+/// A page of the jobs of these shards, each with its number.
+pub(super) async fn list_of(
+    shards: &[(usize, &RedisStore)],
+    query: &ListQuery,
+) -> Result<Page<JobView>, StoreError> {
+    let read = |rest: &str| {
+        let (member, shard) = rest.rsplit_once(IN_SHARD).unwrap_or((rest, "0"));
+        Some((shard.parse::<usize>().ok()?, member.to_owned()))
+    };
+    let Some((phase, after)) = begin(query, read)? else {
+        return Ok(Page { items: Vec::new(), cursor: None });
+    };
+    let (mut entries, mut more) = (Vec::new(), false);
+    for &(shard, store) in shards {
+        // Entries with the same score are in the order of their shards.
+        let after = after.as_ref().map(|(score, (of, member))| {
+            let member = match shard.cmp(of) {
+                Ordering::Less => "~",
+                Ordering::Equal => member,
+                Ordering::Greater => "",
+            };
+            Entry { score: *score, member: member.to_owned() }
+        });
+        let step = match phase {
+            Phase::Waiting => store.waiting_step(query, after).await?,
+            Phase::Running => store.running_step(query, after).await?,
+            Phase::Finished => store.finished_step(query, after).await?,
+        };
+        more |= step.more;
+        entries.extend(step.entries.into_iter().map(|entry| InShard { shard, store, entry }));
     }
+    entries.sort_by(|a, b| {
+        let ascending = (a.entry.score, a.shard).cmp(&(b.entry.score, b.shard));
+        if phase == Phase::Finished { ascending.reverse() } else { ascending }
+    });
+    // Entries that a shard has left out come after so many.
+    let sure = entries.len().min(entries_of(phase, query));
+    let (items, looked) = view_step(query, &entries[..sure]).await?;
+    let last = entries[..looked].last().filter(|_| more || looked < entries.len());
+    let position = last.map(|InShard { shard, entry: Entry { score, member }, .. }| match shard {
+        0 if !member.contains(IN_SHARD) => (*score, member.clone()),
+        _ => (*score, format!("{member}{IN_SHARD}{shard}")),
+    });
+    Ok(Page { items, cursor: cursor_behind(phase, position, query) })
+}
 
+/// The views of the first entries, as far as the query wants them, and how many entries were read.
+async fn view_step(query: &ListQuery, entries: &[InShard<'_>]) -> Result<(Vec<JobView>, usize), StoreError> {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    // By shard and record. A job may have been deleted meanwhile.
+    let mut read: HashMap<(usize, u64), Option<JobView>> = HashMap::new();
+    for (looked, InShard { shard, store, entry }) in entries.iter().enumerate() {
+        if items.len() == query.limit || bytes >= PAGE_BYTES {
+            return Ok((items, looked));
+        }
+        let job = (*shard, record_of(&entry.member));
+        if !read.contains_key(&job) {
+            let next = entries[looked..].iter().filter(|next| next.shard == *shard);
+            let records: Vec<u64> = next.map(|next| record_of(&next.entry.member)).collect();
+            let (views, done) = store.view_some(&records).await?;
+            read.extend(records[..done].iter().map(|record| ((*shard, *record), None)));
+            read.extend(views.into_iter().map(|(record, view)| ((*shard, record), Some(view))));
+        }
+        let Some(view) = read.get_mut(&job).and_then(Option::take) else { continue };
+        bytes += view.job.payload.len();
+        items.extend(Some(view).filter(|view| wanted(view, query)));
+    }
+    Ok((items, entries.len()))
+}
+
+impl RedisStore {
     async fn waiting_step(&self, query: &ListQuery, mut after: Option<Entry>) -> Result<Step, StoreError> {
         let lanes = self.lanes_for(query).await?;
         let indexes: Vec<String> = lanes.iter().flat_map(|lane| self.keys.due(lane)).collect();
@@ -149,7 +194,7 @@ impl RedisStore {
                 None => break,
             }
         }
-        let first = after.map_or(0, |entry| entry.score.saturating_add(1));
+        let first = after.map_or(0, |entry| entry.score.saturating_add(u64::from(!entry.member.is_empty())));
         records.retain(|record| *record >= first);
         records.sort_unstable();
         records.dedup();

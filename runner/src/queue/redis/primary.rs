@@ -20,6 +20,7 @@ use super::address::{Address, bracketed};
 use super::connect::{connect, dial_primary};
 use super::connection::Opened;
 use super::errors::store_error;
+use super::keys::Keys;
 use super::slot::{Served, served};
 use super::traffic::{Traffic, in_time};
 use crate::clock::monotonic;
@@ -48,6 +49,8 @@ pub(super) struct Guides {
 
 /// Finds one primary.
 pub(super) struct Finder {
+    /// Whose primary is wanted in a cluster.
+    shard: usize,
     question: Question,
     server: ConnectionInfo,
     tls: bool,
@@ -77,7 +80,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 impl Finder {
     /// Does not connect.
-    pub(super) fn new(guides: Guides) -> Self {
+    pub(super) fn new(guides: Guides, shard: usize) -> Self {
         let Guides { hosts, question, server, tls, place: _ } = guides;
         let what = if question == Question::Cluster { "node" } else { "sentinel" };
         let guide = |address: Address| {
@@ -90,7 +93,7 @@ impl Finder {
             })
         };
         let guides = Mutex::new(hosts.into_iter().map(guide).collect());
-        Self { question, server: kept_alive(server), tls, guides }
+        Self { shard, question, server: kept_alive(server), tls, guides }
     }
 
     /// Whether an old primary may accept writes for some seconds after a failover, and lose them. That of a cluster
@@ -108,7 +111,7 @@ impl Finder {
     /// of them.
     pub(super) async fn open(
         &self,
-        meta: &str,
+        keys: &Keys,
         place: &str,
         patience: Duration,
         opening: &Arc<Traffic>,
@@ -160,7 +163,7 @@ impl Finder {
             }
             // A dead server must not use all of the time: the next guide may name another.
             let half = patience / 2;
-            let dialled = self.dial(host, port, meta, &server, opening);
+            let dialled = self.dial(host, port, keys, &server, opening);
             let dialled = in_time(monotonic() + half, || opening.alive_until(half), dialled).await;
             match dialled.unwrap_or_else(|| Err(silent(&server))) {
                 Ok((address, connection, traffic)) => {
@@ -258,7 +261,7 @@ impl Finder {
             ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host,
             _ => "",
         };
-        let Served { primary, nodes } = served(slots, own);
+        let Served { primary, nodes } = served(slots, own, self.shard);
         let mut guides = self.guides.lock();
         // A node that was removed from the cluster answers with an empty list. Then the known nodes stay.
         if primary.is_some() {
@@ -295,13 +298,13 @@ impl Finder {
         &self,
         host: String,
         port: u16,
-        meta: &str,
+        keys: &Keys,
         place: &str,
         opening: &Arc<Traffic>,
     ) -> Result<(ConnectionInfo, MultiplexedConnection, Arc<Traffic>), StoreError> {
         let address = self.server_at(host, port);
         let in_cluster = self.question == Question::Cluster;
-        let (connection, traffic) = dial_primary(&address, meta, place, opening, in_cluster).await?;
+        let (connection, traffic) = dial_primary(&address, keys, place, opening, in_cluster).await?;
         Ok((address, connection, traffic))
     }
 }
@@ -357,7 +360,7 @@ mod tests {
     fn a_node_that_knows_nobody_makes_no_other_forgotten() {
         let guides =
             cluster_address::read("redis+cluster://old").unwrap_or_else(|problem| panic!("{problem}"));
-        let finder = Finder::new(guides);
+        let finder = Finder::new(guides, 0);
         let old = finder.guides.lock()[0].clone();
         let places = || finder.guides.lock().iter().map(|guide| guide.place.clone()).collect::<Vec<_>>();
         let told = |text: &str| {

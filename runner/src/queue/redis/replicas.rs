@@ -8,9 +8,9 @@ use std::time::Duration;
 use redis::Value;
 use tokio::time::timeout;
 
-use super::RedisStore;
 use super::connection::{OnceCall, Repeat, Sent, SharedConnection, left};
 use super::errors::store_error;
+use super::{Guard, RedisStore};
 use crate::clock::Monotonic;
 use crate::queue::{HAS_TAKEN, StoreError};
 
@@ -46,6 +46,19 @@ impl RedisStore {
     /// Runs a script that enqueues, and waits for replicas if there are any to wait for. `once` is the key with the
     /// answer for a repeat. A small call has one job, and may change that key.
     pub(super) async fn run_enqueue(
+        &self,
+        call: OnceCall<'_>,
+        once: &mut String,
+        is_small: bool,
+    ) -> Result<Value, StoreError> {
+        let Some(guard) = &self.guard else { return self.run_and_wait(call, once, is_small).await };
+        let [meta, reserved] = Guard::keys(&self.keys);
+        let keys = [call.keys, &[&meta, &reserved]].concat();
+        let args = [call.args, &[guard.argument()]].concat();
+        self.run_and_wait(OnceCall { keys: &keys, args: &args, ..call }, once, is_small).await
+    }
+
+    async fn run_and_wait(
         &self,
         call: OnceCall<'_>,
         once: &mut String,

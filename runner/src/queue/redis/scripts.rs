@@ -67,6 +67,8 @@ macro_rules! lua {
 
 lua!(
     add_token,
+    arrive,
+    ask_ids,
     blocked,
     cancel,
     change_canaries,
@@ -83,6 +85,7 @@ lua!(
     count_runs,
     counts,
     delete,
+    depart,
     enqueue,
     enqueue_lane,
     examine,
@@ -104,6 +107,7 @@ lua!(
     prune_journals,
     purge,
     quarantine_key,
+    read_outbox,
     recall,
     reclaim,
     requeue,
@@ -112,6 +116,7 @@ lua!(
     runs_since,
     scan,
     settle,
+    shard_map,
     state_delete,
     state_read,
     state_set,
@@ -143,21 +148,39 @@ includes!(
     "logs",
     "member",
     "name",
+    "outbox",
     "past",
     "record",
+    "reserved",
     "schedules",
     "stage",
     "state",
     "waiting"
 );
 
+impl Scripts {
+    /// The same with lua/includes/guard.lua before the scripts that create jobs.
+    pub(super) fn guarded(mut self) -> Self {
+        let guard = concat!("\n", include_str!("../../../lua/includes/guard.lua"));
+        for script in [&mut self.enqueue, &mut self.enqueue_lane, &mut self.commit, &mut self.arrive] {
+            // The shebang stays the first line.
+            *script = Script::of(script.name, script.body.replacen('\n', guard, 1));
+        }
+        self
+    }
+}
+
 impl Script {
     fn new(name: &'static str, files: &[(String, String)]) -> Result<Self, ScriptError> {
         let mut body = String::with_capacity(32 << 10);
         let source = lookup(name, files).ok_or_else(|| ScriptError::Missing(name.to_owned()))?;
         expand(source, files, &mut Vec::new(), &mut Vec::new(), &mut body)?;
+        Ok(Self::of(name, body))
+    }
+
+    fn of(name: &'static str, body: String) -> Self {
         let sha = redis::Script::new(&body).get_hash().to_owned();
-        Ok(Self { name, body, sha })
+        Self { name, body, sha }
     }
 }
 

@@ -1,9 +1,27 @@
-//! The slot of a cluster in which our keys lie, and who serves it.
+//! The slot of a cluster in which the keys of a shard lie, and who serves it.
 
 use redis::Value;
 
-/// The slot of all keys with the hash tag `{0}`: CRC16 of `0`, modulo 16384.
-const SLOT: u16 = 13_907;
+/// The hash tag of each shard, and its slot: CRC16 of the tag, modulo 16384. The tags are chosen so that the first 2 to
+/// 6, 8 or 16 shards lie on as many nodes, if those have equal ranges of slots.
+pub(super) const TAGS: [(&str, u16); 16] = [
+    ("0", 13907),
+    ("1bj", 4657),
+    ("2fy", 9719),
+    ("3", 1584),
+    ("4ab", 11674),
+    ("5bo", 7764),
+    ("6ds", 15903),
+    ("7fd", 3483),
+    ("8h", 8594),
+    ("9m", 518),
+    ("10ff", 12820),
+    ("11gd", 5719),
+    ("12dg", 10807),
+    ("13fl", 2574),
+    ("14dm", 14813),
+    ("15ff", 6628),
+];
 
 /// What a node says of its cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -15,7 +33,7 @@ pub(super) struct Served {
 }
 
 /// Reads the answer to CLUSTER SLOTS. `own` is the host of the node that answered.
-pub(super) fn served(slots: Value, own: &str) -> Served {
+pub(super) fn served(slots: Value, own: &str, shard: usize) -> Served {
     let mut all = Served::default();
     let Value::Array(ranges) = slots else { return all };
     for range in ranges {
@@ -24,7 +42,7 @@ pub(super) fn served(slots: Value, own: &str) -> Served {
         let nodes = nodes.iter().filter_map(|node| read_node(node, own));
         for (place, node) in nodes.enumerate() {
             // The primary comes first.
-            if place == 0 && (*first..=*last).contains(&i64::from(SLOT)) {
+            if place == 0 && (*first..=*last).contains(&i64::from(TAGS[shard].1)) {
                 all.primary = Some(node.clone());
             }
             if !all.nodes.contains(&node) {
@@ -66,7 +84,7 @@ mod tests {
 
     fn read(text: &str) -> Served {
         let slots = redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
-        served(slots, "me")
+        served(slots, "me", 0)
     }
 
     #[test]

@@ -161,12 +161,14 @@ async fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>)
     !matches!(sender.try_send(wake), Err(TrySendError::Full(_)))
 }
 
-/// Parses `due <queue>:<kind> <due_ms>`, `heads` with a lane and a due time or `-` for each, or `recall <session>`. Unknown signals are skipped.
+/// Parses `due <queue>:<kind> <due_ms>`, `heads` with a lane and a due time or `-` for each, `recall <session>`, or
+/// `shards <version>` of a new map. Unknown signals are skipped.
 fn read_wake(payload: &[u8]) -> Option<Wake> {
     let text = std::str::from_utf8(payload).ok()?;
     let mut words = text.split(' ');
     match (words.next()?, words.next()?) {
         ("due", lane) => Some(Wake::Due { lane: read_lane(lane)?, due_ms: words.next()?.parse().ok()? }),
+        ("shards", _) => Some(Wake::Missed),
         ("heads", first) => {
             let (mut heads, mut lane) = (Vec::new(), Some(first));
             while let Some(name) = lane {

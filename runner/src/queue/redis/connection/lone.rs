@@ -176,10 +176,10 @@ impl SharedConnection {
         server: &Arc<ConnectionInfo>,
     ) -> impl Future<Output = Option<Box<dyn Stream>>> + Send + 'static {
         let (server, place, patience) = (Arc::clone(server), self.place.clone(), self.connect_timeout);
-        let meta = self.keys.global("meta").to_owned();
+        let keys = Arc::clone(&self.keys);
         async move {
             let traffic = Arc::default();
-            let opened = timeout(patience, dial_lone(&server, &meta, &place, &traffic)).await;
+            let opened = timeout(patience, dial_lone(&server, &keys, &place, &traffic)).await;
             opened.ok()?.ok().map(|logged_in| logged_in.stream)
         }
     }

@@ -11,22 +11,22 @@
 use crate::queue::Pulse;
 
 #[derive(Debug, Default)]
-pub(super) struct RollbackDetector {
+pub(crate) struct RollbackDetector {
     seen: Watermark,
     identity: String,
 }
 
 /// The highest numbers that the store had reported when a call was sent.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(in crate::runner) struct Watermark {
+pub(crate) struct Watermark {
     /// The session's beat; 0 before the first heartbeat.
-    pub(in crate::runner) beat: u64,
+    pub(crate) beat: u64,
     sequence: u64,
 }
 
 /// What a heartbeat shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Continuity {
+pub(crate) enum Continuity {
     /// Nothing that the store reported is lost.
     Intact,
     /// The session is not registered any more: others took it for lost, or its entry was deleted. The store
@@ -38,22 +38,22 @@ pub(super) enum Continuity {
 
 impl RollbackDetector {
     /// What a call that is sent now may rely on.
-    pub(super) fn watermark(&self) -> Watermark {
+    pub(crate) fn watermark(&self) -> Watermark {
         self.seen
     }
 
     /// A claim has reported the session's beat.
-    pub(super) fn claimed(&mut self, beat: u64) {
+    pub(crate) fn claimed(&mut self, beat: u64) {
         self.seen.beat = self.seen.beat.max(beat);
     }
 
     /// The store has this name from now on.
-    pub(super) fn set_identity(&mut self, identity: &str) {
+    pub(crate) fn set_identity(&mut self, identity: &str) {
         identity.clone_into(&mut self.identity);
     }
 
     /// Takes in the answer to a heartbeat that was sent when `before` was known.
-    pub(super) fn check(&mut self, before: Watermark, pulse: &Pulse) -> Continuity {
+    pub(crate) fn check(&mut self, before: Watermark, pulse: &Pulse) -> Continuity {
         let continuity = self.judge(before, pulse);
         if continuity == Continuity::Intact {
             self.claimed(pulse.beat);

@@ -1,0 +1,113 @@
+#!lua flags=allow-oom
+-- arrive: takes entries of another shard's outbox (see includes/outbox.lua), each once. `meta` has the number of the last
+-- one under `arrived:<shard>`, so they must come in order, and without a gap.
+--
+-- KEYS  the globals; seven for each lane (see includes/lanes.lua); outbox, the once key
+-- ARGV  seconds for which the answer is kept; the shard that they come from; lanes; then for each: the entry, and ''
+--       if it belongs here, `-` if a job in another shard has its id, or the shard in which it belongs by now
+-- Returns `queue/id` of the new jobs that were skipped, because other jobs have their ids, each in a line
+--- @include globals
+--- @include clock
+--- @include stage
+--- @include lease
+--- @include member
+--- @include lanes
+--- @include waiting
+--- @include finish
+--- @include name
+--- @include order
+--- @include outbox
+
+local OUTBOX, ONCE, ARRIVED = KEYS[#KEYS - 1], KEYS[#KEYS], 'arrived:' .. ARGV[2]
+local answered = redis.call('GET', ONCE)
+if answered then
+  return answered
+end
+local _, lanes, at = lanes_read(3)
+local meta = redis.call('HMGET', META, ARRIVED, 'record_max')
+local arrived, record_max = tonumber(meta[1] or '0'), tonumber(meta[2] or '0')
+local sequence, taken, skipped = sequence_read(), {}, {}
+-- Foreign data must show before the first write.
+redis.call('SCARD', LANES)
+
+local function create(job, record, more, field)
+  sequence = sequence + 1
+  local rid, lane = order_of(sequence), lanes[job.queue .. ':' .. job.kind]
+  local text, logs = cmsgpack.unpack(more)
+  local past = text and past_parse(text)
+  hset(JOBS, rid, record)
+  record_max = math.max(record_max, #record)
+  if field then
+    taken[field] = true
+    hset(IDS, field, rid)
+    if string.find(job.id, '^[1-9]%d*%-%w%w%w%w%w$') then
+      hset(META, 'lookalikes', '1')
+    end
+  end
+  for name, log in pairs(logs or {}) do
+    hset(LOGS, rid .. name, log)
+  end
+  if past then
+    past.order = rid
+    hset(PAST, rid, past_text(past))
+    wait_in(lane[part_of(job.priority, past.crashes)], lane.name, past.due, member_long(rid, rid, past.attempt, past.crashes))
+  else
+    wait_in(lane[part_of(job.priority, 0)], lane.name, digits(job.enqueued + job.delay), rid)
+  end
+end
+
+-- The job that has this one's id here, as `owner_of` returns it.
+local function owner_here(job, field)
+  local value = redis.call('HGET', IDS, field)
+  local number = not value and (string.match(job.id, '~(%d+)$') or string.match(job.id, '^(%d+)%-%w%w%w%w%w$'))
+  if number then
+    local rid = string.rep('0', 14 - #number) .. number
+    local named = record_parse(rid, redis.call('HGET', JOBS, rid) or '')
+    value = named and named.queue == job.queue and is_called(named, job.id) and rid
+    if value and string.find(job.id, '~', 1, true) then
+      return { rid = rid }
+    end
+  end
+  return taken[field] and {} or value and owner_of(value)
+end
+
+local function arrive(letter, more, record, is_taken)
+  local job = record_parse('', record)
+  local field = job.queue .. '/' .. job.id
+  local owner = owner_here(job, field)
+  if letter == 'm' or letter == 'l' then
+    -- It was acknowledged, so it stays even if its id is taken. But a shard that has lost data may send it again.
+    if not (owner and owner.rid and redis.call('HGET', JOBS, owner.rid) == record) then
+      create(job, record, more, letter == 'm' and not owner and field)
+      -- The shard that it comes from has counted it. This makes its queue known here.
+      hincr(TOTALS, job.queue .. ':enqueued', 0)
+    end
+  elseif is_taken or owner and not (owner.state and letter == 'c') then
+    skipped[#skipped + 1] = field
+  else
+    create(job, record, more, field)
+    hincr(TOTALS, job.queue .. ':enqueued', 1)
+  end
+end
+
+for i = at, #ARGV, 2 do
+  local entry, shard = ARGV[i], ARGV[i + 1]
+  local number, letter, length, from = string.match(entry, '^(%d+) %d+ (%a) (%d+)\n()')
+  if tonumber(number) > arrived then
+    arrived = tonumber(number)
+    local more, record = string.sub(entry, from, from + length - 1), string.sub(entry, from + length)
+    if tonumber(shard) then
+      post(OUTBOX, shard, string.upper(letter), more, record)
+    else
+      arrive(string.lower(letter), more, record, shard == '-')
+    end
+  end
+end
+hset(META, ARRIVED, digits(arrived))
+hset(META, 'record_max', digits(record_max))
+flush()
+redis.call('SET', SEQ, digits(sequence))
+publish_heads()
+local answer = table.concat(skipped, '\n')
+redis.call('SET', ONCE, answer, 'EX', ARGV[1])
+return answer

@@ -1,0 +1,37 @@
+#!lua flags=allow-oom
+-- shard_map: reads this shard's copy of the map (runner/src/queue/redis/shards/map.rs), and adds facts to it. It also
+-- removes reservations of ids that are over.
+--
+-- KEYS  meta, shards, outbox, reserved
+-- ARGV  version and number of facts of the caller's map; the layout of data with shards; then facts to add, each with
+--       its version, or with '' if it is new
+-- Returns { entries of the outbox, { fact, version, ... } }; without the facts if they are the caller's
+--- @include clock
+--- @include reserved
+
+local META, MAP, OUTBOX, RESERVED = unpack(KEYS)
+local STEP = 5000
+
+local known = tonumber(redis.call('HGET', META, 'shards') or '0')
+local version = known
+for i = 4, #ARGV, 2 do
+  local its = tonumber(ARGV[i + 1]) or math.max(version + 1, NOW_MS)
+  redis.call('ZADD', MAP, 'GT', digits(its), ARGV[i])
+  version = math.max(version, its)
+end
+if version > known then
+  redis.call('HSET', META, 'shards', digits(version), 'layout', ARGV[3])
+  redis.pcall('PUBLISH', string.sub(META, 1, -5) .. 'wake', 'shards ' .. digits(version))
+end
+
+end_reservations(RESERVED, STEP)
+
+local reply = { redis.call('ZCARD', OUTBOX) }
+if version ~= tonumber(ARGV[1]) or redis.call('ZCARD', MAP) ~= tonumber(ARGV[2]) then
+  reply[2] = redis.call('ZRANGE', MAP, '0', '-1', 'WITHSCORES')
+  if version > 0 and tonumber(reply[2][#reply[2]]) ~= version then
+    -- Somebody has deleted the facts. No caller could reach this version.
+    redis.call('HSET', META, 'shards', reply[2][#reply[2]] or '0')
+  end
+end
+return reply

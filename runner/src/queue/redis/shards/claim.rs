@@ -1,0 +1,218 @@
+//! Claims from one shard after the other, until the runner has enough.
+//!
+//! Jobs of kinds with state, or with limits over all runners, run in shard 0, which has both. Who enqueues them knows no
+//! manifest, so the claim first moves them there.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+
+use super::map::{Map, hash};
+use super::{ClusterStore, HOME, each, with_shard};
+use crate::clock::{StoreClock, monotonic};
+use crate::job::Priority;
+use crate::queue::checks::check_claim;
+use crate::queue::{
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane, LaneClaim,
+    LaneHead, StoreError,
+};
+
+/// The head of a lane that was not looked at: the runner claims again.
+const MAY_BE_DUE: LaneHead = LaneHead { due_ms: Some(1), suspect_ms: None };
+
+/// A claim that is under way.
+struct Claiming {
+    /// What is still wanted.
+    rest: ClaimRequest,
+    /// For each lane, whether its jobs run in shard 0 alone.
+    at_home: Vec<bool>,
+    due: Vec<ClaimedJob>,
+    ahead: Vec<ClaimedJob>,
+    heads: Vec<LaneHead>,
+    damaged: u64,
+    /// The slowest clock of the shards that have answered. By that one, no job starts early.
+    clock: Option<StoreClock>,
+    /// The session's beat, as the runner is to know it.
+    beat: u64,
+}
+
+impl Claiming {
+    /// The places of the lanes that are claimed in a shard.
+    fn lanes_in(&self, shard: usize) -> Vec<usize> {
+        (0..self.at_home.len()).filter(|n| shard == HOME || !self.at_home[*n]).collect()
+    }
+
+    fn has_jobs(&self) -> bool {
+        self.due.len() + self.ahead.len() > 0
+    }
+
+    fn has_enough(&self) -> bool {
+        let bytes: usize = self.due.iter().chain(&self.ahead).map(|job| job.job.payload.len()).sum();
+        let is_full = self.rest.due_max == 0 && (!self.due.is_empty() || self.rest.ahead_max == 0);
+        self.has_jobs() && is_full || bytes >= BATCH_PAYLOAD_BYTES_MAX / 2
+    }
+
+    fn add_head(&mut self, lane: usize, head: LaneHead) {
+        self.heads[lane] = self.heads[lane].or_earlier(head);
+    }
+
+    fn add_job(&mut self, job: ClaimedJob, is_due: bool) {
+        let rest = &mut self.rest;
+        rest.first_token += 1;
+        rest.suspect &= !job.is_suspect();
+        for claim in rest.lanes.iter_mut().filter(|claim| claim.lane.kind == job.job.kind) {
+            claim.kind_max = claim.kind_max.map(|most| most.saturating_sub(1));
+        }
+        let (room, jobs) =
+            if is_due { (&mut rest.due_max, &mut self.due) } else { (&mut rest.ahead_max, &mut self.ahead) };
+        *room = room.saturating_sub(1);
+        jobs.push(job);
+    }
+
+    fn answer(self, request: &ClaimRequest) -> Claimed {
+        let Self { due: mut jobs, ahead, heads, damaged, clock, beat, .. } = self;
+        jobs.extend(ahead);
+        let (now_us, next_due_ms) =
+            (clock.map_or(0, |clock| clock.now_us()), request.next_due_ms(&jobs, &heads));
+        Claimed { jobs, now_us, answered_us: now_us, next_due_ms, heads, damaged, beat }
+    }
+}
+
+#[async_trait]
+impl ClaimJobs for ClusterStore {
+    async fn lanes(&self) -> Result<Vec<Lane>, StoreError> {
+        let lanes: BTreeSet<Lane> = self.in_all(|shard| shard.lanes()).await?.into_iter().flatten().collect();
+        Ok(lanes.into_iter().collect())
+    }
+
+    async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
+        check_claim(request)?;
+        // Heartbeats bring the map, and signals the news of the shards. A caller without a beat has neither.
+        let looks_at_all = request.beat == 0;
+        if looks_at_all {
+            self.relay_all().await?;
+        }
+        let map = self.map();
+        if map.is_single() {
+            let claimed = self.home().claim(request).await?;
+            self.note_beat(request, HOME, claimed.beat);
+            return Ok(claimed);
+        }
+        let runs_at_home =
+            |claim: &LaneClaim| claim.fleet.is_some() || self.0.with_state.lock().contains(&claim.lane.kind);
+        let mut claiming = Claiming {
+            rest: request.clone(),
+            at_home: request.lanes.iter().map(runs_at_home).collect(),
+            due: Vec::new(),
+            ahead: Vec::new(),
+            heads: vec![LaneHead::default(); request.lanes.len()],
+            damaged: 0,
+            clock: None,
+            beat: request.beat,
+        };
+        self.gather(&map, &mut claiming, looks_at_all).await?;
+        let mut left = map.used();
+        for shard in self.turns(&map, &claiming, looks_at_all) {
+            if claiming.has_enough() {
+                break;
+            }
+            match self.claim_in(shard, &mut claiming).await {
+                Ok(true) => left.retain(|other| *other != shard),
+                // Those jobs are to start. The next claim or heartbeat meets the same obstacle.
+                _ if claiming.has_jobs() => break,
+                Ok(false) => return Ok(Claimed { beat: 0, ..claiming.answer(request) }),
+                Err(error) => return Err(error),
+            }
+        }
+        for shard in left {
+            let heads = self.0.shards[shard].heads.lock();
+            for n in claiming.lanes_in(shard) {
+                let known = heads.of(&request.lanes[n].lane).filter(|_| !claiming.at_home[n]);
+                claiming.add_head(n, known.unwrap_or(MAY_BE_DUE));
+            }
+        }
+        Ok(claiming.answer(request))
+    }
+
+    /// A job of another shard has no lease in shard 0, and stays as it is.
+    async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
+        self.home().give_keys(jobs).await
+    }
+}
+
+impl ClusterStore {
+    /// Moves jobs that run in shard 0 there.
+    async fn gather(&self, map: &Map, claiming: &mut Claiming, looks_at_all: bool) -> Result<(), StoreError> {
+        let Claiming { rest, at_home, .. } = &*claiming;
+        let from = |shard: usize| {
+            let heads = &self.0.shards[shard].heads;
+            let changes = heads.lock().changes;
+            let may_have =
+                |n: usize| looks_at_all || heads.lock().of(&rest.lanes[n].lane) != Some(LaneHead::default());
+            let places: Vec<usize> = (0..at_home.len()).filter(|n| at_home[*n] && may_have(*n)).collect();
+            let lanes: Vec<Lane> = places.iter().map(|n| rest.lanes[*n].lane.clone()).collect();
+            async move {
+                if places.is_empty() || self.move_home(shard, lanes.clone()).await? {
+                    return Ok(places);
+                }
+                heads.lock().keep(changes, lanes.into_iter().map(|lane| (lane, LaneHead::default())), None);
+                Ok(Vec::new())
+            }
+        };
+        let with_more = each(map.others(), from).await?;
+        with_more.into_iter().flatten().for_each(|n| claiming.add_head(n, MAY_BE_DUE));
+        Ok(())
+    }
+
+    /// The shards to ask, at least one: those that may have jobs of a higher priority first, otherwise in random order.
+    fn turns(&self, map: &Map, claiming: &Claiming, looks_at_all: bool) -> Vec<usize> {
+        let request = &claiming.rest;
+        let mut all = map.used();
+        all.retain(|shard| *shard == HOME || !claiming.lanes_in(*shard).is_empty());
+        let chance = getrandom::u64().unwrap_or(request.first_token);
+        all.sort_by_cached_key(|shard| {
+            let priority = self.0.shards[*shard].heads.lock().priority.unwrap_or(Priority::High);
+            (priority, hash(&(chance ^ *shard as u64).to_le_bytes()))
+        });
+        let may_have = |shard: &usize| {
+            let heads = self.0.shards[*shard].heads.lock();
+            claiming
+                .lanes_in(*shard)
+                .into_iter()
+                .any(|n| claiming.at_home[n] || heads.may_have(&request.lanes[n].lane, request))
+        };
+        let likely: Vec<usize> = all.iter().copied().filter(may_have).collect();
+        if looks_at_all || likely.is_empty() { all } else { likely }
+    }
+
+    /// False if a heartbeat must come first.
+    async fn claim_in(&self, shard: usize, claiming: &mut Claiming) -> Result<bool, StoreError> {
+        let Some(beat) = self.beat_in(&claiming.rest, shard) else { return Ok(false) };
+        let places = claiming.lanes_in(shard);
+        let lanes = places.iter().map(|n| claiming.rest.lanes[*n].clone()).collect();
+        let request = ClaimRequest { lanes, beat, session: claiming.rest.session.clone(), ..claiming.rest };
+        let heads = &self.0.shards[shard].heads;
+        let changes = heads.lock().changes;
+        let claimed = self.shard(shard).claim(&request).await?;
+        let arrived = monotonic();
+        let clock = StoreClock::new(claimed.now_us, arrived);
+        claiming.clock = claiming.clock.into_iter().chain([clock]).min_by_key(|clock| clock.us_at(arrived));
+        if claimed.beat < beat {
+            return Ok(false);
+        }
+        claiming.beat = claiming.beat.max(self.note_beat(&claiming.rest, shard, claimed.beat));
+        claiming.damaged += claimed.damaged;
+        let mut priority = None;
+        for mut job in claimed.jobs {
+            let is_due = job.due_ms <= claimed.now_us / 1_000;
+            priority = priority.max(is_due.then_some(job.job.priority));
+            job.lease.record = with_shard(shard, job.lease.record);
+            claiming.add_job(job, is_due);
+        }
+        places.iter().zip(&claimed.heads).for_each(|(n, head)| claiming.add_head(*n, *head));
+        let mut heads = heads.lock();
+        heads.clock = Some(clock);
+        heads.keep(changes, request.lanes.into_iter().map(|claim| claim.lane).zip(claimed.heads), priority);
+        Ok(true)
+    }
+}

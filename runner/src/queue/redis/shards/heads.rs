@@ -1,0 +1,136 @@
+//! The signals of all shards, and what they let a runner rely on: a claim skips shards in which nothing is due.
+
+use std::collections::{BTreeSet, HashMap};
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::ClusterStore;
+use crate::clock::StoreClock;
+use crate::job::Priority;
+use crate::queue::{ClaimRequest, Lane, LaneHead, Wake, WakeSignals};
+
+/// Signals that may wait for the receiver. With more, the shards report that some were missed.
+const WAITING_MAX: usize = 1_024;
+
+/// What claims have left in a shard. Signals keep it up to date, until the next heartbeat.
+#[derive(Default)]
+pub(super) struct Heads {
+    lanes: HashMap<Lane, LaneHead>,
+    /// The priority of the last job that was claimed here. No job with a higher one was due.
+    pub(super) priority: Option<Priority>,
+    pub(super) clock: Option<StoreClock>,
+    /// Counts up with each news: an answer that was on its way may be out of date.
+    pub(super) changes: u64,
+    /// Receivers of signals. Without one, nothing is kept.
+    listeners: usize,
+}
+
+impl Heads {
+    pub(super) fn of(&self, lane: &Lane) -> Option<LaneHead> {
+        self.lanes.get(lane).copied()
+    }
+
+    /// Whether a claim may get a job of this lane.
+    pub(super) fn may_have(&self, lane: &Lane, request: &ClaimRequest) -> bool {
+        let Some((head, clock)) = self.of(lane).zip(self.clock) else {
+            return self.of(lane) != Some(LaneHead::default());
+        };
+        let horizon_ms = clock.now_us() / 1_000 + request.look_ahead_ms + 1;
+        [head.due_ms, head.suspect_ms].into_iter().flatten().any(|due_ms| due_ms <= horizon_ms)
+    }
+
+    /// Keeps the answer to a call that was sent after so many `changes`.
+    pub(super) fn keep(
+        &mut self,
+        changes: u64,
+        heads: impl Iterator<Item = (Lane, LaneHead)>,
+        priority: Option<Priority>,
+    ) {
+        if self.listeners > 0 && self.changes == changes {
+            self.lanes.extend(heads);
+            self.priority = priority;
+        }
+    }
+
+    /// Takes in the signal of a job that is due earlier than all others of its priority.
+    fn signalled(&mut self, lane: &Lane, due_ms: u64) {
+        (self.changes, self.priority) = (self.changes + 1, None);
+        if let Some(head) = self.lanes.get_mut(lane) {
+            *head = head.or_earlier(LaneHead { due_ms: Some(due_ms), suspect_ms: None });
+        }
+    }
+
+    pub(super) fn forget(&mut self) {
+        (self.changes, self.priority) = (self.changes + 1, None);
+        self.lanes.clear();
+    }
+}
+
+impl WakeSignals for ClusterStore {
+    fn wakes(&self) -> mpsc::Receiver<Wake> {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(self.clone().listen_to_all(sender));
+        receiver
+    }
+
+    fn tell_heads(&self, are_wanted: bool) {
+        self.0.shards.iter().for_each(|shard| shard.store.tell_heads(are_wanted));
+    }
+
+    fn tells_heads_of(&self, lane: &Lane) -> bool {
+        self.home().tells_heads_of(lane)
+    }
+}
+
+impl ClusterStore {
+    /// Takes in what a claim has left of a lane in one shard. Returns its next due time in all, if each is known.
+    fn told(&self, shard: usize, lane: &Lane, due_ms: Option<u64>) -> Option<LaneHead> {
+        self.0.shards[shard].heads.lock().lanes.entry(lane.clone()).or_default().due_ms = due_ms;
+        let earlier =
+            |all: LaneHead, shard: usize| Some(all.or_earlier(self.0.shards[shard].heads.lock().of(lane)?));
+        self.map()
+            .used()
+            .into_iter()
+            .try_fold(LaneHead::default(), earlier)
+            .filter(|all| all.suspect_ms.is_none())
+    }
+
+    async fn listen_to_all(self, sender: mpsc::Sender<Wake>) {
+        let (mut maps, mut heard, mut listeners) = (self.0.map.subscribe(), BTreeSet::new(), JoinSet::new());
+        while !sender.is_closed() {
+            for shard in self.map().used().into_iter().filter(|shard| heard.insert(*shard)) {
+                listeners.spawn(self.clone().listen_to(shard, sender.clone()));
+            }
+            tokio::select! {
+                _ = maps.changed() => {}
+                () = sender.closed() => {}
+            }
+        }
+        listeners.join_all().await;
+    }
+
+    async fn listen_to(self, shard: usize, sender: mpsc::Sender<Wake>) {
+        let (mut wakes, heads) = (self.shard(shard).wakes(), &self.0.shards[shard].heads);
+        heads.lock().listeners += 1;
+        loop {
+            let mut wake = tokio::select! {
+                Some(wake) = wakes.recv() => wake,
+                () = sender.closed() => break,
+            };
+            match &mut wake {
+                Wake::Due { lane, due_ms } => heads.lock().signalled(lane, *due_ms),
+                Wake::Missed => heads.lock().forget(),
+                Wake::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
+                    self.told(shard, lane, *due_ms).inspect(|all| *due_ms = all.due_ms).is_some()
+                }),
+                Wake::Recall(_) => {}
+            }
+            // Without a receiver, the loop ends above.
+            let _ = sender.send(wake).await;
+        }
+        let mut heads = heads.lock();
+        heads.listeners -= 1;
+        heads.forget();
+    }
+}

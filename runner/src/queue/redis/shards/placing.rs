@@ -1,0 +1,281 @@
+//! Chooses the shards of new jobs, so that an id belongs to one job in all of them (rule 13).
+//!
+//! Before a job with an id is written, each other shard that may have the id is asked (lua/ask_ids.lua). Two callers
+//! with the same id may still choose different shards at the same moment. Then lua/includes/guard.lua refuses one, which
+//! chooses again:
+//!
+//! - If they have different maps: a shard gets the newer map before it is asked, and refuses older ones from then on.
+//! - If only one job must be in shard 0: its id is reserved in the shards that are asked.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt::Write;
+use std::sync::Arc;
+
+use super::map::Map;
+use super::{ClusterStore, HOME, by_shard, each};
+use crate::job::{NewJob, OnConflict, State};
+use crate::names::{JobId, Name};
+use crate::queue::StoreError;
+use crate::queue::checks::named_record;
+use crate::queue::redis::RedisStore;
+use crate::queue::redis::connection::Repeat;
+use crate::queue::redis::errors::ELSEWHERE;
+use crate::queue::redis::keys::Keys;
+use crate::queue::redis::record::rid_text;
+use crate::queue::redis::reply::{Items, text, unexpected};
+
+/// How often shards are chosen for one call. The first job of each shard changes the map.
+pub(super) const TRIES: usize = 2 * super::SHARDS_MAX;
+
+/// What decides about the shard of a new job.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Wish<'a> {
+    pub(super) queue: &'a Name,
+    pub(super) id: Option<&'a JobId>,
+    /// Whether it has a key or a batch, and so must be in shard 0.
+    pub(super) has_gate: bool,
+    /// Whether it may take its id from a finished job.
+    pub(super) takes_id: bool,
+}
+
+impl<'a> From<&'a NewJob> for Wish<'a> {
+    fn from(job: &'a NewJob) -> Self {
+        Self {
+            queue: &job.queue,
+            id: job.id.as_ref(),
+            has_gate: job.key().is_some() || job.batch().is_some(),
+            takes_id: matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule),
+        }
+    }
+}
+
+/// Where a new job goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    /// Into this shard. No other has its id.
+    In(usize),
+    /// Into this shard, in which a job has its id.
+    Beside(usize),
+    /// Nowhere: it must be in shard 0, and a job in another shard has its id; with its state and due time.
+    Taken(State, u64),
+    /// Nowhere yet: the job with its id is in the outbox of this shard.
+    Behind(usize),
+}
+
+impl Place {
+    pub(super) fn shard(self) -> Option<usize> {
+        match self {
+            Self::In(shard) | Self::Beside(shard) => Some(shard),
+            Self::Taken(..) | Self::Behind(_) => None,
+        }
+    }
+}
+
+/// What a shard says of an id.
+#[derive(Debug, Clone, Copy)]
+enum Said {
+    Free,
+    Reserved,
+    Moving,
+    Has(State, u64),
+}
+
+/// The reasons for which a shard was chosen, as lua/includes/guard.lua checks them.
+#[derive(Debug)]
+pub(in crate::queue::redis) struct Guard {
+    argument: String,
+    /// The new jobs of completions that go through the outbox, with their shards.
+    posted: HashMap<(Name, JobId), usize>,
+}
+
+impl Guard {
+    /// For calls that create no job.
+    pub(in crate::queue::redis) fn open() -> Self {
+        Self::of(u64::MAX)
+    }
+
+    /// By the map of this version.
+    pub(super) fn of(version: u64) -> Self {
+        Self { argument: version.to_string(), posted: HashMap::new() }
+    }
+
+    /// Adds a job that the call writes.
+    pub(super) fn add(&mut self, wish: Wish<'_>, place: Place) {
+        let Some(id) = wish.id else { return };
+        let sign = match place {
+            Place::In(1..) => '-',
+            Place::Beside(_) if named_record(id).is_none() => '+',
+            Place::Beside(1..) => '-',
+            _ => return,
+        };
+        // Writing to a string does not fail.
+        let _ = write!(self.argument, "\n{sign}{}/{id}", wish.queue);
+    }
+
+    /// Adds a job that the call puts into the outbox.
+    pub(super) fn post(&mut self, wish: Wish<'_>, shard: usize) {
+        self.posted.extend(wish.id.map(|id| ((wish.queue.clone(), id.clone()), shard)));
+    }
+
+    pub(super) fn posts(&self) -> bool {
+        !self.posted.is_empty()
+    }
+
+    pub(in crate::queue::redis) fn posted_to(&self, queue: &Name, id: &JobId) -> Option<usize> {
+        self.posted.get(&(queue.clone(), id.clone())).copied()
+    }
+
+    pub(in crate::queue::redis) fn argument(&self) -> &[u8] {
+        self.argument.as_bytes()
+    }
+
+    pub(in crate::queue::redis) fn keys(keys: &Keys) -> [String; 2] {
+        let [.., reserved] = keys.of_shards();
+        [keys.global("meta").to_owned(), reserved]
+    }
+}
+
+impl ClusterStore {
+    /// The place of each job, and the version of the map. Jobs with the same id get the same place, and so do those of
+    /// one queue without ids. After a refusal, the caller chooses `again`.
+    pub(super) async fn place(
+        &self,
+        wishes: &[Wish<'_>],
+        again: bool,
+    ) -> Result<(Vec<Place>, u64), StoreError> {
+        if self.map().version == 0 {
+            return Ok((vec![Place::In(HOME); wishes.len()], 0));
+        }
+        let (wishes, numbers) = distinct(wishes);
+        let chance = getrandom::u64().unwrap_or(0);
+        let mut at_home: Vec<bool> = wishes.iter().map(|wish| wish.has_gate).collect();
+        loop {
+            let map = self.map();
+            let shard_of =
+                |n: usize| if at_home[n] { HOME } else { map.place(wishes[n].queue, wishes[n].id, chance) };
+            let shards: Vec<usize> = (0..wishes.len()).map(shard_of).collect();
+            if let Some(new) = shards.iter().find(|shard| !map.is_used(**shard)) {
+                self.add_fact(format!("used {new}")).await?;
+                continue;
+            }
+            each(BTreeSet::from_iter(shards.clone()), |shard| self.fence(shard, &map)).await?;
+            let mut questions = Vec::new();
+            for (n, wish) in wishes.iter().enumerate() {
+                let Some(id) = wish.id else { continue };
+                // Any shard may have generated it.
+                let places = if named_record(id).is_some() { map.used() } else { map.places(wish.queue, id) };
+                // Its own shard may have refused it as reserved.
+                let asked = places.into_iter().filter(|shard| *shard != shards[n] || again && *shard != HOME);
+                questions.extend(asked.map(|shard| (shard, n)));
+            }
+            let ask = |shard, some: Vec<usize>| {
+                self.ask_ids(shard, &map, some.into_iter().map(|n| (wishes[n], at_home[n])).collect())
+            };
+            let answers = by_shard(questions.clone(), ask).await?;
+            let mut places: Vec<Place> = shards.into_iter().map(Place::In).collect();
+            let mut is_final = true;
+            for ((shard, n), said) in questions.into_iter().zip(answers) {
+                match said {
+                    Said::Free => {}
+                    Said::Reserved => is_final &= std::mem::replace(&mut at_home[n], true),
+                    Said::Moving => places[n] = Place::Behind(shard),
+                    Said::Has(state, due_ms) if wishes[n].has_gate => places[n] = Place::Taken(state, due_ms),
+                    Said::Has(..) => places[n] = Place::Beside(shard),
+                }
+            }
+            if is_final {
+                return Ok((numbers.into_iter().map(|n| places[n]).collect(), map.version));
+            }
+        }
+    }
+
+    /// Asks a shard for the ids of jobs, each with whether it is to be reserved.
+    async fn ask_ids(
+        &self,
+        shard: usize,
+        map: &Map,
+        asked: Vec<(Wish<'_>, bool)>,
+    ) -> Result<Vec<Said>, StoreError> {
+        self.fence(shard, map).await?;
+        let store = self.shard(shard);
+        let [.., reserved] = store.keys.of_shards();
+        let keys = [store.keys.of_jobs(), &[reserved]].concat();
+        let mut args = Vec::with_capacity(3 * asked.len());
+        for (wish, reserves) in &asked {
+            args.push(format!("{}/{}", wish.queue, wish.id.map_or("", JobId::as_str)));
+            args.push(wish.id.and_then(named_record).map(rid_text).unwrap_or_default());
+            args.push(
+                [wish.takes_id.then_some('t'), reserves.then_some('r')].into_iter().flatten().collect(),
+            );
+        }
+        let mut reply =
+            Items::of(store.connection.script(&store.scripts.ask_ids, &keys, &args, Repeat::Once).await?)?;
+        let mut answers = Vec::with_capacity(asked.len());
+        for _ in &asked {
+            let answer = reply.text()?;
+            let (word, number) = answer.split_once(' ').unwrap_or((&answer, "0"));
+            let number = number.parse().map_err(|_| unexpected("not a whole number"))?;
+            answers.push(match word {
+                "free" => Said::Free,
+                "moving" if self.arrived_from(shard).await? < number => Said::Moving,
+                "moving" | "reserved" => Said::Reserved,
+                state => Said::Has(state.parse().map_err(|_| unexpected("an unknown state"))?, number),
+            });
+        }
+        Ok(answers)
+    }
+
+    /// The last entry of this shard's outbox that has arrived in shard 0.
+    async fn arrived_from(&self, shard: usize) -> Result<u64, StoreError> {
+        let mut cmd = redis::cmd("HGET");
+        cmd.arg(self.home().keys.global("meta")).arg(format!("arrived:{shard}"));
+        Ok(text(self.home().connection.command(&cmd, Repeat::Once).await?)?.parse().unwrap_or(0))
+    }
+
+    /// A shard for one call that creates jobs.
+    pub(super) fn guarded(&self, shard: usize, guard: Guard) -> RedisStore {
+        RedisStore { guard: Some(Arc::new(guard)), ..self.shard(shard).clone() }
+    }
+
+    /// The answer to such a call. `None` if the guard has refused it: then the caller chooses again.
+    pub(super) async fn unless_refused<T>(
+        &self,
+        shard: usize,
+        answer: Result<T, StoreError>,
+    ) -> Result<Option<T>, StoreError> {
+        match answer {
+            Err(StoreError::NotReady(why)) if why.ends_with(ELSEWHERE) => {
+                self.share_map(shard).await.map(|_| None).map_err(before_writing)
+            }
+            answer => answer.map(Some),
+        }
+    }
+
+    /// The error after [`TRIES`] refusals.
+    pub(super) fn always_refused(&self) -> StoreError {
+        StoreError::NotReady(format!("{}{ELSEWHERE}", self.home().connection.place()))
+    }
+}
+
+/// The error of a call that comes before jobs are written: it is certain that none is.
+pub(super) fn before_writing(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Unreachable(why) | StoreError::Unreplicated(why) => StoreError::NotReady(why),
+        error => error,
+    }
+}
+
+/// One wish for each id, and for each given wish the number of its own among them.
+fn distinct<'a>(wishes: &[Wish<'a>]) -> (Vec<Wish<'a>>, Vec<usize>) {
+    let (mut distinct, mut known) = (Vec::new(), HashMap::new());
+    let number = |wish: &Wish<'a>| {
+        let number = *known.entry((wish.queue, wish.id.ok_or(wish.has_gate))).or_insert_with(|| {
+            distinct.push(*wish);
+            distinct.len() - 1
+        });
+        distinct[number].has_gate |= wish.has_gate;
+        number
+    };
+    let numbers = wishes.iter().map(number).collect();
+    (distinct, numbers)
+}

@@ -1,0 +1,128 @@
+//! Pruning and the doctor, in all shards.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use async_trait::async_trait;
+
+use super::{ClusterStore, HOME, each};
+use crate::names::Name;
+use crate::queue::{
+    Examination, ExamineStore, Finding, PruneJobs, Pruned, RepairStore, SetAside, Severity, StoreError,
+};
+
+/// What the shards have reported while pruning.
+#[derive(Default)]
+pub(super) struct PruneRound {
+    /// The totals of dropped dead letters, by queue and shard.
+    dropped: HashMap<Name, BTreeMap<usize, u64>>,
+    /// The shards that have looked at every queue in this round.
+    through: BTreeSet<usize>,
+}
+
+#[async_trait]
+impl PruneJobs for ClusterStore {
+    async fn prune(&self) -> Result<Pruned, StoreError> {
+        let used = self.read_map().await?.used();
+        let steps = each(used.clone(), |shard| self.shard(shard).prune()).await?;
+        let (mut all, mut queues, mut round) = (Pruned::default(), BTreeSet::new(), self.0.pruned.lock());
+        for (&shard, step) in used.iter().zip(steps) {
+            all.jobs += step.jobs;
+            all.ids += step.ids;
+            all.more |= step.more;
+            all.again_ms = all.again_ms.into_iter().chain(step.again_ms).min();
+            round.through.extend(step.round.then_some(shard));
+            for (queue, total) in step.dead_dropped {
+                if total > 0 {
+                    round.dropped.entry(queue.clone()).or_default().insert(shard, total);
+                }
+                queues.insert(queue);
+            }
+        }
+        for queue in queues {
+            let total = round.dropped.get(&queue).map_or(0, |shards| shards.values().sum());
+            all.dead_dropped.push((queue, total));
+        }
+        all.round = round.through.len() == used.len();
+        if all.round {
+            round.through.clear();
+        }
+        Ok(all)
+    }
+}
+
+#[async_trait]
+impl ExamineStore for ClusterStore {
+    async fn warnings(&self) -> Result<Vec<String>, StoreError> {
+        Ok(self.in_all(|shard| shard.warnings()).await?.concat())
+    }
+
+    /// The facts are those of shard 0.
+    async fn examine(&self) -> Result<Examination, StoreError> {
+        let mut all = self.home().examine().await?;
+        self.read_map_unless_refused().await?;
+        let map = self.map();
+        for shard in (1..map.shards()).chain(map.others()).collect::<BTreeSet<_>>() {
+            all.findings.extend(self.shard(shard).examine().await?.findings);
+        }
+        Ok(all)
+    }
+}
+
+#[async_trait]
+impl RepairStore for ClusterStore {
+    async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError> {
+        let mut all = self.home().doctor(repair).await?;
+        self.read_map_unless_refused().await?;
+        for shard in self.map().others() {
+            let found = self.shard(shard).doctor(repair).await?;
+            all.extend(
+                found.into_iter().map(|it| Finding { place: format!("shard {shard}: {}", it.place), ..it }),
+            );
+        }
+        if !self.map().is_single() && !all.iter().any(Finding::is_open_error) {
+            all.extend(self.look_between_shards().await?);
+        }
+        Ok(all)
+    }
+
+    async fn set_aside(&self, most: usize) -> Result<Vec<SetAside>, StoreError> {
+        let mut all = self.in_all(|shard| shard.set_aside(most)).await?.concat();
+        all.sort_by_key(|aside| std::cmp::Reverse(aside.at_ms));
+        all.truncate(most);
+        Ok(all)
+    }
+}
+
+impl ClusterStore {
+    /// The reason of a refusal is among the findings of shard 0.
+    async fn read_map_unless_refused(&self) -> Result<(), StoreError> {
+        match self.read_map().await {
+            Ok(_) | Err(StoreError::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Outboxes that can't be relayed, and queues that are paused in only some shards.
+    async fn look_between_shards(&self) -> Result<Vec<Finding>, StoreError> {
+        let (mut found, paused) = (Vec::new(), self.paused_in(HOME).await?);
+        for shard in self.map().used() {
+            let place = format!("shard {shard}");
+            if let Err(error) = self.relay(shard).await {
+                let message = format!("jobs wait in its outbox: {}", error.text());
+                found.push(Finding::around(
+                    "shards",
+                    Severity::Error,
+                    &place,
+                    message,
+                    "remove this cause: they then arrive by themselves",
+                ));
+            }
+            for queue in self.paused_in(shard).await?.symmetric_difference(&paused) {
+                let message = format!("queue {queue} is paused in only some shards");
+                let fix = format!("hourhand queue pause {queue}, or hourhand queue resume {queue}");
+                found.push(Finding::around("shards", Severity::Warning, &place, message, fix));
+            }
+        }
+        Ok(found)
+    }
+}
