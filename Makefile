@@ -1,6 +1,6 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package guests languages demo check format types library advisories advisories-if-possible test faults soak schedules keys canaries cluster planning many-runners soak-handlers mutants bench bench-check bench-peers bench-stages bench-native cost api-load
+.PHONY: help setup toolchain build package guests languages demo check format types library advisories advisories-if-possible test faults soak schedules keys canaries cluster planning many-runners soak-handlers mutants bench bench-check bench-peers bench-shards bench-stages bench-native cost api-load
 
 help: ## show this menu
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -105,6 +105,9 @@ bench-check: setup guests ## whether this build is slower than an earlier one: m
 	@test -x "$(BEFORE)" || { echo "error: BEFORE is no program: copy target/release/hourhand before your change, and name the copy" >&2; exit 2; }
 	@$(MAKE) build
 	@scripts/peers/compare_builds.py "$(BEFORE)" target/release/hourhand $(ROUNDS)
+
+bench-shards: setup guests build ## one queue in 1, 2 and 4 shards of a cluster: jobs/s, and the core time of its nodes (some three minutes)
+	@scripts/peers/shards.py $(ROUNDS)
 
 STAGES ?= 500000 128
 bench-stages: setup guests build ## where the time of a job goes, by thread and script: make bench-stages STAGES="500000 256"

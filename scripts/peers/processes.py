@@ -106,17 +106,21 @@ def run(command: list[str], cwd: Path, env: dict | None = None, patience_s: floa
     return out
 
 
+def free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
 class Redis:
     """A server on a free port with an empty folder, and one connection to it."""
 
-    def __init__(self, folder: Path):
+    def __init__(self, folder: Path, more_settings: dict[str, str] | None = None):
         self.folder = folder
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.port = probe.getsockname()[1]
-        settings = [word for name, value in REDIS_SETTINGS.items() for word in (f"--{name}", value)]
+        self.port = free_port()
+        settings = [word for name, value in (REDIS_SETTINGS | (more_settings or {})).items() for word in (f"--{name}", value)]
         self.process = Process(["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", *settings],
                                folder / "redis.log", folder)
         try:

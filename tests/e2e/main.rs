@@ -82,6 +82,7 @@ mod reports;
 mod schedules;
 mod sentinel;
 mod service;
+mod shards;
 mod soak_handlers;
 mod spooling;
 mod spooling_runner;

@@ -1,4 +1,4 @@
-//! A Redis Cluster under load: our slot moves, its primary dies, and the runners are replaced one after the other.
+//! A Redis Cluster under load: our slot moves, its primary dies, the shards change, and the runners are replaced one after the other.
 
 use hourhand::clock::wall_us;
 
@@ -7,6 +7,7 @@ use crate::harness::balance::Balance;
 use crate::harness::clerks::Work;
 use crate::harness::cluster::Cluster;
 use crate::harness::faults::{Plan, sized};
+use crate::harness::ledger::QUEUES;
 use crate::harness::site::Site;
 
 const RUNNERS: usize = 3;
@@ -16,6 +17,9 @@ enum Step {
     MoveSlot(usize),
     KillPrimary,
     ReplaceRunner(usize),
+    KillRunner(usize),
+    /// So many shards, and as many buckets for all queues but one.
+    Spread(&'static str),
     /// The load goes on.
     Nothing,
 }
@@ -35,6 +39,11 @@ fn under_load(what: &str, steps: &[Step]) -> Balance {
         plan.run(|step| match step {
             Step::MoveSlot(to) => cluster.move_slot(to),
             Step::ReplaceRunner(number) => fleet.replace(number),
+            Step::KillRunner(number) => fleet.kill(number),
+            Step::Spread(number) => {
+                site.here.ok(&["shards", "set", number]);
+                QUEUES[1..].iter().for_each(|queue| _ = site.here.ok(&["shards", "buckets", queue, number]));
+            }
             Step::KillPrimary => {
                 // The replica has all that was written before this moment. Later writes may be lost.
                 let replicated = wall_us();
@@ -62,4 +71,20 @@ fn runners_that_are_replaced_one_after_the_other_lose_and_double_nothing() {
     let steps: Vec<Step> = (0..sized(1, 4) * RUNNERS).map(|n| Step::ReplaceRunner(n % RUNNERS)).collect();
     let balance = under_load("upgrade on a cluster", &steps);
     assert_eq!((balance.again, balance.forgotten, balance.lost), (0, 0, 0), "{balance}");
+}
+
+#[test]
+fn shards_that_change_while_runners_are_replaced_lose_and_double_nothing() {
+    let rounds = ["2", "4", "1", "3"].into_iter().enumerate();
+    let steps: Vec<Step> =
+        rounds.flat_map(|(n, shards)| [Step::Spread(shards), Step::ReplaceRunner(n % RUNNERS)]).collect();
+    let balance = under_load("changes of shards", &steps);
+    assert_eq!((balance.again, balance.forgotten, balance.lost), (0, 0, 0), "{balance}");
+}
+
+/// Shards 0 and 4 are on the node that dies.
+#[test]
+fn shards_lose_nothing_that_was_replicated_when_a_runner_and_a_primary_die() {
+    use Step::{KillPrimary, KillRunner, MoveSlot, Spread};
+    under_load("shards", &[Spread("5"), MoveSlot(0), KillRunner(0), MoveSlot(2), KillPrimary, Spread("3")]);
 }

@@ -149,9 +149,7 @@ pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
         add(
             "store_servers",
             (busy / USE).ceil().max(1.0),
-            format!(
-                "one for each {USE} cores, because a server runs scripts on one core; each has its own namespaces"
-            ),
+            format!("one for each {USE} cores, because a server runs scripts on one core; as many shards"),
         );
     }
 

@@ -8,6 +8,7 @@ mod bulk;
 mod canaries;
 mod change;
 mod claim;
+mod cluster_fixture;
 mod commit;
 mod concurrency;
 mod copy;
@@ -43,6 +44,8 @@ mod retention;
 mod retention_dead;
 mod schedules;
 mod settle;
+mod shards;
+mod shards_random;
 pub(crate) mod sqlite_audit;
 mod sqlite_corruption;
 mod sqlite_fixture;
@@ -51,20 +54,21 @@ mod state_commit;
 mod subscriber;
 mod tokens;
 
-/// Makes a test of each claim for one store.
+/// Makes a test of each claim for one store. With `cfg(true)` they always run, with `ignore` on demand.
 macro_rules! conformance {
-    ($store:ident, $fixture:ty; $($area:ident: $($claim:ident)+;)+) => {
+    ($store:ident, $fixture:ty, $when:meta; $($area:ident: $($claim:ident)+;)+) => {
         mod $store {
             $($(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                #[$when]
                 async fn $claim() {
                     super::$area::$claim(<$fixture as super::fixture::Fixture>::start().await).await;
                 }
             )+)+
         }
     };
-    ($store:ident, $fixture:ty) => {
-        conformance! { $store, $fixture;
+    ($store:ident, $fixture:ty, $when:meta) => {
+        conformance! { $store, $fixture, $when;
             enqueue:
                 a_job_comes_back_as_it_went_in
                 payloads_are_opaque_bytes
@@ -353,8 +357,10 @@ macro_rules! conformance {
     };
 }
 
-conformance!(redis, crate::conformance::redis_fixture::RedisFixture);
-conformance!(sqlite, crate::conformance::sqlite_fixture::SqliteFixture);
+conformance!(redis, crate::conformance::redis_fixture::RedisFixture, cfg(true));
+conformance!(sqlite, crate::conformance::sqlite_fixture::SqliteFixture, cfg(true));
+conformance!(one_shard, crate::conformance::cluster_fixture::ClusterFixture<1>, ignore = "make cluster");
+conformance!(three_shards, crate::conformance::cluster_fixture::ClusterFixture<3>, ignore = "make cluster");
 
 /// Runs of the model for as long as `make soak` asks.
 mod soak {

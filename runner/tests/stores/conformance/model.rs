@@ -27,16 +27,12 @@ mod settle;
 mod state;
 mod window;
 
-use std::sync::Arc;
-
 use hourhand::clock::monotonic;
-use parking_lot::Mutex;
 
 use self::driver::World;
-use crate::cluster::Cluster;
+use crate::conformance::cluster_fixture::ClusterFixture;
 use crate::conformance::fixture::Fixture;
 use crate::conformance::random::{given_seed, new_seed};
-use crate::conformance::redis_fixture::RedisFixture;
 
 /// Steps of one run. Eight runs of each store are part of the suite.
 const STEPS: u64 = 2_600;
@@ -72,8 +68,8 @@ runs! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_step_agrees_on_a_cluster_whose_slot_moves_and_whose_primary_dies() {
-    let cluster = Arc::new(Mutex::new(Cluster::start()));
-    let fixture = RedisFixture::on_cluster(&cluster);
+    let fixture = ClusterFixture::<1>::start().await;
+    let cluster = &fixture.cluster;
     let mut world = World::new(&fixture, given_seed().unwrap_or(5)).await;
     for step in 0..800 {
         match step {

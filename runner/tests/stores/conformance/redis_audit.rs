@@ -7,11 +7,11 @@ use redis::{Commands, Connection};
 
 type Fields = HashMap<String, Vec<u8>>;
 
-/// The problems; empty when there are none, and nothing was ever quarantined.
-pub(crate) fn audit(client: &mut Connection, namespace: &str) -> Vec<String> {
-    let mut wrong = audit_mended(client, namespace);
+/// The problems; empty when there are none, and nothing was ever quarantined. All keys begin with `prefix`.
+pub(crate) fn audit(client: &mut Connection, prefix: &str) -> Vec<String> {
+    let mut wrong = audit_mended(client, prefix);
     for aside in ["orphans", "dirt"] {
-        let there: u64 = client.zcard(format!("{namespace}:{{0}}:{aside}")).expect("a set");
+        let there: u64 = client.zcard(format!("{prefix}{aside}")).expect("a set");
         if there > 0 {
             wrong.push(format!("{there} {aside}"));
         }
@@ -20,9 +20,8 @@ pub(crate) fn audit(client: &mut Connection, namespace: &str) -> Vec<String> {
 }
 
 /// The problems; empty when there are none. Quarantined data does not count.
-pub(crate) fn audit_mended(client: &mut Connection, namespace: &str) -> Vec<String> {
-    let prefix = format!("{namespace}:{{0}}:");
-    let mut audit = Audit { client, prefix, wrong: Vec::new() };
+pub(crate) fn audit_mended(client: &mut Connection, prefix: &str) -> Vec<String> {
+    let mut audit = Audit { client, prefix: prefix.to_owned(), wrong: Vec::new() };
     audit.places();
     audit.ids();
     audit.counters();

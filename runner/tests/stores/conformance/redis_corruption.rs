@@ -179,7 +179,7 @@ async fn each_is_found_and_mended(wounds: &[Wound]) {
         // Other findings that follow from the damage may be repaired with it.
         assert!(mended.iter().any(|f| f.check == *check), "{check} {commands:?}: {mended:#?}");
         assert_eq!(findings(store).await, [], "{commands:?}: mended {mended:#?}");
-        assert_eq!(audit_mended(&mut client, "fixture"), [""; 0], "{commands:?}: mended {mended:#?}");
+        assert_eq!(audit_mended(&mut client, &fixture.key("")), [""; 0], "{commands:?}: mended {mended:#?}");
         assert!(values(&mut client) >= before.1, "{commands:?}: something was deleted: {mended:#?}");
         let listed = list_all(store, &hourhand::queue::ListQuery { limit: 100, ..Default::default() }).await;
         let records: usize = client.hlen(key("jobs")).expect("the records");

@@ -22,21 +22,23 @@ pub(crate) struct RedisFixture {
 
 enum Server {
     One(RedisServer),
-    Cluster(Arc<Mutex<Cluster>>),
+    /// With one of its first three shards.
+    Cluster(Arc<Mutex<Cluster>>, usize),
 }
 
 impl Server {
     fn url(&self) -> String {
         match self {
             Self::One(server) => server.url(),
-            Self::Cluster(cluster) => cluster.lock().url(),
+            Self::Cluster(cluster, _) => cluster.lock().url(),
         }
     }
 
     fn client(&self) -> Connection {
         match self {
             Self::One(server) => server.client(),
-            Self::Cluster(cluster) => cluster.lock().owner().expect("a primary").client(),
+            Self::Cluster(cluster, 0) => cluster.lock().owner().expect("a primary").client(),
+            Self::Cluster(cluster, shard) => cluster.lock().nodes[shard - 1].client(),
         }
     }
 }
@@ -55,8 +57,8 @@ impl RedisFixture {
         Self { server, store }
     }
 
-    pub(crate) fn on_cluster(cluster: &Arc<Mutex<Cluster>>) -> Self {
-        Self::on(Server::Cluster(Arc::clone(cluster)))
+    pub(crate) fn on_cluster(cluster: &Arc<Mutex<Cluster>>, shard: usize) -> Self {
+        Self::on(Server::Cluster(Arc::clone(cluster), shard))
     }
 
     fn connect(&self, namespace: &str, id_memory: IdMemory) -> RedisStore {
@@ -71,6 +73,18 @@ impl RedisFixture {
 
     pub(crate) fn client(&self) -> Connection {
         self.server.client()
+    }
+
+    /// The hash tag of its keys.
+    pub(crate) fn tag(&self) -> &'static str {
+        match self.server {
+            Server::One(_) => "{0}",
+            Server::Cluster(_, shard) => ["{0}", "{1bj}", "{2fy}"][shard],
+        }
+    }
+
+    pub(crate) fn key(&self, rest: &str) -> String {
+        format!("{NAMESPACE}:{}:{rest}", self.tag())
     }
 }
 
@@ -104,18 +118,18 @@ impl Fixture for RedisFixture {
 
     async fn lose_record(&self, job: &JobView) {
         let sequence = job.job.id.as_str().split('-').next().expect("a generated id");
-        let gone: u32 = self.client().hdel(key("jobs"), format!("{sequence:0>14}")).expect("removed");
+        let gone: u32 = self.client().hdel(self.key("jobs"), format!("{sequence:0>14}")).expect("removed");
         assert_eq!(gone, 1, "the record was there");
     }
 
     async fn misplace(&self, job: &JobView, lane: &Lane) {
         let sequence = job.job.id.as_str().split('-').next().expect("a generated id");
-        let index = key(&format!("due:{}:{}:n", lane.queue, lane.kind));
+        let index = self.key(&format!("due:{}:{}:n", lane.queue, lane.kind));
         let _: () = self.client().zadd(index, format!("{sequence:0>14}"), 5).expect("added");
     }
 
     async fn spoil_index(&self, lane: &Lane) {
-        let index = key(&format!("due:{}:{}:n", lane.queue, lane.kind));
+        let index = self.key(&format!("due:{}:{}:n", lane.queue, lane.kind));
         let mut client = self.client();
         let entries = [(-1, "00000000000901"), (0, "00000000000902"), (5, "not one of ours")];
         for (score, member) in entries {
@@ -125,8 +139,8 @@ impl Fixture for RedisFixture {
 
     async fn foreign_data(&self) -> Vec<u8> {
         let mut client = self.client();
-        let _: () = client.del(key("totals")).expect("removed");
-        let _: () = client.set(key("totals"), "foreign").expect("set");
+        let _: () = client.del(self.key("totals")).expect("removed");
+        let _: () = client.set(self.key("totals"), "foreign").expect("set");
         self.contents().await
     }
 
@@ -158,14 +172,14 @@ impl Fixture for RedisFixture {
     }
 
     async fn audit(&self) -> Vec<String> {
-        audit(&mut self.client(), NAMESPACE)
+        audit(&mut self.client(), &self.key(""))
     }
 
     async fn backup(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut client = self.client();
         let keys: Vec<Vec<u8>> = client.keys("*").expect("keys of a small test");
         // The answers to calls expire by themselves.
-        let once = key("once:").into_bytes();
+        let once = self.key("once:").into_bytes();
         let kept = keys.into_iter().filter(|key| !key.starts_with(&once));
         let dumped = kept.map(|key| {
             let value = redis::cmd("DUMP").arg(&key).query(&mut client).expect("a value");
@@ -184,7 +198,7 @@ impl Fixture for RedisFixture {
     }
 
     async fn lose_session(&self, session: &SessionId) {
-        let gone: u32 = self.client().hdel(key("sessions"), &*session.0).expect("removed");
+        let gone: u32 = self.client().hdel(self.key("sessions"), &*session.0).expect("removed");
         assert_eq!(gone, 1, "the session was registered");
     }
 }

@@ -415,7 +415,8 @@ async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
     );
     Hand::new(works, "s").beat().await;
     let layout: u64 = fixture.client().hget(key("meta"), "layout").expect("a runner writes it");
-    let _: () = fixture.client().hset(key("meta"), "layout", layout + 1).expect("set");
+    assert_eq!(layout, 1, "only shards need more");
+    let _: () = fixture.client().hset(key("meta"), "layout", 3).expect("set");
     let before = fixture.contents().await;
     let starts = fixture.connect_with(RedisOptions::default());
     // A running one notices with its next heartbeat.
@@ -428,7 +429,7 @@ async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
                 Some(StoreError::Refused(text)) => text,
                 other => panic!("{verb}: {other:?}"),
             };
-            let both = [format!("layout {},", layout + 1), format!("up to {layout}:")];
+            let both = ["layout 3,", "up to 2:"];
             assert!(both.iter().all(|number| told.contains(number)), "{verb}: {told}");
         }
     }
