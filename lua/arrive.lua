@@ -3,8 +3,9 @@
 -- one under `arrived:<shard>`, so they must come in order, and without a gap.
 --
 -- KEYS  the globals; seven for each lane (see includes/lanes.lua); outbox, the once key
--- ARGV  seconds for which the answer is kept; the shard that they come from; lanes; then for each: the entry, and ''
---       if it belongs here, `-` if a job in another shard has its id, or the shard in which it belongs by now
+-- ARGV  seconds for which the answer is kept; the shard that they come from; an entry that must have arrived, or
+--       0; lanes; then for each: the entry, and '' if it belongs here, `-` if a job in another shard has its id, or the
+--       shard in which it belongs by now
 -- Returns `queue/id` of the new jobs that were skipped, because other jobs have their ids, each in a line
 --- @include globals
 --- @include clock
@@ -23,9 +24,12 @@ local answered = redis.call('GET', ONCE)
 if answered then
   return answered
 end
-local _, lanes, at = lanes_read(3)
+local _, lanes, at = lanes_read(4)
 local meta = redis.call('HMGET', META, ARRIVED, 'record_max')
 local arrived, record_max = tonumber(meta[1] or '0'), tonumber(meta[2] or '0')
+if arrived < tonumber(ARGV[3]) then
+  return { err = 'HOURHAND_GAP earlier jobs of the outbox were lost here, and must come first' }
+end
 local sequence, taken, skipped = sequence_read(), {}, {}
 -- Foreign data must show before the first write.
 redis.call('SCARD', LANES)

@@ -3,8 +3,8 @@
 --
 -- KEYS  the globals, then for each lane its due indexes: high, normal, low, suspects
 -- ARGV  session, first token, due_max, ahead_max, look_ahead_ms, suspect (1 or 0), bytes_max, the highest beat
---       that the session knows, 1 to tell all runners what is left (else 0), then for each lane: queue, kind, and the
---       settings of its kind. These are
+--       that the session knows, 1 to tell all runners what is left (else 0), the lowest priority (1 to 3), then
+--       for each lane: queue, kind, and the settings of its kind. These are
 --       `max_attempts`, or `max_attempts weight kind_max attempts_cap`: attempts for jobs without a setting, turns (1),
 --       most jobs in this claim (-), most attempts of any job (-). For a kind with limits over all runners seven more
 --       follow: most jobs at once (-), microseconds between starts (-) and how many unused ones count (1); the same
@@ -33,7 +33,7 @@
 --- @include member
 --- @include leased
 
-local ARGS, PER_LANE, SET_ASIDE_MAX = 9, 3, 10000
+local ARGS, PER_LANE, SET_ASIDE_MAX = 10, 3, 10000
 local session, first_token = ARGV[1], tonumber(ARGV[2])
 local due_max, ahead_max, look_ahead_ms = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
 local suspect, bytes_max, told = ARGV[6] == '1', tonumber(ARGV[7]), tonumber(ARGV[8])
@@ -271,15 +271,15 @@ local function fair(part, from, to, want)
   return got
 end
 
-local left = due_max
+local left, lowest = due_max, tonumber(ARGV[10])
 if suspect and left > 0 then
   left = left - fair(4, '-inf', NOW_TEXT, 1)
 end
-for part = 1, 3 do
+for part = 1, lowest do
   left = left - fair(part, '-inf', NOW_TEXT, left)
 end
 left = ahead_max
-for part = 1, 3 do
+for part = 1, lowest do
   left = left - fair(part, '(' .. NOW_TEXT, digits(NOW_MS + look_ahead_ms), left)
 end
 

@@ -4,7 +4,8 @@
 -- KEYS  jobs, running, paused, totals, sessions, holders, meta, past, sizes, recalls, then the due indexes of the lane:
 --       high, normal, low, suspects
 -- ARGV  session, first token, due_max, ahead_max, look_ahead_ms, bytes_max, the highest beat that the session knows, 1 to
---       tell all runners what is left (else 0), queue, kind, attempts for jobs without a setting
+--       tell all runners what is left (else 0), queue, kind, attempts for jobs without a setting, the lowest priority
+--       (1 to 3)
 -- Returns what claim.lua does; nil if something is unusual. Then nothing is written, and claim.lua claims.
 --
 -- Numbers go to Redis as text: as a number, an argument costs about as much as the call.
@@ -13,6 +14,7 @@
 local JOBS, RUNNING, PAUSED, TOTALS, SESSIONS, HOLDERS, META, PAST, SIZES, RECALLS = unpack(KEYS)
 local INDEXES = 10
 local session, first_token, due_max, ahead_max, look_ahead_ms, bytes_max, known_beat, signals, queue, kind, max = unpack(ARGV)
+local lowest = tonumber(ARGV[12])
 
 local beat, said = string.match(redis.call('HGET', SESSIONS, session) or '', '^(%d+)( .*)$')
 if (tonumber(beat) or 0) < tonumber(known_beat) or redis.pcall('SISMEMBER', PAUSED, queue) ~= 0
@@ -41,7 +43,7 @@ local members, dues, from_part, claimed = {}, {}, {}, 0
 local taken = { 0, 0, 0 }
 local function choose(from, to, most)
   for _, part in ipairs(parts) do
-    if most > 0 then
+    if most > 0 and part <= lowest then
       local found = redis.pcall('ZRANGEBYSCORE', KEYS[INDEXES + part], from, to, 'WITHSCORES', 'LIMIT', '0', digits(most))
       if found.err then
         return false

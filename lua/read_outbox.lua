@@ -1,9 +1,9 @@
 #!lua flags=allow-oom
--- read_outbox: removes the entries that have arrived, and returns the next ones (see includes/outbox.lua).
+-- read_outbox: removes entries that have arrived, and returns the next ones (see includes/outbox.lua).
 --
 -- KEYS  outbox, reserved
--- ARGV  entries and bytes after which it ends as soon as it can; the number up to which all have arrived; `queue/id` of
---       those among them that have moved with their ids
+-- ARGV  entries and bytes after which it ends as soon as it can; the number after which it begins; then for each entry
+--       that has arrived: its number, and `queue/id` if its job has moved with its id, else ''
 -- Returns { the number of the newest entry, entry, ... }
 --- @include clock
 --- @include reserved
@@ -11,20 +11,24 @@
 local OUTBOX, RESERVED = unpack(KEYS)
 local most, bytes = tonumber(ARGV[1]), tonumber(ARGV[2])
 
-local arrived = redis.call('ZCOUNT', OUTBOX, '-inf', ARGV[3])
-if arrived > 0 then
-  redis.call('ZREMRANGEBYRANK', OUTBOX, 0, arrived - 1)
-  for i = 4, #ARGV do
-    redis.call('ZADD', RESERVED, digits(NOW_MS + RESERVED_MS), ARGV[i])
+for i = 4, #ARGV, 2 do
+  -- Another program may have removed it.
+  local entry = redis.call('ZRANGEBYSCORE', OUTBOX, ARGV[i], ARGV[i])[1]
+  if entry then
+    redis.call('ZREM', OUTBOX, entry)
+    if ARGV[i + 1] ~= '' then
+      redis.call('ZADD', RESERVED, digits(NOW_MS + RESERVED_MS), ARGV[i + 1])
+    end
   end
-  end_reservations(RESERVED, 2 * #ARGV)
 end
+end_reservations(RESERVED, #ARGV)
 
 local reply = { string.match(redis.call('ZRANGE', OUTBOX, '-1', '-1')[1] or '0', '^%d*') }
-while true do
-  local entry = redis.call('ZRANGE', OUTBOX, #reply - 1, #reply - 1)[1]
-  if not entry or (#reply > most or bytes <= 0) and string.find(entry, '^%d+ %d+ %u') then
-    return reply
+for rank = redis.call('ZCOUNT', OUTBOX, '-inf', ARGV[3]), redis.call('ZCARD', OUTBOX) - 1 do
+  local entry = redis.call('ZRANGE', OUTBOX, rank, rank)[1]
+  if (#reply > most or bytes <= 0) and string.find(entry, '^%d+ %d+ %u') then
+    break
   end
   reply[#reply + 1], bytes = entry, bytes - #entry
 end
+return reply

@@ -16,7 +16,10 @@ local MEMORIES = { { key = MADE, bytes = 'made_bytes' }, { key = MEMORY, bytes =
 local ENDED = { c = 'completed', x = 'cancelled', d = 'dead' }
 
 local function memory_of(field)
-  return MEMORIES[string.find(field, '^[^/]*/spool%-') and 1 or 2]
+  -- The generated id of a job that has moved between shards is in the index like a chosen one.
+  local is_made = string.find(field, '^[^/]*/spool%-')
+    or string.find(field, '^[^/]*/%d+%-%w%w%w%w%w$') and redis.call('HEXISTS', META, 'shards') == 1
+  return MEMORIES[is_made and 1 or 2]
 end
 
 -- Stages a remembered id for a job whose record is removed.

@@ -1,16 +1,19 @@
 //! The sandbox alone: context, instance, call, drop, for a handler that does next to nothing.
 //!
 //! `cargo bench -p hourhand --bench sandbox`. The module is target/guests/noop.wasm, or the file that
-//! `HOURHAND_BENCH_HANDLER` names. A figure with two threads is the time of one job on its thread while another thread
-//! does the same.
+//! `HOURHAND_BENCH_HANDLER` names. It also prints how much longer a job takes while another thread does the same.
 
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
 use hourhand::clock::monotonic;
 use hourhand::outcome::RunEnd;
 use hourhand::sandbox::{GuestJob, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
+
+/// Pairs of measurements on each of two threads, and the jobs of each measurement.
+const PAIRS: usize = 500;
+const JOBS: u64 = 300;
 
 /// A payload of 150 bytes: as large as in most comparisons of queues.
 fn payload() -> Vec<u8> {
@@ -45,36 +48,50 @@ async fn run_many(sandbox: Arc<Sandbox>, module: Module, jobs: u64) {
     }
 }
 
+#[allow(clippy::print_stdout, reason = "a benchmark's figures")]
 fn jobs(criterion: &mut Criterion) {
     let sandbox = Sandbox::new(SandboxConfig::default()).expect("a sandbox");
     let module = module(&sandbox);
-    for threads in [1, 2] {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(threads)
-            .enable_all()
-            .build()
-            .expect("a runtime");
-        criterion.bench_function(&format!("sandbox/{threads} threads"), |bench| {
-            bench.iter_custom(|jobs| timed(&runtime, &sandbox, &module, threads, jobs));
-        });
+    let timed = timer(&sandbox, &module);
+    criterion.bench_function("sandbox", |bench| bench.iter_custom(&timed));
+
+    let turns = Barrier::new(2);
+    let mut ratios = std::thread::scope(|scope| {
+        let other = scope.spawn(|| pairs(1, &turns, timer(&sandbox, &module)));
+        [pairs(0, &turns, timed), other.join().expect("it ends")].concat()
+    });
+    ratios.sort_unstable_by(f64::total_cmp);
+    let [low, median, high] = [1, 2, 3].map(|quarter| ratios[ratios.len() * quarter / 4]);
+    println!(
+        "beside another thread, a job takes {median:.2} times as long (quartiles: {low:.2} and {high:.2})"
+    );
+}
+
+/// Measures how long a number of jobs take on this thread.
+fn timer(sandbox: &Arc<Sandbox>, module: &Module) -> impl Fn(u64) -> Duration {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    move |jobs| {
+        let start = monotonic();
+        runtime.block_on(run_many(Arc::clone(sandbox), module.clone(), jobs));
+        start.elapsed()
     }
 }
 
-/// How long each thread takes for so many jobs.
-fn timed(
-    runtime: &tokio::runtime::Runtime,
-    sandbox: &Arc<Sandbox>,
-    module: &Module,
-    threads: usize,
-    jobs: u64,
-) -> Duration {
-    let start = monotonic();
-    let spawn = |_| runtime.spawn(run_many(Arc::clone(sandbox), module.clone(), jobs));
-    let running: Vec<_> = (0..threads).map(spawn).collect();
-    for one in running {
-        runtime.block_on(one).expect("it ends");
-    }
-    start.elapsed()
+/// The times of one of two threads beside the other, each divided by its time alone a moment before. The speed of a virtual
+/// core changes within seconds, and differs from that of the next one.
+fn pairs(thread: usize, turns: &Barrier, timed: impl Fn(u64) -> Duration) -> Vec<f64> {
+    let pair = |_| {
+        let mut alone = Duration::ZERO;
+        for turn in 0..2 {
+            turns.wait();
+            if turn == thread {
+                alone = timed(JOBS);
+            }
+        }
+        turns.wait();
+        timed(JOBS).div_duration_f64(alone)
+    };
+    (0..PAIRS).map(pair).collect()
 }
 
 criterion_group! {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::redis_server::{RedisServer, free_port};
+use super::redis_server::RedisServer;
 use super::waiting::eventually;
 
 /// The slot of all keys with the hash tag `{0}`.
@@ -24,8 +24,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn start() -> Self {
-        let buses: Vec<String> = (0..4).map(|_| free_port().to_string()).collect();
-        let start = |bus: &String| {
+        let start = |_| {
             RedisServer::start_with(&[
                 "--cluster-enabled",
                 "yes",
@@ -34,17 +33,19 @@ impl Cluster {
                 "--repl-diskless-sync-delay",
                 "0",
                 "--cluster-port",
-                bus,
+                "",
             ])
         };
-        let nodes: Vec<RedisServer> = buses.iter().map(start).collect();
+        let nodes: Vec<RedisServer> = (0..4).map(start).collect();
         for (node, [first, last]) in nodes.iter().zip(SLOTS) {
             node.ask(&["CLUSTER", "ADDSLOTSRANGE", first, last]);
         }
         for (place, node) in nodes.iter().enumerate() {
             // Two with one epoch would have to settle which is older.
             node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(place + 1).to_string()]);
-            nodes[0].ask(&["CLUSTER", "MEET", "127.0.0.1", &node.port().to_string(), &buses[place]]);
+            let (_, bus): (String, String) =
+                redis::from_redis_value(node.ask(&["CONFIG", "GET", "cluster-port"])).expect("a port");
+            nodes[0].ask(&["CLUSTER", "MEET", "127.0.0.1", &node.port().to_string(), &bus]);
         }
         for node in &nodes {
             eventually("the nodes know each other", PATIENCE, || {

@@ -67,8 +67,7 @@ impl RedisServer {
     fn launch(mut args: Vec<String>, variables: Vec<(String, String)>, password: Option<String>) -> Self {
         let is_alone = !args.iter().any(|arg| ["--replicaof", "--cluster-enabled"].contains(&&**arg));
         if is_alone && std::env::var_os("HOURHAND_TEST_CLUSTER").is_some() {
-            args.extend(["--cluster-enabled", "yes", "--cluster-port"].map(str::to_owned));
-            args.push(free_port().to_string());
+            args.extend(["--cluster-enabled", "yes", "--cluster-port", ""].map(str::to_owned));
             let server = Self::launch(args, variables, password);
             // A node that starts with jobs has taken their slot by itself.
             let ours = 13_907.to_string();
@@ -84,6 +83,9 @@ impl RedisServer {
         // Somebody else may take the port between our looking and Redis's binding: then try another.
         for _ in 0..10 {
             server.port = free_port();
+            if let Some(flag) = server.args.iter().position(|arg| arg == "--cluster-port") {
+                server.args[flag + 1] = free_port().to_string();
+            }
             server.spawn();
             if server.wait_until_ready() {
                 return server;

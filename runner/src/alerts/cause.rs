@@ -15,6 +15,8 @@ pub(crate) type Cause = (&'static str, String);
 /// Jobs that runners with free slots complete in a second, at the least, unless a limit holds them back.
 const BUSY_RATE: u64 = 100;
 
+/// The cause of jobs whose kind no live runner serves.
+pub(super) const NO_HANDLER: &str = "no_handler";
 /// The cause of jobs that no live runner can start.
 pub(super) const NO_RUNNER: &str = "no_runner";
 const NO_RUNNER_TEXT: &str = "no runner is live, start one with `hourhand run`";
@@ -59,7 +61,7 @@ pub(super) async fn find(
     let unserved = unserved::kinds(store, [queue], &seen.sessions, now_ms).await?;
     if !unserved.is_empty() && !are_others_late(queue, store, seen, after).await? {
         let kinds = unserved::listed(unserved);
-        return Ok(("no_handler", format!("no live runner has a handler for {kinds}, or takes this queue")));
+        return Ok((NO_HANDLER, format!("no live runner has a handler for {kinds}, or takes this queue")));
     }
     if queue.paused {
         return Ok(("paused_queue", "the queue is paused".to_owned()));

@@ -192,7 +192,10 @@ impl Watcher {
             let claims = self.runner.as_ref().and_then(|runner| runner.claims.error());
             let cause =
                 cause::find(one.queue, one.ended, &**self.view.store(), seen, self.after, claims).await?;
-            if board.cause(&self.key_of(&one)) != Some(cause.0) {
+            // A runner that has just started may be loading that handler.
+            let is_early = cause.0 == cause::NO_HANDLER
+                && serving(&seen.sessions, seen.counts.now_ms).any(|info| info.loading);
+            if !is_early && board.cause(&self.key_of(&one)) != Some(cause.0) {
                 self.report_queue(board, &one, cause);
             }
         }
@@ -294,9 +297,10 @@ impl Watcher {
     }
 }
 
-/// Whether a runner is live, and has loaded its modules. Before that, it would seem to have no handler for late jobs.
+/// Whether a runner is live, and no longer waits for its first handler.
 fn has_started(session: &SessionSeen, now_ms: u64) -> bool {
-    is_live(session, now_ms) && !session.info.as_ref().is_some_and(|info| info.loading)
+    is_live(session, now_ms)
+        && !session.info.as_ref().is_some_and(|info| info.loading && info.kinds.is_empty())
 }
 
 /// Sleeps until the next look. If the process has stood still meanwhile, its other loops first catch up: what they have
@@ -318,7 +322,7 @@ mod tests {
     use crate::wire::stats_out::tests::{NOW, session};
 
     #[test]
-    fn a_runner_that_still_loads_its_modules_has_not_started() {
+    fn a_runner_that_still_loads_its_first_module_has_not_started() {
         let mut runner = session(&[], 0);
         assert!(has_started(&runner, NOW));
         runner.info.as_mut().expect("info").loading = true;

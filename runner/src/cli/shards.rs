@@ -14,7 +14,7 @@ use crate::setup;
 pub(super) enum ShardsCommand {
     /// List the shards with their nodes and jobs, and the queues with buckets
     List,
-    /// Spread new jobs over so many shards, each queue in one of them. Existing jobs stay where they are
+    /// Spread new jobs over this number of shards, each queue in one of them. Existing jobs stay where they are
     Set {
         /// Number of shards, 1 to 16
         shards: usize,

@@ -7,10 +7,12 @@ use async_trait::async_trait;
 use redis::Value;
 
 use super::RedisStore;
+use super::commit::part_number;
 use super::connection::Repeat;
 use super::lanes::{Lanes, push_lanes};
 use super::record::{UNIT, lease_parts, read_record_with, record_around_id, rid_text};
 use super::reply::{Items, number, unexpected};
+use crate::job::Priority;
 use crate::names::Name;
 use crate::queue::checks::check_claim;
 use crate::queue::{
@@ -29,50 +31,7 @@ impl ClaimJobs for RedisStore {
     }
 
     async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
-        check_claim(request)?;
-        if request.lanes.iter().any(|claim| claim.fleet.is_some()) {
-            self.need_gates().await?;
-        }
-        let mut keys = self.keys.globals().to_vec();
-        let mut args: Vec<String> = vec![
-            request.session.to_string(),
-            request.first_token.to_string(),
-            request.due_max.to_string(),
-            request.ahead_max.to_string(),
-            request.look_ahead_ms.to_string(),
-            u8::from(request.suspect).to_string(),
-            BATCH_PAYLOAD_BYTES_MAX.to_string(),
-            request.beat.to_string(),
-            u8::from(self.tells_heads.load(Relaxed)).to_string(),
-        ];
-        // The lanes for jobs with keys, where there are any, follow the others.
-        let beside = self.beside(request.lanes.iter().map(|claim| &claim.lane));
-        let lanes = request.lanes.iter().map(|claim| (claim, claim.lane.clone()));
-        let keyed =
-            beside.iter().map(|place| (&request.lanes[*place], request.lanes[*place].lane.for_keys()));
-        for (claim, lane) in lanes.chain(keyed) {
-            keys.extend(self.keys.due(&lane));
-            args.extend([lane.queue.to_string(), lane.kind.to_string(), policy_text(claim)]);
-        }
-        // A claim is never repeated after a lost reply: it would take jobs twice. The runner finds the lost leases in
-        // its list, and releases them; those attempts do not count.
-        let mut reply = match usual(request) {
-            Some(claim) if beside.is_empty() => self.claim_lane(request, claim).await,
-            _ => Ok(Value::Nil),
-        };
-        if reply == Ok(Value::Nil) {
-            reply = self.connection.script(&self.scripts.claim, &keys, &args, Repeat::Never).await;
-        }
-        if matches!(reply, Err(StoreError::Unreachable(_))) {
-            // The heartbeat connection, by which the runner finds them, may be dead too.
-            self.heartbeats.let_go();
-        }
-        let claimed = read_claimed(reply?, request, &beside)?;
-        if claimed.jobs.iter().any(|claimed| claimed.job.batch().is_some()) {
-            // Their batches want to know when they end.
-            self.look_for_gates().await;
-        }
-        Ok(claimed)
+        self.claim_down_to(request, Priority::Low).await
     }
 
     async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
@@ -103,8 +62,66 @@ impl ClaimJobs for RedisStore {
 }
 
 impl RedisStore {
+    /// Claims jobs of this priority and of higher ones.
+    pub(super) async fn claim_down_to(
+        &self,
+        request: &ClaimRequest,
+        lowest: Priority,
+    ) -> Result<Claimed, StoreError> {
+        check_claim(request)?;
+        if request.lanes.iter().any(|claim| claim.fleet.is_some()) {
+            self.need_gates().await?;
+        }
+        let mut keys = self.keys.globals().to_vec();
+        let mut args: Vec<String> = vec![
+            request.session.to_string(),
+            request.first_token.to_string(),
+            request.due_max.to_string(),
+            request.ahead_max.to_string(),
+            request.look_ahead_ms.to_string(),
+            u8::from(request.suspect).to_string(),
+            BATCH_PAYLOAD_BYTES_MAX.to_string(),
+            request.beat.to_string(),
+            u8::from(self.tells_heads.load(Relaxed)).to_string(),
+            part_number(lowest).to_owned(),
+        ];
+        // The lanes for jobs with keys, where there are any, follow the others.
+        let beside = self.beside(request.lanes.iter().map(|claim| &claim.lane));
+        let lanes = request.lanes.iter().map(|claim| (claim, claim.lane.clone()));
+        let keyed =
+            beside.iter().map(|place| (&request.lanes[*place], request.lanes[*place].lane.for_keys()));
+        for (claim, lane) in lanes.chain(keyed) {
+            keys.extend(self.keys.due(&lane));
+            args.extend([lane.queue.to_string(), lane.kind.to_string(), policy_text(claim)]);
+        }
+        // A claim is never repeated after a lost reply: it would take jobs twice. The runner finds the lost leases in
+        // its list, and releases them; those attempts do not count.
+        let mut reply = match usual(request) {
+            Some(claim) if beside.is_empty() => self.claim_lane(request, claim, lowest).await,
+            _ => Ok(Value::Nil),
+        };
+        if reply == Ok(Value::Nil) {
+            reply = self.connection.script(&self.scripts.claim, &keys, &args, Repeat::Never).await;
+        }
+        if matches!(reply, Err(StoreError::Unreachable(_))) {
+            // The heartbeat connection, by which the runner finds them, may be dead too.
+            self.heartbeats.let_go();
+        }
+        let claimed = read_claimed(reply?, request, &beside)?;
+        if claimed.jobs.iter().any(|claimed| claimed.job.batch().is_some()) {
+            // Their batches want to know when they end.
+            self.look_for_gates().await;
+        }
+        Ok(claimed)
+    }
+
     /// Claims with lua/claim_lane.lua. It returns nil, and has taken nothing, if that is not enough.
-    async fn claim_lane(&self, request: &ClaimRequest, claim: &LaneClaim) -> Result<Value, StoreError> {
+    async fn claim_lane(
+        &self,
+        request: &ClaimRequest,
+        claim: &LaneClaim,
+        lowest: Priority,
+    ) -> Result<Value, StoreError> {
         let mut keys = self.keys.some(&[
             "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes", "recalls",
         ]);
@@ -121,6 +138,7 @@ impl RedisStore {
             claim.lane.queue.to_string(),
             claim.lane.kind.to_string(),
             claim.max_attempts.to_string(),
+            part_number(lowest).to_owned(),
         ];
         self.connection.script(&self.scripts.claim_lane, &keys, &args, Repeat::Never).await
     }

@@ -32,7 +32,11 @@ impl EnqueueJobs for RedisStore {
             return Ok(Vec::new());
         }
         check_batch(jobs)?;
-        let random = random_text(25)?;
+        let mut random = random_text(25)?;
+        if let Some(shard) = self.keys.shard() {
+            // All shards count through the same numbers, and must not generate the same id.
+            random.replace_range(24.., &format!("{shard:x}"));
+        }
         let (token, suffix) = random.split_at(20);
         let mut once = Once { token, key: self.keys.once(token) };
         if let Some(created) = self.enqueue_lane(jobs, &mut once, suffix).await? {

@@ -138,7 +138,7 @@ pub(super) struct Keys {
     tokens: String,
     /// The hash tag, with its braces.
     tag: String,
-    knows_shards: bool,
+    shard: Option<usize>,
 }
 
 impl Keys {
@@ -161,7 +161,7 @@ impl Keys {
             // In a cluster, a key without our hash tag would be on another node.
             tokens: if in_cluster { format!("{TOKENS}:{tag}") } else { TOKENS.to_owned() },
             tag,
-            knows_shards: shard.is_some(),
+            shard,
         }
     }
 
@@ -277,9 +277,9 @@ impl Keys {
         format!("{}once:{token}", self.prefix)
     }
 
-    /// Whether they are those of one of several shards.
-    pub(super) fn knows_shards(&self) -> bool {
-        self.knows_shards
+    /// The number of their shard; `None` for a store that knows no shards.
+    pub(super) fn shard(&self) -> Option<usize> {
+        self.shard
     }
 
     /// The keys of the map, the outbox and the reserved ids.

@@ -20,7 +20,7 @@ pub(super) const WITH_SHARDS: u64 = 2;
 
 /// The highest layout that a store with these keys can work on.
 pub(super) fn known(keys: &Keys) -> u64 {
-    if keys.knows_shards() { WITH_SHARDS } else { 1 }
+    if keys.shard().is_some() { WITH_SHARDS } else { 1 }
 }
 
 /// The field of the key `meta` with the number. Without it, the data has layout 1.

@@ -92,6 +92,7 @@ lua!(
     export,
     free_ids,
     give_keys,
+    has_room,
     heartbeat,
     identity,
     import,

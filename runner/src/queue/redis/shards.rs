@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -70,6 +70,8 @@ struct Shard {
     heads: Mutex<heads::Heads>,
     /// Held while its outbox is relayed. A second caller would only send the same entries.
     relaying: tokio::sync::Mutex<()>,
+    /// Whether that has failed the last time.
+    is_stuck: AtomicBool,
 }
 
 impl ClusterStore {
@@ -91,6 +93,7 @@ impl ClusterStore {
                 has_map: AtomicU64::new(0),
                 heads: Mutex::default(),
                 relaying: tokio::sync::Mutex::default(),
+                is_stuck: AtomicBool::new(false),
             })
         };
         Ok(Self(Arc::new(Shared {

@@ -188,6 +188,7 @@ pub(crate) async fn crashes_count_in_a_row<B: Fixture>(fixture: B) {
         assert_eq!(Hand::new(store, "lost").claim_one("a").await.crashes, after);
         assert_eq!(reclaim_all(store).await, Reclaimed { ready: 1, ..Reclaimed::default() });
     };
+    store.expect_state(&name("a"));
     let conflict = {
         let state = StateEffects { reads: vec![("k".to_owned(), 7)], ..StateEffects::unbounded(name("b")) };
         Some(Box::new(Effects { children: Vec::new(), state: Some(state) }))

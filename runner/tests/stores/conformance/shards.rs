@@ -2,7 +2,7 @@
 //!
 //! Of three shards, queue `a` is in shard 2, `b` in 1 and `c` in 0.
 
-use hourhand::job::{Due, NewJob, Priority, State};
+use hourhand::job::{Due, NewJob, OnConflict, Priority, State};
 use hourhand::queue::redis::{ClusterStore, RedisOptions, RedisStore, ScriptEdit};
 use hourhand::queue::{
     ClaimRequest, Disposition, FleetLimits, LogWrite, Offered, Settled, StoreError, Verdict,
@@ -109,7 +109,7 @@ async fn children_arrive_once_and_in_order_wherever_their_relay_dies() {
     let found = before_arrival.doctor(false).await.expect("findings");
     assert!(found[0].message.starts_with("jobs wait in its outbox"), "{found:?}");
 
-    let after_arrival = dying(&fixture, "read_outbox", "redis.call('ZREMRANGEBYRANK'");
+    let after_arrival = dying(&fixture, "read_outbox", "redis.call('ZREM', OUTBOX");
     assert_eq!(after_arrival.settle(&completion).await, Ok(vec![Settled::Done]));
     assert_eq!(waiting(store).await, (vec![0, 600, 0], 600));
     // Its id is free again, and would go to another shard: neither keeps it from arriving twice.
@@ -162,7 +162,7 @@ async fn a_job_of_a_kind_with_limits_moves_to_shard_0_with_all_that_it_has() {
 }
 
 #[tokio::test]
-async fn a_shard_that_loses_its_data_gets_back_the_map_and_the_jobs_in_flight() {
+async fn a_shard_that_loses_its_data_gets_back_the_map_the_pauses_and_the_jobs_in_flight() {
     let fixture = Three::start().await;
     let store = fixture.store();
     store.identity().await.expect("a name");
@@ -173,6 +173,7 @@ async fn a_shard_that_loses_its_data_gets_back_the_map_and_the_jobs_in_flight() 
     hand.complete(&jobs[1]).await;
     store.delete(&[job_ref("b", "y")]).await.expect("deleted");
 
+    store.pause(&name("a")).await.expect("paused");
     fixture.shards[2].go_back(&[]).await;
     hand.beat_told(beat).await;
     let request = ClaimRequest { beat, ..hand.request(&["b"], 1) };
@@ -187,7 +188,10 @@ async fn a_shard_that_loses_its_data_gets_back_the_map_and_the_jobs_in_flight() 
 
     fixture.shards[0].go_back(&[]).await;
     let fresh = connect(&fixture.cluster, NAMESPACE, RedisOptions::default());
-    fresh.set_shards(3).await.expect("set");
+    assert_eq!(fresh.doctor(false).await.expect("findings")[0].check, "shards");
+    for shard in &fixture.shards {
+        assert_eq!(shard.client().smembers(shard.key("paused")), Ok(["a".to_owned()]));
+    }
     assert_eq!(state(&fresh, &id("x")).await, State::Running);
 }
 
@@ -206,4 +210,82 @@ async fn invalid_input_reaches_no_shard_and_a_shard_that_refuses_makes_the_call_
     let _: () = shard.client().del(shard.key("totals")).expect("removed");
     enqueue_all(store, &jobs).await;
     assert_eq!(waiting(store).await, (vec![0, 1, 1], 0));
+}
+
+#[tokio::test]
+async fn a_full_node_refuses_whole_calls_and_only_those_with_jobs_for_it() {
+    let fixture = Three::start().await;
+    let store = connect(&fixture.cluster, "other", RedisOptions::default());
+    enqueue_one(&store, &job_with_id("a", "paid")).await;
+    store.cancel(&[job_ref("a", "paid")], KEEP).await.expect("cancelled");
+    fixture.open("other").await;
+    let _: () = redis::cmd("CONFIG")
+        .arg(&["SET", "maxmemory", "1"])
+        .query(&mut fixture.shards[0].client())
+        .expect("set");
+
+    assert!(enqueue_one(&store, &job("a")).await.as_str().ends_with('2'), "it learns of shard 2");
+    let replaces = NewJob { on_conflict: OnConflict::Replace, ..job_with_id("a", "paid") };
+    let refusal = store.enqueue(&[job("b"), replaces]).await;
+    assert!(matches!(refusal, Err(StoreError::Full(_))), "{refusal:?}");
+    assert_eq!(waiting(&store).await, (vec![0, 0, 1], 0));
+    assert_eq!(state(&store, &id("paid")).await, State::Cancelled);
+}
+
+#[tokio::test]
+async fn a_shard_that_refuses_or_lacks_replicas_holds_up_no_other_jobs_of_an_outbox() {
+    let fixture = Three::start().await;
+    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    enqueue_all(store, &vec![job("c"); 3]).await;
+    let mut completions = Vec::new();
+    for parent in hand.claim(&["c"], 3).await {
+        let child = |n| job_with_id(["a", "b"][n % 2], &format!("{}.{n}", parent.job.id));
+        completions.push(committing(&parent, children(&(0..300).map(child).collect::<Vec<_>>())));
+    }
+    // Shard 1 refuses, and shard 2 has no replica.
+    let (mut node, index) = (fixture.shards[1].client(), fixture.shards[1].key("due:b:b:n"));
+    let _: () = node.set(&index, "foreign").expect("set");
+    let careful =
+        connect(&fixture.cluster, NAMESPACE, RedisOptions { wait_replicas: 1, ..RedisOptions::default() });
+    careful.settle(&completions).await.expect("settled");
+    assert_eq!(waiting(store).await, (vec![0, 0, 450], 900));
+    store.lanes().await.expect("it relays without waiting for replicas");
+    assert_eq!(waiting(store).await, (vec![0, 0, 450], 450));
+    let _: () = node.del(&index).expect("removed");
+    assert_sound(&fixture).await;
+    assert_eq!(waiting(store).await, (vec![0, 450, 450], 0));
+}
+
+#[tokio::test]
+async fn a_runner_takes_backlogs_of_different_shards_by_priority() {
+    let fixture = Three::start().await;
+    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    let _wakes = store.wakes();
+    for (queue, priority) in ["b", "c", "a"].into_iter().zip(Priority::ALL) {
+        enqueue_all(store, &vec![NewJob { priority, ..job(queue) }; 10]).await;
+    }
+    let (mut beat, mut taken) = (0, Vec::new());
+    for n in 0..30 {
+        if n % 3 == 0 {
+            beat = hand.beat_told(beat).await.beat;
+        }
+        let request = ClaimRequest { beat, ..hand.request(&["a", "b", "c"], 1) };
+        taken.push(hand.send(request).await.jobs[0].job.priority);
+    }
+    assert!(taken.is_sorted(), "{taken:?}");
+}
+
+#[tokio::test]
+async fn generated_ids_of_moved_jobs_are_forgotten_before_chosen_ones() {
+    let fixture = Three::start().await;
+    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    store.expect_state(&name("a"));
+    let made = enqueue_all(store, &[job("a"), job_with_id("a", "paid")]).await.remove(0);
+    for claimed in hand.claim(&["a"], 2).await {
+        hand.complete(&claimed).await;
+        store.delete(&[job_ref("a", claimed.job.id.as_str())]).await.expect("deleted");
+    }
+    let home = &fixture.shards[0];
+    assert_eq!(home.client().zrange(home.key("made"), 0, -1), Ok([format!("a/{made}")]));
+    assert_sound(&fixture).await;
 }

@@ -4,7 +4,7 @@ use hourhand::effects::{Effects, StateChange, StateEffects, StateFound};
 use hourhand::job::State;
 use hourhand::queue::{ClaimedJob, Settled, Settlement, Store, Verdict};
 
-use crate::conformance::commit::{committing, parent};
+use crate::conformance::commit::committing;
 use crate::conformance::fixture::*;
 
 use StateChange::{Add, Delete};
@@ -41,6 +41,12 @@ pub(crate) async fn entry(store: &dyn Store, key: &str) -> (String, u64) {
         Some(found) => (String::from_utf8(found.value.to_vec()).expect("text"), found.version),
         None => (String::new(), 0),
     }
+}
+
+/// A claimed job of a kind with state.
+async fn parent<'a>(store: &'a dyn Store, text: &str) -> (Hand<'a>, ClaimedJob) {
+    store.expect_state(&name("parent"));
+    super::commit::parent(store, text).await
 }
 
 /// Commits these effects with a job of its own.
@@ -265,6 +271,7 @@ pub(crate) async fn a_version_never_comes_back<B: Fixture>(fixture: B) {
 
 pub(crate) async fn changes_in_a_row_have_versions_of_their_own<B: Fixture>(fixture: B) {
     let store = fixture.store();
+    store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 3]).await;
     let mut hand = Hand::new(store, "s");
     let mut versions = vec![0];
@@ -349,6 +356,7 @@ pub(crate) async fn additions_are_exact_to_64_bits<B: Fixture>(fixture: B) {
 pub(crate) async fn additions_of_many_jobs_all_count<B: Fixture>(fixture: B) {
     const JOBS: usize = 200;
     let store = fixture.store();
+    store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); JOBS]).await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["parent"], JOBS).await;
@@ -396,6 +404,7 @@ async fn futures_together<F: Future>(all: Vec<F>) -> Vec<F::Output> {
 
 pub(crate) async fn changes_of_one_batch_follow_each_other<B: Fixture>(fixture: B) {
     let store = fixture.store();
+    store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 4]).await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["parent"], 4).await;
@@ -415,6 +424,7 @@ pub(crate) async fn runs_at_once_keep_a_bucket_within_its_bounds<B: Fixture>(fix
     const MAX: u64 = u64::MAX;
     use Settled::{Conflict, Done};
     let store = fixture.store();
+    store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 6]).await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["parent"], 6).await;
@@ -479,6 +489,7 @@ pub(crate) async fn a_bucket_may_grow_to_its_bounds_and_not_beyond<B: Fixture>(f
         store.set_state(&name("b"), "l", b"1").await.expect("set");
     }
     // Handlers that share a bucket may have different limits, even in one call.
+    store.expect_state(&name("parent"));
     enqueue_all(store, &vec![job("parent"); 3]).await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["parent"], 3).await;
@@ -524,6 +535,7 @@ pub(crate) async fn a_cancelled_job_in_conflict_does_not_come_back<B: Fixture>(f
 
 pub(crate) async fn a_conflict_keeps_place_and_priority<B: Fixture>(fixture: B) {
     let store = fixture.store();
+    store.expect_state(&name("parent"));
     let ids = enqueue_all(store, &vec![job("parent"); 3]).await;
     let mut hand = Hand::new(store, "s");
     let claimed = hand.claim(&["parent"], 2).await;

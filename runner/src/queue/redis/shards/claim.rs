@@ -1,9 +1,10 @@
-//! Claims from one shard after the other, until the runner has enough.
+//! Claims from one shard after the other. A runner gets the jobs of the first that has any, so that they don't wait for
+//! a slow one. A shard with a backlog gives only jobs of priorities that no other shard may beat.
 //!
 //! Jobs of kinds with state, or with limits over all runners, run in shard 0, which has both. Who enqueues them knows no
 //! manifest, so the claim first moves them there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 
@@ -20,6 +21,15 @@ use crate::queue::{
 /// The head of a lane that was not looked at: the runner claims again.
 const MAY_BE_DUE: LaneHead = LaneHead { due_ms: Some(1), suspect_ms: None };
 
+/// What else a shard has for a claim.
+enum Left {
+    Nothing,
+    /// Perhaps jobs of this priority, or of a lower one.
+    Lower(Priority),
+    /// A heartbeat must come first.
+    Unknown,
+}
+
 /// A claim that is under way.
 struct Claiming {
     /// What is still wanted.
@@ -28,9 +38,10 @@ struct Claiming {
     at_home: Vec<bool>,
     due: Vec<ClaimedJob>,
     ahead: Vec<ClaimedJob>,
-    heads: Vec<LaneHead>,
+    /// By shard and lane.
+    heads: BTreeMap<(usize, usize), LaneHead>,
     damaged: u64,
-    /// The slowest clock of the shards that have answered. By that one, no job starts early.
+    /// The slowest clock of the shards that have given jobs, or else of all that have answered. By that one, no job starts early.
     clock: Option<StoreClock>,
     /// The session's beat, as the runner is to know it.
     beat: u64,
@@ -49,11 +60,7 @@ impl Claiming {
     fn has_enough(&self) -> bool {
         let bytes: usize = self.due.iter().chain(&self.ahead).map(|job| job.job.payload.len()).sum();
         let is_full = self.rest.due_max == 0 && (!self.due.is_empty() || self.rest.ahead_max == 0);
-        self.has_jobs() && is_full || bytes >= BATCH_PAYLOAD_BYTES_MAX / 2
-    }
-
-    fn add_head(&mut self, lane: usize, head: LaneHead) {
-        self.heads[lane] = self.heads[lane].or_earlier(head);
+        self.has_jobs() && (is_full || self.rest.beat > 0 || bytes >= BATCH_PAYLOAD_BYTES_MAX)
     }
 
     fn add_job(&mut self, job: ClaimedJob, is_due: bool) {
@@ -70,8 +77,10 @@ impl Claiming {
     }
 
     fn answer(self, request: &ClaimRequest) -> Claimed {
-        let Self { due: mut jobs, ahead, heads, damaged, clock, beat, .. } = self;
+        let Self { due: mut jobs, ahead, damaged, clock, beat, .. } = self;
         jobs.extend(ahead);
+        let mut heads = vec![LaneHead::default(); request.lanes.len()];
+        self.heads.into_iter().for_each(|((_, n), head)| heads[n] = heads[n].or_earlier(head));
         let (now_us, next_due_ms) =
             (clock.map_or(0, |clock| clock.now_us()), request.next_due_ms(&jobs, &heads));
         Claimed { jobs, now_us, answered_us: now_us, next_due_ms, heads, damaged, beat }
@@ -81,6 +90,10 @@ impl Claiming {
 #[async_trait]
 impl ClaimJobs for ClusterStore {
     async fn lanes(&self) -> Result<Vec<Lane>, StoreError> {
+        // A job in an outbox may be the first of its lane.
+        for shard in self.spread_map().await? {
+            self.try_relay(shard).await;
+        }
         let lanes: BTreeSet<Lane> = self.in_all(|shard| shard.lanes()).await?.into_iter().flatten().collect();
         Ok(lanes.into_iter().collect())
     }
@@ -105,30 +118,29 @@ impl ClaimJobs for ClusterStore {
             at_home: request.lanes.iter().map(runs_at_home).collect(),
             due: Vec::new(),
             ahead: Vec::new(),
-            heads: vec![LaneHead::default(); request.lanes.len()],
+            heads: BTreeMap::new(),
             damaged: 0,
             clock: None,
             beat: request.beat,
         };
         self.gather(&map, &mut claiming, looks_at_all).await?;
-        let mut left = map.used();
-        for shard in self.turns(&map, &claiming, looks_at_all) {
-            if claiming.has_enough() {
-                break;
-            }
-            match self.claim_in(shard, &mut claiming).await {
-                Ok(true) => left.retain(|other| *other != shard),
-                // Those jobs are to start. The next claim or heartbeat meets the same obstacle.
-                _ if claiming.has_jobs() => break,
-                Ok(false) => return Ok(Claimed { beat: 0, ..claiming.answer(request) }),
-                Err(error) => return Err(error),
+        let mut turns = self.turns(&map, &claiming, looks_at_all);
+        while !turns.is_empty() && !claiming.has_enough() {
+            turns.sort_by_key(|(_, highest)| *highest);
+            let (shard, _) = turns.remove(0);
+            let is_drained = !looks_at_all && self.0.shards[shard].heads.lock().is_drained;
+            let lowest = turns.first().filter(|_| !is_drained).map_or(Priority::Low, |(_, highest)| *highest);
+            match self.claim_in(shard, lowest, &mut claiming).await? {
+                Left::Nothing => {}
+                Left::Lower(highest) => turns.push((shard, highest)),
+                Left::Unknown => return Ok(Claimed { beat: 0, ..claiming.answer(request) }),
             }
         }
-        for shard in left {
+        for shard in map.used() {
             let heads = self.0.shards[shard].heads.lock();
             for n in claiming.lanes_in(shard) {
                 let known = heads.of(&request.lanes[n].lane).filter(|_| !claiming.at_home[n]);
-                claiming.add_head(n, known.unwrap_or(MAY_BE_DUE));
+                claiming.heads.entry((shard, n)).or_insert(known.unwrap_or(MAY_BE_DUE));
             }
         }
         Ok(claiming.answer(request))
@@ -153,27 +165,24 @@ impl ClusterStore {
             let lanes: Vec<Lane> = places.iter().map(|n| rest.lanes[*n].lane.clone()).collect();
             async move {
                 if places.is_empty() || self.move_home(shard, lanes.clone()).await? {
-                    return Ok(places);
+                    return Ok(places.into_iter().map(|n| ((shard, n), MAY_BE_DUE)).collect());
                 }
                 heads.lock().keep(changes, lanes.into_iter().map(|lane| (lane, LaneHead::default())), None);
                 Ok(Vec::new())
             }
         };
         let with_more = each(map.others(), from).await?;
-        with_more.into_iter().flatten().for_each(|n| claiming.add_head(n, MAY_BE_DUE));
+        claiming.heads.extend(with_more.into_iter().flatten());
         Ok(())
     }
 
-    /// The shards to ask, at least one: those that may have jobs of a higher priority first, otherwise in random order.
-    fn turns(&self, map: &Map, claiming: &Claiming, looks_at_all: bool) -> Vec<usize> {
+    /// The shards to ask, at least one, in random order. Each comes with the highest priority that may be due there.
+    fn turns(&self, map: &Map, claiming: &Claiming, looks_at_all: bool) -> Vec<(usize, Priority)> {
         let request = &claiming.rest;
         let mut all = map.used();
         all.retain(|shard| *shard == HOME || !claiming.lanes_in(*shard).is_empty());
         let chance = getrandom::u64().unwrap_or(request.first_token);
-        all.sort_by_cached_key(|shard| {
-            let priority = self.0.shards[*shard].heads.lock().priority.unwrap_or(Priority::High);
-            (priority, hash(&(chance ^ *shard as u64).to_le_bytes()))
-        });
+        all.sort_by_key(|shard| hash(&(chance ^ *shard as u64).to_le_bytes()));
         let may_have = |shard: &usize| {
             let heads = self.0.shards[*shard].heads.lock();
             claiming
@@ -182,37 +191,51 @@ impl ClusterStore {
                 .any(|n| claiming.at_home[n] || heads.may_have(&request.lanes[n].lane, request))
         };
         let likely: Vec<usize> = all.iter().copied().filter(may_have).collect();
-        if looks_at_all || likely.is_empty() { all } else { likely }
+        let asked = if looks_at_all || likely.is_empty() { all } else { likely };
+        asked
+            .into_iter()
+            .map(|shard| (shard, self.0.shards[shard].heads.lock().priority.unwrap_or(Priority::High)))
+            .collect()
     }
 
-    /// False if a heartbeat must come first.
-    async fn claim_in(&self, shard: usize, claiming: &mut Claiming) -> Result<bool, StoreError> {
-        let Some(beat) = self.beat_in(&claiming.rest, shard) else { return Ok(false) };
+    async fn claim_in(
+        &self,
+        shard: usize,
+        lowest: Priority,
+        claiming: &mut Claiming,
+    ) -> Result<Left, StoreError> {
+        let Some(beat) = self.beat_in(&claiming.rest, shard) else { return Ok(Left::Unknown) };
         let places = claiming.lanes_in(shard);
         let lanes = places.iter().map(|n| claiming.rest.lanes[*n].clone()).collect();
         let request = ClaimRequest { lanes, beat, session: claiming.rest.session.clone(), ..claiming.rest };
         let heads = &self.0.shards[shard].heads;
         let changes = heads.lock().changes;
-        let claimed = self.shard(shard).claim(&request).await?;
+        let claimed = self.shard(shard).claim_down_to(&request, lowest).await?;
         let arrived = monotonic();
         let clock = StoreClock::new(claimed.now_us, arrived);
+        if !claiming.has_jobs() && !claimed.jobs.is_empty() {
+            claiming.clock = None;
+        }
         claiming.clock = claiming.clock.into_iter().chain([clock]).min_by_key(|clock| clock.us_at(arrived));
         if claimed.beat < beat {
-            return Ok(false);
+            return Ok(Left::Unknown);
         }
         claiming.beat = claiming.beat.max(self.note_beat(&claiming.rest, shard, claimed.beat));
         claiming.damaged += claimed.damaged;
-        let mut priority = None;
+        let now_ms = claimed.now_us / 1_000;
+        let lower = Priority::ALL.into_iter().find(|lower| *lower > lowest);
+        let last = claimed.jobs.iter().rfind(|job| job.due_ms <= now_ms && !job.is_suspect());
+        let priority = last.map(|job| job.job.priority).or(lower);
         for mut job in claimed.jobs {
-            let is_due = job.due_ms <= claimed.now_us / 1_000;
-            priority = priority.max(is_due.then_some(job.job.priority));
+            let is_due = job.due_ms <= now_ms;
             job.lease.record = with_shard(shard, job.lease.record);
             claiming.add_job(job, is_due);
         }
-        places.iter().zip(&claimed.heads).for_each(|(n, head)| claiming.add_head(*n, *head));
+        claiming.heads.extend(places.iter().zip(&claimed.heads).map(|(n, head)| ((shard, *n), *head)));
+        let has_more_by = |ms| claimed.next_due_ms.is_some_and(|due_ms| due_ms <= ms);
         let mut heads = heads.lock();
-        heads.clock = Some(clock);
+        (heads.clock, heads.is_drained) = (Some(clock), !has_more_by(now_ms));
         heads.keep(changes, request.lanes.into_iter().map(|claim| claim.lane).zip(claimed.heads), priority);
-        Ok(true)
+        Ok(lower.filter(|_| has_more_by(now_ms + request.look_ahead_ms)).map_or(Left::Nothing, Left::Lower))
     }
 }

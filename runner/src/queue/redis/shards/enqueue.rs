@@ -6,9 +6,10 @@ use async_trait::async_trait;
 use futures_util::future::join_all;
 
 use super::placing::{Guard, Place, TRIES, Wish, before_writing};
-use super::{ClusterStore, grouped};
+use super::{ClusterStore, each, grouped};
 use crate::job::{DELAY_MS_MAX, Due, NewJob, OnConflict};
 use crate::queue::checks::check_batch;
+use crate::queue::redis::connection::Repeat;
 use crate::queue::{Disposition, EnqueueJobs, Enqueued, StoreError};
 
 #[async_trait]
@@ -69,6 +70,14 @@ impl ClusterStore {
             }
         }
         let groups = grouped(placed);
+        if groups.len() > 1 {
+            // Otherwise each repeat of the call would be done in part, for as long as a node is down or full.
+            let shards: Vec<usize> = groups.keys().copied().collect();
+            let asked = each(shards, |shard| self.has_room(shard, version)).await.map_err(before_writing)?;
+            if asked.contains(&false) {
+                return Ok(());
+            }
+        }
         let calls: Vec<_> =
             groups.iter().map(|(shard, some)| self.enqueue_in(*shard, version, jobs, some)).collect();
         let (mut errors, mut unanswered) = (Vec::new(), 0);
@@ -91,6 +100,16 @@ impl ClusterStore {
         Err(if says_all { first.clone() } else { in_part(first) })
     }
 
+    /// Fails if a shard takes no new jobs. False if they may belong in another one by now.
+    async fn has_room(&self, shard: usize, version: u64) -> Result<bool, StoreError> {
+        let (store, none): (_, [&str; 0]) = (self.shard(shard), []);
+        let answer = store
+            .connection
+            .script(&store.scripts.has_room, &[store.keys.global("meta")], &none, Repeat::Once)
+            .await;
+        Ok(self.unless_refused(shard, version, answer).await?.is_some())
+    }
+
     async fn enqueue_in(
         &self,
         shard: usize,
@@ -104,7 +123,7 @@ impl ClusterStore {
             true => jobs.into(),
             false => some.iter().map(|(n, _)| jobs[*n].clone()).collect(),
         };
-        self.unless_refused(shard, self.guarded(shard, guard).enqueue(&jobs).await).await
+        self.unless_refused(shard, version, self.guarded(shard, guard).enqueue(&jobs).await).await
     }
 }
 

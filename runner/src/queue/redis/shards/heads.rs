@@ -17,8 +17,10 @@ const WAITING_MAX: usize = 1_024;
 #[derive(Default)]
 pub(super) struct Heads {
     lanes: HashMap<Lane, LaneHead>,
-    /// The priority of the last job that was claimed here. No job with a higher one was due.
+    /// The highest priority that may be due, if that is known.
     pub(super) priority: Option<Priority>,
+    /// Whether the last claim has left no job that was due.
+    pub(super) is_drained: bool,
     pub(super) clock: Option<StoreClock>,
     /// Counts up with each news: an answer that was on its way may be out of date.
     pub(super) changes: u64,

@@ -31,7 +31,7 @@ impl ClusterStore {
             return Ok(self.home());
         }
         Err(StoreError::Refused(format!(
-            "{} has had jobs in several shards: copy into a new namespace or cluster, and set its shards afterwards",
+            "{} has had jobs in several shards: copy into another store, and set its shards afterwards",
             self.describe()
         )))
     }
@@ -105,5 +105,10 @@ forward! {
     fn import_begin(mark: &str, before: &[String]) -> Line;
     fn import_line(marks: &[String]) -> Option<Line>;
     fn import(source: &Source, items: &[Exported]) -> Vec<Imported>;
-    fn import_done(source: &Source) -> ();
+    {
+        async fn import_done(&self, source: &Source) -> Result<(), StoreError> {
+            self.copy_pauses(self.read_map().await?.most_shards()).await?;
+            self.home().import_done(source).await
+        }
+    }
 }

@@ -4,12 +4,13 @@
 //! Who writes to an outbox relays it at once. Each heartbeat finds what others have left.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::placing::{Guard, TRIES, Wish};
-use super::{ClusterStore, SHARDS_MAX, each, grouped};
+use super::{ClusterStore, SHARDS_MAX, grouped};
 use crate::clock::monotonic;
 use crate::job::Job;
 use crate::queue::checks::random_text;
@@ -23,6 +24,16 @@ use crate::throttled::Throttled;
 
 /// Limits the log lines about outboxes that can't be relayed.
 static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
+
+/// How the entries for one shard fare, while an outbox is relayed once.
+#[derive(Clone, Copy)]
+enum Way {
+    Open,
+    /// Too few replicas have those up to this number. They stay in the outbox, and so do the later ones, which arrive
+    /// without waiting for replicas.
+    Unreplicated(u64),
+    Closed,
+}
 
 struct Entry {
     text: Bytes,
@@ -62,18 +73,28 @@ impl Entry {
 }
 
 impl ClusterStore {
-    /// Relays the entries that a shard's outbox has now.
+    /// Relays the entries that a shard's outbox has now. After an error, it still relays those for other shards.
     pub(super) async fn relay(&self, shard: usize) -> Result<(), StoreError> {
         let mut left = BTreeSet::from([shard]);
         for _ in 0..TRIES {
             let Some(from) = left.pop_first() else { break };
-            left.extend(self.relay_one(from).await?);
+            let relayed = self.relay_one(from).await;
+            self.0.shards[from].is_stuck.store(relayed.is_err(), Relaxed);
+            left.extend(relayed?);
         }
         Ok(())
     }
 
-    /// The same for a caller whose own work is done: the entries stay for the next one.
+    /// The same for a caller whose own work is done. It doesn't wait for an outbox that is stuck.
     pub(super) async fn try_relay(&self, shard: usize) {
+        if self.0.shards[shard].is_stuck.load(Relaxed) {
+            self.relay_soon(shard)
+        } else {
+            self.relay_or_log(shard).await
+        }
+    }
+
+    async fn relay_or_log(&self, shard: usize) {
         if let Err(error) = self.relay(shard).await
             && let Some(left_out) = SAID.lock().admit(monotonic())
         {
@@ -93,47 +114,75 @@ impl ClusterStore {
     pub(super) fn relay_soon(&self, shard: usize) {
         if self.0.shards[shard].relaying.try_lock().is_ok() {
             let store = self.clone();
-            tokio::spawn(async move { store.try_relay(shard).await });
+            tokio::spawn(async move { store.relay_or_log(shard).await });
         }
     }
 
     /// Returns the shards that have passed entries on, into their own outboxes.
     async fn relay_one(&self, from: usize) -> Result<Vec<usize>, StoreError> {
         let _alone = self.0.shards[from].relaying.lock().await;
-        let (newest, mut entries) = self.read_outbox(from, &[]).await?;
-        let mut passed_on = Vec::new();
+        let (newest, mut entries) = self.read_outbox(from, 0, &[]).await?;
+        let (mut ways, mut passed_on, mut failed) = ([Way::Open; SHARDS_MAX], Vec::new(), None);
         while entries.first().is_some_and(|first| first.number <= newest) {
-            let groups = grouped(entries.iter().map(|entry| (entry.shard, entry)));
-            let shards: Vec<usize> = groups.keys().copied().collect();
-            let passed = each(shards, |to| self.deliver(from, to, &groups[&to])).await?;
-            passed_on.extend(passed.into_iter().flatten());
-            (_, entries) = self.read_outbox(from, &entries).await?;
+            let mut arrived = Vec::new();
+            for (to, some) in grouped(entries.iter().map(|entry| (entry.shard, entry))) {
+                let after = match ways[to] {
+                    Way::Open => None,
+                    Way::Unreplicated(number) => Some(number),
+                    Way::Closed => continue,
+                };
+                let delivered = self.deliver(from, to, after, &some).await;
+                match &delivered {
+                    Ok(passes_on) if after.is_none() => {
+                        passed_on.extend(*passes_on);
+                        arrived.extend(some);
+                    }
+                    Ok(_) | Err(StoreError::Unreplicated(_)) => {
+                        ways[to] = Way::Unreplicated(some[some.len() - 1].number)
+                    }
+                    Err(_) => ways[to] = Way::Closed,
+                }
+                failed = failed.or(delivered.err());
+            }
+            (_, entries) = self.read_outbox(from, entries[entries.len() - 1].number, &arrived).await?;
         }
-        Ok(passed_on)
+        failed.map_or(Ok(passed_on), Err)
     }
 
-    /// Removes entries that have `arrived`. Returns the number of the newest entry, and the first ones.
-    async fn read_outbox(&self, shard: usize, arrived: &[Entry]) -> Result<(u64, Vec<Entry>), StoreError> {
+    /// Removes entries that have `arrived`. Returns the number of the newest entry, and the first ones `after` a number.
+    async fn read_outbox(
+        &self,
+        shard: usize,
+        after: u64,
+        arrived: &[&Entry],
+    ) -> Result<(u64, Vec<Entry>), StoreError> {
         let store = self.shard(shard);
         let [_, keys @ ..] = store.keys.of_shards();
-        let last = arrived.last().map_or(0, |entry| entry.number);
-        let mut args = vec![BATCH_MAX.to_string(), BATCH_PAYLOAD_BYTES_MAX.to_string(), last.to_string()];
-        let moved = arrived.iter().filter(|entry| entry.letter == 'm');
-        args.extend(moved.map(|entry| format!("{}/{}", entry.job.queue, entry.job.id)));
+        let mut args = vec![BATCH_MAX.to_string(), BATCH_PAYLOAD_BYTES_MAX.to_string(), after.to_string()];
+        for Entry { number, letter, job, .. } in arrived {
+            let moved = if *letter == 'm' { format!("{}/{}", job.queue, job.id) } else { String::new() };
+            args.extend([number.to_string(), moved]);
+        }
         let mut reply = Items::of(
             store.connection.script(&store.scripts.read_outbox, &keys, &args, Repeat::Once).await?,
         )?;
         let (newest, mut entries) = (reply.text()?.parse().unwrap_or(u64::MAX), Vec::new());
         while !reply.is_empty() {
-            let damaged = || unexpected(&format!("entry {} of {} is no job", entries.len(), keys[0]));
+            let damaged = || unexpected(&format!("an entry of {} is no job", keys[0]));
             entries.push(Entry::read(reply.bytes()?).ok_or_else(damaged)?);
         }
         Ok((newest, entries))
     }
 
     /// Lets entries arrive. Only the shard that an entry names knows whether it has arrived before, so that one passes it on
-    /// if it belongs in another by now. Then this returns the shard.
-    async fn deliver(&self, from: usize, to: usize, entries: &[&Entry]) -> Result<Option<usize>, StoreError> {
+    /// if it belongs in another by now. Then this returns the shard. `after` is that of [`Way::Unreplicated`].
+    async fn deliver(
+        &self,
+        from: usize,
+        to: usize,
+        after: Option<u64>,
+        entries: &[&Entry],
+    ) -> Result<Option<usize>, StoreError> {
         let store = self.shard(to);
         if entries.iter().any(|entry| entry.has_gate()) {
             store.need_gates().await?;
@@ -146,7 +195,8 @@ impl ClusterStore {
         for tries in 0..TRIES {
             let (places, version) = self.place(&wishes, tries > 0).await?;
             let (mut guard, mut passes_on) = (Guard::of(version), false);
-            let mut args: Vec<Vec<u8>> = vec![ONCE_SECONDS.into(), from.to_string().into()];
+            let mut args: Vec<Vec<u8>> =
+                vec![ONCE_SECONDS.into(), from.to_string().into(), after.unwrap_or(0).to_string().into()];
             push_lanes(&mut args, &lanes);
             for (entry, place) in entries.iter().zip(places) {
                 let fate = match place.shard() {
@@ -166,8 +216,10 @@ impl ClusterStore {
             let call =
                 OnceCall { script: &store.scripts.arrive, keys: &keys, once_at: keys.len() - 1, args: &args };
             let mut once = store.keys.once(&random_text(20)?);
-            let answer = self.guarded(to, guard).run_enqueue(call, &mut once, false).await;
-            if let Some(skipped) = self.unless_refused(to, answer).await?.map(text).transpose()? {
+            let mut guarded = self.guarded(to, guard);
+            guarded.replicas.take_if(|_| after.is_some());
+            let answer = guarded.run_enqueue(call, &mut once, false).await;
+            if let Some(skipped) = self.unless_refused(to, version, answer).await?.map(text).transpose()? {
                 if !skipped.is_empty() {
                     skipped_children::log_arrived(&skipped.lines().collect::<Vec<_>>());
                 }

@@ -34,7 +34,7 @@ pub(super) struct Wish<'a> {
     pub(super) id: Option<&'a JobId>,
     /// Whether it has a key or a batch, and so must be in shard 0.
     pub(super) has_gate: bool,
-    /// Whether it may take its id from a finished job.
+    /// Whether it may take its id from a finished job. Without a gate, it does so in the shard of that job, in one step.
     pub(super) takes_id: bool,
 }
 
@@ -205,7 +205,10 @@ impl ClusterStore {
             args.push(format!("{}/{}", wish.queue, wish.id.map_or("", JobId::as_str)));
             args.push(wish.id.and_then(named_record).map(rid_text).unwrap_or_default());
             args.push(
-                [wish.takes_id.then_some('t'), reserves.then_some('r')].into_iter().flatten().collect(),
+                [(wish.takes_id && wish.has_gate).then_some('t'), reserves.then_some('r')]
+                    .into_iter()
+                    .flatten()
+                    .collect(),
             );
         }
         let mut reply =
@@ -237,15 +240,20 @@ impl ClusterStore {
         RedisStore { guard: Some(Arc::new(guard)), ..self.shard(shard).clone() }
     }
 
-    /// The answer to such a call. `None` if the guard has refused it: then the caller chooses again.
+    /// The answer to such a call by the map of this `version`. `None` if the guard has refused it: then the caller chooses again.
     pub(super) async fn unless_refused<T>(
         &self,
         shard: usize,
+        version: u64,
         answer: Result<T, StoreError>,
     ) -> Result<Option<T>, StoreError> {
         match answer {
             Err(StoreError::NotReady(why)) if why.ends_with(ELSEWHERE) => {
                 self.share_map(shard).await.map(|_| None).map_err(before_writing)
+            }
+            // Redis refuses before the guard runs, and shards may have been added because this one is full.
+            Err(StoreError::Full(_)) if self.read_map().await.is_ok_and(|map| map.version > version) => {
+                Ok(None)
             }
             answer => answer.map(Some),
         }
@@ -274,6 +282,7 @@ fn distinct<'a>(wishes: &[Wish<'a>]) -> (Vec<Wish<'a>>, Vec<usize>) {
             distinct.len() - 1
         });
         distinct[number].has_gate |= wish.has_gate;
+        distinct[number].takes_id |= wish.takes_id;
         number
     };
     let numbers = wishes.iter().map(number).collect();

@@ -81,6 +81,19 @@ fn in_part(error: StoreError) -> StoreError {
 }
 
 impl ClusterStore {
+    /// Gives a shard that is new, or has lost data, the pauses of the others.
+    pub(super) async fn restore_pauses(&self, shard: usize) -> Result<(), StoreError> {
+        let from = if shard == HOME { self.map().others() } else { vec![HOME] };
+        // Its own first: a queue that is being resumed is resumed in shard 0 before.
+        let own = self.paused_in(shard).await?;
+        for from in from {
+            for queue in &self.paused_in(from).await? - &own {
+                self.shard(shard).pause(&queue).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Pauses the same queues in the first so many shards as in shard 0.
     pub(super) async fn copy_pauses(&self, shards: usize) -> Result<(), StoreError> {
         let mut wanted = self.paused_in(HOME).await?;

@@ -68,6 +68,7 @@ impl ClusterStore {
         let known_beat = if shard == HOME { known_beat % BREAK } else { before.beat };
         let mut pulse = store.heartbeat(session, info, known_beat, lanes).await?;
         if shard != HOME && pulse.identity.is_empty() {
+            self.restore_pauses(shard).await?;
             pulse.identity = store.identity().await?;
         }
         // A signal may have been lost.
@@ -143,8 +144,14 @@ impl RunnerSessions for ClusterStore {
         let mut pulse = beat_in(HOME).await?;
         others.into_iter().zip(pulses).for_each(|(shard, other)| merge(&mut pulse, shard, other));
 
-        let (breaks, last_loss) =
-            self.0.sessions.lock().get(session).map_or((0, 0), |it| (it.breaks, it.last_loss));
+        let seen =
+            self.0.sessions.lock().get(session).map(|it| (it.breaks, it.last_loss, it.have_lost.clone()));
+        let (breaks, last_loss, have_lost) = seen.unwrap_or_default();
+        if known_beat / BREAK < last_loss {
+            for shard in have_lost {
+                self.restore_pauses(shard).await?;
+            }
+        }
         pulse.beat += breaks * BREAK;
         pulse.beat_before = match known_beat / BREAK {
             known if known < last_loss => Some(0),

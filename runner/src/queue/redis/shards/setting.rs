@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::map::{Facts, Map};
@@ -57,7 +58,8 @@ impl ClusterStore {
         if !(1..=SHARDS_MAX).contains(&shards) {
             return Err(StoreError::Invalid(format!("{shards} shards: expected 1 to {SHARDS_MAX}")));
         }
-        // The others have the map if shard 0 has lost it.
+        self.recover_map().await?;
+        // Nothing is changed unless each can be used.
         each(0..shards, |shard| self.exchange(shard, &[])).await?;
         let map = self.read_map().await?;
         self.copy_pauses(shards).await?;
@@ -118,6 +120,20 @@ impl ClusterStore {
             outbox: self.exchange(shard, &[]).await?.0,
             enqueued_total: sum(|queue| queue.enqueued_total),
         })
+    }
+
+    /// Looks for the map in all shards that can be reached, and restores what shard 0 has lost of it, with the pauses.
+    /// Returns whether there was any.
+    pub(super) async fn recover_map(&self) -> Result<bool, StoreError> {
+        join_all((1..SHARDS_MAX).map(|shard| self.exchange(shard, &[]))).await;
+        let found = self.map();
+        let (_, at_home) = self.exchange(HOME, &[]).await?;
+        let is_lost = at_home.is_some_and(|facts| found.facts.keys().any(|fact| !facts.contains_key(fact)));
+        if is_lost {
+            self.restore_pauses(HOME).await?;
+            self.share_map(HOME).await?;
+        }
+        Ok(is_lost)
     }
 
     /// The current map.

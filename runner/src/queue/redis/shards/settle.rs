@@ -84,7 +84,7 @@ impl ClusterStore {
             }
             *has_posted |= guard.posts();
             let answer = self.guarded(shard, guard).commit_some(settlements).await;
-            if let Some(settled) = self.unless_refused(shard, answer).await? {
+            if let Some(settled) = self.unless_refused(shard, version, answer).await? {
                 return Ok(settled);
             }
         }

@@ -59,10 +59,14 @@ impl ExamineStore for ClusterStore {
     /// The facts are those of shard 0.
     async fn examine(&self) -> Result<Examination, StoreError> {
         let mut all = self.home().examine().await?;
-        self.read_map_unless_refused().await?;
+        all.findings.extend(self.look_at_map().await?);
         let map = self.map();
+        if map.version > 0 {
+            all.findings = self.placed(HOME, Ok(all.findings)).await;
+        }
         for shard in (1..map.shards()).chain(map.others()).collect::<BTreeSet<_>>() {
-            all.findings.extend(self.shard(shard).examine().await?.findings);
+            all.findings
+                .extend(self.placed(shard, self.shard(shard).examine().await.map(|it| it.findings)).await);
         }
         Ok(all)
     }
@@ -72,12 +76,9 @@ impl ExamineStore for ClusterStore {
 impl RepairStore for ClusterStore {
     async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError> {
         let mut all = self.home().doctor(repair).await?;
-        self.read_map_unless_refused().await?;
+        all.extend(self.look_at_map().await?);
         for shard in self.map().others() {
-            let found = self.shard(shard).doctor(repair).await?;
-            all.extend(
-                found.into_iter().map(|it| Finding { place: format!("shard {shard}: {}", it.place), ..it }),
-            );
+            all.extend(self.placed(shard, self.shard(shard).doctor(repair).await).await);
         }
         if !self.map().is_single() && !all.iter().any(Finding::is_open_error) {
             all.extend(self.look_between_shards().await?);
@@ -94,12 +95,42 @@ impl RepairStore for ClusterStore {
 }
 
 impl ClusterStore {
-    /// The reason of a refusal is among the findings of shard 0.
-    async fn read_map_unless_refused(&self) -> Result<(), StoreError> {
-        match self.read_map().await {
-            Ok(_) | Err(StoreError::Refused(_)) => Ok(()),
+    async fn look_at_map(&self) -> Result<Option<Finding>, StoreError> {
+        match self.recover_map().await {
+            Ok(true) => {
+                let message =
+                    "it had lost the numbers of shards and buckets, and has them from the others again";
+                Ok(Some(Finding::around(
+                    "shards",
+                    Severity::Warning,
+                    "shard 0",
+                    message,
+                    "check whether it has lost jobs too",
+                )))
+            }
+            // The reason of a refusal is among the findings of shard 0.
+            Ok(false) | Err(StoreError::Refused(_)) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// The findings of a shard with its number and node, or why there are none.
+    async fn placed(&self, shard: usize, found: Result<Vec<Finding>, StoreError>) -> Vec<Finding> {
+        let (connection, mut name) = (&self.shard(shard).connection, format!("shard {shard}"));
+        let mut found = match found {
+            Ok(found) => found,
+            Err(error) => {
+                let fix = "give its slot a primary that this user may use: `redis-cli CLUSTER NODES` lists the nodes";
+                return vec![Finding::around("shards", Severity::Error, name, error.text(), fix)];
+            }
+        };
+        if let Ok(server) = connection.server().await {
+            name += &format!(" on {}", server.addr());
+        }
+        for Finding { place, .. } in &mut found {
+            *place = if place == connection.place() { name.clone() } else { format!("{name}: {place}") };
+        }
+        found
     }
 
     /// Outboxes that can't be relayed, and queues that are paused in only some shards.
