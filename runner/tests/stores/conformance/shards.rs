@@ -239,7 +239,7 @@ async fn a_shard_that_refuses_or_lacks_replicas_holds_up_no_other_jobs_of_an_out
     enqueue_all(store, &vec![job("c"); 3]).await;
     let mut completions = Vec::new();
     for parent in hand.claim(&["c"], 3).await {
-        let child = |n| job_with_id(["a", "b"][n % 2], &format!("{}.{n}", parent.job.id));
+        let child = |n: usize| job_with_id(["a", "b"][n % 2], &format!("{}.{n}", parent.job.id));
         completions.push(committing(&parent, children(&(0..300).map(child).collect::<Vec<_>>())));
     }
     // Shard 1 refuses, and shard 2 has no replica.
