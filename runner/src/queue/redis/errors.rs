@@ -154,6 +154,9 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
         "MASTERDOWN" => NotReady(format!(
             "{place} is a replica that has lost its primary (MASTERDOWN): expected the primary, or its sentinels"
         )),
+        "CLUSTERDOWN" => NotReady(format!(
+            "{place}: CLUSTERDOWN {detail}; another node may have failed: `redis-cli CLUSTER NODES` lists all"
+        )),
         code if MOVED.contains(&code) => {
             NotReady(format!("{place}{IS_MOVING} ({code}): wait until it is there"))
         }

@@ -289,3 +289,14 @@ async fn generated_ids_of_moved_jobs_are_forgotten_before_chosen_ones() {
     assert_eq!(home.client().zrange(home.key("made"), 0, -1), Ok([format!("a/{made}")]));
     assert_sound(&fixture).await;
 }
+
+#[tokio::test]
+async fn a_child_whose_id_is_reserved_in_its_own_shard_arrives_in_shard_0() {
+    let fixture = Three::start().await;
+    let (store, mut hand) = (fixture.store(), Hand::new(fixture.store(), "s"));
+    enqueue_all(store, &[job("a"), job("b"), ordered("b", "x", "key")]).await;
+    store.purge(&name("b")).await.expect("purged");
+    let parent = hand.claim_one("a").await;
+    hand.settle_all(&[committing(&parent, children(&[job_with_id("b", "x")]))]).await;
+    assert_eq!(waiting(store).await, (vec![1, 0, 0], 0));
+}

@@ -83,6 +83,8 @@ async fn take(step: &Step, hand: &mut Hand<'_>, running: &mut Vec<ClaimedJob>) -
             answers.iter().map(|it| format!("{} {:?} {}", it.id, it.disposition, it.state)).collect()
         }
         Step::Claim(queue) => {
+            // As a runner does: it learns which lanes have keys.
+            store.lanes().await.expect("lanes");
             running.extend(hand.claim(&[queue], 250).await);
             running.sort_by_key(|it| (it.job.queue.clone(), it.job.id.to_string()));
             running.iter().map(|it| format!("{} {} {:?}", it.job.id, it.attempt, it.job.payload)).collect()

@@ -1,5 +1,5 @@
 //! Claims from one shard after the other. A runner gets the jobs of the first that has any, so that they don't wait for
-//! a slow one. A shard with a backlog gives only jobs of priorities that no other shard may beat.
+//! a slow one. While any has a backlog, a shard gives only jobs of priorities that no other one may beat.
 //!
 //! Jobs of kinds with state, or with limits over all runners, run in shard 0, which has both. Who enqueues them knows no
 //! manifest, so the claim first moves them there.
@@ -127,8 +127,9 @@ impl ClaimJobs for ClusterStore {
         let mut turns = self.turns(&map, &claiming, looks_at_all);
         while !turns.is_empty() && !claiming.has_enough() {
             turns.sort_by_key(|(_, highest)| *highest);
+            let is_drained =
+                !looks_at_all && turns.iter().all(|(shard, _)| self.0.shards[*shard].heads.lock().is_drained);
             let (shard, _) = turns.remove(0);
-            let is_drained = !looks_at_all && self.0.shards[shard].heads.lock().is_drained;
             let lowest = turns.first().filter(|_| !is_drained).map_or(Priority::Low, |(_, highest)| *highest);
             match self.claim_in(shard, lowest, &mut claiming).await? {
                 Left::Nothing => {}
@@ -192,10 +193,7 @@ impl ClusterStore {
         };
         let likely: Vec<usize> = all.iter().copied().filter(may_have).collect();
         let asked = if looks_at_all || likely.is_empty() { all } else { likely };
-        asked
-            .into_iter()
-            .map(|shard| (shard, self.0.shards[shard].heads.lock().priority.unwrap_or(Priority::High)))
-            .collect()
+        asked.into_iter().map(|shard| (shard, self.0.shards[shard].heads.lock().highest())).collect()
     }
 
     async fn claim_in(

@@ -1,24 +1,28 @@
 //! The signals of all shards, and what they let a runner rely on: a claim skips shards in which nothing is due.
 
 use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::ClusterStore;
-use crate::clock::StoreClock;
+use crate::clock::{Monotonic, StoreClock, monotonic};
 use crate::job::Priority;
 use crate::queue::{ClaimRequest, Lane, LaneHead, Wake, WakeSignals};
 
 /// Signals that may wait for the receiver. With more, the shards report that some were missed.
 const WAITING_MAX: usize = 1_024;
 
+/// A shard with jobs of low priority is passed over for so long: no signal says when a scheduled job becomes due there.
+const LOW_FOR: Duration = Duration::from_millis(50);
+
 /// What claims have left in a shard. Signals keep it up to date, until the next heartbeat.
 #[derive(Default)]
 pub(super) struct Heads {
     lanes: HashMap<Lane, LaneHead>,
-    /// The highest priority that may be due, if that is known.
-    pub(super) priority: Option<Priority>,
+    /// The highest priority that may be due, and since when that is known.
+    priority: Option<(Priority, Monotonic)>,
     /// Whether the last claim has left no job that was due.
     pub(super) is_drained: bool,
     pub(super) clock: Option<StoreClock>,
@@ -31,6 +35,14 @@ pub(super) struct Heads {
 impl Heads {
     pub(super) fn of(&self, lane: &Lane) -> Option<LaneHead> {
         self.lanes.get(lane).copied()
+    }
+
+    /// The highest priority that may be due.
+    pub(super) fn highest(&self) -> Priority {
+        let holds = |(priority, since): &(Priority, Monotonic)| {
+            *priority != Priority::Low || monotonic() < *since + LOW_FOR
+        };
+        self.priority.filter(holds).map_or(Priority::High, |(priority, _)| priority)
     }
 
     /// Whether a claim may get a job of this lane.
@@ -51,7 +63,7 @@ impl Heads {
     ) {
         if self.listeners > 0 && self.changes == changes {
             self.lanes.extend(heads);
-            self.priority = priority;
+            self.priority = priority.map(|priority| (priority, monotonic()));
         }
     }
 

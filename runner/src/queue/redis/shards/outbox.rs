@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::placing::{Guard, TRIES, Wish};
-use super::{ClusterStore, SHARDS_MAX, grouped};
+use super::{ClusterStore, HOME, SHARDS_MAX, grouped};
 use crate::clock::monotonic;
 use crate::job::Job;
 use crate::queue::checks::random_text;
@@ -193,7 +193,8 @@ impl ClusterStore {
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let wishes: Vec<Wish<'_>> = entries.iter().map(|entry| entry.wish()).collect();
         for tries in 0..TRIES {
-            let (places, version) = self.place(&wishes, tries > 0).await?;
+            // A job may come to shard 0 because its own has refused it, and must not be sent back.
+            let (places, version) = self.place(&wishes, tries > 0 || to == HOME).await?;
             let (mut guard, mut passes_on) = (Guard::of(version), false);
             let mut args: Vec<Vec<u8>> =
                 vec![ONCE_SECONDS.into(), from.to_string().into(), after.unwrap_or(0).to_string().into()];

@@ -131,6 +131,7 @@ impl ClusterStore {
         let is_lost = at_home.is_some_and(|facts| found.facts.keys().any(|fact| !facts.contains_key(fact)));
         if is_lost {
             self.restore_pauses(HOME).await?;
+            self.copy_pauses(found.most_shards()).await?;
             self.share_map(HOME).await?;
         }
         Ok(is_lost)

@@ -1,6 +1,7 @@
 //! Pruning and the doctor, in all shards.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
 
 use async_trait::async_trait;
 
@@ -9,6 +10,9 @@ use crate::names::Name;
 use crate::queue::{
     Examination, ExamineStore, Finding, PruneJobs, Pruned, RepairStore, SetAside, Severity, StoreError,
 };
+
+/// How often, and how far apart, pauses are compared. They differ for a moment while a queue is paused or resumed.
+const LOOKS: (usize, Duration) = (20, Duration::from_millis(20));
 
 /// What the shards have reported while pruning.
 #[derive(Default)]
@@ -59,14 +63,17 @@ impl ExamineStore for ClusterStore {
     /// The facts are those of shard 0.
     async fn examine(&self) -> Result<Examination, StoreError> {
         let mut all = self.home().examine().await?;
-        all.findings.extend(self.look_at_map().await?);
-        let map = self.map();
+        // The reason of a refusal is among these findings.
+        let map = self.read_map().await.unwrap_or_default();
         if map.version > 0 {
             all.findings = self.placed(HOME, Ok(all.findings)).await;
         }
         for shard in (1..map.shards()).chain(map.others()).collect::<BTreeSet<_>>() {
-            all.findings
-                .extend(self.placed(shard, self.shard(shard).examine().await.map(|it| it.findings)).await);
+            let found = self.shard(shard).examine().await.map(|it| it.findings);
+            // `doctor` reports a shard with jobs that doesn't answer.
+            if found.is_ok() || !map.is_used(shard) {
+                all.findings.extend(self.placed(shard, found).await);
+            }
         }
         Ok(all)
     }
@@ -133,9 +140,24 @@ impl ClusterStore {
         found
     }
 
+    /// The queues that are paused either in this shard or in shard 0.
+    async fn paused_differently(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
+        let look =
+            || async { Ok::<_, StoreError>(&self.paused_in(HOME).await? ^ &self.paused_in(shard).await?) };
+        let mut queues = look().await?;
+        for _ in 1..LOOKS.0 {
+            if queues.is_empty() {
+                break;
+            }
+            tokio::time::sleep(LOOKS.1).await;
+            queues = &queues & &look().await?;
+        }
+        Ok(queues)
+    }
+
     /// Outboxes that can't be relayed, and queues that are paused in only some shards.
     async fn look_between_shards(&self) -> Result<Vec<Finding>, StoreError> {
-        let (mut found, paused) = (Vec::new(), self.paused_in(HOME).await?);
+        let mut found = Vec::new();
         for shard in self.map().used() {
             let place = format!("shard {shard}");
             if let Err(error) = self.relay(shard).await {
@@ -148,7 +170,7 @@ impl ClusterStore {
                     "remove this cause: they then arrive by themselves",
                 ));
             }
-            for queue in self.paused_in(shard).await?.symmetric_difference(&paused) {
+            for queue in self.paused_differently(shard).await? {
                 let message = format!("queue {queue} is paused in only some shards");
                 let fix = format!("hourhand queue pause {queue}, or hourhand queue resume {queue}");
                 found.push(Finding::around("shards", Severity::Warning, &place, message, fix));
