@@ -117,7 +117,8 @@ impl RedisServer {
             if ended {
                 return false;
             }
-            if self.answers() {
+            // The server of another test may have taken the port, and answers too.
+            if self.log().contains("Ready to accept") && self.answers() {
                 return true;
             }
             thread::sleep(Duration::from_millis(5));
