@@ -30,7 +30,7 @@ local reply = { redis.call('ZCARD', OUTBOX) }
 if version ~= tonumber(ARGV[1]) or redis.call('ZCARD', MAP) ~= tonumber(ARGV[2]) then
   reply[2] = redis.call('ZRANGE', MAP, '0', '-1', 'WITHSCORES')
   if version > 0 and tonumber(reply[2][#reply[2]]) ~= version then
-    -- Somebody has deleted the facts. No caller could reach this version.
+    -- The map was deleted, but not its version. The guard would refuse every caller as out of date.
     redis.call('HSET', META, 'shards', reply[2][#reply[2]] or '0')
   end
 end

@@ -1,7 +1,7 @@
 //! The `Store` contract: a store holds the jobs, and makes every step of their lives atomic.
 //!
 //! Its methods are verbs on jobs. They know no connections, transactions, keys or scripts, and no clock but the store's
-//! own. Every store keeps the 15 rules of ARCHITECTURE.md; the conformance suite (`runner/tests/stores/conformance`)
+//! own. Every store keeps the rules of ARCHITECTURE.md; the conformance suite (`runner/tests/stores/conformance`)
 //! tries them on each store.
 
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Claims from one shard after the other. A runner gets the jobs of the first that has any, so that they don't wait for
 //! a slow one. While any has a backlog, a shard gives only jobs of priorities that no other one may beat.
 //!
-//! Jobs of kinds with state, or with limits over all runners, run in shard 0, which has both. Who enqueues them knows no
+//! Jobs of kinds with state, or with limits over all runners, run in shard 0, which has both. A client that enqueues has no
 //! manifest, so the claim first moves them there.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -26,7 +26,7 @@ pub(super) struct Heads {
     /// Whether the last claim has left no job that was due.
     pub(super) is_drained: bool,
     pub(super) clock: Option<StoreClock>,
-    /// Counts up with each news: an answer that was on its way may be out of date.
+    /// Counts up with each signal and heartbeat: an answer that was on its way may be out of date.
     pub(super) changes: u64,
     /// Receivers of signals. Without one, nothing is kept.
     listeners: usize,
@@ -98,8 +98,8 @@ impl WakeSignals for ClusterStore {
 }
 
 impl ClusterStore {
-    /// Takes in what a claim has left of a lane in one shard. Returns its next due time in all, if each is known.
-    fn told(&self, shard: usize, lane: &Lane, due_ms: Option<u64>) -> Option<LaneHead> {
+    /// Stores the next due time of a lane in one shard. Returns the earliest of all shards, if each is known.
+    fn merge(&self, shard: usize, lane: &Lane, due_ms: Option<u64>) -> Option<LaneHead> {
         self.0.shards[shard].heads.lock().lanes.entry(lane.clone()).or_default().due_ms = due_ms;
         let earlier =
             |all: LaneHead, shard: usize| Some(all.or_earlier(self.0.shards[shard].heads.lock().of(lane)?));
@@ -136,7 +136,7 @@ impl ClusterStore {
                 Wake::Due { lane, due_ms } => heads.lock().signalled(lane, *due_ms),
                 Wake::Missed => heads.lock().forget(),
                 Wake::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
-                    self.told(shard, lane, *due_ms).inspect(|all| *due_ms = all.due_ms).is_some()
+                    self.merge(shard, lane, *due_ms).inspect(|all| *due_ms = all.due_ms).is_some()
                 }),
                 Wake::Recall(_) => {}
             }

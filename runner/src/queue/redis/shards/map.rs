@@ -87,7 +87,7 @@ impl Map {
         all.filter(|(_, buckets)| *buckets > 1).collect()
     }
 
-    /// The shards that have ever had jobs, in order. Nobody looks into the others.
+    /// The shards that have ever had jobs, in order. Claims, lists and counts skip the others.
     pub(super) fn used(&self) -> Vec<usize> {
         [HOME].into_iter().chain(self.others()).collect()
     }

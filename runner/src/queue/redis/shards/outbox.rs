@@ -1,7 +1,7 @@
 //! Relays the outbox of a shard (lua/includes/outbox.lua): reads its first entries, lets them arrive in their shards, and
 //! then removes them. Any number of programs may do so at once, and may die at any point.
 //!
-//! Who writes to an outbox relays it at once. Each heartbeat finds what others have left.
+//! The program that writes to an outbox relays it at once. Each heartbeat finds what others have left.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;

@@ -36,7 +36,7 @@ impl CountJobs for ClusterStore {
 
 #[async_trait]
 impl ManageQueues for ClusterStore {
-    // Shard 0 comes before the map is read: who adds shards meanwhile copies from there.
+    // Shard 0 comes before the map is read: a concurrent `set_shards` copies the pauses from there.
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
         self.home().pause(queue).await?;
         let others = 1..self.read_map().await?.most_shards();
@@ -108,7 +108,7 @@ impl ClusterStore {
                     }
                 }
             }
-            // This may have undone what somebody did meanwhile.
+            // A pause or resume during the copy may have been overwritten: then copy again.
             let copied = std::mem::replace(&mut wanted, self.paused_in(HOME).await?);
             if copied == wanted {
                 return Ok(());
