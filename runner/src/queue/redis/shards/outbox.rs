@@ -82,7 +82,7 @@ impl ClusterStore {
             self.0.shards[from].is_stuck.store(relayed.is_err(), Relaxed);
             left.extend(relayed?);
         }
-        Ok(())
+        if left.is_empty() { Ok(()) } else { Err(self.always_refused()) }
     }
 
     /// The same for a caller whose own work is done. It doesn't wait for an outbox that is stuck.
