@@ -331,7 +331,7 @@ impl NewJob {
         }
         self.check_key()?;
         self.check_id_until()?;
-        if crate::queue::is_for_keys(&self.kind) {
+        if crate::names::is_for_keys(&self.kind) {
             return Err(format!("invalid kind {}: no kind ends with .-", self.kind));
         }
         for (what, text, max) in [

@@ -134,6 +134,15 @@ macro_rules! text_type {
 text_type!(Name);
 text_type!(JobId);
 
+/// The suffix that marks the kind of a lane for jobs with a key. Runners that don't support keys serve no such kind, and
+/// leave its jobs alone. No handler may have such a name.
+pub(crate) const KEYED: &str = ".-";
+
+/// Whether this is the kind of a lane for jobs with a key.
+pub(crate) fn is_for_keys(kind: &Name) -> bool {
+    kind.as_str().ends_with(KEYED)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -31,7 +31,7 @@ pub use self::examination::Examination;
 pub use self::finding::{Finding, SetAside, Severity};
 pub use self::journals::{JournalWrite, StoredJournal};
 pub use self::lane::Lane;
-pub(crate) use self::lane::{is_for_keys, served_kind};
+pub(crate) use self::lane::served_kind;
 pub use self::listing::{ListQuery, Page};
 pub use self::logs::{AttemptLog, LogWrite};
 pub use self::minutes::{KindMinute, MINUTES_KEPT, quantile_us};
@@ -77,19 +77,10 @@ mod tokens;
 mod verdict;
 mod wake;
 
-/// A store for tests that only pass one on. It is never called.
-#[cfg(test)]
-pub(crate) fn unused() -> std::sync::Arc<dyn Store> {
-    let path = std::env::temp_dir().join("hourhand-unused.db");
-    let name = Name::new("unused").expect("a name");
-    let store = sqlite::SqliteStore::open(&path, &name, sqlite::SqliteOptions::default());
-    std::sync::Arc::new(store.expect("a path"))
-}
-
 /// What holds the jobs of one namespace.
 ///
 /// Every call has a deadline and may fail with [`StoreError`]. Every call is atomic: it does all of what its method
-/// says, or nothing. With [shards](redis::ClusterStore), that holds for the part of a call in each shard.
+/// says, or nothing. With shards, that holds for the part of a call in each shard.
 ///
 /// The methods are in smaller traits, one for each file of a store. To call them, a program imports `Store` alone: a
 /// `dyn Store` has the methods of all, and both stores deref to it.

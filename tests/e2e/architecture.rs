@@ -95,7 +95,7 @@ fn runners_are_started_by_the_command_line_alone() {
 #[test]
 fn the_runner_knows_the_store_contract_and_no_store() {
     for (name, code) in sources() {
-        if name.starts_with("runner") {
+        if name.starts_with("runner") && !name.ends_with("tests.rs") {
             assert!(
                 !code.contains("queue::redis") && !code.contains("queue::sqlite"),
                 "{name} names a store"

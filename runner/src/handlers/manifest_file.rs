@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::clock::Monotonic;
-use crate::config::Problems;
 use crate::text;
+use crate::wire::problems::Problems;
 
 use super::candidate::manifest_of;
 use super::manifest::{self, MANIFEST_BYTES_MAX, Manifest};

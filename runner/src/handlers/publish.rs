@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use crate::clock::Monotonic;
-use crate::config::Problems;
 use crate::names::Name;
 use crate::sandbox::Sandbox;
+use crate::wire::problems::Problems;
 
 use super::candidate::{manifest_of, served_stem, stable_stem, without_stable};
 use super::directory::Directory;

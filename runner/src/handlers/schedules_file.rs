@@ -14,10 +14,10 @@ use super::manifest::MANIFEST_BYTES_MAX;
 use super::manifest::document::{Document, Item};
 use super::scan::{FileId, PathState};
 use crate::clock::Monotonic;
-use crate::config::Problems;
 use crate::names::Name;
 use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted};
 use crate::text;
+use crate::wire::problems::Problems;
 
 /// A file is read once it has been left alone for so long: it may still be being written.
 const LEFT_ALONE: Duration = Duration::from_millis(500);

@@ -39,36 +39,6 @@ pub(crate) struct Answer<'a> {
     pub(crate) message: String,
 }
 
-impl Change {
-    /// The change in the past tense.
-    pub(crate) fn done(self) -> &'static str {
-        match self {
-            Self::Cancel(_) => "cancelled",
-            Self::Reschedule(_) => "rescheduled",
-            Self::Requeue | Self::RequeueDead(_) => "requeued",
-            Self::Delete | Self::DeleteDead(_) => "deleted",
-        }
-    }
-
-    /// The state of a job after the change; `None` if it was deleted.
-    fn state_after(self) -> Option<State> {
-        match self {
-            Self::Cancel(_) => Some(State::Cancelled),
-            Self::Reschedule(_) => Some(State::Scheduled),
-            Self::Requeue | Self::RequeueDead(_) => Some(State::Ready),
-            Self::Delete | Self::DeleteDead(_) => None,
-        }
-    }
-
-    fn deletes(self) -> bool {
-        matches!(self, Self::Delete | Self::DeleteDead(_))
-    }
-
-    fn only_if_dead(self) -> bool {
-        matches!(self, Self::RequeueDead(_) | Self::DeleteDead(_))
-    }
-}
-
 /// Makes a change to the jobs with these ids. Returns an answer for each, in the same order, and how it ended.
 pub(crate) async fn act<'a>(
     store: &dyn Store,

@@ -1,7 +1,7 @@
 //! The changes that operators make to jobs, and who made them.
 
 use super::{Retention, StoreError};
-use crate::job::Due;
+use crate::job::{Due, State};
 
 /// Longest name of who makes a change, in bytes.
 const BY_BYTES_MAX: usize = 256;
@@ -29,6 +29,38 @@ pub enum Change {
     Delete,
     /// Does the same for a dead letter alone, by the rule of [`RequeueDead`](Self::RequeueDead).
     DeleteDead(u64),
+}
+
+impl Change {
+    /// The change in the past tense.
+    pub fn done(self) -> &'static str {
+        match self {
+            Self::Cancel(_) => "cancelled",
+            Self::Reschedule(_) => "rescheduled",
+            Self::Requeue | Self::RequeueDead(_) => "requeued",
+            Self::Delete | Self::DeleteDead(_) => "deleted",
+        }
+    }
+
+    /// The state of a job after the change; `None` if it was deleted.
+    pub fn state_after(self) -> Option<State> {
+        match self {
+            Self::Cancel(_) => Some(State::Cancelled),
+            Self::Reschedule(_) => Some(State::Scheduled),
+            Self::Requeue | Self::RequeueDead(_) => Some(State::Ready),
+            Self::Delete | Self::DeleteDead(_) => None,
+        }
+    }
+
+    /// Whether the change deletes the job.
+    pub fn deletes(self) -> bool {
+        matches!(self, Self::Delete | Self::DeleteDead(_))
+    }
+
+    /// Whether the change applies to dead letters alone.
+    pub fn only_if_dead(self) -> bool {
+        matches!(self, Self::RequeueDead(_) | Self::DeleteDead(_))
+    }
 }
 
 /// The message of the events of a change, such as `by http:shop`. Empty if nobody is named.

@@ -3,11 +3,7 @@
 use std::borrow::Cow;
 
 use crate::job::{Job, Key, NewJob};
-use crate::names::Name;
-
-/// How the kind of a lane for jobs with a key ends. Runners that know no keys serve no such kind, and leave its jobs
-/// alone. No handler may have such a name.
-const KEYED: &str = ".-";
+use crate::names::{KEYED, Name, is_for_keys};
 
 /// A queue and kind: the unit of a claim. Its jobs wait by priority, in three parts.
 ///
@@ -63,11 +59,6 @@ impl From<&Job> for Lane {
     fn from(job: &Job) -> Self {
         Self::of(&job.queue, &job.kind, job.key())
     }
-}
-
-/// Whether this is the kind of a lane for jobs with a key.
-pub(crate) fn is_for_keys(kind: &Name) -> bool {
-    kind.as_str().ends_with(KEYED)
 }
 
 /// The kind without the mark of a lane for jobs with a key.

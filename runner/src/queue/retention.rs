@@ -39,7 +39,7 @@ impl Retention {
 pub struct IdMemory {
     /// Milliseconds after the end of the job, whether or not its record is kept. 0 frees the id at the end.
     pub age_ms: u64,
-    /// Bytes of ids without a record in a namespace. Ids that a [`Client`](crate::client::Client) has generated go
+    /// Bytes of ids without a record in a namespace. Ids that a `Client` has generated go
     /// first, then the oldest.
     pub bytes: u64,
 }

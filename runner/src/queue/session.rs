@@ -210,16 +210,16 @@ impl SessionSeen {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::stats_out::tests::session;
 
     #[test]
     fn a_lease_is_told_and_one_that_is_not_told_is_taken_for_long() {
-        let info = session(&["a"], 0).info.expect("info");
+        let first_version = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.1.0", "started_ms": 1,
+            "concurrency": 128, "running": 2, "held": 1, "kinds": ["a"], "stopping": false}"#;
+        let info: RunnerInfo = serde_json::from_str(first_version).expect("info");
         let heard = |text: &str| SessionSeen::heard(SessionId("s".into()), 1, 0, text);
         let seen = heard(&said(&info, Some(Duration::from_secs(7))).expect("text"));
         assert_eq!((seen.lease(), seen.info.as_ref()), (Some(Duration::from_secs(7)), Some(&info)));
-        let first_version = serde_json::to_string(&info).expect("text");
-        let seen = heard(&first_version);
+        let seen = heard(first_version);
         assert_eq!((seen.lease(), seen.info), (Some(LEASE_UNSAID), Some(info)));
         assert_eq!(heard("{").lease(), Some(LEASE_UNSAID), "who beats has a lease");
         assert_eq!(SessionSeen::heard(SessionId("s".into()), 0, 0, "").lease(), None);

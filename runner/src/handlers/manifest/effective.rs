@@ -3,12 +3,12 @@
 
 use crate::backoff::Backoff;
 use crate::canary::Ramp;
-use crate::config::Problems;
 use crate::grants::Grants;
 use crate::job::MAX_ATTEMPTS_DEFAULT;
 use crate::names::Name;
 use crate::sandbox::{Asks, HandlerMetadata, Limits};
 use crate::schedule::{Schedule, Wanted};
+use crate::wire::problems::Problems;
 
 use super::document::{units_of_bytes, units_of_ms};
 use super::operator::Operator;

@@ -13,7 +13,7 @@ use super::reply::text;
 use super::settle::{push_policy, read_answers};
 use crate::outcome::Outcome;
 use crate::queue::history::event_text;
-use crate::queue::{Retention, Settled, Settlement, StoreError, is_for_keys};
+use crate::queue::{Retention, Settled, Settlement, StoreError};
 
 /// Bytes of a past beyond its parts: PAST_COST in lua/includes/finish.lua.
 const PAST_COST: usize = 128;
@@ -173,7 +173,7 @@ impl<'a> Usual<'a> {
             && (lease.queue, lease.kind) == (settlement.lane.queue.as_str(), settlement.lane.kind.as_str())
             && settlement.commits().is_none()
             // It has a place to give back.
-            && !is_for_keys(&settlement.lane.kind)
+            && !settlement.lane.is_for_keys()
             && keeps(settlement.retention);
         fits.then(|| Self { settlement, result: result.as_deref().unwrap_or_default(), lease })
     }

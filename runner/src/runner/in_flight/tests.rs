@@ -5,10 +5,18 @@ use crate::clock::{ClockTracker, monotonic};
 use crate::job::{Job, Priority};
 use crate::names::JobId;
 use crate::outcome::Outcome;
-use crate::queue::{IdMemory, Lane, Lease, Retention, SessionId};
+use crate::queue::sqlite::{SqliteOptions, SqliteStore};
+use crate::queue::{IdMemory, Lane, Lease, Retention, SessionId, Store};
 use crate::runner::active_job::StateReader;
 
 const MEBIBYTE: usize = 1 << 20;
+
+/// A store that the tests only pass on, and never call.
+fn unused_store() -> Arc<dyn Store> {
+    let path = std::env::temp_dir().join("hourhand-unused.db");
+    let name = Name::new("unused").expect("a name");
+    Arc::new(SqliteStore::open(&path, &name, SqliteOptions::default()).expect("a path"))
+}
 
 /// A job that was claimed under this token. Its record is 100 less the token.
 fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
@@ -39,7 +47,7 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
         receipt: Bytes::new(),
     };
     let clock = ClockTracker::default().observe(1_000_000, monotonic(), monotonic());
-    let state = StateReader { store: crate::queue::unused(), io: tokio::runtime::Handle::current() };
+    let state = StateReader { store: unused_store(), io: tokio::runtime::Handle::current() };
     Arc::new(ActiveJob::new(claimed, clock, 10, state))
 }
 
