@@ -13,20 +13,20 @@ use crate::names::Name;
 
 pub use origin::{Origin, Scheme};
 
-/// All that one handler may reach.
+/// All grants of one handler.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Grants {
     /// Targets and limits of HTTP requests.
     pub http: HttpGrant,
     /// Environment variables that the guest sees.
     pub env: Vec<(String, String)>,
-    /// Secrets that it may use.
+    /// Secrets that the handler may use.
     pub secrets: Vec<SecretGrant>,
     /// State that outlives its jobs; `None` without a grant.
     pub state: Option<StateGrant>,
-    /// Jobs that it may enqueue; `None` without a grant.
+    /// Jobs that the handler may enqueue; `None` without a grant.
     pub enqueue: Option<EnqueueGrant>,
-    /// Directories that it sees.
+    /// Directories that the guest sees.
     pub dirs: Vec<DirGrant>,
 }
 
@@ -37,13 +37,13 @@ pub struct HttpGrant {
     pub allow: Vec<Origin>,
     /// Private networks that may be reached. Only the operator can list them.
     pub private: Vec<IpNet>,
-    /// Requests of one attempt.
+    /// The maximum number of requests per attempt.
     pub requests_max: u32,
-    /// Open connections of one attempt. A response keeps its connection until its body was read to its end or dropped.
+    /// The maximum number of open connections per attempt. A response keeps its connection until its body is fully read or dropped.
     pub connections_max: u32,
-    /// Bytes of all request bodies of one attempt.
+    /// The maximum size of all request bodies of one attempt, in bytes.
     pub sent_bytes_max: u64,
-    /// Bytes of all responses of one attempt: their bodies, and their header fields with 64 bytes more for each.
+    /// The maximum size of all responses of one attempt, in bytes: bodies and header fields, plus 64 bytes per field.
     pub received_bytes_max: u64,
     /// The longest wait for a connection, for the first byte, and between two bytes, in milliseconds. The job's timeout
     /// applies too.
@@ -69,7 +69,7 @@ impl Default for HttpGrant {
 pub struct SecretText(pub String);
 
 impl SecretText {
-    /// What journals have in the place of the secret with this name.
+    /// The placeholder that replaces the named secret in journals.
     pub(crate) fn stand_in(name: &str) -> Self {
         Self(format!("(secret {name})"))
     }
@@ -110,18 +110,18 @@ pub struct Injection {
 pub struct StateGrant {
     /// The bucket: named like the kind, unless the manifest names another one, which handlers may share.
     pub bucket: Name,
-    /// Entries that the bucket may have.
+    /// The maximum number of entries in the bucket.
     pub entries_max: u64,
-    /// Bytes of keys and values that it may have.
+    /// The maximum size of the bucket's keys and values, in bytes.
     pub bytes_max: u64,
 }
 
 /// Jobs that a handler may enqueue.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EnqueueGrant {
-    /// Their kinds: exact names, or `prefix*`.
+    /// The allowed kinds: exact names, or `prefix*`.
     pub kinds: Vec<String>,
-    /// Jobs of one attempt.
+    /// The maximum number of jobs that one attempt may enqueue.
     pub jobs_max: u32,
     /// The longest chain of jobs that enqueue jobs. A job that was not enqueued by a job has depth 0, the jobs that it
     /// enqueues have depth 1.
@@ -135,7 +135,7 @@ impl EnqueueGrant {
     }
 }
 
-/// Parses a pattern of kinds: a kind, or the beginning of one with a star. `*` alone stands for every kind.
+/// Parses a kind pattern: a kind, or a prefix followed by `*`. `*` alone matches every kind.
 pub(crate) fn kind_pattern(text: &str) -> Result<String, String> {
     match Name::new(text.strip_suffix('*').unwrap_or(text)) {
         Err(error) if text != "*" => Err(format!("{error}; a star may stand at its end")),
@@ -143,7 +143,7 @@ pub(crate) fn kind_pattern(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whether one pattern of kinds stands for all that another does.
+/// Whether `pattern` matches every kind that `other` matches.
 pub(crate) fn kind_covers(pattern: &str, other: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => other.starts_with(prefix),
@@ -151,8 +151,8 @@ pub(crate) fn kind_covers(pattern: &str, other: &str) -> bool {
     }
 }
 
-/// What two lists both grant: the narrower entry of each pair, without repeats. `covers` tells whether the first entry
-/// grants all that the second does.
+/// The intersection of two grant lists: the narrower entry of each pair, without duplicates. `covers` returns whether
+/// its first argument grants everything that its second does.
 pub(crate) fn common<T: Clone + PartialEq>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool) -> Vec<T> {
     let mut all: Vec<T> = Vec::new();
     for (a, b) in a.iter().flat_map(|a| b.iter().map(move |b| (a, b))) {

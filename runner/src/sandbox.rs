@@ -77,9 +77,9 @@ pub use module_info::{Form, Role};
 pub use run::{GuestJob, RunReport};
 pub use stop::{Stop, StopSignal};
 
-/// Most runs at once that no job waits for, beside those of jobs.
+/// The maximum number of concurrent background runs (replays), in addition to the runs of jobs.
 pub(crate) const BACKGROUND_RUNS_MAX: usize = 4;
-/// Their memory is this part of that of all jobs, and comes on top.
+/// Background runs get an extra memory budget: the budget of all jobs divided by this number.
 pub(crate) const BACKGROUND_MEMORY_PART: u64 = 4;
 /// The memory that a handler may be given, in bytes.
 pub(crate) const MEMORY_BYTES: RangeInclusive<u64> = (64 << 10)..=(4 << 30);
@@ -105,11 +105,11 @@ pub struct SandboxConfig {
     pub io: Option<tokio::runtime::Handle>,
     /// Resolves the names in HTTP requests; `None` for the resolver of this machine.
     pub resolver: Option<Arc<dyn Resolver>>,
-    /// Where its thread shows that it is alive.
+    /// The monitor to which the epoch thread reports that it is alive.
     pub loops: LoopMonitor,
 }
 
-/// What one job may use.
+/// The resource limits of one job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Limits {
     /// Wall time from instantiation to the end, waiting included, in milliseconds.
@@ -172,7 +172,7 @@ pub struct Sandbox {
     memory_bytes_max: u64,
 }
 
-/// Threads for guests: one per core.
+/// The number of guest threads: one per core.
 pub fn guest_threads() -> usize {
     std::thread::available_parallelism().map_or(2, usize::from)
 }
@@ -237,13 +237,13 @@ impl Sandbox {
         self.loader.has_code(sha256)
     }
 
-    /// Removes old code from the cache. Blocking: call it when nothing more is to be loaded for the moment.
+    /// Removes old code from the cache. Blocking: call it when no module is waiting to be loaded.
     pub fn trim_cache(&self) {
         self.loader.trim_cache();
     }
 
-    /// Allows HTTP requests until then: afterwards other runners may have the jobs, and this machine may sleep through
-    /// the moment.
+    /// Allows HTTP requests until `until`. After that deadline, other runners may have reclaimed the jobs. The deadline
+    /// is in boot time because this machine may be suspended when it passes.
     pub fn allow_calls_until(&self, until: BootTime) {
         self.shared.http.allow_until(until);
     }
@@ -253,7 +253,7 @@ impl Sandbox {
         self.shared.meter.in_use()
     }
 
-    /// Memory that they may use together, in bytes.
+    /// The memory limit of all running jobs together, in bytes.
     pub fn memory_cap(&self) -> u64 {
         self.shared.meter.cap()
     }
@@ -292,7 +292,7 @@ fn check_memory(config: &SandboxConfig) -> Result<(), SandboxError> {
     Ok(())
 }
 
-/// `bytes` for people, exactly: `64 MiB`, `1.5 MiB`, `1048577 bytes`. Two sizes that differ never look the same.
+/// Formats `bytes` without rounding: `64 MiB`, `1.5 MiB`, `1048577 bytes`. Two sizes that differ never look the same.
 fn size(bytes: u64) -> String {
     for (unit, name) in [(1_u64 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
         // At most one digit after the point.

@@ -1,4 +1,4 @@
-//! Targets of HTTP requests: how people write them, which requests they allow, and which of two allows more.
+//! Allowed targets of HTTP requests (origins): parsing them, matching requests, and comparing two of them.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,7 +16,7 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// The word for it, in URLs.
+    /// The scheme as written in URLs.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -24,7 +24,7 @@ impl Scheme {
         }
     }
 
-    /// The port of URLs that name none.
+    /// The default port.
     pub fn port(self) -> u16 {
         match self {
             Self::Http => 80,
@@ -50,7 +50,7 @@ impl Origin {
     /// differently.
     ///
     /// # Errors
-    /// What was expected, what came, and what to write.
+    /// A message with the expected form, the input, and the fix.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = |why: &str| format!("{EXPECTED}, got {}: {why}", shown(text));
         let (scheme, rest) = text.split_once("://").ok_or_else(|| wrong("it has no scheme"))?;
@@ -71,7 +71,7 @@ impl Origin {
         Ok(Self { scheme, host, port: port.unwrap_or(scheme.port()) })
     }
 
-    /// Whether it allows all that `other` does.
+    /// Whether this origin allows every request that `other` allows.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         let below = |suffix: &str| {
             let other = other.host.strip_prefix('*').unwrap_or(&other.host);
@@ -106,7 +106,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Shortened, and without what might be a password.
+/// Quotes `text` for an error message: truncated, with user name and password masked.
 fn shown(text: &str) -> String {
     let text = match text.rfind('@') {
         Some(at) => {

@@ -1,7 +1,7 @@
 //! The host's side of `wit/job.wit`, generated.
 //!
 //! Arguments are borrowed, so that a job's payload is copied only once, into the guest. Log lines and panic reports
-//! never stop a guest. All other calls do when there are too many.
+//! never trap a guest. All other host calls trap once the guest exceeds the limit on host calls.
 
 #![allow(unreachable_pub, reason = "generated")]
 

@@ -1,4 +1,4 @@
-//! Compiled code, kept between starts.
+//! The on-disk cache of compiled code, kept between starts.
 //!
 //! There is one file for each module and engine, in a directory that only this user may write, because the code is
 //! native. A file that is damaged or belongs to another engine counts as missing, and the module is compiled again.
@@ -20,8 +20,8 @@ use super::wrap::WRAPPER;
 
 const MAGIC: &[u8; 8] = b"HHCODE01";
 const HEADER_BYTES: usize = MAGIC.len() + 8 + 32;
-/// Size of all files, in bytes. The least recently used are removed first. While modules are loaded one after the
-/// other, twice as much is kept: else each start could remove what it loads next.
+/// The size limit of the cache, in bytes. The least recently used files are evicted first. While a series of modules
+/// loads, the limit is doubled. Otherwise each start could evict the code that it loads next.
 const BYTES_MAX: u64 = 512 << 20;
 const EXTENSION: &str = "code";
 
@@ -60,7 +60,7 @@ impl CodeCache {
         Some(code)
     }
 
-    /// Keeps what [`framed`] made of the code. A failure is logged, and the next start compiles again.
+    /// Writes the output of [`framed`] to the cache. A failure is logged, and the next start compiles again.
     pub(super) fn put(&self, sha256: &str, framed: &[u8]) {
         match own_dir::write_whole(&self.path(sha256), framed, File::sync_all) {
             Ok(()) => self.trim_to(2 * self.bytes_max),
@@ -103,7 +103,7 @@ impl CodeCache {
     }
 }
 
-/// What compiled code depends on: engine version and settings, the interface, and the code that wraps modules.
+/// A hash of everything that compiled code depends on: engine version and settings, the interface, and the code that wraps modules.
 pub(super) fn engine_compatibility(engine: &Engine) -> u64 {
     let mut hasher = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut hasher);
@@ -111,7 +111,7 @@ pub(super) fn engine_compatibility(engine: &Engine) -> u64 {
     hasher.finish()
 }
 
-/// Code as a file holds it, behind a header with a mark, its length and its hash.
+/// Puts `code` into the cache file format: a header with magic bytes, length and hash, then the code.
 pub(super) fn framed(code: &[u8]) -> Vec<u8> {
     [MAGIC, &(code.len() as u64).to_le_bytes()[..], &Sha256::digest(code), code].concat()
 }

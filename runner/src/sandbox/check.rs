@@ -78,20 +78,20 @@ fn core_role(info: &ModuleInfo) -> Result<Role, LoadError> {
     refused(what, HOW_TO_BUILD_EITHER)
 }
 
-/// Whether it is a program that runs unchanged, without an adapter to WASI 0.2.
+/// Whether the module is a plain program: a command that runs unchanged, without an adapter to WASI 0.2.
 pub(super) fn is_plain_program(info: &ModuleInfo, role: Role) -> bool {
     role == Role::Command
         && info.form == Form::Core
         && info.imports.iter().all(|import| import.starts_with(WASI_PREVIEW1))
 }
 
-/// Whether every module may import it: WASI preview 1 and 0.2.
+/// Whether the import belongs to WASI preview 1 or 0.2, which every module may import.
 fn is_wasi(import: &str) -> bool {
     import.starts_with(WASI_PREVIEW1) || (import.starts_with("wasi:") && import.contains("@0.2."))
 }
 
-/// Refuses commands that import WASI 0.2 and were built with a C library from before 2023. Its allocator claims all
-/// memory that is there at its first use, with the state of the adapter in it: the command would compute nonsense.
+/// Refuses commands that import WASI 0.2 and were built with a C library from before 2023. That library's allocator
+/// claims all existing memory at its first use, including the adapter's state. The command would compute wrong results.
 fn not_too_old(info: &ModuleInfo) -> Result<(), LoadError> {
     const FIXED: (u32, u32, u32) = (15, 0, 7);
     let tool = |word: &str| info.producers.iter().find(|producer| producer.contains(word));
@@ -107,7 +107,7 @@ fn not_too_old(info: &ModuleInfo) -> Result<(), LoadError> {
     }
 }
 
-/// The numbers in `Debian clang 14.0.6`.
+/// Parses the version from a producer such as `Debian clang 14.0.6`.
 fn clang_version(producer: &str) -> Option<(u32, u32, u32)> {
     let (_, after) = producer.split_once("clang ")?;
     let mut numbers = after.split(|c: char| !c.is_ascii_digit()).map(str::parse);
@@ -147,7 +147,7 @@ pub(super) fn handler_version(info: &ModuleInfo) -> Option<String> {
     })
 }
 
-/// Version 0.1.x: functions may have been added, types have not changed.
+/// Whether the runner supports this interface version. Within 0.1.x, functions may be added, but types don't change.
 fn is_served(version: &str) -> bool {
     let served = INTERFACE_VERSION.rsplit_once('.').map_or(INTERFACE_VERSION, |(minor, _)| minor);
     version.strip_prefix(served).is_some_and(|rest| rest.starts_with('.'))

@@ -1,4 +1,4 @@
-//! What a run ended in: from the results of wasmtime and the guest to [`RunEnd`].
+//! Classifies the end of a run: maps the results of wasmtime and the guest to a [`RunEnd`].
 //!
 //! The order of the checks matters: first what the host did, then what the guest reported, then what its trap suggests.
 //! Decisions use the types of errors, not their texts: a backtrace contains names that the module chose.
@@ -24,18 +24,18 @@ use super::{Limits, size};
 const SNOOZE_MS_MIN: u64 = 1_000;
 /// Frames of a backtrace that go into a message.
 const FRAMES_SHOWN: usize = 4;
-/// A function that is this often among the innermost frames is recursive.
+/// A function that appears this many times among the innermost frames counts as recursive.
 const FRAMES_RECURSIVE: usize = 4;
 
 pub(super) enum Ended {
     Called(wasmtime::Result<Result<Vec<u8>, Failure>>),
-    /// The timeout dropped it.
+    /// The guest's future was dropped at the timeout.
     TimedOut,
     Stopped(Stop),
     HostPanic(String),
 }
 
-/// What a run that was stopped ended in.
+/// Maps the reason of a stop to the end of the run.
 pub(super) fn stopped(why: Stop) -> RunEnd {
     match why {
         Stop::Cancel => RunEnd::Cancelled,
@@ -136,7 +136,7 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
         return failed(Reason::Denied, too_many.to_string());
     }
     if let Some(panic) = &state.panic {
-        // The place comes first: a long message is cut at its end.
+        // File and line come first, because a long message is truncated at its end.
         return failed(Reason::Panic, format!("{}:{}: {}", panic.file, panic.line, panic.message));
     }
     if state.memory.denied() {
@@ -155,7 +155,7 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
         return failed(Reason::Panic, panic);
     }
     let mut what = trap_text(error, trap);
-    // Commands report no panics: their last output says more than the trap.
+    // Commands report no panics, so their last stderr lines explain more than the trap.
     if let Some(words) = state.command.as_ref().and_then(|_| command::last_words(&state.log)) {
         what = format!("{what}: {words}");
     }
@@ -174,8 +174,8 @@ fn output(what: &str, limits: &Limits) -> RunEnd {
     failed(Reason::Output, format!("{what} is over the output limit {} bytes", limits.output_bytes))
 }
 
-/// The cause of an error that has no type of its own, as wasmtime words it. Only the beginning is compared: names that
-/// the module chose may follow.
+/// Finds a cause by wasmtime's message, for errors that have no type of their own. Only the prefix is compared, because
+/// names that the module chose may follow.
 fn cause_beginning_with(error: &wasmtime::Error, words: &str) -> Option<String> {
     error.chain().map(ToString::to_string).find(|cause| cause.starts_with(words))
 }
@@ -184,8 +184,8 @@ fn too_much_at_once(error: &wasmtime::Error) -> bool {
     error.is::<TooMuchAtOnce>() || cause_beginning_with(error, "too much data is being copied").is_some()
 }
 
-/// Without a pool, each instance maps new memory, and the system may have none. An error after the module's code has
-/// run is its own.
+/// Whether the host ran out of memory: without a pool, each instance maps new memory. An error raised after the module's
+/// code has started is attributed to the module.
 fn is_out_of_host_memory(error: &wasmtime::Error) -> bool {
     let by_io = |io: &std::io::Error| io.kind() == std::io::ErrorKind::OutOfMemory;
     error.downcast_ref::<WasmBacktrace>().is_none()
@@ -208,7 +208,7 @@ fn is_recursive(trace: &WasmBacktrace) -> bool {
     })
 }
 
-/// The words of wasmtime before the address of an access outside the memory.
+/// The prefix of wasmtime's message for an out-of-bounds access. The address follows.
 const FAULT: &str = "memory fault at wasm address 0x";
 
 /// wasmtime gives the address only in its text: `memory fault at wasm address 0xfffffff0 in ...`.

@@ -15,13 +15,13 @@ pub(super) enum Source {
 }
 
 impl Source {
-    /// The form in which a module of this role is compiled.
+    /// Chooses the form in which a module of this role is compiled.
     pub(super) fn of(bytes: &[u8], info: &ModuleInfo, role: Role) -> Result<Self, LoadError> {
         match info.form {
             Form::Component => Ok(Self::Component(bytes.to_vec())),
             Form::Core if check::is_plain_program(info, role) => Ok(Self::Core(bytes.to_vec())),
             Form::Core if role == Role::Handler && direct::is_possible(info) => {
-                // Wrapping checks its world and the types of its functions.
+                // The wrapped result is discarded: wrapping only validates the module's world and function types.
                 wrap::core_module(bytes, info, role).map(|_| Self::Core(bytes.to_vec()))
             }
             Form::Core => wrap::core_module(bytes, info, role).map(Self::Component),
@@ -64,7 +64,7 @@ impl Code {
         }
     }
 
-    /// What one instance needs; `None` where it cannot be known.
+    /// The resources that one instance needs; `None` if they can't be determined.
     pub(super) fn resources_required(&self) -> Option<ResourcesRequired> {
         match self {
             Self::Component(component) => component.resources_required(),

@@ -20,7 +20,7 @@ use super::output::Output;
 const EXIT_RETRY: i32 = 75;
 /// The handler reports that a retry cannot help: `EX_DATAERR` of sysexits.h.
 const EXIT_PERMANENT: i32 = 65;
-/// The last lines of stderr that become the message of a failure.
+/// The number of trailing stderr lines that become the message of a failure.
 const LAST_WORDS_LINES: usize = 4;
 
 /// The input of one command, and its result so far.
@@ -33,8 +33,8 @@ pub(super) struct Command {
 }
 
 impl Command {
-    /// The command for `job`; `name` is its file name without `.wasm`, `deadline_ms` the time since 1970 at which it is
-    /// stopped.
+    /// Creates the command for `job`. `name` is its file name without `.wasm`. `deadline_ms` is when it is stopped, in
+    /// milliseconds since 1970.
     pub(super) fn new(name: &str, job: &GuestJob, deadline_ms: u64, result_bytes_max: usize) -> Self {
         Self {
             name: name.to_owned(),
@@ -45,7 +45,7 @@ impl Command {
         }
     }
 
-    /// Sets its arguments, variables, stdin and stdout. stderr stays with the log.
+    /// Sets the command's arguments, environment variables, stdin and stdout. stderr still goes to the log.
     pub(super) fn set_up(&self, wasi: &mut WasiCtxBuilder) {
         wasi.arg(&self.name)
             .envs(&self.variables)
@@ -109,13 +109,13 @@ fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
     let facts = job.facts.iter().map(|(key, value)| (format!("HOURHAND_{}", shouted(key)), value.clone()));
     let meta = job.meta.iter().map(|(key, value)| (format!("HOURHAND_META_{}", shouted(key)), value.clone()));
     variables.extend(facts.chain(meta));
-    // Two keys may give one name. `HOURHAND_META` has both.
+    // Two keys may map to the same variable name; the first wins. `HOURHAND_META` contains both.
     let mut seen = BTreeSet::new();
     variables.retain(|(name, _)| seen.insert(name.clone()));
     variables
 }
 
-/// A key as part of a variable's name.
+/// Converts a key for use in a variable name: upper case, with `_` for other characters than letters and digits.
 fn shouted(key: &str) -> String {
     key.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
 }

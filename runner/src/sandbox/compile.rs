@@ -5,8 +5,9 @@
 //! some 20 ms a module. The process has a memory limit, is killed at its timeout, and may crash without harm to the
 //! runner.
 //!
-//! If it cannot be started, the module is compiled later. Only without a binary ([`compile_with`]), as in most tests,
-//! threads of this process compile. A compilation that takes too long is then left running at low priority.
+//! If the compile process can't be started, the module is compiled later. Threads of this process compile only if no
+//! binary is set ([`compile_with`]), as in most tests. A compilation that times out is then left running at low
+//! priority.
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -27,12 +28,12 @@ use super::{LoadError, cache, size};
 
 /// The most that a compile process may write, in bytes.
 const CODE_BYTES_MAX: u64 = 256 << 20;
-/// How long and how often the start of a compile process is tried.
+/// For how long, and at which interval, a failed start of a compile process is retried.
 const START_TRIES: Duration = Duration::from_secs(3);
 const START_EVERY: Duration = Duration::from_millis(100);
 /// A compile process that has written everything must end within this time.
 const LAST_WORDS: Duration = Duration::from_secs(5);
-/// The bytes of its stderr that are read.
+/// The maximum number of bytes read from the stderr of a compile process.
 const SAID_BYTES_MAX: u64 = 64 << 10;
 
 /// The binary of the compile process.
@@ -52,7 +53,7 @@ pub(super) struct Bounds {
     pub(super) memory_bytes_max: u64,
 }
 
-/// Compiled code, and the same in the form that the cache keeps.
+/// Compiled code, both loaded and in the cache file format.
 pub(super) struct Compiled {
     pub(super) code: Code,
     pub(super) kept_form: Vec<u8>,
@@ -62,7 +63,7 @@ pub(super) struct Compiler {
     engine: Engine,
     settings: CodeSettings,
     pub(super) bounds: Bounds,
-    /// Compile where there is no compile process. Separate from rayon's global pool.
+    /// The thread pool that compiles when there is no compile process. Separate from rayon's global pool.
     pub(super) threads: Mutex<Option<Arc<ThreadPool>>>,
 }
 
@@ -85,7 +86,7 @@ impl Compiler {
         Ok(Compiled { code: self.fitted(&code)?, kept_form: cache::framed(&code) })
     }
 
-    /// A missing resource (a process, a file descriptor) may be free again in a moment.
+    /// Starts a compile process, with retries: a missing resource (a process, a file descriptor) may be free again in a moment.
     fn start_child(&self, program: &Path) -> Result<Child, LoadError> {
         let begun = crate::clock::monotonic();
         loop {
@@ -113,7 +114,7 @@ impl Compiler {
             .args(task.to_args())
             .env_clear()
             .current_dir("/")
-            // Ctrl-C in a terminal is meant for the runner.
+            // Its own process group, so that Ctrl-C in a terminal reaches only the runner.
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -128,17 +129,17 @@ impl Compiler {
             let thread = || std::thread::Builder::new().name("compile-pipe".to_owned());
             let said = (|| {
                 thread().spawn_scoped(scope, move || {
-                    // The process may end before it has read everything. Its status says why.
+                    // The process may exit before it has read everything. Its exit status gives the reason.
                     let _ = stdin.map(|mut stdin| stdin.write_all(module));
                 })?;
                 thread().spawn_scoped(scope, move || {
-                    // The receiver is gone when this took too long.
+                    // The receiver is gone after a timeout.
                     let _ = done.send(read_all(stdout, CODE_BYTES_MAX + 1));
                 })?;
                 thread().spawn_scoped(scope, move || read_all(stderr, SAID_BYTES_MAX))
             })();
             let said = said.map_err(|error| {
-                // The threads that did start end with it.
+                // Killing the process also ends the pipe threads that did start.
                 let _ = ended(&mut child, None);
                 LoadError::NotNow(format!("no thread for the pipes of the compile process ({error})"))
             })?;
@@ -165,7 +166,7 @@ impl Compiler {
         Ok(Compiled { code: self.fitted(code)?, kept_form: answer })
     }
 
-    /// Reads compiled code for the engine that is to run it. The limits of its pool are not known to the compiler.
+    /// Loads compiled code into the engine that will run it. This can fail because the compiler doesn't check the pool's limits.
     fn fitted(&self, code: &[u8]) -> Result<Code, LoadError> {
         // SAFETY: the code comes from our own binary, through threads of this process or a private pipe. Its hash is
         // right, and wasmtime checks version and settings.
@@ -210,7 +211,7 @@ impl Compiler {
         let engine = self.engine.clone();
         threads.spawn(move || {
             let compiled = catch_unwind(AssertUnwindSafe(|| source.compile(&engine)));
-            // The receiver is gone when this took too long.
+            // The receiver is gone after a timeout.
             let _ = done.send(compiled);
         });
         match compiled.recv_timeout(self.bounds.time_max) {
@@ -251,7 +252,7 @@ pub(super) fn give_way() {
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
 }
 
-/// Reads at most so many bytes. A broken pipe ends it: the status of the process says why.
+/// Reads at most `most` bytes. A broken pipe ends the read; the exit status of the process gives the reason.
 fn read_all(pipe: Option<impl Read>, most: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
@@ -260,7 +261,7 @@ fn read_all(pipe: Option<impl Read>, most: u64) -> Vec<u8> {
     bytes
 }
 
-/// Waits for the end of the process, and kills it after `patience`, or at once without one.
+/// Waits for the process to exit. Kills it after `patience`, or at once if that is `None`.
 fn ended(child: &mut Child, patience: Option<Duration>) -> io::Result<ExitStatus> {
     const LOOK_EVERY: Duration = Duration::from_millis(5);
     let asked = crate::clock::monotonic();
@@ -299,7 +300,7 @@ mod tests {
         let (engine, settings) = engine::build_unpooled(&SandboxConfig::default()).unwrap();
         let bounds = Bounds { time_max: Duration::from_secs(100), memory_bytes_max: 1 << 30 };
         let mut compiler = Compiler::new(&engine, settings, bounds);
-        // The test keeps its only threads busy.
+        // Occupy all threads of the compiler.
         let (release, busy) = mpsc::channel::<()>();
         let busy = Arc::new(Mutex::new(busy));
         for _ in 0..4 {

@@ -17,13 +17,13 @@ use super::{LoadError, cache, check, compile, module_info};
 /// The first argument of a compile process.
 pub const COMMAND: &str = "__compile";
 
-/// Exit code: the module is refused, and the answer says why.
+/// Exit code: the module is refused, and the reason is on stdout.
 const REFUSED: u8 = 10;
 /// Exit code: the arguments are not those of a compile process.
 const WRONG_USE: u8 = 2;
 /// Address space beyond the memory limit, in bytes: for code, stacks and reservations.
 const ADDRESSES_BEYOND: u64 = 4 << 30;
-/// Processor time beyond the timeout of all threads.
+/// The CPU time allowed in addition to the timeout multiplied by the number of threads.
 const CPU_BEYOND: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -69,7 +69,7 @@ impl CompileTask {
 /// Compiles the module on stdin; `args` follow [`COMMAND`].
 pub fn compile_child(args: &[OsString]) -> ExitCode {
     let Some(task) = CompileTask::from_args(args) else {
-        // Only a person who typed the command reads it.
+        // This message is only seen by a user who ran the command by hand.
         let _ =
             writeln!(io::stderr(), "{COMMAND} is for hourhand's own use: it compiles a handler for a runner");
         return ExitCode::from(WRONG_USE);
@@ -85,13 +85,13 @@ pub fn compile_child(args: &[OsString]) -> ExitCode {
         Ok(code) => (stdout.write_all(&cache::framed(code)), ExitCode::SUCCESS),
         Err(error) => (stdout.write_all(&answer_of(error)), ExitCode::from(REFUSED)),
     };
-    // The runner that started it is gone.
+    // The write fails if the runner that started this process is gone.
     written.and_then(|()| stdout.flush()).map_or(ExitCode::FAILURE, |()| code)
 }
 
 fn compiled(task: &CompileTask) -> Result<Vec<u8>, LoadError> {
     let failed = |error: String| LoadError::Compile(error);
-    // Before the module is parsed.
+    // Build rayon's global pool before the module is parsed.
     rayon::ThreadPoolBuilder::new()
         .num_threads(compile::thread_count())
         .build_global()
@@ -125,7 +125,7 @@ fn bounded(task: &CompileTask) -> io::Result<()> {
         return Err(io::Error::last_os_error());
     }
     if std::os::unix::process::parent_id() != task.parent {
-        // The runner was killed before this process asked to end with it.
+        // The runner was killed before this process set its parent-death signal.
         return Err(io::Error::other("the runner that started it is gone"));
     }
     let cpu = (task.time_max * compile::thread_count() as u32 + CPU_BEYOND).as_secs();
@@ -151,7 +151,7 @@ fn limit(what: libc::__rlimit_resource_t, most: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// A refusal as it is written: a letter for the kind of error, then the text.
+/// Encodes a refusal for stdout: a letter for the kind of error, then the text.
 fn answer_of(error: &LoadError) -> Vec<u8> {
     let (letter, text) = error.parts();
     [&[letter], text.as_bytes()].concat()

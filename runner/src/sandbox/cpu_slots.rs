@@ -1,4 +1,4 @@
-//! Slots for guests that compute, so that other jobs start on time.
+//! Limits how many CPU-bound guests are runnable at once, so that other jobs start on time.
 //!
 //! A guest that still computes when the epoch ticks is preempted. It goes to the end of the queue and then waits for a
 //! slot. There are as many slots as guest threads, so that only as many computing guests are in the runtime's queue,
@@ -25,7 +25,7 @@ pub(super) struct CpuSlots {
 pub(super) struct Preempted(Arc<AtomicBool>);
 
 impl Preempted {
-    /// The guest was preempted. It must return pending next.
+    /// Marks the guest as preempted. Its future must return `Pending` next.
     pub(super) fn mark(&self) {
         self.0.store(true, Relaxed);
     }
@@ -51,7 +51,7 @@ impl CpuSlots {
     }
 }
 
-/// See [`CpuSlots::take`].
+/// The future returned by [`CpuSlots::take`].
 pub(super) struct InSlots<F: Future> {
     guest: Pin<Box<F>>,
     preempted: Preempted,
@@ -83,7 +83,7 @@ impl<F: Future> Future for InSlots<F> {
     }
 }
 
-/// What the epoch callback waits for: pending once. [`InSlots`] polls it again.
+/// The future that the epoch callback awaits. It returns `Pending` once, and [`InSlots`] polls it again.
 pub(super) struct Slice(bool);
 
 impl Slice {
@@ -124,7 +124,7 @@ mod tests {
             };
             computing.spawn(slots.take(preempted, guest));
         }
-        // All have computed once. From now on, one at a time is in the queue.
+        // Every guest has had one time slice. From now on, only one at a time is in the runtime's queue.
         while slices.load(Relaxed) < 25 {
             yield_now().await;
         }

@@ -1,4 +1,4 @@
-//! Handlers that run directly, as the core modules that they are.
+//! Runs handlers directly as core modules, without wrapping them as components.
 //!
 //! A wrapped module is four instances, and the adapter to WASI 0.2 grows its memory at the first call. That is a third of
 //! the cost of a short job. SDK handlers without HTTP and files need neither, so the runner passes their values itself, by
@@ -26,13 +26,13 @@ const HANDLE: &str = "hourhand:job/handler@0.1.0#handle";
 const AFTER_HANDLE: &str = "cabi_post_hourhand:job/handler@0.1.0#handle";
 const INITIALIZE: &str = "_initialize";
 const REALLOC: &str = "cabi_realloc";
-/// The SDK exports a function with this and the kind as its name.
+/// The SDK exports a function whose name is this prefix followed by the kind.
 const SDK_EXPORT: &str = "the handler of the kind ";
 const MEMORY: &str = "memory";
 /// The sizes of the argument and of the result of the handler.
 const JOB_BYTES: usize = 80;
 const RESULT_BYTES: usize = 40;
-/// The functions of WASI preview 1 that do the same with and without the adapter, for valid arguments.
+/// The WASI preview 1 functions that behave the same with and without the adapter, for valid arguments.
 const WASI: [&str; 11] = [
     "args_get",
     "args_sizes_get",
@@ -55,7 +55,7 @@ pub(super) fn is_possible(info: &ModuleInfo) -> bool {
         Some((interface, name)) => host_calls::is_offered(interface, name),
         None => false,
     };
-    // The wrapper knows other names for the same functions, and would call those.
+    // The wrapper accepts alternative export names for the same functions, and would call those.
     let is_other_name = |export: &String| {
         export.starts_with("cm32p2") || export.starts_with("cabi_post_") && export != AFTER_HANDLE
     };
@@ -151,7 +151,7 @@ fn read_result(mut reader: Reader<'_>, at: u32) -> wasmtime::Result<Result<Vec<u
 pub(super) struct Heap {
     memory: Memory,
     realloc: TypedFunc<(u32, u32, u32, u32), u32>,
-    /// The most that one host call or the result may carry to the host.
+    /// The maximum number of bytes that one host call or the result may copy to the host.
     bytes_max: usize,
 }
 
@@ -175,7 +175,7 @@ impl Heap {
         result
     }
 
-    /// Lets the guest allocate memory, which it frees later.
+    /// Allocates memory with the guest's allocator. The guest frees it later.
     async fn allocate(
         &self,
         store: &mut impl AsContextMut<Data = GuestState>,

@@ -1,4 +1,4 @@
-//! The directories that a guest sees: those of its grants.
+//! Opens a guest's granted directories as WASI preopens.
 
 use std::fs::{self, OpenOptions};
 use std::os::fd::AsRawFd;
@@ -9,10 +9,10 @@ use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
 
 use crate::grants::{DirGrant, Grants};
 
-/// Opens the directories of a guest. Blocks for as long as their disks do.
+/// Opens the directories of a guest. Blocks for as long as their file systems take to respond.
 ///
 /// # Errors
-/// For people: why a directory cannot be opened.
+/// A message that explains why a directory cannot be opened.
 pub(super) fn give(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), String> {
     for dir in &grants.dirs {
         give_dir(wasi, dir).map_err(|error| {
@@ -22,9 +22,9 @@ pub(super) fn give(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), Str
     Ok(())
 }
 
-/// WASI keeps the guest below the directory, whatever links are in it. This function checks that it is still the
-/// directory that the operator allowed, because a link may have replaced it since. So it is opened once, and the open
-/// directory is both checked and given to the guest.
+/// Preopens one directory. WASI confines the guest to it, whatever symlinks it contains. But a symlink may have replaced
+/// the directory itself since the operator allowed it. So it is opened once, and that same handle is both checked and
+/// given to the guest.
 fn give_dir(wasi: &mut WasiCtxBuilder, dir: &DirGrant) -> Result<(), String> {
     let held = OpenOptions::new()
         .read(true)
@@ -38,7 +38,7 @@ fn give_dir(wasi: &mut WasiCtxBuilder, dir: &DirGrant) -> Result<(), String> {
     }
     let perms = if dir.writable { FsPerms::ReadWrite } else { FsPerms::ReadOnly };
     let given = wasi.preopened_dir(&by_handle, &dir.guest, perms).map(drop);
-    // Its descriptor may only be reused from here on.
+    // Keep the descriptor open until here, so that its number can't be reused earlier.
     drop(held);
     given.map_err(|error| format!("{error:#}"))
 }

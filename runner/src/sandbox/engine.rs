@@ -21,8 +21,9 @@ const FIBER_BYTES: usize = 2 << 20;
 /// slot that was ever in use.
 const MEMORY_KEPT_BYTES: usize = 2 << 20;
 const TABLE_KEPT_BYTES: usize = 128 << 10;
-/// Freed slots that are returned to the system together. More than one would keep the code and memory of old modules
-/// until the slots are used again, which were some hundred old versions. Batches of 16 would save about 3 us a job.
+/// How many freed slots are returned to the system in one batch. With more than one, the code and memory of old modules
+/// stay until the slots are reused: a few hundred old versions when measured. Batches of 16 would save about 3 us per
+/// job.
 const DECOMMIT_BATCH: usize = 1;
 /// Instance data of a component, in bytes. wasmtime's default of 1 MiB is too small for Python and JavaScript.
 const INSTANCE_BYTES_MAX: usize = 10 << 20;
@@ -39,16 +40,16 @@ const SELF_CHECK: Duration = Duration::from_secs(5);
 /// Where instances get their memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Allocation {
-    /// From a pool with 4 GiB of address space a slot: guests need no bounds checks.
+    /// From a pool with 4 GiB of address space per slot, so guests need no bounds checks.
     Pool,
-    /// From a pool with as much address space a slot as a guest may have memory.
+    /// From a pool whose slots reserve only the largest memory that a guest may have.
     TightPool,
     /// From the system, for each instance.
     OnDemand,
 }
 
 impl Allocation {
-    /// The name of it in the arguments of a compile process.
+    /// The name used in the arguments of a compile process.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Pool => "pool",
@@ -126,7 +127,7 @@ fn engine_config(config: &SandboxConfig, allocation: Allocation) -> Config {
     engine
 }
 
-/// All settings of the engine but the pool. Proposals that handlers do not need are off: each one could be attacked.
+/// All engine settings except the pool. WebAssembly proposals that handlers don't need are disabled to reduce the attack surface.
 fn code_config(settings: CodeSettings) -> Config {
     let mut engine = Config::new();
     engine
@@ -144,7 +145,7 @@ fn code_config(settings: CodeSettings) -> Config {
         .wasm_backtrace_max_frames(NonZeroUsize::new(64))
         .shared_memory(false)
         .wasm_memory64(false)
-        // The build has no garbage collector, which alone does not refuse a module that needs one.
+        // Building without a garbage collector is not enough to refuse modules that need one.
         .wasm_gc(false);
     match settings.allocation {
         Allocation::Pool => {}
@@ -158,16 +159,16 @@ fn code_config(settings: CodeSettings) -> Config {
     engine
 }
 
-/// One job alone may use all that any component may have: each module that loads can run.
+/// Sizes the pool. It fits at least one component of the maximum size, so every module that loads can run.
 fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
-    // One more for the check at start, and those that no job waits for.
+    // Extra slots: one for the check at start, and those for background runs.
     let slots = config.concurrency.max(1).saturating_add(1 + BACKGROUND_RUNS_MAX as u32);
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(slots)
         .total_core_instances(slots.saturating_mul(CORE_INSTANCES_MAX))
         .total_memories(slots.saturating_mul(2).max(MEMORIES_MAX))
         .total_tables(slots.saturating_mul(4).max(TABLES_MAX))
-        // The allocator of a handler that runs directly takes a second one during a host call.
+        // The allocator of a directly run handler needs a second stack during a host call.
         .total_stacks(slots.saturating_mul(2))
         .max_component_instance_size(INSTANCE_BYTES_MAX)
         .max_core_instance_size(INSTANCE_BYTES_MAX)
@@ -195,7 +196,7 @@ pub(super) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
     std::thread::Builder::new()
         .name("epoch-check".to_owned())
         .spawn(move || {
-            // The receiver is gone when this took too long.
+            // The receiver is gone after a timeout.
             let _ = ended.send(spin(&engine));
         })
         .map_err(|error| SandboxError::Engine(format!("cannot start a thread: {error}")))?;

@@ -1,4 +1,4 @@
-//! Runs the file calls of guests, on threads of each handler.
+//! Runs the blocking file calls of guests on one thread pool per handler.
 //!
 //! A call to a directory that does not respond (a lost network mount, a named pipe without a writer) cannot be ended.
 //! The job ends at its timeout, and the call keeps its thread. Once all threads of a handler are blocked for
@@ -22,9 +22,9 @@ use wasmtime_wasi::p1::WasiP1Ctx;
 
 use crate::clock::{Monotonic, monotonic};
 
-/// Threads of one handler.
+/// The maximum number of threads per handler.
 const THREADS_MAX: usize = 32;
-/// A handler whose threads start nothing new for this long has none left.
+/// A handler's pool counts as exhausted when a probe task has waited this long for a thread.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The threads of all handlers that have directories.
@@ -34,7 +34,7 @@ pub(super) struct FileCalls(Mutex<HashMap<String, Arc<Threads>>>);
 pub(super) struct Threads {
     handle: Handle,
     runtime: Option<Runtime>,
-    /// Since when a probe waits for a thread.
+    /// When the pending probe task was submitted; `None` once it has run.
     asked: Mutex<Option<Monotonic>>,
 }
 
@@ -106,7 +106,7 @@ pub(super) async fn on<F: Future>(threads: Option<&Threads>, guest: F) -> F::Out
 /// any call.
 pub(super) struct Opened {
     threads: Arc<Threads>,
-    /// By their address in memory.
+    /// The files, keyed by their address in memory.
     files: HashMap<usize, Arc<File>>,
     closing: Vec<JoinHandle<()>>,
 }
@@ -120,7 +120,8 @@ impl Opened {
         &self.threads
     }
 
-    /// Takes in what is open now, closes what the guest has closed, and returns the number of open files.
+    /// Syncs with the resource table: tracks newly opened files and closes those that the guest has dropped. Returns the
+    /// number of open files.
     pub(super) fn look(&mut self, table: &mut ResourceTable) -> usize {
         for object in table.iter_mut() {
             let file = match object.downcast_ref::<Descriptor>() {
@@ -139,11 +140,11 @@ impl Opened {
         self.files.len()
     }
 
-    /// Closes all files and waits until then: when a job has ended, its files are complete, on network mounts too.
+    /// Closes all files and waits for that, at most until `until`. A finished job's files are then complete, on network mounts too.
     pub(super) async fn close(mut self, wasi: WasiP1Ctx, until: Instant) {
         let files: Vec<_> = self.files.into_values().collect();
         self.closing.push(self.threads.close((wasi, files)));
-        // What has not ended goes on alone.
+        // After the timeout, unfinished closes continue in the background.
         let _ = tokio::time::timeout_at(until, join_all(self.closing)).await;
     }
 }

@@ -1,10 +1,10 @@
-//! Recognises files that are not WebAssembly, and says what to do with them.
+//! Recognises files that are not WebAssembly, and suggests a fix for each type.
 
 use super::LoadError;
 use super::check::HOW_TO_BUILD;
 
 const MAGIC: &[u8] = b"\0asm";
-/// The mark of wasmtime in its ELF files.
+/// The OS ABI byte that wasmtime writes into its ELF files.
 const ELF_OS_WASMTIME: u8 = 200;
 /// The bytes that are examined to tell text from binary.
 const TEXT_BYTES: usize = 512;
@@ -40,7 +40,7 @@ fn version(bytes: &[u8]) -> Result<(), LoadError> {
     }
 }
 
-/// What the file is, and the fix.
+/// Identifies a file that is not WebAssembly. Returns a description and the fix.
 fn told(bytes: &[u8]) -> (String, &'static str) {
     const PORTABLE: &str = "give the runner the .wasm that it was made from: it loads portable modules only, and compiles them \
          itself";

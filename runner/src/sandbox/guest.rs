@@ -31,7 +31,7 @@ use super::{GuestJob, HostAccess};
 const RANDOM_BYTES_MAX: u64 = 64 << 10;
 /// Host resources (streams, pollables) that a guest may hold.
 const RESOURCES_MAX: usize = 1_000;
-/// The same for guests with directories: each open file is one of the runner's.
+/// The lower limit for guests with directories, because each open file uses one of the runner's file descriptors.
 const RESOURCES_MAX_WITH_DIRS: usize = 128;
 
 /// The data of a job's store. The epoch callback reads it and changes nothing else.
@@ -50,7 +50,7 @@ pub(super) struct GuestState {
     pub(super) panic: Option<PanicReport>,
     pub(super) access: HostAccess,
     pub(super) http: GuestHttp,
-    /// A cancelled guest that has asked whether it is may compute until then.
+    /// The end of the grace period of a cancelled guest that has called `is-cancelled`.
     pub(super) cancelled_until: Option<Monotonic>,
     /// The last refusal for lack of a grant.
     pub(super) denial: Option<String>,
@@ -61,9 +61,9 @@ pub(super) struct GuestState {
     pub(super) state_buffer: Option<Box<StateBuffer>>,
     module: Module,
     pub(super) command: Option<Command>,
-    /// Random numbers of a program whose run has a tape.
+    /// The seeded random generator of a plain program, if its run is recorded or replayed.
     pub(super) chance: Option<Chance>,
-    /// Of a handler that runs directly, while it may call the host.
+    /// The heap of a directly run handler. Set only while the handler may call the host.
     pub(super) heap: Option<Arc<Heap>>,
 }
 
@@ -92,7 +92,7 @@ pub(super) fn wasi(access: &HostAccess, command: Option<&Command>, log: &Arc<Job
     let mut wasi = WasiCtxBuilder::new();
     let log = Output::Log(Arc::clone(log));
     wasi.stdout(log.clone()).stderr(log).max_random_size(RANDOM_BYTES_MAX);
-    // Before the variables of the manifest: guests find the first of two variables with one name.
+    // Set the command's variables before the manifest's: if two have the same name, guests use the first.
     if let Some(command) = command {
         command.set_up(&mut wasi);
     }
@@ -150,17 +150,17 @@ impl GuestState {
         }
     }
 
-    /// The name of the file with its grants.
+    /// The file name of the handler's manifest.
     pub(super) fn manifest(&self) -> String {
         format!("{}.toml", self.module.name())
     }
 
-    /// The last denial; one of an HTTP request comes first.
+    /// The last denial. A denied HTTP request takes precedence over other denials.
     pub(super) fn denied(&self) -> Option<String> {
         self.http.denied().or_else(|| self.denial.clone())
     }
 
-    /// What is written with its completion; `None` for nothing.
+    /// Takes the jobs and state to commit with the job's completion; `None` if there are none.
     pub(super) fn take_effects(&mut self) -> Option<Box<Effects>> {
         let (enqueued_jobs, state_buffer) = (self.enqueued_jobs.take(), self.state_buffer.take());
         let effects = Effects {

@@ -15,7 +15,7 @@ use super::{LoadError, MEMORY_BYTES};
 
 /// The longest section, in bytes.
 const SECTION_BYTES_MAX: usize = 256 << 10;
-/// Handlers of a module, and entries of each list of a handler.
+/// The maximum number of handlers in a module, and of entries in each list of a handler.
 const HANDLERS_MAX: usize = 256;
 const ENTRIES_MAX: usize = 256;
 
@@ -26,20 +26,20 @@ pub struct HandlerMetadata {
     pub kind: Name,
     /// Wall time of an attempt, in milliseconds.
     pub timeout_ms: Option<u64>,
-    /// Attempts of a job that names no number.
+    /// The maximum attempts of a job that doesn't set its own.
     pub max_attempts: Option<u32>,
     /// How long failed jobs wait.
     pub backoff: Option<Backoff>,
     /// Keep results over 4 KiB.
     pub keep_results: bool,
-    /// When jobs of its kind come by themselves: an expression, and its time zone.
+    /// The schedule of this kind: a cron expression and its time zone.
     pub cron: Option<(String, Option<String>)>,
-    /// What it asks for beside that.
+    /// The memory and grants that the handler requests.
     pub asks: Asks,
 }
 
-/// What a handler asks for. `None` asks for nothing: it gets what its manifest grants. Otherwise it gets no more than
-/// it asks for.
+/// The memory and grants that a handler requests. For a field that is `None`, the handler gets what its manifest grants.
+/// Otherwise it gets no more than it requests.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Asks {
     /// Memory of a job, in bytes.
@@ -81,7 +81,7 @@ struct BackoffLine {
     jitter: Option<f64>,
 }
 
-/// Adds the handlers of a section to those before. A module may have several sections.
+/// Appends the handlers of a section to `declared`. A module may have several sections.
 ///
 /// # Errors
 /// As [`parse`], and when there are too many handlers in all.
@@ -187,7 +187,7 @@ fn asks(kind: &Name, line: &Line) -> Result<Asks, String> {
     })
 }
 
-/// The name of a variable or a secret. It is compared with others and shown to people.
+/// Validates the name of a variable or a secret, which is later compared and printed.
 fn plain_name(text: &str) -> Result<String, String> {
     Name::new(text).map(String::from).map_err(|error| error.to_string())
 }

@@ -1,4 +1,4 @@
-//! What a run can reach through the runner. The sandbox knows neither stores nor workers: they implement these traits.
+//! The traits through which a run reaches the runner. The sandbox doesn't depend on stores or runners; callers implement these traits.
 
 use std::sync::Arc;
 
@@ -11,14 +11,13 @@ use crate::names::Name;
 
 use super::Tape;
 
-/// Services of the runner for a run. They work on the threads for input and output, because guests may occupy all
-/// others.
+/// The runner's services for a run. They execute on the I/O threads, because guests may occupy all others.
 #[async_trait]
 pub trait HostServices: Send + Sync {
     /// Reads entries of a bucket of state, in the order of `keys`.
     ///
     /// # Errors
-    /// For people: why they cannot be read now.
+    /// A message that explains why the entries cannot be read now.
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String>;
 
     /// Records the progress of the job. Never blocks.
@@ -32,7 +31,7 @@ pub trait HttpAnswers: Send + Sync {
     /// without secrets that the runner would add.
     ///
     /// # Errors
-    /// For people: why there is no answer. The guest sees a failed request, and the text goes to the job's log.
+    /// A message that explains why there is no response. The guest sees a failed request, and the message goes to the job's log.
     async fn answer(&self, request: http::Request<Bytes>) -> Result<http::Response<Bytes>, String>;
 }
 
@@ -43,8 +42,8 @@ pub struct HostAccess {
     pub grants: Arc<Grants>,
     /// The runner. Without one, there is no state, and progress is not recorded.
     pub services: Option<Arc<dyn HostServices>>,
-    /// What answers HTTP requests; `None` for the network.
+    /// Responds to HTTP requests instead of the network; `None` uses the network.
     pub http_answers: Option<Arc<dyn HttpAnswers>>,
-    /// Takes down what the run is given, or gives it what another run was given. Then it has no effect outside.
+    /// Records the run's inputs, or replays those of an earlier run. A replay has no side effects.
     pub tape: Option<Arc<Tape>>,
 }

@@ -50,7 +50,7 @@ impl host::Host for GuestState {
     fn progress(&mut self, percent: u8, message: String) -> Trapping<()> {
         self.count_call()?;
         if let Some(services) = &self.access.services {
-            // The text goes to terminals.
+            // Replace control characters, because the text is printed to terminals.
             let message = message.chars().map(|c| if c.is_control() { ' ' } else { c });
             let message = capped(message.take(PROGRESS_BYTES_MAX + 1).collect(), PROGRESS_BYTES_MAX);
             services.progress(Progress { percent: percent.min(100), message });
@@ -142,7 +142,7 @@ impl GuestState {
         if self.calls > HOST_CALLS_MAX { Err(TooManyCalls.into()) } else { Ok(()) }
     }
 
-    /// Keeps a refusal for lack of a grant: it explains why the attempt fails, if it does.
+    /// Records a denial or an exceeded limit. If the attempt later fails, the refusal is reported as the cause.
     fn noted<T>(&mut self, answer: Result<T, Refusal>) -> Result<T, Refusal> {
         if let Err(Refusal::Denied(text) | Refusal::Limit(text)) = &answer {
             self.denial = Some(text.clone());

@@ -1,5 +1,5 @@
-//! What the host holds for a job: header fields, bodies, connections, jobs to enqueue, state, output and log. It counts
-//! as the job's memory.
+//! Accounts for the host memory used on behalf of a job: header fields, bodies, connections, jobs to enqueue, state,
+//! output and log. This memory counts as the job's own.
 //!
 //! Each object that a guest can create is small or has a limit of its own, but a guest can create many. So their sum
 //! counts against `--memory-total` and, beyond 1 MiB, against the job's own limit. Open files and connections count
@@ -35,15 +35,15 @@ use super::limiter::{HeldTooMuch, Meter, RunnerFilesFull};
 use super::load::{Entry, Module};
 use super::preview1::Listing;
 
-/// Host calls between two counts. Calls that can add more than 64 KiB ask for a count at once.
+/// The number of host calls between two recounts. A call that can add more than 64 KiB triggers a recount at once.
 const CALLS_BETWEEN: u32 = 16;
 /// The cost of any object: its place in the table, and its handle.
 const OBJECT_BYTES: usize = 256;
-/// What a stream of a file has read ahead or not written yet. Other streams hold nothing.
+/// The read-ahead or write buffer of a file stream, in bytes. Other streams have no buffer.
 const STREAM_BYTES: usize = 64 << 10;
-/// The list of a directory with some hundred files. The library does not tell how many it has read.
+/// The estimated size of a directory listing with a few hundred files. wasmtime-wasi doesn't expose how many entries it has read.
 const LISTING_BYTES: usize = 64 << 10;
-/// A header field beside its name and value.
+/// The overhead of a header field in addition to its name and value, in bytes.
 const FIELD_BYTES: usize = 96;
 
 pub(super) struct HostUsage {
@@ -60,12 +60,12 @@ impl HostUsage {
         Self { calls: 0, connections: 0, files: 0, files_wanted: 0, files_of_all }
     }
 
-    /// The current call may add much: count after it.
+    /// Triggers a recount after the current host call, which may allocate a lot.
     pub(super) fn count_soon(&mut self) {
         self.calls = CALLS_BETWEEN;
     }
 
-    /// The most files that it has had open, or tried to open.
+    /// The peak number of files that the job had open or tried to open.
     pub(super) fn files_wanted(&self) -> u64 {
         self.files_wanted
     }
@@ -76,7 +76,7 @@ impl HostUsage {
             return Ok(());
         }
         if files > most {
-            // It would not find more room alone.
+            // The job would exceed the limit even if it ran alone, so it fails instead of being released.
             return Err(Error::msg(format!(
                 "it has {files} files open, and all jobs together may have {most} (ulimit -n)"
             )));
@@ -97,14 +97,14 @@ impl Drop for HostUsage {
     }
 }
 
-/// Whether the host can hold more for a job than its log and some small objects. Counting costs each job a little, and
-/// most do not need it.
+/// Whether a job can use more host memory than its log and a few small objects. Accounting has a small cost per job, and
+/// most jobs don't need it.
 pub(super) fn may_be_much(module: &Module, grants: &Grants) -> bool {
     let is_granted = !grants.dirs.is_empty() || grants.enqueue.is_some() || grants.state.is_some();
     is_granted || module.imports_http() || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
 }
 
-/// Runs after each host call. Ends a job for which the host holds too much.
+/// The hook that runs after each host call. Ends a job that uses too many host resources.
 pub(super) fn after_call(mut store: StoreContextMut<'_, GuestState>, hook: CallHook) -> wasmtime::Result<()> {
     if !matches!(hook, CallHook::ReturningFromHost) {
         return Ok(());
@@ -135,7 +135,7 @@ pub(super) fn after_call(mut store: StoreContextMut<'_, GuestState>, hook: CallH
     }
 }
 
-/// What HTTP requests in progress hold.
+/// The memory and connections used by HTTP requests in progress.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RequestUsage {
     pub(super) bytes: usize,
@@ -146,7 +146,7 @@ pub(super) struct RequestUsage {
 struct Objects {
     bytes: usize,
     streams: usize,
-    /// Fields that several objects may share.
+    /// Header maps that are already counted. Several objects may share one.
     fields: HashSet<*const HeaderMap>,
 }
 
@@ -187,7 +187,7 @@ const PRICES: &[(&str, Price)] = &[
     ("wasi:http/types.incoming-response", |objects, object| {
         Some(objects.fields(&object.downcast_ref::<HostIncomingResponse>()?.headers))
     }),
-    // What has arrived of it counts with its connection.
+    // The received part of the body is counted with its connection.
     ("wasi:http/types.incoming-body", |_, object| object.is::<HostIncomingBody>().then_some(0)),
     ("wasi:http/types.future-trailers", |objects, object| {
         let trailers = object.downcast_ref::<HostFutureTrailers>()?;

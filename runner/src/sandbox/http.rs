@@ -1,8 +1,8 @@
 //! HTTP requests of guests (`wasi:http`), only to targets that their grants allow.
 //!
-//! The client is our own. It brings a target to one form, compares it with the grants, resolves its name once, checks
-//! the address and connects to that address. So no second lookup and no other notation avoids the check. Requests run
-//! on the threads for input and output, because guests may occupy their own. They end with the job. Jobs share neither
+//! The HTTP client is our own. It normalises the target, compares it with the grants, resolves its name once, checks the
+//! address and connects to that address. So neither a second lookup nor another notation bypasses the check. Requests
+//! run on the I/O threads, because guests may occupy the guest threads. Requests end with the job. Jobs share neither
 //! connections nor TLS sessions.
 
 mod address;
@@ -43,11 +43,11 @@ use job_requests::JobRequests;
 pub(super) use link::link;
 pub use resolve::Resolver;
 
-/// The most memory of a set of header fields, in bytes.
+/// The maximum memory of one set of header fields, in bytes.
 const FIELDS_BYTES_MAX: usize = 32 << 10;
 /// The most that a guest may write of a body at once, in bytes.
 const WRITE_BYTES_MAX: usize = 16 << 10;
-/// The memory of a body that a guest writes: one piece waits while another is written.
+/// The memory of a body that a guest writes: one chunk is queued while another is written.
 pub(super) const BODY_BYTES: usize = 2 * WRITE_BYTES_MAX;
 
 pub(super) struct GuestHttp {
@@ -55,7 +55,7 @@ pub(super) struct GuestHttp {
     pub(super) hooks: Hooks,
 }
 
-/// Replaces the library's client.
+/// Replaces the HTTP client of wasmtime-wasi-http with ours.
 pub(super) struct Hooks {
     client: Arc<Client>,
     /// Where requests run; `None` for the current runtime. A guest with directories runs in the runtime of its file
@@ -100,7 +100,7 @@ impl GuestHttp {
         self.hooks.calls.as_ref().map_or_else(RequestUsage::default, |(calls, _)| calls.held())
     }
 
-    /// For people: the last denial, with the missing line of the manifest.
+    /// The message of the last denial, with the missing line of the manifest.
     pub(super) fn denied(&self) -> Option<String> {
         self.hooks.calls.as_ref().and_then(|(calls, _)| calls.denied())
     }

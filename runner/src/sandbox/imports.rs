@@ -12,7 +12,7 @@ use super::bindings::JobHandler;
 use super::guest::GuestState;
 use super::http;
 
-/// Replaces the interface of the library.
+/// The wasmtime-wasi interface whose `poll` function we replace.
 const POLL: &str = "wasi:io/poll@0.2.12";
 /// Objects that a guest may poll at once. The host keeps the list until one is ready.
 const POLLED_MAX: usize = 10_000;

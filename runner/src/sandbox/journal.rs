@@ -1,8 +1,8 @@
-//! Journals of runs: what a run was given, and what it did.
+//! The journal of a run: its recorded inputs and outputs.
 //!
-//! A journal has all that can differ between two runs of one module: the job, the clock, random numbers, answers to HTTP
-//! requests, and the state that was read. A [`Tape`] records it, and gives it to a later run. That run has no effect
-//! outside: its requests are answered from the journal, and nobody writes its jobs and state.
+//! A journal has every input that can differ between two runs of one module: the job, clock readings, random numbers,
+//! HTTP responses, and the state that was read. A [`Tape`] records these and replays them to a later run. A replay has
+//! no side effects: its requests are answered from the journal, and its jobs and state are never committed.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub(super) use tape::{BodyEnd, Exchange, Played, TapedServices};
 /// The format of stored journals.
 const FORMAT: u32 = 1;
 
-/// What a run was given, and what it did.
+/// The recorded inputs and outputs of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Journal {
     format: u32,
@@ -38,15 +38,15 @@ pub struct Journal {
     pub module: String,
     /// The job.
     pub job: JobGiven,
-    /// What the run got while it ran.
+    /// The inputs that the run received while it ran.
     pub given: Given,
-    /// What it did.
+    /// The outputs of the run.
     pub did: Did,
     /// How long it took, in microseconds.
     pub duration_us: u64,
     /// The most memory that it used, in bytes.
     pub memory_bytes: u64,
-    /// What was left out, for people.
+    /// Descriptions of the data that was omitted from the journal.
     pub left_out: Vec<String>,
     #[serde(skip)]
     size: usize,
@@ -66,28 +66,28 @@ pub struct JobGiven {
     pub meta: Vec<(String, String)>,
     pub facts: Vec<(String, String)>,
     pub payload: Blob,
-    /// The parts of its [`RunId`], from which the ids of its jobs follow.
+    /// The parts of the job's [`RunId`], from which the ids of enqueued jobs are derived.
     pub run: (u64, String, u64),
 }
 
-/// What a run got while it ran.
+/// The inputs that a run received while it ran.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Given {
-    /// From which all random numbers follow, in hex digits.
+    /// The seed of all random numbers, in hex digits.
     seed: String,
-    /// When it would have been stopped, in milliseconds since 1970.
+    /// The deadline of the run, in milliseconds since 1970.
     deadline_ms: u64,
-    /// Readings of the clock of the day, in nanoseconds since 1970, as differences.
+    /// Wall-clock readings, in nanoseconds since 1970, delta-encoded.
     wall: Vec<i64>,
-    /// Readings of the clock that never goes back, in nanoseconds, as differences.
+    /// Monotonic-clock readings, in nanoseconds, delta-encoded.
     monotonic: Vec<i64>,
-    /// The answers to its requests, in the order of [`Did::requests`].
+    /// The responses to the run's requests, in the order of [`Did::requests`].
     answers: Vec<Answer>,
-    /// The entries of state that it has read, at its first look at each.
+    /// The state entries that the run read, each as of its first access.
     state: Vec<StateGiven>,
 }
 
-/// An entry of state, and the size of its bucket then.
+/// A state entry, and the size of its bucket when the entry was read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct StateGiven {
     key: String,
@@ -97,27 +97,27 @@ struct StateGiven {
     bytes: u64,
 }
 
-/// The answer to an HTTP request.
+/// The recorded response to an HTTP request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Answer {
     /// The status; 0 if there was no response.
     status: u16,
     headers: Vec<(String, String)>,
     body: Blob,
-    /// Why there was no response, or no end of its body: a code and a text for people.
+    /// Why the response is missing or its body is incomplete: an error code and a message.
     failure: Option<(String, String)>,
-    /// The run did not wait for its end.
+    /// The run ended before the response did.
     unfinished: bool,
 }
 
-/// What a run did.
+/// The outputs of a run: its outcome, requests, enqueued jobs and state changes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Did {
     /// `completed`, `failed`, `permanent`, `snoozed`, `released` or `cancelled`.
     pub end: String,
     /// Why it failed.
     pub reason: Option<String>,
-    /// What happened, for people.
+    /// The message that explains the outcome.
     pub message: Option<String>,
     /// The delay that it asked for, in milliseconds.
     pub after_ms: Option<u64>,
@@ -149,7 +149,7 @@ pub struct JobMade {
     queue: String,
     id: String,
     payload: Blob,
-    /// Its due time and all that is not as usual, by name.
+    /// The due time and other non-default options, as name-value pairs.
     how: Vec<(String, String)>,
 }
 
@@ -157,11 +157,11 @@ pub struct JobMade {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Changed {
-    /// To this value.
+    /// The entry was set to this value.
     Set(Blob),
     /// It was deleted.
     Deleted,
-    /// So much was added.
+    /// The entry was incremented by this amount.
     Added(i64),
 }
 
@@ -184,14 +184,14 @@ impl Journal {
         self.module.get(..12).unwrap_or(&self.module)
     }
 
-    /// About how much memory it has, in bytes.
+    /// The approximate memory use, in bytes.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// What a store keeps of it.
+    /// Serializes the journal for the store.
     pub fn bytes(&self) -> Bytes {
-        // Texts and numbers all have a form in JSON.
+        // Serializing strings and numbers to JSON can't fail.
         serde_json::to_vec(self).unwrap_or_default().into()
     }
 
@@ -263,7 +263,7 @@ impl Did {
         did
     }
 
-    /// About how much memory it has, in bytes.
+    /// The approximate memory use, in bytes.
     fn size(&self) -> usize {
         let jobs = self.jobs.iter().map(|job| job.payload.size());
         let state = self.state.iter().map(|(_, changed)| match changed {
@@ -279,13 +279,12 @@ impl Did {
         parts.into_iter().flatten().fold(self.end.clone(), |line, part| format!("{line}: {part}"))
     }
 
-    /// Whether the handler did its work.
+    /// Whether the run completed or snoozed.
     pub fn is_good(&self) -> bool {
         ["completed", "snoozed"].contains(&&*self.end)
     }
 
-    /// The first thing that another run did differently, for people: what this one did, and the other. `None` if both did
-    /// the same.
+    /// Describes the first difference between two runs: this run's value, then that of `other`. `None` if both did the same.
     pub fn difference(&self, other: &Self) -> Option<String> {
         let texts = |what: &str, one: String, two: String| format!("{what}: {one}, then {two}");
         for (place, asked) in self.requests.iter().enumerate() {
@@ -338,14 +337,14 @@ impl Asked {
         if self.line() != other.line() {
             return Some(format!("{}, then {}", self.line(), other.line()));
         }
-        // A server may answer, or fail, before it has read all.
+        // A server may respond or fail before it has read the whole body, so a truncated body matches as a prefix.
         let (was, now) = (self.body.bytes(), other.body.bytes());
         let in_part =
             self.is_in_part() && now.starts_with(&was) || other.is_in_part() && was.starts_with(&now);
         if was != now && !in_part {
             return Some(format!("{}: {}, then {}", self.line(), self.body.shown(), other.body.shown()));
         }
-        // A length is that of the body, which was compared.
+        // Content-Length is skipped, because the bodies were already compared.
         let differs = |(field, in_other): &(&(String, String), &Vec<(String, String)>)| {
             field.0 != "content-length" && !in_other.contains(field)
         };

@@ -12,16 +12,16 @@ use wasmtime::ResourceLimiter;
 use super::engine::{CORE_INSTANCES_MAX, MEMORIES_MAX, TABLES_MAX};
 use super::size;
 
-/// What the host may hold for a job without counting against the job's own limit. Ordinary jobs need no more.
+/// The host memory that a job may use without counting against its own limit. Ordinary jobs need no more.
 const HELD_FREE_BYTES: u64 = 1 << 20;
 const TABLE_ELEMENT_BYTES: u64 = 8;
 
-/// What all running jobs use of a resource, with its limit: memory, or open files.
+/// Tracks the use of one resource (memory, or open files) by all running jobs, against a limit.
 #[derive(Debug)]
 pub(super) struct Meter {
     in_use: AtomicU64,
     cap: u64,
-    /// What one job could have if it were alone.
+    /// The amount that one job could use if it ran alone.
     alone: u64,
 }
 
@@ -30,7 +30,7 @@ impl Meter {
         Self { in_use: AtomicU64::new(0), cap, alone: cap }
     }
 
-    /// The same for runs that no job waits for. One that does not fit is no fault of its own.
+    /// A meter for background runs. A run that exceeds `cap` but not `alone` is released, not failed.
     pub(super) fn in_background(cap: u64, alone: u64) -> Self {
         Self { alone, ..Self::new(cap) }
     }
@@ -78,7 +78,7 @@ pub(super) struct JobMemory {
     meter: Arc<Meter>,
     limit: u64,
     in_use: u64,
-    /// The part that the host holds.
+    /// The part of `in_use` that is host memory.
     held: u64,
     peak: u64,
     /// The highest use if all growth had been possible.
@@ -97,12 +97,12 @@ impl JobMemory {
         self.peak
     }
 
-    /// The highest use that it has tried and may have, in bytes.
+    /// The peak use that the job requested within its limit, in bytes.
     pub(super) fn wanted(&self) -> u64 {
         self.wanted
     }
 
-    /// For people: the limit that it cannot exceed even alone, its own or that of all jobs.
+    /// Formats the limit that the job can't exceed even when it runs alone: its own, or that of all jobs.
     pub(super) fn limit(&self) -> String {
         let cap = self.meter.alone;
         if cap < self.limit {
@@ -111,7 +111,7 @@ impl JobMemory {
         size(self.limit)
     }
 
-    /// A growth was denied: later failures are for lack of memory.
+    /// Whether a growth was denied. Later failures then count as out of memory.
     pub(super) fn denied(&self) -> bool {
         self.denied
     }
@@ -119,7 +119,7 @@ impl JobMemory {
     fn grow(&mut self, bytes: u64, beyond_maximum: bool) -> wasmtime::Result<bool> {
         self.pending = 0;
         let wanted = self.in_use.saturating_add(bytes);
-        // A job that could not run alone either is over its own limit. To release it would only start it again.
+        // A job that wouldn't fit even alone counts as over its own limit. Releasing it would only start it again.
         let free = self.held.min(HELD_FREE_BYTES);
         if beyond_maximum || wanted - free > self.limit || wanted > self.meter.alone {
             self.denied = true;
@@ -135,7 +135,7 @@ impl JobMemory {
         Ok(true)
     }
 
-    /// Takes in what the host holds for the job now. False when it is more than allowed.
+    /// Updates the host memory used for the job to `bytes`. Returns false if that exceeds the job's limit.
     pub(super) fn hold(&mut self, bytes: u64) -> wasmtime::Result<bool> {
         let before = std::mem::replace(&mut self.held, bytes);
         let given_back = before.saturating_sub(bytes);

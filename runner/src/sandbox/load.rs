@@ -1,4 +1,4 @@
-//! From the bytes of a module to something that can run: check, wrap, compile, link.
+//! Loads a module from its bytes: checks, wraps, compiles and links it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub enum LoadError {
     /// It does not compile.
     #[error("it does not compile: {0}")]
     Compile(String),
-    /// The machine lacked memory or processes to compile it. Nothing is known of the module: it is worth a retry.
+    /// The machine lacked memory or processes to compile the module. The module may be fine, so a retry is worthwhile.
     #[error("it could not be compiled now, and is retried: {0}")]
     NotNow(String),
 }
@@ -45,7 +45,7 @@ pub enum LoadError {
 const LOAD_MESSAGE_BYTES_MAX: usize = 1_000;
 
 impl LoadError {
-    /// The error as a letter and its text.
+    /// Splits the error into a letter for its variant, and its text.
     pub(super) fn parts(&self) -> (u8, &str) {
         match self {
             Self::Incomplete(text) => (b'i', text),
@@ -55,7 +55,7 @@ impl LoadError {
         }
     }
 
-    /// The error that has these parts.
+    /// Rebuilds an error from the result of `parts`.
     pub(super) fn from_parts(letter: u8, text: String) -> Option<Self> {
         match letter {
             b'i' => Some(Self::Incomplete(text)),
@@ -66,8 +66,8 @@ impl LoadError {
         }
     }
 
-    /// The same in one printable line of limited length: it may contain names that the module chose, and goes to
-    /// terminals.
+    /// Reduces the message to one printable line of limited length. It may contain names that the module chose, and is
+    /// printed to terminals.
     pub(super) fn tidied(self) -> Self {
         let (letter, text) = self.parts();
         let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -95,7 +95,7 @@ struct Loaded {
 pub(super) enum Entry {
     /// The handler of `hourhand:job`.
     Handler(JobHandlerPre<GuestState>),
-    /// The same in a core module that is not wrapped.
+    /// The `hourhand:job` handler of a core module that is not wrapped.
     Direct(DirectHandler),
     /// A command's `wasi:cli/run`.
     Command(CommandPre<GuestState>),
@@ -137,12 +137,12 @@ impl Module {
         &self.0.build
     }
 
-    /// The memory that a job of it is expected to need, in bytes: its initial size, or the most that a job has needed.
+    /// The expected memory use of a job, in bytes: the module's initial size, or the peak of its jobs so far.
     pub fn memory_needed(&self) -> u64 {
         self.0.memory_needed.load(Relaxed)
     }
 
-    /// The files that a job of it is expected to have open: the most that a job has needed.
+    /// The expected number of open files of a job: the peak of the module's jobs so far.
     pub fn files_needed(&self) -> u64 {
         self.0.files_needed.load(Relaxed)
     }
@@ -152,7 +152,7 @@ impl Module {
         self.0.imports_http
     }
 
-    /// Records what a job of it has needed.
+    /// Updates the peaks with the memory and files that one job needed.
     pub(super) fn has_wanted(&self, memory_bytes: u64, files: u64) {
         self.0.memory_needed.fetch_max(memory_bytes, Relaxed);
         if files > 0 {
@@ -228,7 +228,7 @@ impl Loader {
         let sha256 = sha256_of(bytes);
         let (code, compile_ms) = self.compiled(bytes, &info, role, &sha256)?;
         let build = Build { compile_ms, ..self.check_resources(&code)? };
-        // Otherwise the first job would do it.
+        // Prepare the memory image now, or the first job would have to.
         code.prepare_memory()
             .map_err(|error| LoadError::Compile(format!("its memory cannot be prepared: {error:#}")))?;
         let entry = self.link(&code, role)?;
@@ -281,7 +281,7 @@ impl Loader {
         if let Some(cache) = &self.cache {
             cache.put(sha256, &kept_form);
         }
-        // A second copy of the code: dropped before its memory is prepared.
+        // Free this second copy of the code before the module's memory is prepared.
         drop(kept_form);
         Ok((code, Some(compile_ms)))
     }

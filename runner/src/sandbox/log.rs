@@ -142,8 +142,7 @@ fn joined(mut head: String, cut: u64, tail: &str) -> String {
     head
 }
 
-/// The beginning of `bytes`, as much as gives at most `budget` bytes of text, and the number of bytes that are left
-/// over.
+/// Escapes a prefix of `bytes` into at most `budget` bytes of text. Also returns the number of input bytes left over.
 fn escaped_head(bytes: &[u8], budget: usize) -> (String, usize) {
     let mut text = String::with_capacity(bytes.len().min(budget));
     let mut used = 0;
@@ -159,8 +158,7 @@ fn escaped_head(bytes: &[u8], budget: usize) -> (String, usize) {
     (text, bytes.len() - used)
 }
 
-/// The end of `bytes`, as much as gives at most `budget` bytes of text, and the number of bytes that are left over
-/// before it.
+/// Escapes a suffix of `bytes` into at most `budget` bytes of text. Also returns the number of input bytes before that suffix.
 fn escaped_tail(bytes: &[u8], budget: usize) -> (String, usize) {
     // The tail may begin inside a character: skip the rest of that one.
     let inside = bytes.iter().take(3).take_while(|b| (**b & 0xC0) == 0x80).count();

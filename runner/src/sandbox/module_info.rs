@@ -1,4 +1,4 @@
-//! What a module's bytes tell, without running or compiling it.
+//! Reads a module's imports, exports, memories and metadata, without compiling or running it.
 
 use wasmparser::{Encoding, KnownCustom, Parser, Payload, TypeRef};
 
@@ -7,10 +7,10 @@ use super::{HandlerMetadata, LoadError};
 
 /// The custom section with the metadata of the handlers.
 const HANDLERS_SECTION: &str = "hourhand.handlers";
-/// The most imports and exports of a module, and bytes of their names.
+/// The maximum number of imports and exports of a module, and the maximum total size of their names, in bytes.
 const NAMES_MAX: usize = 100_000;
 const NAME_BYTES_MAX: usize = 16 << 20;
-/// The tools that are kept for messages, and the longest name of one, in bytes.
+/// The maximum number of producers (tools) kept for messages, and the maximum length of one, in bytes.
 const PRODUCERS_MAX: usize = 32;
 const PRODUCER_BYTES_MAX: usize = 256;
 
@@ -43,7 +43,7 @@ pub(super) struct ModuleInfo {
     /// Whether a memory has 64-bit addresses, or is shared between threads.
     pub(super) memory64: bool,
     pub(super) shared_memory: bool,
-    /// It was not linked.
+    /// Whether it is an unlinked object file.
     pub(super) object_file: bool,
     /// The initial size of its largest memory, in bytes.
     pub(super) memory_bytes_initial: u64,
@@ -178,7 +178,7 @@ fn note_memory(info: &mut ModuleInfo, memory: wasmparser::MemoryType) {
     info.memory_bytes_initial = info.memory_bytes_initial.max(memory.initial.saturating_mul(page));
 }
 
-/// Counts an import or export with a name of so many bytes. Refuses too many: the runner itself reads them.
+/// Counts an import or export whose name has `bytes` bytes. Enforces the limits, because this parsing runs in the runner's own process.
 fn note_name(info: &mut ModuleInfo, bytes: usize) -> Result<(), LoadError> {
     info.name_bytes = info.name_bytes.saturating_add(bytes);
     if info.imports.len() + info.exports.len() >= NAMES_MAX {

@@ -12,7 +12,7 @@ use wasmtime_wasi::p2::{OutputStream, Pollable, StreamError, StreamResult};
 
 use super::log::JobLog;
 
-/// What a guest may write at once, in bytes. The host allocates as much.
+/// The maximum size of one write by a guest, in bytes. The host allocates a buffer of that size.
 const WRITE_BYTES_MAX: usize = 64 << 10;
 
 /// A command wrote more to stdout than a result may have.
@@ -23,7 +23,7 @@ pub(super) struct OutputFull;
 #[derive(Clone)]
 pub(super) enum Output {
     Log(Arc<JobLog>),
-    /// The result, of at most so many bytes. A write beyond that ends the command: it cannot make its result smaller.
+    /// The result and its size limit, in bytes. A write beyond the limit ends the command, because output can't be taken back.
     Result(Arc<Mutex<Vec<u8>>>, usize),
 }
 

@@ -19,7 +19,7 @@ use transfer::{Buffers, Transfer};
 
 pub(super) const WASI: &str = "wasi_snapshot_preview1";
 const START: &str = "_start";
-/// Random bytes that are generated at once. Other jobs can use the thread between two portions.
+/// The size of one batch of random bytes. Other jobs can use the thread between two batches.
 const RANDOM_BYTES_AT_ONCE: usize = 1 << 20;
 /// The error code of all calls to sockets.
 const NO_SOCKET: i32 = 57;
@@ -30,20 +30,20 @@ pub(super) type Program = InstancePre<GuestState>;
 pub(super) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
     let mut linker = wasi_linker(engine)?;
     linker.allow_shadowing(true);
-    // The function of the library generates the bytes in the host's memory first, and limits their number.
+    // The wasmtime-wasi version generates the bytes in host memory first, and limits their number.
     linker.func_wrap_async(WASI, "random_get", |caller, (at, length): (u32, u32)| {
         Box::new(random_get(caller, at as usize, length as usize))
     })?;
     Ok(linker)
 }
 
-/// A linker with WASI preview 1. Its random numbers are those of WASI 0.2, so a journal fits a handler whether that is
-/// wrapped or not.
+/// A linker with WASI preview 1. It uses the random generator of WASI 0.2, so a journal replays on a handler whether or
+/// not the handler is wrapped.
 pub(super) fn wasi_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
     let mut linker = Linker::new(engine);
     p1::add_to_linker_async(&mut linker, |state: &mut GuestState| &mut state.wasi)?;
     linker.allow_shadowing(true);
-    // The function of the library refuses codes above 125. As usual, the low 8 bits of a code count.
+    // The wasmtime-wasi version refuses codes above 125. This one keeps the low 8 bits of a code, as Unix does.
     linker.func_wrap(WASI, "proc_exit", |code: u32| -> wasmtime::Result<()> {
         Err(I32Exit(i32::from(code as u8)).into())
     })?;
@@ -69,7 +69,7 @@ pub(super) fn wasi_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState
             },
         )?;
     }
-    // The functions of the library log a line at each call.
+    // The wasmtime-wasi versions log a line at each call.
     linker.func_wrap(WASI, "sock_accept", |_: i32, _: i32, _: i32| NO_SOCKET)?;
     linker.func_wrap(WASI, "sock_recv", |_: i32, _: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET)?;
     linker.func_wrap(WASI, "sock_send", |_: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET)?;
@@ -81,7 +81,7 @@ pub(super) fn wasi_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState
 /// Links a program.
 ///
 /// # Errors
-/// [`LoadError::Refused`] when it imports more than that, or cannot start.
+/// [`LoadError::Refused`] when the program imports more than WASI preview 1, or has no valid `_start`.
 pub(super) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Program, LoadError> {
     let starts = module.get_export(START).and_then(|export| export.func().cloned());
     if starts.is_none_or(|start| start.params().len() + start.results().len() > 0) {
@@ -131,7 +131,7 @@ fn memory_of(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {
     memory.ok_or_else(|| Error::msg("the program exports no memory"))
 }
 
-/// Allows the next call of the library to copy what it needs. The caller has limited that already.
+/// Sets enough host-call fuel for the copies of the next wasmtime-wasi call. The caller has already limited their size.
 fn allow_copies(to: &mut WasiP1Ctx) {
     const BYTES: usize = 4 << 20;
     to.set_hostcall_fuel(BYTES);

@@ -35,11 +35,11 @@ use super::{HostAccess, HostServices, Limits, RunId, Sandbox, Tape, dirs, file_c
 
 /// Time after the deadline for the epoch to stop a computing guest, before its future is dropped.
 const GRACE: Duration = Duration::from_millis(20);
-/// Time for a cancelled guest to end by itself, if it has asked whether it is cancelled.
+/// The grace period in which a cancelled guest may end by itself, if it has called `is-cancelled`.
 const CANCEL_GRACE: Duration = Duration::from_secs(1);
-/// The most that one host call or the result may carry to the host, in bytes, unless the result may be larger.
+/// The limit on the bytes that one host call or the result may copy to the host. A larger output limit raises it.
 const CALL_BYTES_MIN: usize = 16 << 20;
-/// The most live handles of a guest.
+/// The maximum number of live handles of a guest.
 const HANDLES_MAX: usize = 10_000;
 
 /// The job as the guest sees it.
@@ -61,7 +61,7 @@ pub struct GuestJob {
     pub due_ms: u64,
     /// The metadata that was enqueued with it.
     pub meta: Vec<(String, String)>,
-    /// `traceparent`, and other fields without a place of their own.
+    /// `traceparent`, and other metadata that has no field of its own.
     pub facts: Vec<(String, String)>,
     /// The payload.
     pub payload: Bytes,
@@ -72,7 +72,7 @@ pub struct GuestJob {
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RunReport {
-    /// What it ended in.
+    /// How the run ended.
     pub end: RunEnd,
     /// The highest use of memory, in bytes.
     pub memory_bytes_peak: u64,
@@ -90,7 +90,7 @@ pub(super) struct SharedEngine {
     pub(super) meter: Arc<Meter>,
     pub(super) files: Arc<Meter>,
     pub(super) cpu_slots: CpuSlots,
-    /// For runs that no job waits for. Their memory comes on top.
+    /// The CPU slots and the separate memory budget of background runs (replays).
     pub(super) background: CpuSlots,
     pub(super) background_memory: Arc<Meter>,
     pub(super) ticker: Ticker,
@@ -112,7 +112,7 @@ impl Sandbox {
         self.run_with(module, job, limits, HostAccess::default(), stop, log).await
     }
 
-    /// The same for a job that has access to something outside.
+    /// Like `run`, but with the grants and services in `access`.
     pub async fn run_with(
         &self,
         module: &Module,
@@ -171,7 +171,7 @@ impl Sandbox {
         module.has_wanted(store.data().memory.wanted(), store.data().usage.files_wanted());
         let mut end = classify::run_end(ended, store.data(), limits);
         let completed = matches!(end, RunEnd::Completed(_));
-        // A cancelled job counts as completed only if it did not know that it was cancelled.
+        // A cancelled job counts as completed only if `is-cancelled` never returned true to the guest.
         if stop.is_known_to_the_guest() || (stop.get() == Some(Stop::Cancel) && !completed) {
             end = RunEnd::Cancelled;
         }
@@ -180,7 +180,7 @@ impl Sandbox {
             _ => None,
         };
         if let Some(opened) = store.data_mut().opened.take() {
-            // Closed on other threads: it may take as long as a read.
+            // Close the files on the file-call threads, because closing can block as long as a read.
             let wasi = std::mem::replace(&mut store.data_mut().wasi, WasiCtxBuilder::new().build_p1());
             opened
                 .close(wasi, outer.min(tokio::time::Instant::from_std(clock::monotonic() + CANCEL_GRACE)))
@@ -197,7 +197,7 @@ impl Sandbox {
 /// Opens the directories of a guest, and starts the threads for its file calls.
 ///
 /// # Errors
-/// What the job ends in if that fails.
+/// The end of the run, if either step fails.
 async fn with_dirs(
     shared: &SharedEngine,
     module: &Module,
@@ -265,7 +265,7 @@ fn new_store(engine: &Engine, module: &Module, state: GuestState, limits: &Limit
     }
     store.set_hostcall_fuel(CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(64 << 10)));
     store.set_max_component_handles(HANDLES_MAX);
-    // Before the instance exists: start functions run code of the guest too.
+    // Set before instantiation, because start functions run guest code too.
     store.set_epoch_deadline(1);
     store.epoch_deadline_callback(at_tick);
     store
@@ -327,7 +327,7 @@ fn ends_at(timeout: Duration, tape: Option<&Tape>) -> u64 {
     tape.map_or(real, |tape| tape.deadline_ms(real))
 }
 
-/// A run with a tape looks at the store through it. One that is given what another run was given may write no files.
+/// Routes the state reads of a recorded or replayed run through its tape. A replay gets its directories read-only.
 fn taped(access: HostAccess) -> HostAccess {
     let Some(tape) = access.tape.clone() else { return access };
     let mut grants = access.grants;

@@ -77,7 +77,7 @@ fn renamed(bytes: &[u8], imports: &ImportSectionReader<'_>, needs: &mut Needs) -
     Ok(renamed)
 }
 
-/// `wasi:http/types@0.2.4` in the version of our world; `None` outside WASI 0.2.
+/// Rewrites an import such as `wasi:http/types@0.2.4` to the patch version of our world; `None` outside WASI 0.2.
 fn our_version(module: &str) -> Option<String> {
     let (interface, patch) = module.strip_prefix(WASI)?.split_once(WASI_VERSION)?;
     let ours = world::WASI_PATCH;

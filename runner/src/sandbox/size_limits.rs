@@ -1,4 +1,4 @@
-//! Limits of the modules that are compiled at all, by the size and number of their functions.
+//! Refuses modules with too many or too large functions, before they are compiled.
 //!
 //! The time to compile a function grows faster than its length. No toolchain writes functions as long as this. The
 //! compile process limits time and memory for the rest.
@@ -7,8 +7,7 @@ use wasmparser::{Parser, Payload};
 
 use super::{LoadError, size};
 
-/// The longest function, in bytes of its body. The longest that we have seen is one of Python's interpreter, with 420
-/// KiB.
+/// The maximum size of a function body, in bytes. The largest that we have seen, in Python's interpreter, has 420 KiB.
 const FUNCTION_BYTES_MAX: u64 = 2 << 20;
 /// Functions of all core modules together. Python and JavaScript with their libraries have up to 20,000.
 const FUNCTIONS_MAX: u64 = 250_000;
@@ -71,7 +70,7 @@ mod tests {
 
     #[test]
     fn what_is_at_the_bounds_passes_and_what_is_over_them_is_said() {
-        // The count of its locals and its end are two bytes of a body.
+        // The count of locals and the `end` opcode add two bytes to a body.
         assert_eq!(check_with(&module(3, 98), 100, 3), Ok(()));
         let long = check_with(&module(1, 99), 100, 3).unwrap_err().to_string();
         assert!(long.contains("a function of 101 bytes") && long.contains("100 bytes"), "{long}");

@@ -1,4 +1,4 @@
-//! The state that a run reads and changes: read entry by entry, changed here, and written when the run completes.
+//! Buffers a run's state: entries are read on demand, changed in memory, and committed when the run completes.
 //!
 //! An increment is not a read: any number of jobs may add to one entry at the same time. The value that it returns is
 //! only approximate.
@@ -17,7 +17,7 @@ use crate::grants::StateGrant;
 use super::HostServices;
 use super::bindings::hourhand::job::types::Refusal;
 
-/// Reads from the store in one attempt: one for each entry, and some more while the store is unavailable.
+/// The maximum number of store reads per attempt: one per entry, plus retries while the store is unavailable.
 const FETCHES_MAX: usize = 2 * STATE_ENTRIES_MAX;
 
 pub(super) type Asked<'a> = Option<&'a Arc<dyn HostServices>>;
@@ -120,7 +120,7 @@ impl StateBuffer {
         let entry = self.entry(key, services).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
         let (number, change) = match &entry.change {
-            // The value is shown, but the run does not depend on it.
+            // The guest gets the sum, but the entry isn't marked as read, so concurrent increments don't conflict.
             None => (sum(key, entry.found.as_ref(), by)?, StateChange::Add(by)),
             Some(StateChange::Add(before)) => {
                 let together = before.checked_add(by).ok_or_else(|| too_large(key))?;
@@ -141,7 +141,7 @@ impl StateBuffer {
         self.bytes
     }
 
-    /// What is checked and written when the run completes.
+    /// The read versions to check and the changes to write when the run completes.
     pub(super) fn into_effects(self) -> StateEffects {
         let StateGrant { bucket, entries_max, bytes_max } = self.grant;
         let (reads, changes) = (Vec::new(), Vec::new());
@@ -227,7 +227,7 @@ impl StateBuffer {
         Some(former)
     }
 
-    /// Why the bucket may not grow from `before`. One that is over its limit may shrink.
+    /// A refusal if the bucket has grown from `before` and exceeds a limit. A bucket over its limit may still shrink.
     fn grown(&self, before: (u64, u64)) -> Option<Refusal> {
         let (now, bucket) = (self.left(), &self.grant.bucket);
         let over = |what: &str, before: u64, now: u64, max: u64| {

@@ -1,7 +1,8 @@
 //! The signal that stops a run before its end.
 //!
-//! A guest that has asked whether it is cancelled gets a second to end by itself. Every other one is stopped at once. A
-//! guest that has learned that it is cancelled ends as cancelled, whatever it returns: its result may be incomplete.
+//! A guest that has called `is-cancelled` gets a second to end by itself. Any other guest is stopped at once. Once
+//! `is-cancelled` has returned true, the run ends as cancelled whatever the guest returns, because its result may be
+//! incomplete.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -20,14 +21,14 @@ pub enum Stop {
     Lost,
 }
 
-/// A switch that is set once. Cheap to clone.
+/// A stop flag that is set once. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct StopSignal(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
     state: AtomicU8,
-    /// What the guest knows of it.
+    /// What `is-cancelled` has returned to the guest: `ASKS`, `KNOWS`, or 0 before the first call.
     guest: AtomicU8,
     changed: Notify,
 }
@@ -36,9 +37,9 @@ const CANCEL: u8 = 1;
 const RELEASE: u8 = 2;
 const LOST: u8 = 3;
 
-/// The guest has asked whether it is cancelled, and it was not.
+/// The guest has called `is-cancelled`, which returned false.
 const ASKS: u8 = 1;
-/// The guest knows that it is cancelled.
+/// `is-cancelled` has returned true to the guest.
 const KNOWS: u8 = 2;
 
 impl StopSignal {
@@ -75,12 +76,12 @@ impl StopSignal {
         cancelled
     }
 
-    /// It is cancelled and has asked for it before: it may end by itself.
+    /// Whether the run is cancelled and the guest has called `is-cancelled`. Such a guest gets a grace period.
     pub(super) fn may_end_itself(&self) -> bool {
         self.get() == Some(Stop::Cancel) && self.0.guest.load(Ordering::Acquire) != 0
     }
 
-    /// The guest knows that it is cancelled.
+    /// Whether `is-cancelled` has returned true to the guest.
     pub(super) fn is_known_to_the_guest(&self) -> bool {
         self.0.guest.load(Ordering::Acquire) == KNOWS
     }

@@ -1,8 +1,8 @@
 //! The thread that lets guests be interrupted: it increments the engine's epoch every 10 ms while guests run.
 //!
-//! It is a thread and not a tokio task, because guests that compute must not be able to stop it. It sleeps while no
-//! guest runs: the wake-ups were about half of the work of an idle runner. After a stopped process or a sleeping
-//! machine goes on, it is the first to run. So it also ends HTTP requests whose time is over.
+//! It is a thread and not a tokio task, because CPU-bound guests must not be able to starve it. It sleeps while no guest
+//! runs: its wake-ups would be about half of the work of an idle runner. It is the first to run when a stopped process
+//! or a suspended machine resumes. So it also ends HTTP requests whose deadline has passed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -16,12 +16,12 @@ use crate::loop_monitor::LoopMonitor;
 
 /// The length of a tick: the precision of timeouts, and how long a guest holds its thread.
 const TICK: Duration = Duration::from_millis(10);
-/// Ticks after the last guest. Jobs that follow each other need not wake the thread.
+/// How many ticks continue after the last guest ends, so that back-to-back jobs needn't wake the thread.
 const TICKS_IDLE: u32 = 100;
 /// The longest sleep.
 const NAP: Duration = Duration::from_secs(1);
 
-/// Wakes the thread, which ends when the engine is dropped.
+/// The handle that wakes the epoch thread. The thread ends when the engine is dropped.
 #[derive(Clone)]
 pub(super) struct Ticker {
     shared: Arc<Shared>,
@@ -34,7 +34,7 @@ struct Shared {
     asleep: AtomicBool,
 }
 
-/// A running guest. The ticks go on until this is dropped.
+/// A guard for a running guest. The ticks continue until it is dropped.
 pub(super) struct Ticking(Arc<Shared>);
 
 impl Ticker {
@@ -64,7 +64,7 @@ impl Ticker {
 
     pub(super) fn guest(&self) -> Ticking {
         self.shared.guests.fetch_add(1, SeqCst);
-        // After the count: the thread reads the count once it has set `asleep`.
+        // Check this after incrementing `guests`. The thread sets `asleep` before it reads the count, so no wake-up is lost.
         if self.shared.asleep.load(SeqCst) {
             self.thread.unpark();
         }

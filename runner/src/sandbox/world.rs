@@ -38,7 +38,7 @@ const WASI_WIT: [(&str, &str); 8] = [
 ];
 /// The patch version of WASI 0.2 in these files.
 pub(super) const WASI_PATCH: u32 = 12;
-/// The section of the SDK has 773 bytes.
+/// The maximum size of a world section, in bytes. The SDK's has 773.
 const SECTION_BYTES_MAX: usize = 64 << 10;
 const HANDLER: &str = "hourhand:job/handler";
 /// Interfaces that the host offers.
@@ -58,7 +58,7 @@ struct World {
     id: WorldId,
 }
 
-/// A test checks that all of them parse.
+/// The parsed worlds. A test checks that all of them parse.
 static JOB: LazyLock<Result<World, String>> = LazyLock::new(|| parsed(JOB_WIT, "job-handler"));
 static EXIT: LazyLock<Result<World, String>> = LazyLock::new(|| parsed(EXIT_WIT, "exits"));
 
@@ -68,7 +68,7 @@ fn parsed(wit: &str, world: &str) -> Result<World, String> {
     parsed_all(&[("job.wit", wit)], world)
 }
 
-/// The world of the last file. Each file may use only those before it.
+/// Parses `files` and selects the world from the last one. Each file may use only those before it.
 fn parsed_all(files: &[(&str, &str)], world: &str) -> Result<World, String> {
     let mut resolve = Resolve::default();
     let mut last = None;
@@ -198,7 +198,7 @@ fn same(theirs: &World, handler: &Interface, ours: &World) -> Result<(), LoadErr
     Ok(())
 }
 
-/// The types of two worlds. Ours limit the depth of the comparison.
+/// The types of two worlds: the module's and ours. The depth of our types bounds the recursion of the comparison.
 type Pair<'a> = (&'a Resolve, &'a Resolve);
 
 fn same_function(pair: Pair<'_>, a: &Function, b: &Function) -> bool {

@@ -144,7 +144,7 @@ fn reader<'a>(caller: &'a Caller<'_>) -> Result<Reader<'a>> {
     Ok(heap(caller)?.reader(caller.as_context()))
 }
 
-/// What a call returns if it is not refused.
+/// The return value of a host call that is not refused.
 enum Answer {
     Done,
     Text(String),
@@ -155,7 +155,7 @@ enum Answer {
 /// Writes the result of a call, whose type has this alignment, to the address `to`.
 async fn answer(mut caller: Caller<'_>, to: u32, align: u32, result: Result<Answer, Refusal>) -> Result<()> {
     let heap = Arc::clone(heap(&caller)?);
-    // The allocator runs on a second stack. If it could call the host, each level would take another one.
+    // Block host calls from the allocator. It runs on a second stack, and each nested call would need another one.
     caller.data_mut().heap = None;
     let mut value = Writer::with_capacity(24);
     value.case(u8::from(result.is_err()), align);

@@ -1,10 +1,11 @@
-//! Values in the memory of a guest, in the layout of the canonical ABI. Every address, length, case and text is checked.
+//! Reads and writes values in guest memory, in the layout of the canonical ABI. Every address, length, discriminant and
+//! string is validated.
 
 use std::ops::Range;
 
 use wasmtime::{Error, Result};
 
-/// The size of two texts in a list.
+/// The size of a pair of strings in a list, in bytes.
 pub(super) const PAIR_BYTES: usize = 16;
 
 /// A call or a result has more bytes than the host copies at once.
@@ -12,14 +13,14 @@ pub(super) const PAIR_BYTES: usize = 16;
 #[error("too much data at once")]
 pub(in crate::sandbox) struct TooMuchAtOnce;
 
-/// A text or a list: its address, and the number of its elements.
+/// A string or a list: its address, and the number of its elements.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Span {
     pub(super) at: u32,
     pub(super) length: u32,
 }
 
-/// The place of a value in `memory`.
+/// The byte range of a value in `memory`, checked for alignment and bounds.
 fn place(memory: &[u8], at: u32, align: u32, bytes: usize) -> Result<Range<usize>> {
     if !at.is_multiple_of(align) {
         return Err(Error::msg(format!("address {at} is not aligned to {align} bytes")));
@@ -36,7 +37,7 @@ pub(super) fn write(memory: &mut [u8], at: u32, align: u32, bytes: &[u8]) -> Res
     Ok(())
 }
 
-/// Checks the number of a case of a variant with so many `cases`.
+/// Checks that `case` is a valid discriminant for a variant with `cases` cases.
 pub(super) fn checked_case(case: u32, cases: usize) -> Result<usize> {
     match case as usize {
         case if case < cases => Ok(case),
@@ -49,7 +50,7 @@ pub(super) struct Reader<'a> {
     memory: &'a [u8],
     /// The fields that are not read yet.
     rest: Range<usize>,
-    /// How many bytes may still be copied. Many texts may be the same piece of memory.
+    /// How many bytes may still be copied. A limit is needed because many strings may point to the same memory.
     bytes_left: usize,
 }
 
@@ -58,7 +59,7 @@ impl<'a> Reader<'a> {
         Self { memory, rest: 0..0, bytes_left: bytes_max }
     }
 
-    /// Begins a value of so many bytes.
+    /// Starts reading a value of `bytes` bytes at address `at`.
     pub(super) fn go_to(&mut self, at: u32, align: u32, bytes: usize) -> Result<()> {
         self.rest = place(self.memory, at, align, bytes)?;
         Ok(())
@@ -83,7 +84,7 @@ impl<'a> Reader<'a> {
         Ok(Span { at: self.u32()?, length: self.u32()? })
     }
 
-    /// The case of a variant with this alignment. Its payload is next.
+    /// Reads the discriminant of a variant with this alignment. Its payload follows.
     pub(super) fn case(&mut self, cases: usize, align: usize) -> Result<usize> {
         self.rest.start = self.rest.start.next_multiple_of(align);
         let [case] = self.number()?;
@@ -165,7 +166,7 @@ impl Writer {
         self.u32(span.at).u32(span.length)
     }
 
-    /// The case of a variant with this alignment. Its payload is next.
+    /// Writes the discriminant of a variant with this alignment. Its payload follows.
     pub(super) fn case(&mut self, case: u8, align: u32) -> &mut Self {
         self.align(align as usize).0.push(case);
         self.align(align as usize)

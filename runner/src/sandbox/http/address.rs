@@ -18,7 +18,7 @@ const V4: &[(Ipv4Addr, u32, &str)] = &[
     (Ipv4Addr::new(161, 26, 0, 0), 16, "IBM Cloud's private network"),
     // IBM Cloud: private endpoints of its services.
     (Ipv4Addr::new(166, 8, 0, 0), 14, "IBM Cloud's private network"),
-    // Azure: the host of a virtual machine, which hands out its configuration, certificates and names.
+    // Azure: the host of a virtual machine, which serves its configuration, certificates and DNS.
     (Ipv4Addr::new(168, 63, 129, 16), 32, "Azure's platform"),
     (Ipv4Addr::new(169, 254, 0, 0), 16, "link-local, where clouds serve metadata"),
     (Ipv4Addr::new(172, 16, 0, 0), 12, "a private network"),
@@ -58,7 +58,7 @@ pub(super) fn refused(address: IpAddr, private: &[IpNet]) -> Option<&'static str
     if listed(&address) || inner.as_ref().is_some_and(listed) { None } else { Some(what) }
 }
 
-/// An IPv4 address in IPv6 notation (`::ffff:10.0.0.1`) as IPv4.
+/// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to IPv4.
 pub(super) fn plain(address: IpAddr) -> IpAddr {
     address.to_canonical()
 }
@@ -100,9 +100,9 @@ fn within(address: u128, net: u128, bits: u32, width: u32) -> bool {
 /// How an IPv6 address contains an IPv4 address.
 #[derive(Clone, Copy)]
 enum Carried {
-    /// It is the same address.
+    /// IPv4-mapped: both notations are the same address.
     Mapped,
-    /// A gateway translates. Networks without IPv4 need that to reach public servers.
+    /// A gateway translates it (NAT64, 6to4). Networks without IPv4 need that to reach public servers.
     Translated,
     /// An obsolete notation.
     Obsolete,

@@ -1,4 +1,4 @@
-//! Requests that are answered without the network.
+//! Responds to requests without the network: from a journal, or from an `HttpAnswers` implementation.
 
 use bytes::Bytes;
 use http::{Request, Response, Uri};
@@ -12,7 +12,7 @@ use super::job_requests::JobRequests;
 use super::request_error::RequestError;
 use super::target::Target;
 
-/// An answer, and how its body ends.
+/// A buffered response, and how its body ends.
 pub(super) type Whole = (Response<Bytes>, BodyEnd<RequestError>);
 
 /// The absolute URI of a request.
@@ -26,7 +26,7 @@ pub(super) fn absolute(uri: &Uri, target: &Target) -> Result<Uri, RequestError> 
         .map_err(|_| RequestError::new(Error::HttpRequestUriInvalid, "its path is not valid"))
 }
 
-/// Reads the whole request and returns the answer of a journal.
+/// Reads the whole request and returns the response recorded in the journal.
 pub(super) async fn play(
     exchange: &Exchange,
     job: &JobRequests,
@@ -47,7 +47,7 @@ pub(super) async fn play(
     }
 }
 
-/// Reads the whole request and returns its answer.
+/// Reads the whole request and returns the response from `answers`.
 pub(super) async fn answer(
     answers: &dyn HttpAnswers,
     job: &JobRequests,

@@ -1,4 +1,4 @@
-//! The bodies of requests and responses, between guest and network.
+//! Streams request and response bodies between the guest and the network.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,14 +21,14 @@ use crate::sandbox::journal::{BodyEnd, Exchange};
 use super::job_requests::JobRequests;
 use super::request_error::RequestError;
 
-/// Pieces of a response that may wait for the guest.
+/// How many chunks of a response are buffered for the guest.
 const PIECES: usize = 2;
 
 /// The body of a guest's request. If it is dropped before its end, the rest is still read: a guest that is writing
 /// while its request is denied or answered must see the denial or the answer, not a closed stream.
 pub(super) struct Outgoing {
     body: Option<WasiBody>,
-    /// The first piece, if it was read before the request's head was sent.
+    /// The first chunk, if it was read before the request's head was sent.
     first: Option<Result<Frame<Bytes>, Error>>,
     io: Handle,
 }
@@ -36,11 +36,11 @@ pub(super) struct Outgoing {
 /// What a guest does first with its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Begins {
-    /// It writes a piece.
+    /// The guest writes a chunk.
     Written,
-    /// It ends the body: there is nothing to send.
+    /// The guest ends the body, so there is nothing to send.
     Ended,
-    /// It drops the body unfinished.
+    /// The guest drops the body unfinished.
     Dropped,
 }
 
@@ -64,7 +64,7 @@ impl Outgoing {
         }
     }
 
-    /// Sends nothing that the guest has not written yet. Calls `late` if it still writes something.
+    /// Discards the body instead of sending it. Calls `late` if the guest still writes data.
     pub(super) fn leave(&mut self, late: impl FnOnce() + Send + 'static) {
         self.first = None;
         if let Some(mut body) = self.body.take() {
@@ -124,9 +124,9 @@ impl Drop for Outgoing {
 /// The progress of sending a body, for the task that waits for the response.
 pub(super) struct Sending {
     began: Monotonic,
-    /// When the last piece was read, in milliseconds after `began`.
+    /// When the last chunk was read, in milliseconds after `began`.
     last_ms: AtomicU64,
-    /// The next piece must come from the guest.
+    /// Whether the upload is waiting for the guest's next chunk.
     guest_owes: AtomicBool,
     too_much: AtomicBool,
 }
@@ -141,8 +141,7 @@ impl Sending {
         self.too_much.load(Relaxed)
     }
 
-    /// Resolves when the server has not responded for so long after the last piece. Time in which the guest owes a
-    /// piece does not count.
+    /// Resolves when `within` has passed since the last chunk was sent. Time spent waiting for the guest's next chunk doesn't count.
     pub(super) async fn stalled(&self, within: Duration) {
         loop {
             let last = self.began + Duration::from_millis(self.last_ms.load(Relaxed));
@@ -155,12 +154,12 @@ impl Sending {
     }
 }
 
-/// A request's body with its pieces counted.
+/// A request body whose bytes count against the job's send limit.
 pub(super) struct Counted {
     body: Outgoing,
     job: Arc<JobRequests>,
     sending: Arc<Sending>,
-    /// Takes down what is sent.
+    /// Records the sent bytes for the journal.
     exchange: Option<Exchange>,
 }
 
@@ -216,7 +215,7 @@ impl Body for Counted {
     }
 }
 
-/// The whole body of a request that is answered without the network.
+/// Reads the whole body of a request that is answered without the network.
 pub(super) async fn collected(mut body: Outgoing, job: &JobRequests) -> Result<Bytes, RequestError> {
     let mut all = BytesMut::new();
     while let Some(frame) = body.frame().await {
@@ -232,13 +231,13 @@ pub(super) async fn collected(mut body: Outgoing, job: &JobRequests) -> Result<B
     Ok(all.freeze())
 }
 
-/// A piece of a response's body; `None` at its end. Without that mark, a body whose sender is gone would look complete.
+/// A chunk of a response body; `None` marks the end. Without that marker, a body whose sender was dropped would look complete.
 type Piece = Option<Result<Frame<Bytes>, Error>>;
 
-/// Sends a response's body to the guest, piece by piece.
+/// Sends a response body to the guest, chunk by chunk.
 pub(super) struct Pieces {
     pieces: mpsc::Sender<Piece>,
-    /// Whether the guest waits for the next one.
+    /// Whether the guest is waiting for the next chunk.
     awaited: Arc<AtomicBool>,
 }
 
@@ -247,11 +246,11 @@ struct Received {
     pieces: mpsc::Receiver<Piece>,
     awaited: Arc<AtomicBool>,
     ended: bool,
-    /// Its place among the job's connections, until the body ends.
+    /// The permit for one of the job's connections, held until the body ends.
     turn: Option<Arc<OwnedSemaphorePermit>>,
 }
 
-/// A response's body whose pieces come later. It holds `turn` until it was read to its end or dropped.
+/// Creates a response body whose chunks arrive later. It holds the permit `turn` until it is fully read or dropped.
 pub(super) fn received(turn: Option<Arc<OwnedSemaphorePermit>>) -> (Pieces, WasiBody) {
     let (pieces, receiver) = mpsc::channel(PIECES);
     let awaited = Arc::new(AtomicBool::new(false));
@@ -283,7 +282,7 @@ impl Body for Received {
 }
 
 impl Pieces {
-    /// Passes `incoming` on until it ends or fails, or the guest drops it. `note` gets a failure before the guest does.
+    /// Forwards `incoming` until it ends or fails, or the guest drops it. `note` is called with a failure before the guest sees it.
     pub(super) async fn pass_on(
         self,
         job: &JobRequests,
@@ -325,7 +324,7 @@ impl Pieces {
             fault = stopped => Err(fault),
             passed = passed => passed,
         };
-        // What the guest was waiting for at its timeout has not ended.
+        // If the job timed out while waiting for the body, the journal records the response as unfinished.
         if let Some(exchange) = &exchange
             && !(passed.is_err() && job.remaining().is_zero())
         {
@@ -339,7 +338,7 @@ impl Pieces {
         let _ = self.pieces.send(last).await;
     }
 
-    /// Passes on a body that is known already.
+    /// Forwards a body that is already in memory.
     pub(super) async fn pass_whole(self, body: Bytes, end: BodyEnd<RequestError>) {
         // The guest may have dropped the body.
         let _ = self.pieces.send(Some(Ok(Frame::data(body)))).await;
@@ -352,7 +351,7 @@ impl Pieces {
     }
 }
 
-/// The server has stopped sending.
+/// The error for a server that has stopped sending.
 fn silent(within: Duration) -> RequestError {
     let why = format!("the server has sent nothing more for {} ms", within.as_millis());
     RequestError::new(Error::ConnectionReadTimeout, &why)

@@ -1,5 +1,5 @@
-//! What the requests of all jobs share: threads, name lookups, and whether requests are allowed at all.
-//! Connections are not shared.
+//! The state shared by the HTTP requests of all jobs: the I/O runtime, DNS lookups, and whether requests are allowed at
+//! all. Connections are not shared.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -12,14 +12,14 @@ use super::request_error::RequestError;
 use super::resolve::{Resolver, SystemResolver};
 use crate::clock::{BootTime, boot_time};
 
-/// Names that the jobs of one handler look up at once. The limit of all handlers is far higher: a handler whose names
+/// The maximum number of concurrent DNS lookups per handler. The global limit is far higher, so a handler whose names
 /// never resolve delays only its own jobs.
 pub(super) const LOOKUPS_OF_HANDLER_MAX: usize = 8;
 
 pub(in super::super) struct Client {
     io: Option<Handle>,
     pub(super) resolver: Arc<dyn Resolver>,
-    /// The lookups of each handler that has jobs or lookups in progress.
+    /// The lookup semaphore of each handler that has jobs or lookups in progress.
     lookups: Mutex<HashMap<String, Weak<Semaphore>>>,
     allowed: watch::Sender<Allowed>,
 }
@@ -41,7 +41,7 @@ impl Client {
         }
     }
 
-    /// The runtime of requests. It is not that of the guests, which would delay them.
+    /// The runtime for requests. It is separate from the guests' runtime, where guests would delay them.
     pub(super) fn io(&self) -> Handle {
         self.io.clone().unwrap_or_else(Handle::current)
     }
@@ -57,14 +57,14 @@ impl Client {
         turns
     }
 
-    /// Allows requests until then, which may be in the past.
+    /// Allows requests until `until`, which may be in the past.
     pub(in super::super) fn allow_until(&self, until: BootTime) {
         let open = boot_time() < until;
         self.allowed
             .send_if_modified(|allowed| std::mem::replace(allowed, Allowed { open, until }).open != open);
     }
 
-    /// Stops all requests if their time is over.
+    /// Stops all requests if the deadline set by `allow_until` has passed.
     pub(in super::super) fn check_time(&self) {
         self.allowed.send_if_modified(|allowed| {
             let over = allowed.open && allowed.until <= boot_time();
@@ -75,7 +75,7 @@ impl Client {
 
     /// Resolves when requests are stopped.
     pub(super) async fn stopped(&self) -> RequestError {
-        // The machine may just have woken up.
+        // The machine may just have resumed from suspend.
         self.check_time();
         // The sender lives as long as `self`, so that there is always a result.
         let _ = self.allowed.subscribe().wait_for(|allowed| !allowed.open).await;

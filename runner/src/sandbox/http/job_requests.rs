@@ -1,4 +1,4 @@
-//! The HTTP requests of one job: its limits, what it has used of them, and what was denied.
+//! Tracks the HTTP requests of one job: limits, usage and denials.
 
 use std::io;
 use std::net::IpAddr;
@@ -22,21 +22,21 @@ use super::client::Client;
 use super::request_error::RequestError;
 use super::target::Target;
 
-/// Requests of one job in progress, with or without a connection.
+/// The maximum number of requests in progress per job, with or without a connection.
 const RUNNING_MAX: usize = 256;
-/// Requests over the limit that are logged and handled like others. Further ones cost nothing.
+/// How many requests over the limit take the normal path and are logged. Later ones are refused at once.
 const REFUSED_MAX: u32 = 16;
-/// The memory of an open connection: pieces of the response that were not read, and what is read ahead.
+/// The memory of an open connection: unread response chunks and the read-ahead buffer.
 const CONNECTION_BYTES: usize = 256 << 10;
-/// Allowed targets that the message of a denial names.
+/// How many allowed targets a denial message lists.
 const SHOWN_MAX: usize = 10;
-/// The size of a header field beside its name and value, in bytes.
+/// The overhead of a header field in addition to its name and value, in bytes.
 const FIELD_BYTES: usize = 64;
 
 pub(super) struct JobRequests {
     pub(super) client: Arc<Client>,
     pub(super) access: HostAccess,
-    /// The name of the file with the grants.
+    /// The file name of the handler's manifest.
     manifest: String,
     deadline: Monotonic,
     log: Arc<JobLog>,
@@ -48,7 +48,7 @@ pub(super) struct JobRequests {
     sent: AtomicU64,
     received: AtomicU64,
     connections: Arc<Semaphore>,
-    /// Shared by all jobs of the handler.
+    /// Limits concurrent DNS lookups. Shared by all jobs of the handler.
     lookups: Arc<Semaphore>,
     denied: Mutex<Option<String>>,
 }
@@ -60,7 +60,7 @@ pub(super) struct Times {
     pub(super) connect: Duration,
     /// From the last byte of the request to the end of the response's head.
     pub(super) first_byte: Duration,
-    /// Between two pieces of the response.
+    /// Between two chunks of the response.
     pub(super) between_bytes: Duration,
 }
 
@@ -104,7 +104,7 @@ impl JobRequests {
         self.denied.lock().clone()
     }
 
-    /// Logs why a request has no response, and keeps a denial.
+    /// Logs why a request failed. A denial is also recorded, to explain a later failure of the job.
     pub(super) fn note(&self, method: &Method, target: Option<&Target>, fault: &RequestError) {
         let to = target.map_or_else(|| "a request".to_owned(), |target| target.origin().to_string());
         let line = format!("http: {method} {to}: {}", fault.why);
@@ -173,7 +173,7 @@ impl JobRequests {
         (spent && refused >= REFUSED_MAX).then(|| self.too_many_requests().code)
     }
 
-    /// The target is not allowed. Names the missing line of the manifest.
+    /// The denial for a target that is not allowed. It names the missing line of the manifest.
     pub(super) fn not_allowed(&self, target: &Target) -> RequestError {
         let allowed = &self.grant().allow;
         let mut line: Vec<String> =
@@ -186,17 +186,17 @@ impl JobRequests {
         RequestError::denied(format!("not allowed; to allow it, write into {file}: [allow] http = [{line}]"))
     }
 
-    /// Counts bytes of a request's body. False when they are too many.
+    /// Counts bytes of a request body. Returns false once the limit is exceeded.
     pub(super) fn count_sent(&self, bytes: usize) -> bool {
         count(&self.sent, bytes, self.grant().sent_bytes_max)
     }
 
-    /// Counts bytes of a response's body. False when they are too many.
+    /// Counts bytes of a response body. Returns false once the limit is exceeded.
     pub(super) fn count_received(&self, bytes: usize) -> bool {
         count(&self.received, bytes, self.grant().received_bytes_max)
     }
 
-    /// Counts header fields as bytes of a response. False when they are too many.
+    /// Counts header fields as bytes of a response. Returns false once the limit is exceeded.
     pub(super) fn count_fields(&self, fields: &HeaderMap) -> bool {
         let bytes = |(name, value): (&http::HeaderName, &http::HeaderValue)| {
             name.as_str().len() + value.len() + FIELD_BYTES
@@ -216,7 +216,7 @@ impl JobRequests {
         RequestError::new(Error::HttpResponseBodySize(Some(max)), &why)
     }
 
-    /// Waits for a place among the job's connections.
+    /// Waits for a permit to open one of the job's connections.
     pub(super) async fn connection(&self) -> Result<OwnedSemaphorePermit, RequestError> {
         let turn = Arc::clone(&self.connections).acquire_owned();
         match tokio::time::timeout(self.remaining(), turn).await {
@@ -239,7 +239,7 @@ impl JobRequests {
     pub(super) async fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         let turn = Arc::clone(&self.lookups).acquire_owned().await.map_err(io::Error::other)?;
         let (resolver, name) = (Arc::clone(&self.client.resolver), name.to_owned());
-        // A lookup cannot be stopped: it goes on without its request, and keeps its place until it ends.
+        // A lookup can't be cancelled. It outlives its request and holds its permit until it ends.
         let looked_up = tokio::spawn(async move {
             let found = resolver.resolve(&name).await;
             drop(turn);
@@ -253,7 +253,7 @@ impl JobRequests {
         self.deadline.saturating_duration_since(clock::monotonic())
     }
 
-    /// The timeouts of the guest, within that of the grant.
+    /// The timeouts that the guest set, capped at the grant's timeout.
     pub(super) fn times(&self, options: Option<RequestOptions>) -> Result<Times, RequestError> {
         let options = options.unwrap_or_default();
         let max = Duration::from_millis(self.grant().timeout_ms.max(1));

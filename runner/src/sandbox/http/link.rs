@@ -23,11 +23,11 @@ pub(in super::super) fn link(linker: &mut Linker<GuestState>) -> wasmtime::Resul
     shadowed
 }
 
-/// Replaces some functions of the library.
+/// Replaces some functions of wasmtime-wasi-http.
 fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     let mut types = linker.instance(TYPES)?;
-    // The function of the library looks for another type than bodies fail with, and never finds a code. A guest could
-    // not tell a response that is too large from one that was cut.
+    // The library's version downcasts to a type that our bodies don't fail with, so it never finds a code. A guest
+    // couldn't distinguish an oversized response from a truncated one.
     types.func_wrap("http-error-code", error_code)?;
     // The library keeps texts of any length for as long as the request lives. That memory counts against no limit, and
     // a request needs no grant until it is sent. Schemes have at most 64 bytes in any case.
@@ -52,7 +52,7 @@ fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
 }
 
 type Request = Resource<types::OutgoingRequest>;
-/// Sets a text of a request. Returns whether it was accepted.
+/// Sets a string field of a request. Returns whether the value was accepted.
 type Setter = fn(&mut WasiHttpCtxView<'_>, Request, Option<String>) -> wasmtime::Result<Result<(), ()>>;
 
 fn set_method(

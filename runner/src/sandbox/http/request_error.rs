@@ -1,4 +1,4 @@
-//! Why a request has no response: an error code for the guest, and a text for people.
+//! The failure of a request: an error code for the guest, and a message for the log.
 
 use std::error::Error as _;
 use std::io;
@@ -27,7 +27,7 @@ impl RequestError {
         Self { code: Error::InternalError(Some(why.clone())), why, denied: false }
     }
 
-    /// The runner is out of touch with its store: another runner may have the job.
+    /// The runner has lost contact with its store, so another runner may have reclaimed the job.
     pub(super) fn out_of_touch() -> Self {
         let why = "the runner is out of touch with its store: requests of its jobs are stopped";
         Self::new(Error::DestinationUnavailable, why)
@@ -45,12 +45,12 @@ impl RequestError {
         Self::new(code, &error.to_string())
     }
 
-    /// The failure that a journal has.
+    /// Rebuilds a failure recorded in a journal.
     pub(super) fn played((code, why): &(String, String)) -> Self {
         Self { code: code_of(code, why), why: why.clone(), denied: code == "HttpRequestDenied" }
     }
 
-    /// The same for a journal.
+    /// The failure as a journal records it: the name of the code, and the message.
     pub(super) fn noted(&self) -> (String, String) {
         let code = format!("{:?}", self.code);
         let name = code.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
@@ -75,7 +75,7 @@ impl RequestError {
     }
 }
 
-/// The code with this name, of those that requests end with.
+/// Parses the name of an error code. Covers only the codes that our requests fail with.
 fn code_of(name: &str, why: &str) -> Error {
     match name {
         "DnsError" => Error::DnsError { rcode: Some("name not resolved".to_owned()), info_code: None },

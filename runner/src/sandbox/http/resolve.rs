@@ -8,8 +8,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::Semaphore;
 
-/// Lookups of all jobs at once. A lookup cannot be stopped, so that those of jobs that have ended count too. `client`
-/// limits the lookups of each handler.
+/// The maximum number of concurrent lookups of all jobs. A lookup can't be cancelled, so those of finished jobs count
+/// too. `client` limits the lookups of each handler.
 const LOOKUPS_MAX: usize = 64;
 
 /// Resolves names.

@@ -26,11 +26,11 @@ use super::request_error::RequestError;
 use super::target::{Host, Target};
 use super::{address, answers, tls};
 
-/// Addresses of one name that are tried.
+/// The maximum number of addresses tried per name.
 const ADDRESSES_MAX: usize = 8;
-/// The largest head of a response, in bytes. As much is read ahead of its body.
+/// The maximum size of a response head, in bytes. Also the size of the read-ahead buffer for the body.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// The most header fields of a response.
+/// The maximum number of header fields in a response.
 const FIELDS_MAX: usize = 128;
 /// How long a request's head waits for the guest to begin or end its body.
 const BODY_BEGINS: Duration = Duration::from_millis(250);
@@ -64,7 +64,7 @@ pub(super) async fn send(
         }
         Err(fault) => {
             job.note(&method, target.as_ref(), &fault);
-            // The guest may have dropped it.
+            // The guest may have dropped the receiver.
             let _ = answered.send(Err(fault.code));
         }
     }
@@ -91,8 +91,8 @@ impl Answered {
         match self {
             Self::Network { response, between, connection, exchange } => {
                 let (head, incoming) = response.into_parts();
-                // What the guest has not read uses the host's memory and counts as a connection. An empty body may
-                // never be read.
+                // An unread body uses host memory, so it holds the connection permit. An empty body doesn't, because the
+                // guest may never read it.
                 let turn = (!incoming.is_end_stream()).then(|| Arc::clone(&connection.turn));
                 let (pieces, body) = body::received(turn);
                 if answered.send(Ok(Response::from_parts(head, body))).is_ok() {
@@ -145,7 +145,7 @@ async fn answer(
     }
     let turn = job.connection().await?;
     let within = times.connect.min(job.remaining());
-    // One timeout for both: the connection leaves less time for TLS.
+    // Connect and TLS handshake share one timeout.
     let until = clock::monotonic() + within;
     let (stream, tls) = tokio::time::timeout_at(until.into(), connect(job, target, within))
         .await
@@ -170,14 +170,14 @@ async fn answer(
     Ok(Answered::Network { response, between: times.between_bytes, connection, exchange: noted.clone() })
 }
 
-/// An open connection of the job. It closes when this is dropped. Its place among the job's connections is free once
-/// the response's body was read or dropped too.
+/// An open connection of the job. It closes when this is dropped. Its permit is released once the response body has also
+/// been read or dropped.
 struct Connection {
     _driver: Driver,
     turn: Arc<OwnedSemaphorePermit>,
 }
 
-/// The task that moves the bytes of a connection. It ends when this is dropped.
+/// The task that drives the I/O of a connection. It is aborted when this is dropped.
 struct Driver(JoinHandle<()>);
 
 impl Drop for Driver {
@@ -255,11 +255,11 @@ async fn connect(
     let addresses = reachable(job, target, &addresses)?;
     let mut last = no_connection(within);
     for (n, address) in addresses.iter().enumerate() {
-        // An address that does not respond leaves time for the others.
+        // Split the remaining time, so that an unresponsive address leaves time for the others.
         let left = until.saturating_duration_since(clock::monotonic()) / (addresses.len() - n) as u32;
         match tokio::time::timeout(left, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
-                // Otherwise small requests would be delayed.
+                // Nagle's algorithm would delay small requests.
                 let _ = stream.set_nodelay(true);
                 return Ok((stream, tls));
             }
@@ -300,8 +300,9 @@ fn prepared(
     Ok(Request::from_parts(head, body))
 }
 
-/// Adds the headers for the end of the body that hyper leaves out. It writes no length for an empty body, which servers
-/// expect for most methods (RFC 9110, 8.6), and drops a body of unknown length after GET and HEAD.
+/// Adds the framing headers (Content-Length, Transfer-Encoding) that hyper omits. hyper writes no length for an empty
+/// body, though servers expect one for most methods (RFC 9110, 8.6). It also drops a body of unknown length after GET
+/// and HEAD.
 async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &mut Outgoing) {
     let has_mostly_one = match head.method {
         Method::POST | Method::PUT | Method::PATCH => true,
@@ -320,8 +321,7 @@ async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &mut Outgoin
         (Ok(Begins::Written), false) => {
             head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        // Most probably the guest waits for the response and will never write. One that has dropped its body will not
-        // either.
+        // The guest is most likely waiting for the response and will never write. Nor will a guest that has dropped its body.
         (Err(_) | Ok(Begins::Dropped), false) => {
             let (job, method) = (Arc::clone(job), head.method.clone());
             body.leave(move || job.note_late_body(&method, BODY_BEGINS));

@@ -1,4 +1,4 @@
-//! The target of a request, read only from its URI.
+//! Parses and normalises the target of a request, using only its URI.
 //!
 //! Names and addresses are normalised first, as browsers do it: case, percent signs, other scripts, decimal, octal and
 //! hexadecimal addresses. So one text is compared with the grants, resolved, connected to, and named in TLS and in the
@@ -12,10 +12,10 @@ use crate::grants::{HttpGrant, Origin, Scheme};
 
 use super::address;
 
-/// The longest name in DNS, and the longest part of one, in bytes.
+/// The maximum length of a DNS name and of one label, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
-/// The longest host and port of a guest, in bytes. A name may contain percent signs.
+/// The maximum length of the authority (host and port) that a guest may set, in bytes. A name may be percent-encoded.
 pub(super) const AUTHORITY_BYTES_MAX: usize = 512;
 
 /// Scheme, host and port of a request.
@@ -96,7 +96,7 @@ impl Target {
     }
 }
 
-/// The text is not quoted: it might be a password.
+/// The error for an invalid port. It doesn't quote the input, which might be a password.
 fn no_port() -> String {
     "its port is not valid: expected 1 to 65535".to_owned()
 }

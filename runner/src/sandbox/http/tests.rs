@@ -1,4 +1,4 @@
-//! Calls of a job without a guest: what a guest with several requests at once would see.
+//! Tests of a job's HTTP requests without a guest, as a guest with concurrent requests would see them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) fn calls(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobRe
     calls_of("test", &Arc::new(Client::new(None, None)), port, change)
 }
 
-/// The calls of a job of this handler, which may send to this port.
+/// The request state of a job of `handler` that is allowed to send to `port`.
 pub(super) fn calls_of(
     handler: &str,
     client: &Arc<Client>,
@@ -76,7 +76,7 @@ pub(super) fn nothing() -> WasiBody {
     Empty::<Bytes>::new().map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Reads a request's head, and gives it in lower case.
+/// Reads a request's head, and returns it in lower case.
 pub(super) async fn head(stream: &mut TcpStream) -> String {
     let mut read = Vec::new();
     while !read.ends_with(b"\r\n\r\n") {
@@ -95,7 +95,7 @@ async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
     head(&mut one).await;
     one.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na").await.unwrap();
     let first = first.await.unwrap().unwrap();
-    // The first response is there, and its body is not: its connection is still one.
+    // The first response's head has arrived but its body hasn't, so its connection still counts.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -129,7 +129,7 @@ fn written() -> (HostOutgoingBody, WasiBody) {
     (host, body.boxed_unsync())
 }
 
-/// Writes as a guest does, and sees whether somebody takes it.
+/// Writes chunks as a guest does, and checks that they are consumed.
 async fn write_all(body: &mut HostOutgoingBody, pieces: usize) {
     let mut stream = body.take_output_stream().unwrap();
     for _ in 0..pieces {
@@ -153,7 +153,7 @@ async fn a_body_that_nobody_wants_is_taken_all_the_same() {
     let denied = ask(&calls(port, |grant| grant.allow.clear()), port, body).await.unwrap();
     assert!(matches!(denied, Err(Error::HttpRequestDenied)));
     write_all(&mut host, 100).await;
-    // Nobody listens there.
+    // Nothing listens on the port.
     drop(listener);
     let (mut host, body) = written();
     let refused = ask(&calls(port, |_| {}), port, body).await.unwrap();
@@ -175,7 +175,7 @@ async fn an_answer_before_the_end_of_the_request_is_one() {
     write_all(&mut host, 100).await;
 }
 
-/// The lines of a head that say where the body ends.
+/// The framing headers of a request head.
 fn framing(head: &str) -> Vec<&str> {
     let frames = |line: &&str| line.starts_with("content-length") || line.starts_with("transfer-encoding");
     head.lines().filter(frames).collect()

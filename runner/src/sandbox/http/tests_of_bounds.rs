@@ -1,4 +1,4 @@
-//! What a guest that means harm can make the host keep or do has a bound.
+//! Tests that the memory and work a malicious guest can cause in the host are bounded.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,7 +21,7 @@ use super::tests::{Answer, ask_at, calls, calls_of, head, listener, nothing};
 use crate::clock;
 use crate::grants::{Origin, Scheme};
 
-/// Answers the next connection like this.
+/// Accepts the next connection and sends `response`.
 async fn answer(listener: &TcpListener, response: &str) {
     let (mut stream, _) = listener.accept().await.unwrap();
     head(&mut stream).await;
@@ -34,11 +34,11 @@ async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_no
     let calls = calls(port, |grant| grant.connections_max = 1);
     let url = format!("http://127.0.0.1:{port}/");
     let get = || ask_at(&calls, "GET", &url, nothing());
-    // Kept, and nothing of it is to be read.
+    // A response that is kept but has no body to read.
     let empty = get();
     answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     let _empty = empty.await.unwrap().unwrap();
-    // All of it is there, and nobody has read it.
+    // A response that has fully arrived but is unread.
     let first = get();
     answer(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab").await;
     let first = first.await.unwrap().unwrap();
@@ -93,7 +93,7 @@ async fn trailers_count_as_received() {
     }
 }
 
-/// Resolves everything to the loopback address; `stuck.test` not before the gate opens.
+/// Resolves every name to the loopback address. Lookups of `stuck.test` block until the gate opens.
 #[derive(Debug)]
 struct Gate {
     open: Semaphore,
@@ -125,7 +125,7 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
         })
     };
     let (stuck, fine) = (format!("http://stuck.test:{port}/"), format!("http://fine.test:{port}/"));
-    // Attempt after attempt, all of them given up: their look-ups are not.
+    // Each attempt gives up, but its lookups keep running.
     for _ in 0..3 {
         let job = job("bad", 10);
         let asked: Vec<_> = (0..6).map(|_| ask_at(&job, "GET", &stuck, nothing())).collect();
@@ -138,14 +138,14 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
     let answered = ask_at(&job("good", 10_000), "GET", &fine, nothing());
     answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(answered.await.unwrap().unwrap().status(), 204);
-    // What has ended no longer counts.
+    // Finished lookups no longer count against the limit.
     gate.open.add_permits(1);
     let answered = ask_at(&job("bad", 10_000), "GET", &fine, nothing());
     answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(answered.await.unwrap().unwrap().status(), 204);
 }
 
-/// Resolves everything to the loopback address, after so long.
+/// Resolves every name to the loopback address after the given delay.
 #[derive(Debug)]
 struct Slow(Duration);
 
@@ -159,7 +159,7 @@ impl Resolver for Slow {
 
 #[tokio::test]
 async fn the_look_up_the_connection_and_tls_share_one_timeout() {
-    // Takes connections, and never greets.
+    // Accepts connections but never starts the TLS handshake.
     let (silent, port) = listener().await;
     let client = Arc::new(Client::new(None, Some(Arc::new(Slow(Duration::from_millis(900))))));
     assert!(crate::tls::config().await.is_ok(), "this machine has certificates, which take a moment to read");

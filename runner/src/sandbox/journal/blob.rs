@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Most characters that a message shows.
+/// The maximum number of characters shown in a message.
 const SHOWN_MAX: usize = 200;
 
 /// Bytes that are mostly text.
@@ -43,14 +43,14 @@ impl Blob {
         }
     }
 
-    /// About how much memory it has, in bytes.
+    /// The approximate memory use, in bytes.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Text(text) | Self::Base64 { base64: text } => text.len(),
         }
     }
 
-    /// A short form for people.
+    /// A shortened form for messages.
     pub fn shown(&self) -> String {
         match self {
             Self::Text(text) if text.is_empty() => "nothing".to_owned(),

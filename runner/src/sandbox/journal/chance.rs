@@ -1,5 +1,5 @@
-//! Random numbers that follow from a seed: the SHA-256 of the seed, a name and a counter. They are as good as the seed, and
-//! the same in every version.
+//! A seeded random generator: each block is the SHA-256 of the seed, a name and a counter. The output is as
+//! unpredictable as the seed, and the same in every version.
 
 use std::convert::Infallible;
 
@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 /// A generator.
 pub(in crate::sandbox) struct Chance {
     seed: [u8; 32],
-    /// Tells the generators of one seed apart.
+    /// Distinguishes generators that share a seed.
     name: &'static str,
     counter: u64,
 }

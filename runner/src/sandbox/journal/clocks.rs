@@ -1,4 +1,4 @@
-//! The clocks of a run with a tape.
+//! The clocks of a recorded or replayed run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,18 +8,18 @@ use wasmtime_wasi::{HostMonotonicClock, HostWallClock};
 use super::Tape;
 use crate::clock::{self, Monotonic};
 
-/// Most readings of a clock in a journal.
+/// The maximum number of readings per clock in a journal.
 const READINGS_MAX: usize = 20_000;
 
-/// Readings of one clock, in nanoseconds: taken down as differences, and given again in their order.
+/// The readings of one clock, in nanoseconds. They are recorded as deltas and replayed in order.
 #[derive(Debug)]
 pub(super) struct Readings {
     pub(super) differences: Vec<i64>,
     /// The last reading.
     last: i64,
-    /// How many were given again; `None` while they are taken down.
+    /// How many readings were replayed; `None` while recording.
     given: Option<usize>,
-    /// When they were all given: from then on, real time is added.
+    /// When the replay ran out of recorded readings. From then on, the clock advances in real time.
     over: Option<Monotonic>,
 }
 
@@ -36,7 +36,7 @@ impl Readings {
         self.differences.len() >= READINGS_MAX
     }
 
-    /// The reading for the run. `now` is the real one.
+    /// Records or replays one reading. `now` is the real clock value.
     fn read(&mut self, now: u64) -> u64 {
         let now = i64::try_from(now).unwrap_or(i64::MAX);
         let Some(given) = &mut self.given else {
@@ -51,17 +51,17 @@ impl Readings {
             self.last += difference;
             return self.last.max(0) as u64;
         }
-        // Another version looks more often.
+        // The replayed version reads the clock more often than the recorded one did.
         let over = *self.over.get_or_insert_with(clock::monotonic);
         let since = clock::monotonic().saturating_duration_since(over).as_nanos() as i64;
         (self.last + since).max(0) as u64
     }
 }
 
-/// The clock of the day.
+/// The wall clock.
 pub(in crate::sandbox) struct TapedWall(pub(in crate::sandbox) Arc<Tape>);
 
-/// The clock that never goes back.
+/// The monotonic clock.
 pub(in crate::sandbox) struct TapedMonotonic(
     pub(in crate::sandbox) Arc<Tape>,
     pub(in crate::sandbox) Monotonic,

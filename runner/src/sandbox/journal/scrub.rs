@@ -1,4 +1,4 @@
-//! Leaves credentials and personal data out of journals.
+//! Redacts credentials and personal data from journals.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::grants::SecretGrant;
 /// Headers that are never written.
 const HEADERS: [&str; 4] = ["authorization", "cookie", "proxy-authorization", "set-cookie"];
 
-/// What is left out of a journal.
+/// The redaction rules for a journal.
 #[derive(Debug, Clone, Default)]
 pub struct Scrub {
-    /// A mark takes the place of each secret.
+    /// Replaces each secret with a placeholder.
     marks: SecretMarks,
     /// Headers in which the runner sends secrets.
     headers: BTreeSet<String>,
@@ -23,7 +23,7 @@ pub struct Scrub {
 }
 
 impl Scrub {
-    /// Leaves out the secrets of these handlers, and the values that `without` names by JSON pointers.
+    /// Redacts the secrets of these handlers, and the values at the JSON pointers in `without`.
     pub fn new(secrets: &[&[SecretGrant]], without: &[&[String]]) -> Self {
         let injections = secrets.iter().copied().flatten().flat_map(|secret| &secret.injections);
         Self {
@@ -33,7 +33,7 @@ impl Scrub {
         }
     }
 
-    /// The journal without them. What it leaves out is in its list.
+    /// Returns the redacted journal. Removed headers and values are listed in its `left_out`.
     pub fn clean(&self, mut journal: Journal) -> Journal {
         let mut left_out: BTreeSet<String> = journal.left_out.drain(..).collect();
         for asked in &mut journal.did.requests {
@@ -42,7 +42,7 @@ impl Scrub {
         for answer in &mut journal.given.answers {
             self.headers(&mut answer.headers, &mut left_out);
         }
-        // First, because marks are no JSON.
+        // Apply the JSON pointers first, because placeholders can make the JSON invalid.
         each_blob(&mut journal, &mut |what, blob| self.blob(what, blob, &mut left_out));
         each_given_text(&mut journal, &mut |text| self.marks.put(text));
         each_done_text(&mut journal, &mut |text| self.marks.put(text));
@@ -50,13 +50,13 @@ impl Scrub {
         journal
     }
 
-    /// The journal with the secrets that are known here, as far as it says what the run was given.
+    /// Restores the locally known secrets in the journal's inputs. The outputs stay redacted.
     pub fn restore(&self, mut journal: Journal) -> Journal {
         each_given_text(&mut journal, &mut |text| self.marks.put_back(text));
         journal
     }
 
-    /// A request as a journal has it.
+    /// Redacts the URL and body of a request, so that it can be compared with recorded ones.
     pub(super) fn request(&self, mut asked: Asked) -> Asked {
         self.blob("a request", &mut asked.body, &mut BTreeSet::new());
         self.marks.put(&mut asked.url);
@@ -105,7 +105,7 @@ impl Scrub {
     }
 }
 
-/// Every text that the run was given, those of blobs too.
+/// Applies `change` to the strings of the run's inputs, including text blobs.
 fn each_given_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     let job = &mut journal.job;
     for (_, value) in job.meta.iter_mut().chain(&mut job.facts) {
@@ -119,7 +119,7 @@ fn each_given_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     each_given_blob(journal, &mut |_, blob| in_text(blob, change));
 }
 
-/// Every text of what it did.
+/// Applies `change` to the strings of the run's outputs.
 fn each_done_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     let did = &mut journal.did;
     did.message.iter_mut().for_each(&mut *change);

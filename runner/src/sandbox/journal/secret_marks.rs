@@ -1,10 +1,10 @@
-//! Finds secrets in texts, however they are written there, and puts marks in their places.
+//! Finds secrets in text, also when JSON-escaped or URL-encoded, and replaces them with placeholders.
 
 use crate::grants::{SecretGrant, SecretText};
 
 /// Shorter secrets are not looked for: they could be part of any word.
 const BYTES_MIN: usize = 4;
-/// Most bytes in which a byte of a secret may be written: those of `\\\\u0022`.
+/// The longest encoding of one byte of a secret, in bytes, as in `\\\\u0022`.
 const WAY_BYTES_MAX: usize = 12;
 
 /// The secrets of a handler with their names.
@@ -17,7 +17,7 @@ impl SecretMarks {
         Self(long.map(|secret| (secret.name.clone(), secret.value.clone())).collect())
     }
 
-    /// Puts a mark in the place of each secret.
+    /// Replaces each secret with its placeholder.
     pub(super) fn put(&self, text: &mut String) {
         let mut found: Vec<(usize, usize, &str)> = Vec::new();
         for (name, SecretText(value)) in &self.0 {
@@ -26,7 +26,7 @@ impl SecretMarks {
         if found.is_empty() {
             return;
         }
-        // A short one may be part of another.
+        // A short secret may be part of a longer one, so the longest match at a position wins.
         found.sort_by_key(|(begin, end, _)| (*begin, std::cmp::Reverse(*end)));
         let (mut marked, mut copied) = (String::new(), 0);
         for (begin, end, name) in found {
@@ -40,7 +40,7 @@ impl SecretMarks {
         *text = marked;
     }
 
-    /// Puts the secrets in the places of their marks.
+    /// Replaces each placeholder with its secret.
     pub(super) fn put_back(&self, text: &mut String) {
         for (name, SecretText(value)) in &self.0 {
             let mark = SecretText::stand_in(name).0;
@@ -62,8 +62,8 @@ impl SecretMarks {
 
 /// Where a secret begins and ends in a text.
 ///
-/// Letters and digits stand as themselves in JSON and URLs. So the longest run of them is looked for, and what is around
-/// it is compared.
+/// JSON and URLs don't escape letters and digits. So this searches for the secret's longest alphanumeric run, then
+/// matches the characters around it.
 fn places(text: &str, secret: &str) -> Vec<(usize, usize)> {
     let runs = secret.split(|c: char| !c.is_ascii_alphanumeric());
     let run = runs.max_by_key(|run| run.len()).unwrap_or_default();
@@ -91,7 +91,7 @@ fn places(text: &str, secret: &str) -> Vec<(usize, usize)> {
     found
 }
 
-/// How long the secret is with which `text` begins. Each of its characters may stand as itself, or as in JSON or a URL.
+/// The length of `secret` at the start of `text`, if it is there. Each character may be literal, JSON-escaped or URL-encoded.
 fn length_of(text: &str, secret: &str) -> Option<usize> {
     let mut ends = vec![0];
     for character in secret.chars() {
@@ -109,7 +109,7 @@ fn length_of(text: &str, secret: &str) -> Option<usize> {
     ends.into_iter().max()
 }
 
-/// The lengths of the ways in which `text` begins with this character. JSON within JSON has more backslashes.
+/// The length of each encoding of `character` that `text` starts with. JSON nested in JSON has more backslashes.
 fn ways(text: &str, character: char) -> [Option<usize>; 4] {
     let plain = text.starts_with(character).then_some(character.len_utf8());
     match text.as_bytes().first() {
@@ -148,7 +148,7 @@ fn ways(text: &str, character: char) -> [Option<usize>; 4] {
     }
 }
 
-/// Whether `text` has `sign` at this place, and then the number in so many hex digits.
+/// Whether `text` has `sign` at offset `at`, followed by `number` in `digits` hex digits.
 fn is_hex(text: &str, at: usize, sign: &[u8], number: u32, digits: usize) -> bool {
     let Some(part) = text.as_bytes().get(at..at + 1 + digits) else { return false };
     let value = part[1..].iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?));

@@ -1,4 +1,4 @@
-//! What a run is given: taken down from the world, or given again from a journal.
+//! Records the inputs of a run, or replays them from a journal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -15,10 +15,10 @@ use crate::effects::{JOURNAL_BYTES_MAX, Progress, StateFound, StateValue};
 use crate::names::Name;
 use crate::sandbox::{GuestJob, HostServices, RunReport};
 
-/// Most HTTP requests in a journal.
+/// The maximum number of HTTP requests in a journal.
 const REQUESTS_MAX: usize = 1_000;
 
-/// What one run is given.
+/// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
 pub struct Tape {
     module: String,
@@ -26,33 +26,33 @@ pub struct Tape {
     seed: [u8; 32],
     pub(super) wall: Mutex<Readings>,
     pub(super) monotonic: Mutex<Readings>,
-    /// In milliseconds since 1970; 0 until the run has asked.
+    /// The run's deadline, in milliseconds since 1970; 0 until first requested.
     deadline_ms: AtomicU64,
     talk: Mutex<Talk>,
     state: Mutex<Vec<StateGiven>>,
-    /// What the bodies and values have, in bytes.
+    /// The total size of the recorded bodies and state values, in bytes.
     bytes: AtomicUsize,
-    /// What the journal did not have.
+    /// The inputs that the replay needed but the journal lacked.
     missing: Mutex<Vec<String>>,
-    /// Whether a journal gives it.
+    /// Whether this is a replay.
     is_again: bool,
-    /// What that journal leaves out.
+    /// The redaction rules of the replayed journal.
     scrub: Scrub,
 }
 
-/// The HTTP requests of a run, and their answers.
+/// The HTTP requests of a run, and their responses.
 #[derive(Debug, Default)]
 struct Talk {
     asked: Vec<Asked>,
     answers: Vec<Answer>,
-    /// What was sent and received of each.
+    /// The sent and the received body of each request.
     bodies: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Those of the journal, until they are given again.
+    /// The journal's requests and responses. Each is taken out when it is replayed.
     known: Vec<Option<(Asked, Answer)>>,
 }
 
 impl Talk {
-    /// All requests and answers, with their bodies.
+    /// All requests and responses, with their bodies.
     fn complete(&self) -> (Vec<Asked>, Vec<Answer>) {
         let (mut asked, mut answers) = (self.asked.clone(), self.answers.clone());
         for ((asked, answer), (sent, received)) in asked.iter_mut().zip(&mut answers).zip(&self.bodies) {
@@ -66,31 +66,31 @@ impl Talk {
 pub(in crate::sandbox) enum BodyEnd<Failure> {
     /// It is complete.
     Whole,
-    /// It breaks off.
+    /// The body fails partway.
     Failed(Failure),
-    /// Nothing more comes.
+    /// The body stalls forever.
     Never,
 }
 
-/// An answer from a journal.
+/// A response replayed from a journal.
 pub(in crate::sandbox) enum Played {
     /// A response.
     Response(Response<Bytes>, BodyEnd<(String, String)>),
-    /// There was none, for this reason: a code, and a text for people.
+    /// The request failed, with this error code and message.
     Failure(String, String),
-    /// The run did not get one.
+    /// The recorded run ended before a response arrived.
     Never,
 }
 
 impl Tape {
-    /// Takes down what a run of this module is given; `None` without random numbers from the system.
+    /// Starts recording a run of this module; `None` if the system provides no random seed.
     pub fn record(module: &str, job: &GuestJob) -> Option<Arc<Self>> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).ok()?;
         Some(Arc::new(Self::new(module.to_owned(), JobGiven::of(job), seed)))
     }
 
-    /// Gives a run what the journal has. `scrub` is what was left out of its requests.
+    /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
     pub fn again(journal: &Journal, scrub: Scrub) -> Arc<Self> {
         let Given { seed, deadline_ms, wall, monotonic, answers, state } = journal.given.clone();
         let known = journal.did.requests.iter().cloned().zip(answers).map(Some).collect();
@@ -123,17 +123,17 @@ impl Tape {
         }
     }
 
-    /// Whether a journal gives it. Then the run has no effect outside.
+    /// Whether this is a replay. A replay has no side effects.
     pub(in crate::sandbox) fn is_again(&self) -> bool {
         self.is_again
     }
 
-    /// Random numbers under a name of their own.
+    /// A seeded random generator. Each `name` gives an independent stream.
     pub(in crate::sandbox) fn chance(&self, name: &'static str) -> Chance {
         Chance::new(self.seed, name)
     }
 
-    /// When the run ends at the latest. `real` is what it would be now.
+    /// The run's deadline: the recorded one if there is one, otherwise `real`, which is then recorded.
     pub(in crate::sandbox) fn deadline_ms(&self, real: u64) -> u64 {
         match self.deadline_ms.compare_exchange(0, real, Relaxed, Relaxed) {
             Ok(_) => real,
@@ -141,7 +141,7 @@ impl Tape {
         }
     }
 
-    /// What the run wanted, and the journal did not have.
+    /// The inputs that the replay needed but the journal lacked.
     pub fn missing(&self) -> Vec<String> {
         self.missing.lock().clone()
     }
@@ -149,7 +149,7 @@ impl Tape {
     /// The journal of the run that has ended.
     ///
     /// # Errors
-    /// Why there is none, for people.
+    /// A message that explains why there is no journal.
     pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, String> {
         let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len();
         if bytes > JOURNAL_BYTES_MAX {
@@ -204,7 +204,7 @@ pub(in crate::sandbox) struct Exchange {
 }
 
 impl Exchange {
-    /// The run sends a request; `None` after [`REQUESTS_MAX`].
+    /// Records the start of a request; `None` after [`REQUESTS_MAX`].
     pub(in crate::sandbox) fn begin(
         tape: &Arc<Tape>,
         method: &Method,
@@ -241,21 +241,22 @@ impl Exchange {
         }
     }
 
-    /// There is no response, or no more of it: with a code and a text for people if it failed.
+    /// Records the end of the exchange, with an error code and a message if it failed.
     pub(in crate::sandbox) fn ended(&self, failure: Option<(String, String)>) {
         let mut talk = self.tape.talk.lock();
         let answer = &mut talk.answers[self.place];
         (answer.failure, answer.unfinished) = (failure, false);
     }
 
-    /// The run has dropped the response before its end, and did not wait for more.
+    /// Records that the guest dropped the response before its end, without waiting for more.
     pub(in crate::sandbox) fn left(&self) {
         let why = "the recorded attempt did not read the rest of this response";
         self.ended(Some(("HttpResponseIncomplete".to_owned(), why.to_owned())));
     }
 
-    /// The answer of the journal to this request, whose body is complete. Another version may send others, or in another
-    /// order: the first unused answer to the same request counts, else one to the same method and URL.
+    /// The recorded response to this request, whose body must be complete. Another version may send other requests, or
+    /// in another order. So this takes the first unused response with the same method, URL and body, or else with the
+    /// same method and URL.
     pub(in crate::sandbox) fn answer(&self) -> Played {
         let mut talk = self.tape.talk.lock();
         let sent = Blob::of(&talk.bodies[self.place].0);
@@ -302,7 +303,7 @@ fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
     headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect()
 }
 
-/// The services of the runner for a run with a tape.
+/// Wraps the runner's services to record or replay state reads.
 pub(in crate::sandbox) struct TapedServices {
     pub(in crate::sandbox) tape: Arc<Tape>,
     pub(in crate::sandbox) inner: Option<Arc<dyn HostServices>>,
@@ -334,7 +335,7 @@ impl HostServices for TapedServices {
         let none = || "there is no store here to keep state".to_owned();
         let inner = self.inner.as_ref().ok_or_else(none)?;
         if self.tape.is_again {
-            // Reading has no effect, and the recorded attempt has not changed what it did not look at.
+            // Fall back to the store. Reading has no side effects, and the recorded attempt can't have changed an entry that it never read.
             let missing = format!("state entry {}: it has its value of now", keys.join(", "));
             self.tape.missing.lock().push(missing);
             return inner.read_state(bucket, keys).await;

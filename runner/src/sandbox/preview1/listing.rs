@@ -48,7 +48,7 @@ impl Listing {
 
     fn push(&mut self, device: u64, inode: u64, kind: Option<FileType>, name: &[u8]) {
         self.starts.push(self.bytes.len());
-        // The same number as in the library's answer to `stat`.
+        // The same inode number that wasmtime-wasi returns for `stat`.
         let mut number = DefaultHasher::new();
         (device, inode).hash(&mut number);
         self.bytes.extend((self.starts.len() as u64).to_le_bytes());
@@ -112,8 +112,8 @@ pub(super) async fn read(
     Ok(SUCCESS)
 }
 
-/// The directory behind a descriptor, or an error code. The library does not return it, but it opens `.` in the
-/// directory like any path.
+/// The directory behind a descriptor, or an error code. wasmtime-wasi doesn't expose it, so this opens `.` in the
+/// directory and finds the new handle in the resource table.
 async fn dir_of(to: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<Result<Arc<File>, i32>> {
     const MUST_BE_A_DIRECTORY: i32 = 2;
     const READ: i64 = 1 << 1 | 1 << 14;

@@ -1,7 +1,6 @@
 //! Reads and writes large buffers in pieces.
 //!
-//! The library copies a whole buffer into the host's memory and keeps the copy until the call ends. For a file that
-//! does not respond, that is never.
+//! wasmtime-wasi copies a whole buffer into host memory and keeps the copy until the call ends. A call to an unresponsive file never ends.
 
 use wasmtime::{Caller, Trap};
 use wasmtime_wasi::p1::wasi_snapshot_preview1 as wasi;
@@ -23,8 +22,8 @@ pub(super) enum Transfer {
     WriteAt(u64),
 }
 
-/// Its arguments without the offset in the file: a descriptor, the list of buffers with its length, and the place for
-/// the number of bytes.
+/// The arguments of a transfer, except the file offset: the descriptor, the iovec list and its length, and the address
+/// that receives the byte count.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Buffers {
     pub(super) fd: i32,
@@ -56,11 +55,11 @@ impl Transfer {
             code = self.further(done).call(bytes, state, one).await?;
             let moved = if code == SUCCESS { get(bytes, buffers.done_at as u32)? } else { 0 };
             done += moved;
-            // A read returns what is there.
+            // A read may be short, so it ends after one piece.
             if moved < piece || matches!(self, Self::Read | Self::ReadAt(_)) {
                 break;
             }
-            // Writes to the log never wait. Without this, neither other jobs nor a stop would get the thread.
+            // Writes to the log never block. Without this yield, other jobs and a stop signal would never get the thread.
             tokio::task::yield_now().await;
         }
         put(bytes, entry, start)?;
@@ -72,7 +71,7 @@ impl Transfer {
         Ok(SUCCESS)
     }
 
-    /// The same function after `done` bytes.
+    /// The same transfer with its file offset advanced by `done` bytes.
     fn further(self, done: u32) -> Self {
         match self {
             Self::ReadAt(offset) => Self::ReadAt(offset.saturating_add(done.into())),
@@ -96,8 +95,7 @@ impl Transfer {
     }
 }
 
-/// The first buffer that is not empty, which is the only one that the library uses: the place of its entry, its
-/// beginning, and its length.
+/// The first non-empty buffer, the only one that wasmtime-wasi uses. Returns the address of its iovec entry, its start and its length.
 fn first_buffer(bytes: &[u8], buffers: Buffers) -> wasmtime::Result<Option<(u32, u32, u32)>> {
     for index in 0..buffers.count as u32 {
         let entry = index.checked_mul(8).and_then(|offset| offset.checked_add(buffers.list as u32));

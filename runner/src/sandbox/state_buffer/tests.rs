@@ -1,4 +1,4 @@
-//! Against a bucket in memory that counts who asks.
+//! Tests of the state buffer against an in-memory bucket.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use super::*;
 use crate::effects::Progress;
 use crate::names::Name;
 
-/// A bucket that counts who asks.
+/// An in-memory bucket that records which keys are read.
 #[derive(Default)]
 struct Bucket {
     entries: HashMap<String, (Vec<u8>, u64)>,
@@ -93,7 +93,7 @@ async fn what_is_read_is_asked_once_and_what_was_changed_is_seen() {
     assert_eq!(fixture.get("none").await.unwrap(), None);
     assert_eq!(*fixture.bucket.asked.lock(), ["a", "b", "none"]);
     let effects = fixture.seen.into_effects();
-    // What was written before it was read is nobody's concern.
+    // An entry that was written before it was read is not in the read set.
     assert_eq!(effects.reads, [("a".to_owned(), 1), ("none".to_owned(), 0)]);
     assert_eq!(effects.changes, [("b".to_owned(), StateChange::Delete)]);
 }
