@@ -1,7 +1,7 @@
 //! The command line: reads the arguments, runs the command, prints its error and returns its exit code.
 //!
 //! Each command is a file with its arguments and its `run`. To add one, write the file, and add it to [`Command`] and
-//! [`run_command`]. Commands write through [`output`] only, and know the store by its trait.
+//! [`run_command`]. Commands write only through [`output`], and use the store only through the `Store` trait.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -194,7 +194,7 @@ pub fn main() -> std::process::ExitCode {
     let cli = match Cli::read(&args) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version come as errors too.
+            // clap returns `--help` and `--version` as errors too.
             explain(&error, &args);
             return if error.use_stderr() { ExitCode::Usage.into() } else { ExitCode::Done.into() };
         }
@@ -208,7 +208,7 @@ pub fn main() -> std::process::ExitCode {
         .into()
 }
 
-/// Lets processes of this binary compile modules, even if its file is replaced later.
+/// Makes the sandbox compile modules in child processes of this binary. That works even if its file is replaced later.
 fn compile_in_processes() {
     const THIS_BINARY: &str = "/proc/self/exe";
     if std::fs::metadata(THIS_BINARY).is_ok() {
@@ -216,7 +216,7 @@ fn compile_in_processes() {
     }
 }
 
-/// Runs the command. Its own error comes before an error in writing its answer.
+/// Runs the command. The command's own error takes precedence over an error in writing its output.
 fn answer(cli: &Cli) -> Result<ExitCode, CliError> {
     let common = &cli.common;
     let mut context = Context::new(cli.settings.clone(), common.config.as_deref(), common.json)?;
@@ -241,7 +241,7 @@ fn answer(cli: &Cli) -> Result<ExitCode, CliError> {
 
 fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
     match &cli.command {
-        // These make their own runtimes.
+        // These commands create their own tokio runtimes.
         Command::Run { observe: true, .. } => finish(observe::run(context)),
         Command::Run { until_idle, .. } => run::run(context, *until_idle),
         Command::Dev(args) => dev::run(context, args),
@@ -313,14 +313,14 @@ impl Cli {
         Ok(cli)
     }
 
-    /// The default level and format of the log. A runner has no other output. `handler` prints what is wrong with a
-    /// handler in its answer, so it is not logged too.
+    /// The default level and format of the log. The log is a runner's only output. `handler` commands print a handler's
+    /// problems themselves, so their log is off.
     fn log_defaults(&self) -> (&'static str, LogFormat) {
         match &self.command {
             Command::Run { .. } | Command::Watch if self.common.json => ("info", LogFormat::Json),
             Command::Run { .. } | Command::Watch => ("info", LogFormat::Text),
             Command::Handler(_) => ("off", LogFormat::Text),
-            // It kills runners: warnings about their lost jobs are expected.
+            // These commands kill runners, so warnings about lost jobs are expected.
             Command::Bench(_) | Command::Plan(_) => ("error", LogFormat::Text),
             Command::Dev(_) if self.common.json => ("warn", LogFormat::Json),
             _ => ("warn", LogFormat::Text),

@@ -1,4 +1,4 @@
-//! Commands that cancel, retry or delete jobs by id. The exit code is the worst of all answers.
+//! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
 
 use super::context::Context;
 use super::exit::{CliError, ExitCode};

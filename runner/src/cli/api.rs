@@ -1,4 +1,4 @@
-//! `api`: sends a request to the HTTP API of this machine's runner, with the token that its user has.
+//! `api`: sends a request to the HTTP API of this machine's runner, with the user's token.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,10 +25,10 @@ use crate::config::{self, HttpSettings};
 
 mod listener;
 
-/// How long the answer may take.
+/// Timeout of a request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(35);
 
-/// How long a runner may take to make a link.
+/// Timeout of the request for a sign-in link.
 const LINK_WITHIN: Duration = Duration::from_secs(3);
 
 /// The answer of `POST /v1/sign-in`.
@@ -73,8 +73,8 @@ pub(super) async fn run(context: &mut Context, args: &ApiArgs) -> Result<ExitCod
     })
 }
 
-/// A link that the runner on this machine has just made for its user, and the name of its store. `None` if there is no
-/// runner, or this is another user.
+/// Asks the runner on this machine for a new sign-in link. Its response also identifies its store. `None` if there is
+/// no runner, or it belongs to another user.
 pub(super) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> Option<SignInLink> {
     let (token, owner) = LocalToken::new(state_dir).read().ok()?;
     if let Some(HttpAddress::Tcp(address)) = &settings.address
@@ -88,7 +88,8 @@ pub(super) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> O
     if status.is_success() { serde_json::from_slice(&body).ok() } else { None }
 }
 
-/// The token in `HOURHAND_TOKEN`, or that of the runner's user. Only a program of that user gets the latter.
+/// The token in `HOURHAND_TOKEN`, or else the local token of the runner's user.
+/// The local token is not sent to a port on which another user's process listens.
 fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, CliError> {
     if let Some(token) = std::env::var("HOURHAND_TOKEN").ok().filter(|token| !token.is_empty()) {
         return Ok(Some(token));

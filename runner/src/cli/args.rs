@@ -33,7 +33,7 @@ pub(super) fn since(text: Option<&str>) -> Result<Since, CliError> {
     Since::read(text).map_err(|error| flag("--since", &error))
 }
 
-/// Parses a filter. An empty one is an error and never means all: most likely a script's variable is not set.
+/// Parses a filter. An empty filter is an error and never matches everything: most likely a script's variable is not set.
 pub(super) fn filter<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     if text.trim().is_empty() {
         return Err("an empty filter: name what is meant, or leave the option out".to_owned());

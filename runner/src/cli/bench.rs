@@ -1,7 +1,7 @@
 //! `bench`: measures store and runner on this machine.
 //!
-//! Each part is a file and gives figures by name, once a round; what counts is their median. All of it takes place on a
-//! [`site`](Site) of its own, which goes at the end, whatever the end is.
+//! Each part has its own file and returns named figures for each round. The report shows their medians. Everything runs in a
+//! temporary [`site`](Site), which is deleted at the end, also after an error or an interrupt.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -41,18 +41,18 @@ mod site;
 mod tally;
 mod throughput;
 
-/// A run.
+/// The state of one run of the benchmark.
 struct Bench {
     plan: Plan,
     site: Site,
     bar: ProgressBar,
-    /// The settings file that the command was given, for runners in processes of their own.
+    /// The `--config` file of this command, passed on to runners in child processes.
     config: Option<PathBuf>,
-    /// Jobs a second that were measured last.
+    /// The last measured throughput, in jobs/s.
     rate: Cell<Option<f64>>,
 }
 
-/// Measures what the arguments say.
+/// Runs `bench`.
 pub(super) fn run(
     context: &mut Context,
     args: &BenchArgs,
@@ -60,7 +60,7 @@ pub(super) fn run(
 ) -> Result<ExitCode, CliError> {
     let Done { plan, facts, concurrency, measured, ended } =
         measure(context, config, async |context| Plan::new(context, args).await)?;
-    // What was measured counts, whatever came then.
+    // Prints the finished parts even if a later one failed or was interrupted.
     if !measured.is_empty() {
         let settings = report::Settings::new(&plan, concurrency);
         report::print(&mut context.out, &settings, &facts, &measured, args.budget);
@@ -68,7 +68,7 @@ pub(super) fn run(
     ended.map(|()| code(&measured))
 }
 
-/// Measures what a job costs that has a payload of so many bytes, while so many come in a second.
+/// Measures the cost of a job with `payload` bytes, at a rate of `per_second` jobs/s.
 pub(super) fn cost(
     context: &Context,
     payload: u32,
@@ -80,12 +80,12 @@ pub(super) fn cost(
     done.measured.into_iter().next().ok_or_else(|| CliError::failed("nothing was measured"))
 }
 
-/// A run that is over.
+/// The result of a run of the benchmark.
 struct Done {
     plan: Plan,
     facts: Facts,
     concurrency: u32,
-    /// What was measured before it ended.
+    /// The parts that finished before the run ended.
     measured: Vec<Measurement>,
     ended: Result<(), CliError>,
 }
@@ -95,7 +95,7 @@ fn measure(
     config: Option<&str>,
     plan: impl AsyncFnOnce(&Context) -> Result<Plan, CliError>,
 ) -> Result<Done, CliError> {
-    // One thread, as a program has it that enqueues: a call that waits for another thread to send it waits for that thread to wake.
+    // One thread, like a typical program that enqueues. If another thread sent the calls, each call would wait for it to wake up.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -131,7 +131,7 @@ fn measure(
     done
 }
 
-/// A job that ran twice without a crash is a fault of ours.
+/// The exit code: failure if a job ran twice or was lost. Without a crash, either is a bug in Hourhand.
 fn code(measured: &[Measurement]) -> ExitCode {
     let wrong = ["duplicate_jobs", "duplicate_nonces", "missing_jobs"];
     let found = measured
@@ -149,7 +149,7 @@ fn interrupted() -> CliError {
     CliError::failed("interrupted")
 }
 
-/// A bar on a terminal; nothing elsewhere.
+/// A progress bar, which is visible on a terminal only.
 fn progress(plan: &Plan) -> ProgressBar {
     let bar = ProgressBar::new(plan.parts.len() as u64 * u64::from(plan.rounds));
     match ProgressStyle::with_template("{bar:20} {pos}/{len} {wide_msg}") {
@@ -181,22 +181,22 @@ impl Bench {
         Ok(())
     }
 
-    /// Says what is being done.
+    /// Shows the current step beside the progress bar.
     fn say(&self, part: &'static str, round: u32, what: &str) {
         self.bar.set_message(format!("{part}, round {} of {}: {what}", round + 1, self.plan.rounds));
     }
 
-    /// A round is over.
+    /// Advances the progress bar by one round.
     fn round_over(&self) {
         self.bar.inc(1);
     }
 
-    /// Jobs for the handler that is measured.
+    /// A load generator for the measured handler.
     fn load(&self) -> Load<'_> {
         Load { plan: &self.plan, kind: &self.plan.handler.kind, named: false }
     }
 
-    /// The settings file that was named.
+    /// The `--config` file, if any.
     fn config(&self) -> Option<&Path> {
         self.config.as_deref()
     }

@@ -1,4 +1,4 @@
-//! What a command runs beside its runner: on a thread of its own, so that it delays no job.
+//! Runs a command's background tasks on a separate thread beside its runner, so that they delay no job.
 
 use std::future::Future;
 use std::thread;
@@ -7,17 +7,17 @@ use tokio::sync::oneshot;
 
 use super::exit::CliError;
 
-/// Dropping it ends what it runs, and waits for that.
+/// The background thread. Dropping it stops the tasks and joins the thread.
 pub(super) struct Beside {
     stop: Option<oneshot::Sender<()>>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Beside {
-    /// Runs tasks, which are to end soon after the receiver that they get is told that this is dropped.
+    /// Starts `tasks`. The receiver that they get resolves when this is dropped, and they must end soon after.
     ///
     /// # Errors
-    /// When there is no thread for it.
+    /// When the thread or its runtime cannot be created.
     pub(super) fn start<F: Future<Output = ()>>(
         tasks: impl FnOnce(oneshot::Receiver<()>) -> F + Send + 'static,
     ) -> Result<Self, CliError> {

@@ -1,4 +1,4 @@
-//! Asking before something is deleted.
+//! Asks for confirmation before a deletion.
 
 use std::io::{BufRead, IsTerminal, Write};
 

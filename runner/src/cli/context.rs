@@ -1,4 +1,4 @@
-//! What every command works with: the settings, the store and the output.
+//! The context of every command: the settings, the store and the output.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::config::{Layers, NAMESPACE_DEFAULT, SpoolSettings, StoreSettings};
 use crate::queue::{Store, StoreError};
 use crate::setup;
 
-/// What every command works with.
+/// The settings, the output and the machine of a command.
 pub(super) struct Context {
     /// Settings from flags, variables and the file.
     pub(super) layers: Layers,
@@ -43,8 +43,8 @@ impl Context {
         Ok(Self { layers, out: Out::stdout(json), machine: Machine::read() })
     }
 
-    /// Opens the store, for a command that works on what is in it. A missing file of an embedded store is an error:
-    /// most likely another store was meant. Whether Redis is available shows with the first call.
+    /// Opens the store, for a command that works on existing data. A missing file of an embedded store is an error:
+    /// most likely the user meant another store. An unavailable Redis is detected only by the first call.
     ///
     /// # Errors
     /// When the settings are wrong, or the store cannot be opened.

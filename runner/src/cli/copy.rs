@@ -1,7 +1,7 @@
 //! `store copy`: copies a namespace from one store into another.
 //!
-//! The source only records the copy. If a runner works on the source, the copy is refused: a job could run in both
-//! stores. Jobs of lost runners are copied as if they had been reclaimed.
+//! The only write to the source is a record of the copy. If a runner works on the source, the copy is refused: a job could
+//! run in both stores. Jobs of lost runners are copied as if they had been reclaimed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -45,13 +45,13 @@ pub(super) struct CopyArgs {
     journals: bool,
 }
 
-/// Variables for the two stores.
+/// Environment variables for the URLs of the two stores.
 pub(super) const COPY_FROM: &str = "HOURHAND_COPY_FROM";
 pub(super) const COPY_TO: &str = "HOURHAND_COPY_TO";
 
 /// How long the source is watched for heartbeats. There is one per second.
 const WATCH: Duration = Duration::from_millis(2_500);
-/// If runners have jobs, the source is watched for their lease and this time.
+/// If runners hold jobs, the source is watched for their lease plus this time.
 const BEYOND_LEASE: Duration = Duration::from_secs(1);
 /// The pause between two reads while watching.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -73,7 +73,7 @@ struct CopyOut {
     gone: u64,
     /// Jobs that may have run since the backup was made: they were copied as dead letters.
     doubtful: u64,
-    /// How many of the copied jobs a lost runner had.
+    /// How many of the copied jobs were held by a lost runner.
     taken_back: u64,
     /// Copied ids of finished jobs.
     remembered_ids: u64,
@@ -101,7 +101,7 @@ pub(super) async fn run(context: &mut Context, command: &StoreCommand) -> Result
     Ok(ExitCode::Done)
 }
 
-/// Copies one part of the source, and adds to what is `done`. The first part starts to watch for runners.
+/// Copies one part of the source, and adds its counts to `done`. The first part also starts the check for live runners.
 async fn copy_part(
     context: &mut Context,
     args: &CopyArgs,
@@ -155,7 +155,7 @@ async fn copy_part(
 /// Source and target.
 struct Stores {
     from: Arc<dyn Store>,
-    /// The shards of the source, or the source itself. Each has its own sequence, so it is copied by itself.
+    /// The shards of the source, or the source itself. Each has its own sequence numbers, so each is copied separately.
     parts: Vec<Arc<dyn Store>>,
     to: Arc<dyn Store>,
 }
@@ -183,7 +183,7 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
     Ok(Stores { from: source, parts, to: open_or_create(&to)? })
 }
 
-/// Whether nothing was ever in this namespace. Most likely its name is mistyped.
+/// Whether the namespace has nothing to export. Most likely its name is mistyped.
 async fn is_empty(store: &dyn Store) -> Result<bool, StoreError> {
     let mut cursor = None;
     loop {
@@ -195,8 +195,8 @@ async fn is_empty(store: &dyn Store) -> Result<bool, StoreError> {
     }
 }
 
-/// Copies what was decided about new versions of handlers, unless the target has decisions of its own: a candidate that
-/// was promoted must not give way to the version before.
+/// Copies the canary decisions, unless the target has its own. Without them, a promoted candidate would be replaced by
+/// the previous version.
 async fn bring_canaries(from: &dyn Store, to: &dyn Store) -> Result<(), StoreError> {
     let known = from.canaries().await?;
     if known.version > 0 && to.canaries().await?.version == 0 {
@@ -214,7 +214,7 @@ async fn jobs_of(store: &dyn Store) -> Result<u64, CliError> {
     Ok(counts.queues.iter().map(of).sum())
 }
 
-/// Watches a store for live runners: one whose heartbeat changes.
+/// Watches a store for live runners. A runner is live if its heartbeat changes.
 struct RunnerWatch {
     beats: HashMap<SessionId, u64>,
     /// How long to watch.
@@ -291,7 +291,7 @@ fn runner_name(seen: &SessionSeen) -> String {
     }
 }
 
-/// The sessions that have jobs.
+/// The sessions that hold leases on jobs.
 async fn holders(store: &dyn Store) -> Result<HashSet<SessionId>, CliError> {
     let (mut holders, mut cursor) = (HashSet::new(), None);
     loop {
@@ -368,7 +368,7 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Copies jobs that may have run since the backup was made as dead letters, so that an operator decides about them.
+    /// Imports as dead letters the jobs that may have run since the backup was made, so that an operator decides about them.
     async fn bring_doubtful(&mut self, batch: &[Exported], answers: &[Imported]) -> Result<(), StoreError> {
         let doubtful = batch.iter().zip(answers).filter(|(_, answer)| **answer == Imported::Doubtful);
         let mut jobs: Vec<Exported> = doubtful.map(|(item, _)| item.clone()).collect();
@@ -381,7 +381,7 @@ impl Copy<'_> {
             }
         }
         let source = Source { backup: false, ..self.source.clone() };
-        // The added errors have made them larger: divide them again.
+        // The added errors have made the jobs larger: split them into batches again.
         let mut rest = &jobs[..];
         while !rest.is_empty() {
             let (batch, left) = rest.split_at(fitting(rest));
@@ -392,8 +392,8 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Cancels waiting jobs of an earlier copy that have finished and left the source since. If a runner works on the
-    /// target, it does nothing. Jobs that have left a shard may be in another one of the `whole` source.
+    /// Cancels the target's waiting jobs of an earlier copy that have since finished and left the source. Does nothing if a runner
+    /// works on the target. A job that has left a shard may be in another shard, so it is looked up in the `whole` source.
     async fn cancel_gone(&mut self, line: &Line, whole: Option<&dyn Store>) -> Result<(), CliError> {
         let back = self.source.back.as_ref();
         if !line.has_brought() && back.is_none() || has_live_runner(self.to).await? {
@@ -411,7 +411,7 @@ impl Copy<'_> {
                     line.record_in_source(number)
                         .or_else(|| back.and_then(|back| back.record_in_target(number)))
                 };
-                // A job that was replaced or requeued in the target has a new place.
+                // A job that was replaced or requeued in the target has a new `place` number, and is not cancelled.
                 let record = in_source(job.record).filter(|_| in_source(job.place).is_some());
                 record.is_some_and(|record| !self.seen.contains(&record))
             };
@@ -435,7 +435,7 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Copies the tokens of the HTTP API. The jobs are copied even if the user of a store may not see its tokens.
+    /// Copies the tokens of the HTTP API. If a store's user may not access tokens, prints a note, and the copy goes on.
     async fn bring_tokens(&mut self, from: &dyn Store, line: &Line) -> Result<(), StoreError> {
         match copy::tokens(from, self.to, self.source, line).await {
             Ok((copied, left_out)) => {

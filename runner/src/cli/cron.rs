@@ -1,4 +1,4 @@
-//! `cron`: lists, adds, changes and removes schedules, and tells when they fire.
+//! `cron`: lists, adds, changes and removes schedules, and prints when they fire.
 
 use clap::{Args, Subcommand};
 use serde::Serialize;

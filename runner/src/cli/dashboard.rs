@@ -18,7 +18,7 @@ use crate::dashboard;
 use crate::status::RunnerStatus;
 use crate::store_view::StoreView;
 
-/// An address that no runner and no program uses.
+/// Port 0 on localhost: the system picks a free port.
 pub(super) const ANY_PORT: HttpAddress =
     HttpAddress::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
 
@@ -37,7 +37,7 @@ pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     }
     let certificate = settings.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
     note(&format!("no runner of this user serves {}: this command does, and runs no jobs", store.describe()));
-    // The usual address is for a runner: programs enqueue there.
+    // Leaves the usual address to a runner, as programs enqueue there.
     let is_named = context.layers.find("http").is_some_and(|http| http.origin.starts_with("--"));
     let address = settings.address.clone().filter(|_| is_named).unwrap_or(ANY_PORT);
     if let HttpAddress::Tcp(at) = &address
@@ -71,7 +71,7 @@ fn url_of(settings: &HttpSettings) -> Option<String> {
     Some(format!("{scheme}://{}", reached_here(*address)))
 }
 
-/// Prints a link that signs the user of this process in, on a terminal only: others might read it anywhere else.
+/// Prints a sign-in link for the user of this process, but only to a terminal: others might read it in a file or a log.
 pub(super) fn announce(api: &Api, url: Option<String>) {
     if let Some(url) = url
         && io::stderr().is_terminal()

@@ -203,7 +203,7 @@ struct Changed {
     skipped: u64,
 }
 
-/// Changes the selected dead letters. `to` takes the time until which they must have died.
+/// Retries or deletes the selected dead letters. `to` builds the change from a cutoff time: jobs that died later are skipped.
 async fn change(
     context: &mut Context,
     to: fn(u64) -> Change,

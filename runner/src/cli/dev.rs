@@ -1,8 +1,7 @@
-//! `dev`: builds handlers whenever they change, runs them on a store of its own, and shows their jobs as they
-//! run.
+//! `dev`: builds handlers whenever they change, runs them on a separate store, and shows their jobs as they run.
 //!
-//! The runner is the one of `run`. Its events, the thread that builds and the thread that reads stdin report
-//! to the screen. All end with the runner.
+//! It uses the same runner as `run`. The runner, the build thread and the stdin thread send events to the screen.
+//! The command ends when the runner does.
 
 mod builder;
 mod install;
@@ -37,25 +36,25 @@ use builder::Said;
 use install::{HandlersFolder, own_folder};
 use screen::{Begun, News, Screen, Served};
 
-/// Where everything of `dev` is, in the working directory.
+/// The directory for all files of `dev`, below the working directory.
 const FOLDER: &str = ".hourhand";
-/// The variable that names another store than its own.
+/// The environment variable that overrides the store of `dev`.
 pub(super) const STORE_VARIABLE: &str = "HOURHAND_DEV_STORE";
 /// How long running jobs may take to end.
 const GRACE: Duration = Duration::from_secs(2);
-/// How long a manifest may take after its module.
+/// How long the runner waits for a manifest after its module has changed.
 const FOLLOW: Duration = Duration::from_millis(100);
-/// How often logs of running jobs are looked at.
+/// How often the logs of running jobs are polled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The store of `dev` unless somebody names one for it: never the one that a variable or a file names for all
-/// commands, whose jobs are not there to be tried on.
+/// The store of `dev`: from `--store`, from `HOURHAND_DEV_STORE`, or its own file. It ignores the store that a variable or
+/// the settings file configures for all commands, so that real jobs never run on handlers in development.
 pub(super) fn store(flag: Option<&String>) -> String {
     let variable = || std::env::var(STORE_VARIABLE).ok().filter(|url| !url.is_empty());
     flag.cloned().or_else(variable).unwrap_or_else(|| format!("sqlite://{FOLDER}/dev.db"))
 }
 
-/// Works until SIGTERM or SIGINT.
+/// Runs `dev` until SIGTERM or SIGINT.
 pub(super) fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> {
     let projects = projects(&args.dirs)?;
     let folder = Path::new(FOLDER);
@@ -63,13 +62,13 @@ pub(super) fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, Cli
     let (handlers, lock) = make_folder(folder)
         .map_err(|error| CliError::failed(format!("cannot make {}: {error}", folder.display())))?;
     settings.handlers.clone_from(&handlers);
-    // Ctrl-C ends a trial soon, also when a job still runs.
+    // Ctrl-C should end `dev` quickly, even while a job runs.
     settings.grace = settings.grace.min(GRACE);
-    // Both are put there at once.
+    // `dev` installs module and manifest together, so a short wait is enough.
     settings.handlers_follow = Some(FOLLOW);
     settings.state_dir = folder.join("state");
     introduce(&projects, &settings);
-    // Alerts are for runners that are left alone, and the usual port is for those too.
+    // Alerts and the usual port are for unattended runners.
     settings.alerts.after = None;
     settings.http.address = settings.http.address.map(|_| ANY_PORT);
     let certificate =
@@ -111,7 +110,7 @@ pub(super) fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, Cli
     }
     stop.stop();
     let joined = builder.join();
-    // What was told while everything came to its end.
+    // Prints the events that were sent during shutdown.
     while let Ok(news) = heard.try_recv() {
         screen.show(news);
     }
@@ -157,7 +156,7 @@ fn make_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
     own_folder(folder)
 }
 
-/// Says how to use it, on stderr.
+/// Prints usage hints to stderr.
 fn introduce(projects: &[Project], settings: &RunSettings) {
     let names: Vec<String> = projects.iter().map(Project::name).collect();
     note(&format!("working on {}; Ctrl-C ends it", names.join(", ")));

@@ -58,8 +58,8 @@ struct DoctorOut {
 pub(super) async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let within = args.within.as_deref().map(units::duration_ms).transpose();
     let within_ms = within.map_err(|error| flag("--within", &error))?.unwrap_or(SMOKE_WITHIN_MS);
-    // The doctor's own smoke job may be the first entry of a store. One that no setting names is most likely another one
-    // than the runners'.
+    // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely
+    // not the one that the runners use.
     let may_be_new = args.smoke == Some(None) && context.layers.find("store").is_some();
     let store = if may_be_new { context.store_or_new()? } else { context.store()? };
     let (server, data) = look(&*store, args.repair).await?;
@@ -71,7 +71,7 @@ pub(super) async fn run(context: &mut Context, args: &DoctorArgs) -> Result<Exit
     }
     let mut out = DoctorOut { items: data, cursor: None, server: server.facts, smoke: None };
     out.items.extend(server.findings);
-    // What keeps the jobs from being counted is a finding already.
+    // If the jobs cannot be counted and an error was found already, that finding explains it.
     match unserved::look(&*store).await {
         Ok(found) => out.items.extend(found),
         Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => return Err(error.into()),
@@ -106,11 +106,11 @@ fn answer(context: &mut Context, out: &DoctorOut) {
     }
 }
 
-/// Checks the server and the data. What the server refuses may explain why the data cannot be read.
+/// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
 async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Finding>), CliError> {
     let (mut server, refused) = match store.examine().await {
         Ok(examination) => (examination, None),
-        // Checking the data may show why, and whether it can be repaired.
+        // The check of the data may show why the server refused, and whether that can be repaired.
         Err(error @ StoreError::Refused(_)) => (Examination::default(), Some(error)),
         Err(error) => return Err(error.into()),
     };
@@ -141,7 +141,7 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
     }
 }
 
-/// Prints the last quarantined entries. If the counts cannot be read, the findings say why.
+/// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.
 async fn print_quarantined(store: &dyn Store) {
     let Ok(counts) = store.counts_of(Counted::None).await else { return };
     let count = counts.orphans + counts.quarantined;

@@ -107,7 +107,7 @@ pub(super) struct EnqueueArgs {
     from_line: Option<u64>,
 }
 
-/// The batch of the jobs, and what comes after it.
+/// The batch of the jobs (`--batch`), and the kind of its follow-up job (`--then`).
 #[derive(Debug, Clone, Copy)]
 struct InBatch<'a> {
     name: Option<&'a str>,
@@ -115,7 +115,7 @@ struct InBatch<'a> {
 }
 
 impl InBatch<'_> {
-    /// The job that comes after the batch. There is one, however often the command is repeated.
+    /// The follow-up job of the batch. Its id is fixed, so repeating the command enqueues no second one.
     fn follower(self, source: &str) -> Option<NewJob> {
         let (name, kind) = self.name.zip(self.then)?;
         let id = JobId::new(&format!("after {name}")).ok();
@@ -157,7 +157,7 @@ pub(super) async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<Exi
     let source = context.machine.source();
     let mut job = new_job(args, if args.wait { awaited(&source) } else { source })?;
     if args.wait && job.id.is_none() {
-        // The store remembers how a job with an id of its own has ended, also when its record is gone.
+        // The store remembers the final state of a job with a chosen id, even after its record is removed.
         job.id = Some(unique_id("wait-")?);
     }
     let store = context.store_or_new()?;
@@ -282,7 +282,7 @@ async fn wait(
             Some(Err(_)) => {
                 note(&format!("the result is not text: hourhand job show {} --json prints it", view.job.id))
             }
-            // Why there is none, if there was one.
+            // If the job's result was not kept, prints why.
             None => completion_note(&view).into_iter().for_each(note),
         }
     }
@@ -296,8 +296,8 @@ fn code_of(state: State) -> ExitCode {
 /// Waits until the job has finished. `None` if its record was removed first.
 async fn finished(store: &dyn Store, job: &NewJob, answer: &Enqueued) -> Result<Option<JobView>, CliError> {
     let mut seen: Option<JobView> = None;
-    // The job may have finished, and one that it enqueued may have its id. That one has another source. A spool only
-    // appends to ours.
+    // The job may have finished, and a job that it enqueued may have taken its id. That job has another `source`.
+    // The comparison is by prefix, as a spool appends to our `source`.
     let is_ours = |view: &JobView| {
         answer.disposition != Disposition::Created || view.job.source.starts_with(&job.source)
     };

@@ -13,7 +13,7 @@ pub(super) fn add(command: Command, path: &str) -> Command {
         let taken = section.settings.iter().filter(move |setting| setting.commands.contains(&path));
         taken.map(move |setting| flag(section, setting))
     });
-    // People write `--by Day`. This concerns only flags with a list of possible values.
+    // Accepts `--by Day` too. `ignore_case` affects only flags with a list of possible values.
     let command = command.args(own).mut_args(|arg| arg.ignore_case(true));
     below.into_iter().fold(command, |command, name| {
         let path = path_below(path, &name);

@@ -96,7 +96,7 @@ pub(super) struct ListArgs {
     page: PageArgs,
 }
 
-/// A state as people call it.
+/// A state name as typed for `--state`, already validated.
 #[derive(Debug, Clone)]
 struct StateWord(String);
 

@@ -1,7 +1,7 @@
 //! Lists of jobs, read from the store page by page.
 //!
-//! A list in JSON is written while it is read. If the store fails in the middle, it is still closed: it stays valid,
-//! and its cursor continues from there.
+//! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
+//! continues from there.
 
 use serde::Serialize;
 

@@ -49,7 +49,7 @@ pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     let kinds: Vec<Name> = observer.kinds().into_iter().collect();
     let kinds: Vec<&str> = kinds.iter().map(Name::as_str).collect();
     tracing::info!(kinds = kinds.join(","), "observing: this runner claims no jobs");
-    // A service manager that waits for a sign.
+    // Notifies a service manager that waits for readiness.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     tokio::select! {
         () = observer.observe() => {}
@@ -62,11 +62,11 @@ struct Observer {
     settings: RunSettings,
     registry: Registry,
     view: StoreView,
-    /// The runs that are known, by minute, kind and version.
+    /// The run counts at the last poll, by minute, kind and version.
     seen: BTreeMap<(u64, String, String), u64>,
 }
 
-/// What the fleet has claimed of a kind.
+/// The number of jobs of one kind that the fleet has claimed, and the versions that ran them.
 #[derive(Default)]
 struct Claimed {
     jobs: u64,
@@ -78,7 +78,7 @@ impl Observer {
         let mut is_first = true;
         loop {
             match self.look().await {
-                // What ran before is no news.
+                // The first poll only sets the baseline: earlier runs are not reported.
                 Ok(_) if is_first => is_first = false,
                 Ok(claimed) => self.report(&claimed).await,
                 Err(error) => tracing::warn!(%error, "cannot see what the fleet has claimed"),
@@ -95,7 +95,7 @@ impl Observer {
         handlers.keys().filter(is_wanted).cloned().collect()
     }
 
-    /// What the fleet has claimed since the last look.
+    /// The jobs that the fleet has claimed since the last poll, by kind.
     async fn look(&mut self) -> Result<BTreeMap<String, Claimed>, StoreError> {
         let minute = self.view.look().await?.counts.now_ms / 60_000;
         let runs = self.view.store().runs_since(minute.saturating_sub(2)).await?;
@@ -143,7 +143,7 @@ impl Observer {
         self.report_waiting(&kinds).await;
     }
 
-    /// Jobs that wait for a handler which only this runner has.
+    /// Logs queues with overdue jobs for which only this runner has a handler.
     async fn report_waiting(&self, kinds: &BTreeSet<Name>) {
         let Ok(seen) = self.view.look().await else { return };
         for queue in seen.counts.queues.iter().filter(|queue| queue.overdue > 0 && !queue.paused) {

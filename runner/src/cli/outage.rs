@@ -1,4 +1,4 @@
-//! Commands that wait for a job, and go on when the store is unavailable for a while.
+//! Lets commands that wait for a job keep polling while the store is briefly unavailable.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use crate::telemetry::Throttled;
 /// How long a command waits for an unavailable store.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
-/// The reads of a command that goes on during an outage.
+/// Tracks how long the store has been unavailable to a polling command.
 pub(super) struct Outage {
     answered: Monotonic,
     noted: Throttled,
 }
 
 impl Outage {
-    /// Begins now.
+    /// Starts as if the store had just answered.
     pub(super) fn new() -> Self {
         Self { answered: clock::monotonic(), noted: Throttled::new() }
     }
 
-    /// The store's answer. `None` while it is unavailable: ask again after a pause.
+    /// Returns the store's answer, or `None` while the store is unavailable: the caller then retries after a pause.
     ///
     /// # Errors
-    /// An error that does not pass, or an outage of over a minute.
+    /// When the error is not transient, or the outage lasts over a minute.
     pub(super) fn bridge<T>(&mut self, answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
         let now = clock::monotonic();
         match answer {

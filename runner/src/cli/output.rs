@@ -92,7 +92,7 @@ impl Out {
         }
     }
 
-    /// Whether the reader has closed the answer, so that a long command may stop.
+    /// Whether stdout has failed or its reader has closed it, so that a long command may stop.
     pub(super) fn is_closed(&self) -> bool {
         self.broken.is_some() || self.watched.is_some_and(has_no_reader)
     }
@@ -100,7 +100,7 @@ impl Out {
     /// Flushes the rest.
     ///
     /// # Errors
-    /// When the answer could not be written. A reader that has closed it is no error.
+    /// When the answer could not be written. A broken pipe is no error.
     pub(super) fn finish(&mut self) -> Result<(), CliError> {
         self.flush();
         match self.broken.take() {
@@ -135,7 +135,7 @@ fn for_stderr(text: &str) -> Cow<'_, str> {
 pub(super) fn explain(message: &clap::Error, args: &[OsString]) {
     let is_unsafe = |arg: &OsString| matches!(escaped(&arg.to_string_lossy()), Cow::Owned(_));
     let _ = if message.use_stderr() && io::stderr().is_terminal() && args.iter().any(is_unsafe) {
-        // The message quotes arguments. Colours are escape sequences too, and are left out.
+        // The message quotes the arguments, so it is escaped. Colours are escape sequences too, and are left out.
         io::stderr().lock().write_all(escaped(&message.render().to_string()).as_bytes())
     } else {
         message.print()

@@ -9,19 +9,19 @@ use crate::handlers::{Registry, Status};
 use crate::names::Name;
 use crate::runner::{Runner, RunnerEvents, RunnerHandle};
 
-/// Dropping it stops the runner, and waits for that.
+/// A runner in this process. Dropping it stops the runner, and waits until it has ended.
 pub(super) struct OwnRunner {
-    /// What it is for, in messages.
+    /// Its purpose, for error messages.
     what: &'static str,
     kind: Option<Name>,
     runner: RunnerHandle,
 }
 
 impl OwnRunner {
-    /// Starts it. `kind` is what it must serve to be ready, if anything.
+    /// Starts the runner. If `kind` is given, the runner is ready only once it serves that kind.
     ///
     /// # Errors
-    /// When there is no thread for it.
+    /// When its thread cannot start.
     pub(super) fn start(
         what: &'static str,
         settings: RunSettings,
@@ -34,14 +34,14 @@ impl OwnRunner {
         Ok(Self { what, kind: kind.cloned(), runner })
     }
 
-    /// Waits until it serves its kind; its handlers.
+    /// Waits until the runner is ready and serves its kind. Returns its handler registry.
     ///
     /// # Errors
-    /// Why it does not.
+    /// When the runner ends first, or its handler does not load.
     pub(super) async fn ready(&mut self) -> Result<Registry, CliError> {
         let what = self.what;
         let Some(parts) = self.runner.ready().await else {
-            // Why it ended is told by its end.
+            // `end` returns the reason why it ended.
             return Err(CliError::failed(format!("the runner for {what} ended before it served")));
         };
         if let Some(kind) = &self.kind {
@@ -53,10 +53,10 @@ impl OwnRunner {
         Ok(parts.registry)
     }
 
-    /// Has it stop, as SIGTERM would, and waits for that.
+    /// Stops the runner as SIGTERM would, and waits until it has ended.
     ///
     /// # Errors
-    /// Why it failed.
+    /// When the runner failed.
     pub(super) async fn end(self) -> Result<(), CliError> {
         let Self { what, mut runner, .. } = self;
         runner.stop();

@@ -1,4 +1,4 @@
-//! `plan`: what a load needs of store and runners, from what a job costs on this machine.
+//! `plan`: measures the cost of a job on this machine, and estimates the store and runner capacity that a load needs.
 
 use clap::Args;
 use serde::Serialize;
@@ -56,7 +56,7 @@ struct Answer<'a> {
     needs: &'a [Need],
 }
 
-/// Measures, and tells what the load needs.
+/// Measures the cost of a job, and prints what the load needs.
 pub(super) fn run(
     context: &mut Context,
     args: &PlanArgs,
@@ -75,7 +75,7 @@ pub(super) fn run(
         peak: args.peak,
         delay_ms: args.delay,
         retention_ms: args.retention,
-        // It runs at least for as long as it computes.
+        // The run time is at least the CPU time.
         run_ms: args.run_time.max(args.run_cpu),
         run_cpu_ms: args.run_cpu,
     };

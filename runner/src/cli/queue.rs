@@ -47,7 +47,7 @@ pub(super) enum QueueCommand {
 
 /// Runs `queue`.
 pub(super) async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCode, CliError> {
-    // Pausing a queue may write the first entry.
+    // A pause may be the first write, so it creates a missing store.
     let pauses = matches!(command, QueueCommand::Pause { .. });
     let store = if pauses { context.store_or_new()? } else { context.store()? };
     match command {
@@ -153,7 +153,7 @@ pub(super) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
     table.print(out, if stats.more_queues { "no queue has jobs to run" } else { "no queues yet" });
 }
 
-/// What an operator should know about a queue.
+/// The notes on a queue: paused, not served, and the number of blocked jobs.
 fn notes(queue: &QueueOut<'_>) -> String {
     let mut notes = Vec::new();
     if queue.paused {

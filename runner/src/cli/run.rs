@@ -1,4 +1,4 @@
-//! `run`: from the settings to the runner, and from its end to the exit code.
+//! `run`: starts a runner from the settings, and maps its end to an exit code.
 
 use std::sync::Arc;
 
@@ -28,13 +28,13 @@ pub(super) fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, C
         settings.http.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
     let runner = Runner::new(settings.clone()).rereading(reread);
     let status = runner.status();
-    // A log in JSON has no other lines.
+    // No sign-in link with `--json`: a JSON log must contain only JSON lines.
     let shows_link = !context.out.json();
     let _beside = Beside::start(move |stopped| beside(status, settings, certificate, shows_link, stopped))?;
     code_of(runner.start().and_then(RunnerHandle::wait))
 }
 
-/// What runs beside the runner.
+/// Runs the tasks beside the runner: the HTTP API, the dashboard and the alerts.
 pub(super) async fn beside(
     status: RunnerStatus,
     settings: RunSettings,
@@ -68,7 +68,7 @@ pub(super) async fn beside(
     }
 }
 
-/// Gives the API the spool of the settings, also after they were read again.
+/// Gives the API the configured spool, and updates it when the settings are reloaded.
 async fn follow_spool(api: &Api, status: &RunnerStatus, settings: &SpoolSettings) {
     let (mut changes, mut settings) = (status.spool.subscribe(), settings.clone());
     loop {
@@ -79,8 +79,8 @@ async fn follow_spool(api: &Api, status: &RunnerStatus, settings: &SpoolSettings
     }
 }
 
-/// The store of the runner, once that is opened. Redis gets connections of its own: neither a large request nor a busy
-/// thread here delays the runner's calls.
+/// Waits until the runner has opened its store, and returns a store for the side tasks. For Redis it has separate connections,
+/// so that neither a large request nor a busy thread here delays the runner's calls.
 async fn store_beside(status: &RunnerStatus, settings: &RunSettings) -> Arc<dyn Store> {
     let shared = status.opened().await.store;
     if settings.store.url.file().is_some() {
@@ -89,7 +89,7 @@ async fn store_beside(status: &RunnerStatus, settings: &RunSettings) -> Arc<dyn 
     setup::open_again(&settings.store).unwrap_or(shared)
 }
 
-/// What the end of a runner means for the command.
+/// Maps the end of a runner to the command's exit code or error.
 pub(super) fn code_of(end: anyhow::Result<RunnerEnd>) -> Result<ExitCode, CliError> {
     match end {
         Ok(RunnerEnd::Clean) => Ok(ExitCode::Done),

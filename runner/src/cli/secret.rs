@@ -1,7 +1,7 @@
 //! Hides passwords of stores, and the webhook of alerts, from the list of processes.
 //!
 //! Every user of the machine can read the arguments of a process, but only its own user can read its environment. So a
-//! process with a secret in its arguments replaces itself: the same command runs with the secret in a variable.
+//! process with a secret in its arguments calls `exec`: the same command restarts with the secret in an environment variable.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -31,7 +31,7 @@ fn replacement(args: &[OsString]) -> Option<(OsString, Vec<OsString>, Variables)
     let mut kept = args.to_vec();
     let mut variables = Vec::new();
     let has_password: IsSecret = |url| StoreUrl::new(url).is_ok_and(|url| url.has_secret());
-    // `@FILE` names only a file.
+    // `@FILE` is only a file name, not a secret.
     let is_text: IsSecret = |text| !text.trim().is_empty() && !text.trim_start().starts_with('@');
     let flags = [
         ("--store", "HOURHAND_STORE", has_password),
@@ -45,7 +45,7 @@ fn replacement(args: &[OsString]) -> Option<(OsString, Vec<OsString>, Variables)
         if let Some(value) = value.filter(|value| value.to_str().is_some_and(is_secret)) {
             kept = rest;
             if flag == "--store" {
-                // `dev` ignores the store of the other commands.
+                // `dev` ignores `HOURHAND_STORE`, so its own variable is set too.
                 variables.push((STORE_VARIABLE.into(), value.clone()));
             }
             variables.push((variable.to_owned(), value));

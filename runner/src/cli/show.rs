@@ -46,7 +46,7 @@ pub(super) fn outcome_line(view: &JobView) -> String {
     line + &format!(" (attempt {} of {})", view.attempt, view.max_attempts)
 }
 
-/// What the history has about the completion of a job, such as a result that was not kept.
+/// The message of a job's `completed` event, such as a note that its result was not kept.
 pub(super) fn completion_note(view: &JobView) -> Option<&str> {
     view.history.last().filter(|event| event.event == "completed")?.message.as_deref()
 }

@@ -130,12 +130,12 @@ fn list(
     Ok(ExitCode::Done)
 }
 
-/// The place in a cursor. Places are signed in the file, so the upper half of the range is invalid.
+/// Parses a cursor into a position in the spool. The file stores positions as `i64`, so larger values are invalid.
 fn place_in(cursor: &str) -> Option<u64> {
     cursor.parse().ok().filter(|place| i64::try_from(*place).is_ok())
 }
 
-/// The error of a drain that the store has ended.
+/// The error for a drain that a store error has interrupted, with the counts so far.
 fn cut_short(error: StoreError, sent: u64, waiting: u64) -> CliError {
     let mut error = CliError::from(error);
     error.message = format!(
@@ -178,7 +178,7 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
         Err(DrainError::Spool(error)) => return Err(error.into()),
         Err(DrainError::Busy) => (Drained::default(), None),
         Err(DrainError::Store(error)) => {
-            // Jobs that are no longer waiting, except the refused ones.
+            // The jobs that were sent are those that no longer wait, minus the refused ones.
             let left = waits(&before).saturating_sub(waits(&rest));
             let sent = left.saturating_sub(rest.aside.saturating_sub(before.aside));
             return Err(cut_short(error, sent, waits(&rest)));

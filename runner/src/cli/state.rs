@@ -87,7 +87,7 @@ impl<'a> EntryOut<'a> {
 
 /// Runs `state`.
 pub(super) async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, CliError> {
-    // Setting an entry may be the first write.
+    // Setting an entry may be the first write, so it creates a missing store.
     let sets = matches!(command, StateCommand::Set { .. });
     let store = if sets { context.store_or_new()? } else { context.store()? };
     match command {

@@ -15,7 +15,7 @@ impl Stop {
     /// Starts to listen. To be called once in a process.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// When a signal handler cannot be installed.
     pub(super) fn new() -> Result<Self, CliError> {
         let of = |kind| {
             signal(kind).map_err(|error| CliError::failed(format!("cannot listen to signals: {error}")))
@@ -24,7 +24,7 @@ impl Stop {
         Ok(Self { interrupt: of(SignalKind::interrupt())?, terminate: of(SignalKind::terminate())?, hang_up })
     }
 
-    /// Waits for one of them.
+    /// Waits for one of the signals.
     pub(super) async fn requested(&mut self) {
         let Self { interrupt, terminate, hang_up } = self;
         let hung_up = async {

@@ -44,7 +44,7 @@ pub(super) enum TokenCommand {
 struct TokenOut<'a> {
     name: &'a str,
     roles: Vec<Role>,
-    /// The only queues; all when empty.
+    /// The queues that the token may access; all if empty.
     queues: Vec<Name>,
     payloads: bool,
     created_at: String,

@@ -1,12 +1,12 @@
-//! Who listens on a port of this machine.
+//! Finds the user whose process listens on a TCP port of this machine.
 
-/// The user whose program does; `None` if that is unknown.
+/// The uid of the process that listens on `port`; `None` if it is unknown.
 pub(super) fn user_of(port: u16) -> Option<u32> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().find_map(|path| find(&read(path), port))
 }
 
-/// Finds it in a table of the kernel: `sl local_address rem_address st … uid`, where the state 0A is listening.
+/// Finds the uid in a socket table of the kernel: `sl local_address rem_address st … uid`. State 0A is LISTEN.
 fn find(table: &str, port: u16) -> Option<u32> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();

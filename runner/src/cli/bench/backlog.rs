@@ -1,4 +1,4 @@
-//! What scheduled jobs cost those that are due: the same work beside an empty store and a full one, in turns.
+//! Measures how a backlog of scheduled jobs affects throughput: the same load on an empty store and a full one, interleaved.
 
 use super::Bench;
 use super::figures::Figures;

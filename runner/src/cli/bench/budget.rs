@@ -1,5 +1,7 @@
-//! What Hourhand must reach and aims for, on two cores with the Redis server on the same machine: a no-op SDK handler, 150-byte payload,
-//! append-only file every second. What is not measured here (the sandbox alone, an idle runner) has a benchmark of its own.
+//! The performance budget: a minimum and a target for each figure.
+//!
+//! It assumes two cores, the Redis server on the same machine, a no-op SDK handler, 150-byte payloads and `appendfsync everysec`.
+//! The sandbox alone and an idle runner have separate benchmarks.
 
 use serde::{Serialize, Serializer};
 
@@ -7,7 +9,7 @@ use super::figures::Measurement;
 use crate::cli::args_bench::Part;
 use crate::queue::sqlite::Durability;
 
-/// Of which store a line is.
+/// The type of store to which a line of the budget applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum On {
     Any,
@@ -15,7 +17,7 @@ pub(super) enum On {
     Sqlite(Durability),
 }
 
-/// Which side of the bound is good.
+/// Whether a bound is a lower or an upper limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bound {
     AtLeast,
@@ -23,7 +25,7 @@ enum Bound {
 }
 use Bound::{AtLeast, AtMost};
 
-/// A line: of which part and figure, on which store, what it must reach and aims for.
+/// A line of the budget: part, figure, store, direction, minimum and target.
 type Line = (Part, &'static str, On, Bound, f64, Option<f64>);
 
 const MIB: f64 = 1_048_576.0;
@@ -47,7 +49,7 @@ const LINES: [Line; 16] = [
     (Part::Reload, "drop_to_first_job_ms", On::Any, AtMost, 500.0, Some(250.0)),
 ];
 
-/// A figure beside its bounds.
+/// A measured figure with its minimum, target and verdict.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Judged {
     pub(super) part: &'static str,
@@ -59,11 +61,11 @@ pub(super) struct Judged {
     pub(super) must: f64,
     #[serde(serialize_with = "as_number_or_null")]
     pub(super) aim: Option<f64>,
-    /// `ok`, or `below`: it is not what it must be.
+    /// `ok`, or `below` if the figure misses the minimum.
     pub(super) verdict: &'static str,
-    /// Whether what is aimed for is reached, where there is such a thing.
+    /// Whether the figure reaches the target; `None` if it has no target.
     pub(super) aim_reached: Option<bool>,
-    /// Before the bounds, for people.
+    /// `≥` or `≤`, printed before the bounds in the table.
     #[serde(skip)]
     pub(super) sign: &'static str,
 }
@@ -76,7 +78,7 @@ fn as_number_or_null<S: Serializer>(value: &Option<f64>, serializer: S) -> Resul
     value.map(super::report::number).serialize(serializer)
 }
 
-/// What was measured of the budget, on a store of this sort.
+/// Compares the measured figures with the budget for this type of store.
 pub(super) fn judge(measured: &[Measurement], store: On) -> Vec<Judged> {
     let lines = LINES.iter().filter(|(_, _, on, ..)| *on == On::Any || *on == store);
     lines

@@ -1,4 +1,4 @@
-//! A runner in a process of its own: to be looked at from outside, and to be killed.
+//! A runner in a child process, so that the benchmark can measure its memory and CPU time, and kill it.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -11,16 +11,16 @@ use super::site::World;
 use super::tally::until;
 use crate::cli::exit::CliError;
 
-/// How long it may take until it serves.
+/// How long the runner may take to start serving.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// This very binary, also when its file has been replaced since.
+/// The running binary, even if its file has been replaced since the start.
 const THIS_BINARY: &str = "/proc/self/exe";
 
-/// The process. One that is dropped is killed.
+/// The child process. Dropping it kills the process.
 pub(super) struct ChildRunner(Child);
 
 impl ChildRunner {
-    /// Starts one and waits until it serves the handler.
+    /// Starts a runner and waits until it serves the handler.
     pub(super) async fn start(
         bench: &Bench,
         world: &World,
@@ -57,7 +57,7 @@ impl ChildRunner {
         if settings.store.url.file().is_some() {
             command.arg("--durability").arg(settings.store.durability.as_str());
         }
-        // There a password is nobody else's to see. What a service manager waits for is told by us, if at all.
+        // The URL may contain a password, and other users can't read the environment. The child must not notify a service manager.
         command.env("HOURHAND_STORE", settings.store.url.expose());
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file);
@@ -87,13 +87,13 @@ impl ChildRunner {
             .ok_or_else(|| CliError::failed("the system does not tell how much memory a runner has"))
     }
 
-    /// The time for which it has used a core, in milliseconds.
+    /// The CPU time that it has used, in milliseconds.
     pub(super) fn cpu_ms(&self) -> Result<f64, CliError> {
         super::machine::cpu_ms(self.0.id())
             .ok_or_else(|| CliError::failed("the system does not tell how much CPU time a runner has used"))
     }
 
-    /// Ends it as a crash would, and sees that it is gone.
+    /// Kills it with SIGKILL to simulate a crash, and waits until it has exited.
     pub(super) fn kill(mut self) -> Result<(), CliError> {
         let killed = self.0.kill().and_then(|()| self.0.wait());
         killed.map(drop).map_err(|error| CliError::failed(format!("cannot kill a runner: {error}")))
@@ -107,7 +107,7 @@ impl Drop for ChildRunner {
     }
 }
 
-/// Whoever kills this process does not leave a runner behind.
+/// Makes the kernel kill the child when this process dies, so that no runner is left behind.
 fn die_with_us(command: &mut Command) {
     let parent = std::process::id();
     let bind = move || {

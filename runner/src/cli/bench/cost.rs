@@ -1,5 +1,6 @@
-//! What a job costs: bytes of the store while it waits, when it has finished, and for its id after that; and the CPU time of
-//! runner and store while jobs come at an even pace. `hourhand plan` calculates with it.
+//! Measures the cost of a job, from which `hourhand plan` calculates.
+//!
+//! The cost is bytes in the store (waiting job, finished job, remembered id), and CPU time of runner and store at a constant rate.
 
 use std::time::Duration;
 
@@ -14,18 +15,18 @@ use crate::cli::no_op::NO_OP;
 use crate::job::Due;
 use crate::queue::IdMemory;
 
-/// Jobs for the bytes, or fewer with larger payloads: so many bytes in all.
+/// The number of jobs for measuring bytes. Large payloads reduce it to `BYTES` in total, but not below `JOBS_MIN`.
 const JOBS: usize = 10_000;
 const JOBS_MIN: usize = 100;
 const BYTES: usize = 32 << 20;
-/// How long jobs come at an even pace, in seconds.
+/// How long jobs are enqueued at a constant rate, in seconds.
 const PACED_SECONDS: f64 = 8.0;
-/// The most of what this machine can do that they come at, and the pace from which on that is asked for.
+/// A rate above `FAST` jobs/s is capped at the fraction `LOAD` of this machine's measured throughput.
 const LOAD: f64 = 0.5;
 const FAST: f64 = 2_000.0;
-/// What a runner does at its start is over by then.
+/// Time for a runner to finish its startup work.
 const SETTLED: Duration = Duration::from_secs(1);
-/// Keeps all finished jobs, whatever the settings say, or lets nothing remain of them but their ids.
+/// Manifests that override retention: `KEEP_ALL` keeps all finished jobs, `KEEP_IDS` only their ids.
 const KEEP_ALL: &[u8] =
     b"[retention]\ncompleted_age = \"none\"\ncompleted_count = \"none\"\ncompleted_bytes = \"none\"\n";
 const KEEP_IDS: &[u8] = b"[retention]\ncompleted_age = \"0\"\n";
@@ -51,13 +52,13 @@ pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     Ok(rounds)
 }
 
-/// Bytes that the store takes more for each job: while it waits, or once a handler with this manifest has run it.
+/// The growth of the store per job, in bytes: for waiting jobs, or for jobs that a handler with `manifest` has run.
 async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, CliError> {
     let jobs = (BYTES / bench.plan.payload_bytes().max(1)).clamp(JOBS_MIN, JOBS);
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
     let mut world = bench.site.world()?;
     world.settings.id_memory = ALL_IDS;
-    // The server may still free what was measured before.
+    // The server may still be freeing memory of the previous measurement.
     world.rest().await?;
     let before = world.used_bytes().await?;
     let handler = Measured { manifest: manifest.map(<[u8]>::to_vec), ..Measured::built_in(NO_OP.to_vec())? };
@@ -80,7 +81,7 @@ async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, CliError> 
     Ok((after - before) as f64 / jobs as f64)
 }
 
-/// CPU time of a runner in a process of its own, and of the server, for each job that comes by itself.
+/// CPU time per job of a child runner and of the server, with jobs enqueued one per call at a constant rate.
 async fn paced(bench: &Bench) -> Result<Figures, CliError> {
     let mut pace = bench.plan.pace;
     if pace > FAST {

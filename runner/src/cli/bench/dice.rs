@@ -1,6 +1,6 @@
-//! Numbers that follow from a seed.
+//! A seeded pseudo-random number generator.
 
-/// splitmix64: small, and good enough to spread things.
+/// splitmix64: small, and good enough for payloads and due times.
 pub(super) struct Dice(u64);
 
 impl Dice {
@@ -8,7 +8,7 @@ impl Dice {
         Self(seed)
     }
 
-    /// A number below `below`, which is not 0.
+    /// A number in `0..below`. `below` must not be 0.
     pub(super) fn below(&mut self, below: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;

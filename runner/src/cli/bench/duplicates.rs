@@ -1,4 +1,4 @@
-//! Jobs that run twice: two runners take from one queue, and each run is told apart by random bytes that its guest draws.
+//! Counts jobs that run twice while two runners claim from one queue. Each run returns a random nonce that identifies it.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use super::tally::{Run, Tally, completed};
 use crate::cli::exit::CliError;
 use crate::job::Due;
 
-/// Jobs are due within so many milliseconds, as the seed decides.
+/// Due times are spread at random over this many milliseconds, from the seed.
 const SPREAD_MS: u64 = 2_000;
-/// A run too many may come a moment after the last.
+/// Extra wait after the last completion, as a duplicate run may come a moment later.
 const AFTERWARDS: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
@@ -80,7 +80,7 @@ mod tests {
             |runs: &[Run], jobs| judge(runs, jobs).iter().map(|(_, n)| *n as u64).collect::<Vec<_>>();
         let (one, two) = (run(1, Some("a")), run(2, Some("b")));
         assert_eq!(counts(&[one.clone(), two.clone()], 2), [2, 2, 0, 0, 0]);
-        // A run that was given back is none.
+        // A run without a result, such as a released one, is not a duplicate.
         assert_eq!(counts(&[run(2, None), one.clone(), two.clone()], 2), [2, 3, 0, 0, 0]);
         assert_eq!(counts(&[one.clone(), two.clone(), run(2, Some("c"))], 2), [2, 3, 1, 0, 0]);
         assert_eq!(counts(&[one.clone(), two, run(3, Some("a"))], 3), [3, 3, 0, 1, 0]);

@@ -1,15 +1,15 @@
-//! Figures by name, once a round, and what they come to: the median, and how far the rounds were apart.
+//! The named figures of each round: their median, minimum and maximum, and their formatting.
 
 use crate::cli::args_bench::Part;
 
-/// What a round of a part gave. A name ends in its unit: `_per_second`, `_seconds`, `_ms`, `_bytes`; others are numbers.
+/// The figures of one round of a part. A name ends in its unit (`_per_second`, `_seconds`, `_ms`, `_bytes`), if it has one.
 pub(super) type Figures = Vec<(&'static str, f64)>;
 
-/// What a part came to.
+/// The figures of a part, summarised over all rounds.
 #[derive(Debug, Clone, PartialEq)]
 pub(in crate::cli) struct Measurement {
     pub(super) part: Part,
-    /// How many figures of each name there were.
+    /// The number of samples of each figure.
     pub(super) samples: usize,
     /// In the order of the first round.
     pub(super) rows: Vec<Row>,
@@ -25,7 +25,7 @@ pub(super) struct Row {
 }
 
 impl Measurement {
-    /// Each round has the same names.
+    /// Summarises the rounds, which must all have the same figure names.
     pub(super) fn new(part: Part, rounds: &[Figures]) -> Self {
         let names = rounds.first().into_iter().flatten().map(|(name, _)| *name);
         let rows = names.map(|name| {
@@ -33,7 +33,7 @@ impl Measurement {
             let mut values: Vec<f64> = all.map(|(_, value)| *value).collect();
             values.sort_by(f64::total_cmp);
             let last = values.len() - 1;
-            // Of an even number of rounds, the middle of the two in the middle.
+            // For an even number of rounds, the mean of the two middle values.
             let median = f64::midpoint(values[last / 2], values[values.len() / 2]);
             Row { name, median, min: values[0], max: values[last] }
         });
@@ -49,19 +49,19 @@ impl Measurement {
         self.row(name).map(|row| row.median)
     }
 
-    /// The largest of a figure.
+    /// The maximum of a figure.
     pub(super) fn max(&self, name: &str) -> Option<f64> {
         self.row(name).map(|row| row.max)
     }
 }
 
-/// The value below which this share of them is; `sorted` from the smallest on. 0 when there is none.
+/// The quantile `share` (0 to 1) of `sorted`, which is in ascending order. 0 if it is empty.
 pub(super) fn at(sorted: &[f64], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1);
     sorted.get((last as f64 * share).round() as usize).copied().unwrap_or(0.0)
 }
 
-/// A whole number as people write it.
+/// Formats a value as an integer with thousands separators.
 pub(in crate::cli) fn whole(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
@@ -74,7 +74,7 @@ pub(in crate::cli) fn whole(value: f64) -> String {
     text
 }
 
-/// A figure as people write it, with its unit.
+/// Formats a figure with its unit.
 pub(in crate::cli) fn shown(name: &str, value: f64) -> String {
     const UNITS: [(&str, f64); 3] =
         [("TiB", 1_099_511_627_776.0), ("GiB", 1_073_741_824.0), ("MiB", 1_048_576.0)];
@@ -100,7 +100,7 @@ pub(in crate::cli) fn shown(name: &str, value: f64) -> String {
     }
 }
 
-/// What a figure is, in words: its name without its unit.
+/// The label of a figure: its name without the unit, with spaces for underscores.
 pub(in crate::cli) fn words(name: &str) -> String {
     let unit = ["_per_second", "_seconds", "_ms", "_bytes"].into_iter().find(|unit| name.ends_with(unit));
     name.strip_suffix(unit.unwrap_or_default()).unwrap_or(name).replace('_', " ")

@@ -1,5 +1,4 @@
-//! How late jobs start that are spread over time: on a runner that has nothing else to do, and at half of the rate that it
-//! can do.
+//! Measures the start delay of jobs with evenly spaced due times: on an idle runner, and at half of its throughput.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +12,15 @@ use crate::clock::monotonic;
 use crate::job::Due;
 use crate::queue::Counted;
 
-/// Jobs for the idle runner, and how far apart, in milliseconds.
+/// The number of jobs for the idle runner, and the interval between their due times in milliseconds.
 const IDLE_JOBS: usize = 1_000;
 const IDLE_APART_MS: f64 = 10.0;
-/// The part of the most that it can do, and for how long, in seconds.
+/// The load as a fraction of the measured throughput, and its duration in seconds.
 const LOAD: f64 = 0.5;
 const LOAD_SECONDS: f64 = 10.0;
-/// At least so long before the first of them is due, they are in the store, in milliseconds.
+/// The minimum time from the start of enqueueing to the first due time, in milliseconds.
 const LEAD_MS: f64 = 500.0;
-/// How long they may take to end after the last is due.
+/// How long jobs may take to finish after the last due time.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
@@ -51,7 +50,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     Ok(rounds)
 }
 
-/// How late so many jobs start that are due so many milliseconds apart: sorted, in milliseconds.
+/// Runs `jobs` jobs that are due `apart_ms` apart. Returns their start delays in milliseconds, sorted.
 async fn spread(bench: &Bench, jobs: usize, apart_ms: f64) -> Result<Vec<f64>, CliError> {
     let mut lead_ms = LEAD_MS + jobs as f64 / 20.0;
     loop {
@@ -61,7 +60,7 @@ async fn spread(bench: &Bench, jobs: usize, apart_ms: f64) -> Result<Vec<f64>, C
         if let Some(late) = late {
             return Ok(late);
         }
-        // They were due before all of them were in the store.
+        // Enqueueing ended too close to the first due time, or after it: retry with a longer lead.
         lead_ms *= 3.0;
     }
 }
@@ -76,7 +75,7 @@ async fn try_spread(
     let (store, load) = (&*world.store, bench.load());
     let tally = Arc::new(Tally::default());
     let runner = bench.site.runner(world, &bench.plan.handler, Some(tally.clone())).await?;
-    // By the store's clock.
+    // The first due time, by the store's clock.
     let first_ms = store.counts_of(Counted::None).await?.now_ms as f64 + lead_ms;
     let began = monotonic();
     load.bulk(store, jobs, |number| Due::At((first_ms + number as f64 * apart_ms) as u64)).await?;
@@ -89,7 +88,7 @@ async fn try_spread(
         if tally.count() >= jobs {
             return Ok(true);
         }
-        // Nobody asks the store while it has better things to do.
+        // Polls the tally and not the store, so that the wait adds no load to the store.
         tokio::time::sleep(Duration::from_millis(20)).await;
         Ok(false)
     })

@@ -1,4 +1,4 @@
-//! Puts jobs into a store: one at a time, by many callers at once, and in bulk.
+//! The load generator: enqueues jobs one at a time, from concurrent callers, at a constant rate, or in bulk.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use crate::queue::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Store, StoreError};
 
 /// Callers that enqueue jobs one by one at the same time.
 const CALLERS: usize = 16;
-/// Callers that enqueue batches at the same time: one prepares while the store works for the other.
+/// Concurrent callers in a bulk enqueue: one builds its batch while the store writes the other's.
 const BULK_CALLERS: usize = 2;
 /// Far ahead: 10 days, in milliseconds.
 pub(super) const FAR: Due = Due::In(864_000_000);
 
-/// What is enqueued.
+/// The jobs to enqueue.
 pub(super) struct Load<'a> {
     pub(super) plan: &'a Plan,
     pub(super) kind: &'a Name,
-    /// Whether jobs have ids of the caller, as those of most programs.
+    /// Whether the caller chooses the job ids, as most programs do.
     pub(super) named: bool,
 }
 
-/// How many jobs were taken, and how quickly.
+/// How many jobs were enqueued, and at what rate.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Taken {
     pub(super) jobs: usize,
@@ -36,12 +36,12 @@ pub(super) struct Taken {
 impl Load<'_> {
     fn job(&self, number: usize, due: Due) -> NewJob {
         let payload = self.plan.payloads[number % self.plan.payloads.len()].clone();
-        // As long as that of an order.
+        // As long as a typical order id.
         let id = self.named.then(|| JobId::new(&format!("order-{number:014}")).ok()).flatten();
         NewJob { id, payload, due, ..NewJob::new(self.kind.clone()) }
     }
 
-    /// One caller, a job a call: at most so many jobs, for at most so long.
+    /// Enqueues from one caller, one job per call. Stops after `jobs` jobs, or after `within`.
     pub(super) async fn single(
         &self,
         store: &dyn Store,
@@ -51,7 +51,7 @@ impl Load<'_> {
         self.one_by_one(store, 1, jobs, within).await
     }
 
-    /// 16 callers, a job a call.
+    /// Enqueues from 16 concurrent callers, one job per call.
     pub(super) async fn pipelined(
         &self,
         store: &dyn Store,
@@ -80,7 +80,7 @@ impl Load<'_> {
         Ok(Taken { jobs: next.get(), per_second: next.get() as f64 / began.elapsed().as_secs_f64() })
     }
 
-    /// A job a call, at an even pace, for so many seconds.
+    /// Enqueues one job per call at a constant rate, for `seconds`.
     pub(super) async fn paced(
         &self,
         store: &dyn Store,
@@ -93,7 +93,7 @@ impl Load<'_> {
                 let number = next.replace(next.get() + 1);
                 let at = number as f64 / per_second;
                 if at >= seconds || began.elapsed().as_secs_f64() >= seconds {
-                    // It was not enqueued.
+                    // Time is up: this job is not enqueued, so it doesn't count.
                     next.set(next.get() - 1);
                     return Ok(());
                 }
@@ -106,7 +106,7 @@ impl Load<'_> {
         Ok(Taken { jobs: next.get(), per_second: next.get() as f64 / took })
     }
 
-    /// As many jobs a call as one takes.
+    /// Enqueues in the largest batches that a call allows.
     pub(super) async fn bulk(
         &self,
         store: &dyn Store,

@@ -1,4 +1,4 @@
-//! What figures depend on, beside the store: the machine, and this build.
+//! Reads details of the machine and the build, and the resource use of a process.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::sandbox::{self, Sandbox, SandboxConfig};
 
-/// The machine as the figures' reader should know it.
+/// The machine and the build, as shown in the report.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct MachineOut {
     cores: usize,
@@ -14,11 +14,11 @@ pub(super) struct MachineOut {
     memory_bytes: Option<u64>,
     kernel: Option<String>,
     hourhand: &'static str,
-    /// `release`, or `debug`, of which figures say nothing.
+    /// `release` or `debug`. Figures of a debug build are not representative.
     pub(super) build: &'static str,
-    /// Whether sandboxes come from a pool; `null` when there can be none at all.
+    /// Whether the sandbox uses its instance pool; `null` if no sandbox can be created.
     sandbox_pool: Option<bool>,
-    /// Whether the kernel tells which pages a guest has touched.
+    /// Whether the kernel supports `PAGEMAP_SCAN`, which reports the pages that a guest has touched.
     pagemap_scan: bool,
 }
 
@@ -52,16 +52,16 @@ pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
 
 /// The CPU time of a process, in milliseconds.
 pub(super) fn cpu_ms(pid: u32) -> Option<f64> {
-    // What Linux tells is in hundredths of a second, whatever the kernel counts in.
+    // `/proc` reports CPU time in hundredths of a second, regardless of the kernel's tick rate.
     const TICK_MS: f64 = 10.0;
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name of the program comes before, and may have anything in it.
+    // Skips the program's name, which may contain spaces and parentheses.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(11);
     let ticks: [u64; 2] = [fields.next()?.parse().ok()?, fields.next()?.parse().ok()?];
     Some((ticks[0] + ticks[1]) as f64 * TICK_MS)
 }
 
-/// `1234 kB`, in bytes.
+/// Converts text such as `1234 kB` to bytes.
 fn kib(text: &str) -> Option<u64> {
     text.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1_024)
 }

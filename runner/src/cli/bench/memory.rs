@@ -1,4 +1,4 @@
-//! Memory: of a scheduled job in the store, and of a runner in a process of its own.
+//! Measures memory: of a scheduled job in the store, and of a runner in a child process.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::cli::exit::CliError;
 use crate::clock::monotonic;
 use crate::job::Due;
 
-/// Jobs that run at once, each in memory of its own.
+/// The number of concurrent jobs, each with its own sandbox memory.
 const SLOTS: u32 = 1_000;
-/// What a runner does at its start is over by then.
+/// Time for a runner to finish its startup work.
 const SETTLED: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
@@ -33,12 +33,12 @@ pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     Ok(rounds)
 }
 
-/// Bytes that the store takes more when so many jobs are in it. Others that use the same server count as well.
+/// The growth of the store per scheduled job, in bytes. Other clients of the same server affect the figure.
 async fn scheduled(bench: &Bench) -> Result<Figures, CliError> {
     let jobs = bench.plan.backlog;
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
     let world = bench.site.world()?;
-    // The server may still free what was measured before.
+    // The server may still be freeing memory of the previous measurement.
     world.rest().await?;
     let before = world.used_bytes().await?;
     bench.load().bulk(&*world.store, jobs, |_| FAR).await?;
@@ -65,7 +65,7 @@ async fn worked(bench: &Bench) -> Result<Figures, CliError> {
     Ok(vec![("runner_idle_bytes", idle as f64), ("runner_after_bytes", after as f64)])
 }
 
-/// Resident memory while many jobs run.
+/// Resident memory of a runner while it runs up to `SLOTS` jobs at once.
 pub(super) async fn crowded(bench: &Bench) -> Result<Figures, CliError> {
     let world = bench.site.world()?;
     let handler = Measured::built_in(modules::nap())?;
@@ -74,7 +74,7 @@ pub(super) async fn crowded(bench: &Bench) -> Result<Figures, CliError> {
     load.bulk(&*world.store, SLOTS as usize, |_| Due::NOW).await?;
     let until = monotonic() + Duration::from_millis(4 * modules::NAP_MS);
     let (mut most, mut bytes) = (0, 0);
-    // While as many as ever run.
+    // Samples memory only while the number of running jobs is at its peak so far.
     while most < u64::from(SLOTS) && monotonic() < until {
         let running = counts(&*world.store, &handler.kind).await?.running;
         if running > most {
@@ -85,7 +85,7 @@ pub(super) async fn crowded(bench: &Bench) -> Result<Figures, CliError> {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Claimed they are; a moment later all of them have begun.
+    // The store counts jobs as running once they are claimed. Wait a moment until all of them have started.
     tokio::time::sleep(Duration::from_millis(modules::NAP_MS / 6)).await;
     bytes = bytes.max(runner.resident_bytes()?);
     runner.kill()?;

@@ -1,42 +1,42 @@
-//! Handlers that are built in, as plain WASI commands, so that nothing needs to be built or found to measure a runner.
+//! Built-in handlers for the benchmark. They are plain WASI commands, so a measurement needs no build and no handler file.
 
 /// How long a [`nap`] takes, in milliseconds.
 pub(super) const NAP_MS: u64 = 3_000;
-/// About the size of a handler that is dropped, in bytes.
+/// The approximate size of the `large` module, in bytes.
 const DROPPED_BYTES: usize = 100_000;
 
-/// Types of values, and of blocks without one.
+/// Type codes of WebAssembly: `i32`, and a block without a result.
 const I32: u8 = 0x7f;
 const NO_VALUE: u8 = 0x40;
-/// Where modules import from.
+/// The module name of the imports.
 const WASI: &str = "wasi_snapshot_preview1";
-/// The type of `_start`: no parameter, no result. It is the first of each module.
+/// The type of `_start`: no parameters, no result. It is the first type in each module.
 const START: &[u8] = &[0x60, 0, 0];
 
-/// Draws 16 random bytes and prints them: its result tells each run apart.
+/// A module that prints 16 random bytes, so that each run has a unique result.
 pub(super) fn nonce() -> Vec<u8> {
     let types = [START, &[0x60, 2, I32, I32, 1, I32], &[0x60, 4, I32, I32, I32, I32, 1, I32]];
     let imports = [import("random_get", 1), import("fd_write", 2)];
-    // 16 bytes at 16, and at 0 the list of one buffer that says so.
+    // The random bytes go to address 16. Address 0 holds the iovec that points to them.
     let body = [
         calls(&[16, 16], 0),
-        calls(&[1, 0, 1, 8], 1), // stdout, that list, and how much was written to 8
+        calls(&[1, 0, 1, 8], 1), // stdout, that one iovec, and the written length to address 8
     ];
     module(&types, &imports, &[body.concat()], Some((0, &[16, 0, 0, 0, 16, 0, 0, 0])))
 }
 
-/// Waits for [`NAP_MS`].
+/// A module that sleeps for [`NAP_MS`].
 pub(super) fn nap() -> Vec<u8> {
     let types = [START, &[0x60, 4, I32, I32, I32, I32, 1, I32]];
-    // A subscription to a clock at 0: the monotonic one (1), and the time in nanoseconds.
+    // A clock subscription at address 0: the monotonic clock (id 1), and the timeout in nanoseconds.
     let mut clock = vec![1, 0, 0, 0, 0, 0, 0, 0];
     clock.extend((NAP_MS * 1_000_000).to_le_bytes());
     module(&types, &[import("poll_oneoff", 1)], &[calls(&[0, 64, 1, 128], 0)], Some((16, &clock)))
 }
 
-/// Does nothing, in 100 kB: as much code to compile as a real handler brings.
+/// A module of 100 kB that does nothing. It has as much code to compile as a real handler.
 pub(super) fn large() -> Vec<u8> {
-    // x = x * 3 + its place, over and over, in functions that nobody calls.
+    // Filler in functions that are never called: `x = x * 3 + place`, repeated.
     let mut work = Vec::new();
     for place in 0..12 {
         work.extend([0x20, 0, 0x41, 3, 0x6c, 0x41, place, 0x6a, 0x21, 0]);
@@ -46,14 +46,14 @@ pub(super) fn large() -> Vec<u8> {
     module(&[START, &[0x60, 1, I32, 0]], &[], &bodies, None)
 }
 
-/// The module with something in it that makes it another file, and no other program.
+/// Appends a custom section with `mark`. That changes the module's hash, but not its behaviour.
 pub(super) fn marked(module: &[u8], mark: &str) -> Vec<u8> {
     let mut custom = name("hourhand.bench");
     custom.extend(mark.as_bytes());
     [module, &section(0, &custom)].concat()
 }
 
-/// A module with a page of memory, whose first function is `_start`, and others of the second type.
+/// Encodes a module with one page of memory. Its first function is `_start`; all others have the second type.
 fn module(types: &[&[u8]], imports: &[Vec<u8>], bodies: &[Vec<u8>], data: Option<(u8, &[u8])>) -> Vec<u8> {
     let types: Vec<Vec<u8>> = types.iter().map(|one| one.to_vec()).collect();
     let functions: Vec<Vec<u8>> = (0..bodies.len()).map(|at| vec![u8::from(at > 0)]).collect();
@@ -97,11 +97,11 @@ fn import(function: &str, of_type: u8) -> Vec<u8> {
     [name(WASI), name(function), vec![0, of_type]].concat()
 }
 
-/// A call with these numbers that traps unless it returns 0.
+/// Code that calls `function` with constant arguments, and traps unless the call returns 0.
 fn calls(arguments: &[u8], function: u8) -> Vec<u8> {
     let mut code = Vec::new();
     for argument in arguments {
-        // Signed: a number from 64 on takes two bytes.
+        // `i32.const` takes signed LEB128: a number of 64 or more needs two bytes.
         code.push(0x41);
         code.extend(if *argument < 64 {
             vec![*argument]
@@ -113,7 +113,7 @@ fn calls(arguments: &[u8], function: u8) -> Vec<u8> {
     code
 }
 
-/// An unsigned number, seven bits a byte.
+/// Encodes a number as unsigned LEB128.
 fn number(mut value: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {

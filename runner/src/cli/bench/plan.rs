@@ -1,4 +1,4 @@
-//! What is to be measured, checked before anything is made.
+//! The plan of a benchmark: its arguments, validated before anything is created.
 
 use std::path::Path;
 
@@ -14,11 +14,11 @@ use crate::names::Name;
 
 use super::dice::Dice;
 
-/// The kind of the handlers that are built in.
+/// The kind of the built-in handlers.
 const KIND: &str = "bench";
-/// Payloads that jobs have in turns: making one for each would be a part of what is measured.
+/// The number of payloads that jobs cycle through. Generating one per job would distort the measurement.
 const PAYLOADS: usize = 1_024;
-/// The parts in the order in which they run: the later ones know what the first has measured.
+/// The order in which the parts run. Later parts reuse the throughput that the first has measured.
 const ORDER: [Part; 8] = [
     Part::Throughput,
     Part::Lateness,
@@ -29,25 +29,25 @@ const ORDER: [Part; 8] = [
     Part::Reload,
     Part::Cost,
 ];
-/// Payloads of the jobs by which it is learnt how many this machine can do, in bytes.
+/// The total payload of the jobs that measure this machine's throughput, in bytes.
 const RATE_BYTES: usize = 64 << 20;
-/// Jobs a second for the CPU time of a job.
+/// The rate at which the CPU time of a job is measured, in jobs/s.
 const PACE: f64 = 1_000.0;
 
-/// What is measured, and with what.
+/// The parts to measure, and their parameters.
 pub(super) struct Plan {
     pub(super) parts: Vec<Part>,
     /// Jobs of a round.
     pub(super) jobs: usize,
     pub(super) backlog: usize,
     pub(super) rounds: u32,
-    /// How long throughput runs, in seconds; as long as the jobs take when `None`.
+    /// The duration of the throughput part, in seconds. With `None` it runs until all jobs have completed.
     pub(super) seconds: Option<u32>,
-    /// Jobs a second for the CPU time of a job.
+    /// The rate at which the CPU time of a job is measured, in jobs/s.
     pub(super) pace: f64,
     pub(super) seed: u64,
     pub(super) handler: Measured,
-    /// What jobs carry, in turns.
+    /// The payloads that jobs cycle through.
     pub(super) payloads: Vec<Bytes>,
 }
 
@@ -60,17 +60,17 @@ pub(super) struct Measured {
     pub(super) module: Vec<u8>,
     /// The text of the manifest beside it.
     pub(super) manifest: Option<Vec<u8>>,
-    /// The first 12 hex digits of its hash, as records of runs have them.
+    /// The first 12 hex digits of the module's hash, as in the records of runs.
     pub(super) hash: String,
-    /// Whether it comes with this binary.
+    /// Whether it is built into this binary.
     pub(super) built_in: bool,
 }
 
 impl Plan {
-    /// Checks all that was said. Loads the handler.
+    /// Validates the arguments and loads the handler.
     ///
     /// # Errors
-    /// What was expected and what came.
+    /// When an argument is invalid, or the handler does not load.
     pub(super) async fn new(context: &Context, args: &BenchArgs) -> Result<Self, CliError> {
         let is_wanted = |part: &Part| {
             args.parts.is_empty() || args.parts.contains(part) || args.parts.contains(&Part::All)
@@ -101,15 +101,15 @@ impl Plan {
         })
     }
 
-    /// What a job costs with a payload of so many bytes, while so many come in a second.
+    /// A plan that measures only the cost of a job with `payload` bytes, at `per_second` jobs/s.
     ///
     /// # Errors
-    /// When there is no randomness.
+    /// When the system provides no random bytes.
     pub(super) fn of_cost(payload: u32, per_second: f64) -> Result<Self, CliError> {
         let seed = drawn()?;
         Ok(Self {
             parts: vec![Part::Cost],
-            // To learn how many this machine can do.
+            // These jobs measure this machine's throughput.
             jobs: (RATE_BYTES / payload.max(1) as usize).clamp(500, 50_000),
             backlog: 0,
             rounds: 1,
@@ -148,7 +148,7 @@ impl Measured {
         })
     }
 
-    /// One that comes with this binary.
+    /// Wraps a built-in module.
     pub(super) fn built_in(module: Vec<u8>) -> Result<Self, CliError> {
         let kind = Name::new(KIND).map_err(|error| CliError::failed(error.to_string()))?;
         let hash = crate::handlers::sha256_of(&module).chars().take(12).collect();
@@ -156,7 +156,7 @@ impl Measured {
     }
 }
 
-/// A seed that nobody has chosen. Short, to be typed again.
+/// A random seed. It has only 32 bits, so that it is easy to retype.
 fn drawn() -> Result<u64, CliError> {
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes)
@@ -164,7 +164,7 @@ fn drawn() -> Result<u64, CliError> {
     Ok(u32::from_le_bytes(bytes).into())
 }
 
-/// JSON of exactly so many bytes.
+/// Generates JSON payloads of exactly `bytes` bytes each.
 fn payloads(dice: &mut Dice, bytes: usize) -> Vec<Bytes> {
     let one = |n: usize| {
         let mut text = format!(r#"{{"n":{n},"text":""#);
@@ -173,7 +173,7 @@ fn payloads(dice: &mut Dice, bytes: usize) -> Vec<Bytes> {
         }
         Bytes::from(text + "\"}")
     };
-    // Large ones are fewer: together they have at most 16 MiB.
+    // Fewer payloads if they are large: at most 16 MiB in total.
     let count = PAYLOADS.min((16 << 20) / bytes.max(1)).max(1);
     (0..count).map(one).collect()
 }

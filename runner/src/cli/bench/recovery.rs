@@ -1,4 +1,6 @@
-//! From the kill of a runner to the second run of its jobs on another machine's: a state directory of its own makes it one.
+//! Measures the time from killing a runner until a second runner reruns its jobs.
+//!
+//! The second runner has its own state directory, so it behaves like a runner on another machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +18,9 @@ use crate::clock::monotonic;
 use crate::handlers::Registry;
 use crate::job::Due;
 
-/// Jobs that run when their runner is killed, unless it has fewer slots.
+/// The number of running jobs when the runner is killed, unless it has fewer slots.
 const JOBS: u32 = 64;
-/// How long the other may take beyond the lease and the jobs themselves.
+/// How long the second runner may take, in addition to the lease and the run time of the jobs.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
@@ -36,7 +38,7 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
     let world = bench.site.world()?;
     let jobs = JOBS.min(bench.site.concurrency());
     let first = ChildRunner::start(bench, &world, handler, bench.site.concurrency()).await?;
-    // The second has nothing to run until the first has all.
+    // The second runner gets the handler only after the first has claimed all jobs.
     let tally = Arc::new(Tally::default());
     let settings = bench.site.runner_settings(&world, None)?;
     let folder = settings.handlers.clone();
@@ -66,7 +68,7 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
     })
     .await?;
     let (begun, runs) = (tally.begun(), tally.runs());
-    // It goes with its runner, before its directory does.
+    // The registry must end with its runner, before its directory is deleted.
     drop(registry);
     second.end().await?;
     bench.site.end(world).await?;
@@ -82,7 +84,7 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
     ])
 }
 
-/// Waits until a runner serves what was put into its directory.
+/// Waits until a runner serves the handler that was placed in its directory.
 async fn serves(registry: &Registry, handler: &Measured) -> Result<(), CliError> {
     until("the handler does not load", PATIENCE, async || {
         Ok(registry.snapshot().handlers.contains_key(&handler.kind))

@@ -1,4 +1,4 @@
-//! From the drop of a new handler to the end of its first job, which waits for it.
+//! Measures the time from installing a new handler until a job that was waiting for it has completed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use crate::cli::own_runner::OwnRunner;
 use crate::clock::monotonic;
 use crate::job::Due;
 
-/// Drops of a round.
+/// How many times a handler is installed in each round.
 const DROPS: u32 = 3;
-/// How long each may take.
+/// The timeout for loading or unloading a handler.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
@@ -34,7 +34,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     for drop in 0..bench.plan.rounds * DROPS {
         bench.say("reload", drop / DROPS, "a new file");
         load.bulk(store, 1, |_| Due::NOW).await?;
-        // Another file each time, so that nothing is known of it.
+        // A different hash each time, so that no cache has the module.
         let module = modules::marked(&handler.module, &format!("{} {drop}", bench.plan.seed));
         let bytes = module.len();
         let new = Measured { module, ..handler.clone() };
@@ -61,7 +61,7 @@ pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
             bench.round_over();
         }
     }
-    // It goes with its runner, before its directory does.
+    // The registry must end with its runner, before its directory is deleted.
     drop(registry);
     runner.end().await?;
     bench.site.end(world).await?;

@@ -1,4 +1,4 @@
-//! The answer: figures with what they depend on.
+//! Prints the benchmark's report: the figures, and the machine, store and settings that they depend on.
 
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -14,10 +14,10 @@ use crate::cli::table::Table;
 use crate::queue::examination::{self, Facts};
 use crate::queue::sqlite::Durability;
 
-/// What figures of such a build are worth.
+/// The warning under the figures of a debug build.
 pub(in crate::cli) const DEBUG_BUILD: &str =
     "this is a debug build: its figures say nothing of a release build";
-/// Facts of a store that figures depend on.
+/// The properties of a store that affect the figures.
 const STORE_FACTS: [&str; 10] = [
     "version",
     "persistence",
@@ -31,7 +31,7 @@ const STORE_FACTS: [&str; 10] = [
     "round_trip_median_ms",
 ];
 
-/// What was measured with.
+/// The settings of the run.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Settings {
     seed: u64,
@@ -66,7 +66,7 @@ impl Settings {
     }
 }
 
-/// The word for a part, as it is typed.
+/// The name of a part on the command line.
 pub(super) fn word(part: Part) -> &'static str {
     match part {
         Part::Throughput => "throughput",
@@ -81,7 +81,7 @@ pub(super) fn word(part: Part) -> &'static str {
     }
 }
 
-/// Prints what was measured.
+/// Prints the report.
 pub(super) fn print(
     out: &mut Out,
     settings: &Settings,
@@ -121,7 +121,7 @@ pub(super) fn print(
     }
 }
 
-/// All of it, with one object a part.
+/// The whole report as JSON, with one object for each part.
 struct Answer<'a> {
     settings: &'a Settings,
     machine: &'a MachineOut,
@@ -146,7 +146,7 @@ impl Serialize for Answer<'_> {
     }
 }
 
-/// The medians by name, how far the rounds were apart, and how many there were.
+/// Serialises the medians by name, then the minimums, the maximums and the number of samples.
 impl Serialize for Measurement {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
@@ -169,7 +169,7 @@ impl Serialize for Named<'_> {
     }
 }
 
-/// To three places; what is whole is written so.
+/// A JSON number, rounded to three decimals. Whole numbers are written as integers.
 pub(in crate::cli) fn number(value: f64) -> Value {
     let rounded = (value * 1_000.0).round() / 1_000.0;
     if rounded.fract() == 0.0 { json!(rounded as i64) } else { json!(rounded) }
@@ -192,7 +192,7 @@ fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Tabl
             Value::Bool(on) => if on { "on" } else { "off" }.to_owned(),
             Value::String(text) if text.is_empty() => "none".to_owned(),
             Value::String(text) => text,
-            // To be typed again.
+            // No thousands separators, so that the seed can be passed to `--seed`.
             Value::Number(number) if name == "seed" => number.to_string(),
             Value::Number(number) => figures::shown(&name, number.as_f64().unwrap_or_default()),
             other => other.to_string(),
@@ -222,7 +222,7 @@ fn budget_table(judged: &[Judged]) -> Table {
     table
 }
 
-/// Only an embedded store has a durability.
+/// The type of the store. Only an embedded store reports a durability.
 fn store_of(facts: &Facts) -> On {
     match facts.get("durability") {
         Some(examination::Value::Text(text)) => On::Sqlite(text.parse::<Durability>().unwrap_or_default()),

@@ -1,5 +1,5 @@
-//! Where measurements take place: namespaces, or files, of their own on the store that the settings name, and a directory. All of
-//! it goes at the end.
+//! The benchmark's temporary resources: a directory, and namespaces on the configured Redis or files beside the embedded store.
+//! All of them are deleted at the end.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -27,27 +27,27 @@ use crate::setup;
 
 /// How long jobs may take to end once their runner stops.
 const GRACE: Duration = Duration::from_secs(1);
-/// How long a store that is away is asked to delete what was made.
+/// How long the deletion of a namespace is retried while the store is unavailable.
 const ERASE_WITHIN: Duration = Duration::from_secs(10);
-/// How long the server and the disk may take to have done with what was written.
+/// The longest wait for the server to finish its background work.
 const REST_WITHIN: Duration = Duration::from_secs(60);
-/// What a job takes beside its payload, roughly and rather too much, in bytes.
+/// A generous estimate of a job's size in the store without its payload, in bytes.
 const JOB_BYTES: u64 = 500;
 
-/// The place of a whole run.
+/// The temporary resources of one run of the benchmark.
 pub(super) struct Site {
     settings: RunSettings,
-    /// What names of namespaces begin with.
+    /// The prefix of the namespaces.
     prefix: String,
     folder: TempDir,
     worlds: Cell<u32>,
-    /// Namespaces of a Redis that are not deleted yet.
+    /// Redis namespaces that are not deleted yet.
     made: RefCell<Vec<(Name, RedisStore)>>,
-    /// How the store was when it all began.
+    /// The properties of the store at the start of the run.
     pub(super) facts: Facts,
 }
 
-/// A store that holds nothing but what one measurement puts into it.
+/// An isolated store for one measurement: a separate namespace or file.
 pub(super) struct World {
     pub(super) store: Arc<dyn Store>,
     pub(super) settings: StoreSettings,
@@ -57,14 +57,14 @@ pub(super) struct World {
 }
 
 impl Site {
-    /// Says what will be used, and sees that the store is there.
+    /// Prints which namespaces or directory it will use, and checks that the store is available.
     pub(super) async fn new(context: &Context, plan: &Plan) -> Result<Self, CliError> {
         let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
         settings.name = format!("{} (bench)", context.machine.runner_name());
         settings.kinds = None;
         settings.queues = None;
         settings.grace = GRACE;
-        // What waits in the operator's spool is not for a namespace that goes.
+        // Jobs in the operator's spool must not be drained into a temporary namespace.
         settings.spool.drained = false;
         if plan.handler.built_in {
             settings.operator = OperatorSettings::default();
@@ -96,7 +96,7 @@ impl Site {
 
     async fn look(&self) -> Result<Facts, CliError> {
         let world = self.world()?;
-        // Nothing is made of a store that does not answer, and so nothing is left of it.
+        // Nothing was written to a store that does not answer, so there is nothing to clean up.
         if let Err(error) = world.store.counts().await {
             self.made.take();
             return Err(error.into());
@@ -106,7 +106,7 @@ impl Site {
         Ok(facts)
     }
 
-    /// A store without anything in it.
+    /// Creates an empty store.
     pub(super) fn world(&self) -> Result<World, CliError> {
         let number = self.worlds.get() + 1;
         self.worlds.set(number);
@@ -135,7 +135,7 @@ impl Site {
         Ok(World { store, settings, dir, redis, runners: Cell::new(0) })
     }
 
-    /// Deletes a world, of which no runner is left.
+    /// Deletes a world. Its runners must have ended.
     pub(super) async fn end(&self, world: World) -> Result<(), CliError> {
         let World { store, settings, dir, redis, .. } = world;
         drop(store);
@@ -147,7 +147,7 @@ impl Site {
             .map_err(|error| CliError::failed(format!("cannot delete {}: {error}", dir.display())))
     }
 
-    /// Deletes all that is left. No runner may be.
+    /// Deletes all remaining namespaces and the directory. All runners must have ended.
     pub(super) async fn clear(self) -> Result<(), CliError> {
         let mut left = Vec::new();
         for (name, redis) in self.made.take() {
@@ -162,7 +162,7 @@ impl Site {
         if left.is_empty() { Ok(()) } else { Err(CliError::failed(left.join("\n"))) }
     }
 
-    /// Refuses what the store may have no room for: others may work on it.
+    /// Rejects a load that would take more than half of the store's free space, as other programs may use the store.
     pub(super) fn check_room(&self, jobs: usize, payload_bytes: usize) -> Result<(), CliError> {
         let needed = jobs as u64 * (payload_bytes as u64 + JOB_BYTES);
         let free = ["free_memory_bytes", "disk_free_bytes"].into_iter().find_map(|name| {
@@ -180,7 +180,7 @@ impl Site {
         }
     }
 
-    /// Settings of a runner in this world, with directories of its own; this handler is in its directory, if there is one.
+    /// Settings for a new runner in `world`, with its own directories. Installs `handler`, if given, in its handlers directory.
     pub(super) fn runner_settings(
         &self,
         world: &World,
@@ -204,7 +204,7 @@ impl Site {
         Ok(settings)
     }
 
-    /// A runner of this process, which serves the handler.
+    /// Starts a runner in this process, and waits until it serves the handler.
     pub(super) async fn runner(
         &self,
         world: &World,
@@ -215,7 +215,7 @@ impl Site {
         let mut runner = OwnRunner::start("the measurement", settings, Some(&handler.kind), onlooker)?;
         match runner.ready().await {
             Ok(_) => Ok(runner),
-            // Its end tells why it did not serve, if it was not the handler.
+            // The runner's own error, if any, explains the failure. Otherwise the handler did not load.
             Err(fault) => Err(runner.end().await.err().unwrap_or(fault)),
         }
     }
@@ -225,14 +225,14 @@ impl Site {
         self.settings.concurrency
     }
 
-    /// For how long a runner is waited for that does not answer, in milliseconds.
+    /// The lease, in milliseconds: how long a runner may miss heartbeats before it counts as lost.
     pub(super) fn lease_ms(&self) -> u64 {
         self.settings.lease.as_millis() as u64
     }
 }
 
 impl World {
-    /// Bytes that the store takes.
+    /// The memory or disk space that the store uses, in bytes.
     pub(super) async fn used_bytes(&self) -> Result<u64, CliError> {
         if let Some(redis) = &self.redis {
             redis.forget_answers().await?;
@@ -255,7 +255,7 @@ impl World {
         })
     }
 
-    /// Waits until the server is at rest and the disk has what was written: the load is no part of what is measured after it.
+    /// Waits until the server is idle and the disk is synced, so that earlier writes don't affect the next measurement.
     pub(super) async fn rest(&self) -> Result<(), CliError> {
         let until = monotonic() + REST_WITHIN;
         if let Some(redis) = &self.redis {
@@ -263,16 +263,16 @@ impl World {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
-        // Where there is no such program, the disk may still have something to do.
+        // Best effort: without a `sync` program, disk writes may still be pending.
         let _ = tokio::task::spawn_blocking(|| std::process::Command::new("sync").status()).await;
         Ok(())
     }
 }
 
-/// Puts a handler into a handlers directory, in one step.
+/// Installs a handler in a handlers directory. Each file appears atomically, by a rename.
 pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), CliError> {
     let files = [(Some(&handler.module), "wasm"), (handler.manifest.as_ref(), "toml")];
-    // The manifest first: a module is loaded with what lies beside it.
+    // The manifest first: a module is loaded with the manifest that is beside it at that moment.
     for (content, extension) in files.into_iter().rev() {
         let Some(content) = content else { continue };
         let staged = folder.join(".staged");
@@ -283,7 +283,7 @@ pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Beside the file of an embedded store, so that it is the same disk that is measured.
+/// Creates the temporary directory. For an embedded store it is beside the store's file, so that the same disk is measured.
 fn folder(url: &StoreUrl) -> Result<TempDir, CliError> {
     let mut builder = tempfile::Builder::new();
     let folder = match url.file() {

@@ -1,4 +1,4 @@
-//! Looks on while jobs run, and waits for them.
+//! Records the runs of a benchmark's jobs, and waits for them to complete.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -16,17 +16,17 @@ use crate::queue::{ClaimedJob, ListQuery, QueueCounts, Settlement, Store};
 use crate::runner::RunnerEvents;
 use crate::sandbox::JobLog;
 
-/// How often the store is looked at: the time that it takes is the store's, too.
+/// The interval for polling the store. Each poll takes some of the store's time.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// The same when little is left.
+/// The polling interval when few jobs are left.
 const LOOK_SOON: Duration = Duration::from_millis(2);
-/// Nothing moved for so long: something is wrong.
+/// If no job completes for this long, the measurement fails.
 const STANDSTILL: Duration = Duration::from_secs(60);
 
-/// Pages of a list in which one that failed is looked for.
+/// Most pages of the job list that are searched for a failed job.
 const PAGES: usize = 100;
 
-/// What was seen of each run.
+/// Records the start and the end of each run.
 #[derive(Debug, Default)]
 pub(super) struct Tally(Mutex<Seen>);
 
@@ -36,14 +36,14 @@ struct Seen {
     ended: Vec<Run>,
 }
 
-/// A run that is over.
+/// A finished run.
 #[derive(Debug, Clone)]
 pub(super) struct Run {
-    /// Which job.
+    /// The job's record number.
     pub(super) record: u64,
-    /// When it was over.
+    /// When the run ended.
     pub(super) at: Monotonic,
-    /// From its due time to its start, in microseconds.
+    /// Start delay, in microseconds.
     pub(super) lateness_us: u64,
     /// What it returned; `None` when it did not complete.
     pub(super) result: Option<Bytes>,
@@ -75,17 +75,17 @@ impl Tally {
         self.0.lock().begun.clone()
     }
 
-    /// The runs that are over.
+    /// The finished runs.
     pub(super) fn runs(&self) -> Vec<Run> {
         self.0.lock().ended.clone()
     }
 
-    /// How many that are.
+    /// The number of finished runs.
     pub(super) fn count(&self) -> usize {
         self.0.lock().ended.len()
     }
 
-    /// How late each of them started, sorted, in milliseconds.
+    /// The start delays of the finished runs in milliseconds, sorted.
     pub(super) fn lateness_ms(&self) -> Vec<f64> {
         let mut late: Vec<f64> =
             self.0.lock().ended.iter().map(|run| run.lateness_us as f64 / 1_000.0).collect();
@@ -94,7 +94,7 @@ impl Tally {
     }
 }
 
-/// Counts runs, and costs them next to nothing: counts of the store are a part of its work, and grow with what waits.
+/// Counts runs in memory, at almost no cost. Polling the store's counts adds load, which grows with the number of waiting jobs.
 #[derive(Debug, Default)]
 pub(super) struct Counter {
     completed: AtomicUsize,
@@ -116,8 +116,8 @@ impl RunnerEvents for Counter {
 }
 
 impl Counter {
-    /// Waits until so many jobs of the queue have run, or until then; and for the store to have them. How many it has, with those that
-    /// had completed before.
+    /// Waits until `jobs` jobs of the queue have run and the store has recorded them, or until the deadline `until`.
+    /// Returns the store's count of completed jobs, which includes the `before` earlier ones.
     ///
     /// # Errors
     /// As [`completed`].
@@ -153,10 +153,10 @@ pub(super) async fn counts(store: &dyn Store, queue: &Name) -> Result<QueueCount
     Ok(found.unwrap_or_else(|| QueueCounts::none(queue.clone())))
 }
 
-/// Waits until so many jobs of the queue have completed, or until then: how many have.
+/// Waits until `jobs` jobs of the queue have completed, or until the deadline `until`. Returns how many have completed.
 ///
 /// # Errors
-/// When one fails, or nothing moves.
+/// When a job fails, or none completes for `STANDSTILL`.
 pub(super) async fn completed(
     store: &dyn Store,
     queue: &Name,
@@ -183,7 +183,7 @@ pub(super) async fn completed(
                 STANDSTILL.as_secs()
             )));
         }
-        // The last look should be close to the last end.
+        // Polls faster near the end, so that the last completion is timed precisely.
         let soon = jobs - done <= 2 * step.max(50);
         tokio::time::sleep(if soon { LOOK_SOON } else { LOOK_EVERY }).await;
     }
@@ -199,7 +199,7 @@ async fn failure(store: &dyn Store, queue: &Name) -> CliError {
     ))
 }
 
-/// The error of one that failed, if it is found soon.
+/// The error of a failed job, if the first `PAGES` pages of the list have one.
 async fn first_error(store: &dyn Store, queue: &Name) -> Option<Failure> {
     let mut query = ListQuery {
         queue: Some(queue.clone()),
@@ -217,10 +217,10 @@ async fn first_error(store: &dyn Store, queue: &Name) -> Option<Failure> {
     None
 }
 
-/// Waits until something is so.
+/// Polls until the condition `so` is true.
 ///
 /// # Errors
-/// When it is not within a while; what it is, is said.
+/// When the condition fails, or is still false after `within`. `what` begins the timeout's message.
 pub(super) async fn until(
     what: &str,
     within: Duration,

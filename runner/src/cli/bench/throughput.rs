@@ -1,4 +1,4 @@
-//! Jobs a second: taken by the store, and then claimed, run in a fresh sandbox each, and settled.
+//! Measures jobs/s: first of enqueueing, then of claiming, running (each job in a fresh sandbox) and settling.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use crate::cli::output::note;
 use crate::clock::monotonic;
 use crate::job::Due;
 
-/// How long jobs are enqueued one by one: on a slow disk each of them may take milliseconds.
+/// The time limit for enqueueing jobs one by one: on a slow disk each call may take milliseconds.
 const ONE_BY_ONE: Duration = Duration::from_secs(2);
-/// So much more jobs than are expected to run wait when it goes by time.
+/// With `--seconds`, the number of enqueued jobs is this multiple of the number that is expected to run.
 const MORE: f64 = 1.5;
 
-/// What a drain came to.
+/// How many jobs a drain completed, and how long it took.
 pub(super) struct Drained {
     pub(super) jobs: usize,
     pub(super) seconds: f64,
@@ -51,7 +51,7 @@ async fn one(bench: &Bench, round: u32) -> Result<Figures, CliError> {
     let all = within.map_or(jobs, |(_, needed)| needed.max(jobs));
     bench.site.check_room(all, bench.plan.payload_bytes())?;
     let (world, load) = (bench.site.world()?, bench.load());
-    // What is enqueued by all ways waits, and runs then.
+    // The queue is paused during all enqueue measurements. Its jobs run afterwards.
     world.store.pause(load.kind).await?;
     say("enqueues");
     let single = load.single(&*world.store, jobs / 10, ONE_BY_ONE).await?;
@@ -79,7 +79,7 @@ async fn one(bench: &Bench, round: u32) -> Result<Figures, CliError> {
     ])
 }
 
-/// Jobs a second on this machine: what was measured last, or is measured now.
+/// This machine's throughput in jobs/s: the last measured value, or a new measurement if there is none.
 pub(super) async fn rate(bench: &Bench) -> Result<f64, CliError> {
     if let Some(rate) = bench.rate.get() {
         return Ok(rate);
@@ -94,8 +94,8 @@ pub(super) async fn rate(bench: &Bench) -> Result<f64, CliError> {
     Ok(drained.per_second())
 }
 
-/// Lets a runner have so many jobs that wait in a paused queue, all of them or for so many seconds: from the moment at which it
-/// may claim.
+/// Starts a runner, resumes the paused queue, and waits until `jobs` jobs have completed or `seconds` have passed.
+/// The timing starts at the resume.
 pub(super) async fn drain(
     bench: &Bench,
     world: &World,

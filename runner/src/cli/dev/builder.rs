@@ -23,9 +23,9 @@ struct Watched {
     dirty: bool,
     /// When to build again for files that change with every build.
     again_at: Option<Monotonic>,
-    /// Whether the user was told that it has too many files.
+    /// Whether the note about too many files was printed.
     cut_reported: bool,
-    /// Files that change with every build and were reported.
+    /// Files that change with every build and were already reported.
     named: BTreeSet<PathBuf>,
 }
 
@@ -34,7 +34,7 @@ struct Watched {
 pub(super) struct Said(Arc<Mutex<Option<Monotonic>>>);
 
 impl Said {
-    /// Now.
+    /// Records that there was output just now.
     pub(super) fn now(&self) {
         *self.0.lock() = Some(clock::monotonic());
     }
@@ -60,7 +60,7 @@ impl Watched {
             Next::Build => self.dirty = true,
             Next::BuildIn(pause, files) => {
                 self.again_at = Some(clock::monotonic() + pause);
-                // Reported once, as the output may go to that very file.
+                // Each file is reported only once, as the output may be redirected to that file.
                 let new: Vec<PathBuf> =
                     files.into_iter().filter(|file| self.named.insert(file.clone())).collect();
                 if !new.is_empty() {

@@ -175,7 +175,7 @@ impl<'a> Screen<'a> {
             return;
         }
         let text = run.begun.log.text();
-        // The middle of a long log is cut: print all that is left once more.
+        // The log was truncated in the middle, so the offset is invalid: print it again from the start.
         if !text.is_char_boundary(run.shown) || text.len() < run.shown {
             run.shown = 0;
         }

@@ -1,8 +1,8 @@
 //! Decides from changed files whether to build a project again.
 //!
 //! A file that is saved during a build needs another build. But builds also write files among the sources, and a
-//! changed file does not show who wrote it. So if a file changes with every build, the pauses before new builds grow.
-//! They end when it changes while no build runs.
+//! changed file does not show who wrote it. So if a file changes with every build, new builds back off exponentially.
+//! The backoff ends when the file changes while no build runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,8 +17,8 @@ use files::Files;
 
 /// A file that changes this soon after a build may have been written by the build, or may be the log of this command.
 const ECHO: Duration = Duration::from_secs(1);
-/// How many builds in a row start without a pause for a file that changes with each: the first number if the modules
-/// stay the same, the second if they change.
+/// How many builds in a row start without backoff for a file that changes with each build. The first number applies
+/// if the modules stay the same, the second if they change.
 const AT_ONCE: [u32; 2] = [1, 8];
 /// How many builds in a row start for a file that was rewritten with the same contents. A user may have changed it and
 /// changed it back.
@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 #[derive(Debug)]
 pub(super) struct Sources {
     files: Files,
-    /// Files that changed with builds, and the number of builds in a row.
+    /// Files that changed during or right after builds, each with the number of such builds in a row.
     suspects: BTreeMap<PathBuf, u32>,
     /// Files that changed right after the last build.
     echoes: BTreeSet<PathBuf>,
@@ -64,7 +64,7 @@ pub(super) enum Next {
 }
 
 impl Sources {
-    /// Knows no files yet: the first look finds all.
+    /// Starts with no known files: the first scan reports all files as changed.
     pub(super) fn new(root: PathBuf) -> Self {
         Self {
             files: Files::new(root),
@@ -121,7 +121,7 @@ impl Sources {
         }
     }
 
-    /// What to do about files that have changed with a build.
+    /// Counts one more build for each changed file, and decides whether to build now or after a backoff.
     fn suspect(&mut self, changed: Vec<PathBuf>) -> Next {
         let mut fewest = u32::MAX;
         for path in &changed {
@@ -178,7 +178,7 @@ mod tests {
             fs::write(path, text).expect("a file");
         }
 
-        /// Looks long after the last build.
+        /// Scans for changes long after the last build.
         fn look(&mut self) -> Next {
             self.now += Duration::from_secs(60);
             self.sources.look(self.now, None)
@@ -264,11 +264,11 @@ mod tests {
                 })
                 .collect();
             assert_eq!(pauses, expected);
-            // Another file is somebody's save.
+            // A change in another file is the user's edit.
             project.write("stamp.txt", "more");
             project.write("src/lib.rs", "1");
             assert_eq!(project.built(false, changed), Next::Build);
-            // One that changes while nothing is built is a person's.
+            // So is a change while no build runs.
             project.write("stamp.txt", "by hand");
             assert_eq!(project.look(), Next::Build);
             project.write("stamp.txt", "once more");
@@ -301,8 +301,8 @@ mod tests {
         assert_eq!(project.built(false, true), Next::Build);
         project.write("src/lib.rs", "0");
         assert_eq!(project.built(false, true), Next::Build, "twice");
-        // A tool that writes it as it is each time does not set off one build after the other, whatever else is built
-        // meanwhile.
+        // A tool that rewrites the file unchanged in every build causes no endless rebuilds, even if other projects are built
+        // in between.
         let other = LastBuild { ended_at: project.now, failed: false, changed: true };
         for _ in 0..3 {
             assert_eq!(project.sources.look_after_build(other, false), Next::Rest);

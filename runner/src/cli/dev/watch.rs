@@ -1,4 +1,4 @@
-//! Waits until files of the projects may have changed: for events of the file system, or for a time without them.
+//! Waits until files of the projects may have changed: for file system events, with polling as a fallback.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,13 +9,13 @@ use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
 
 use crate::handlers::watch::may_be_change;
 
-/// How long it must be quiet after an event, as editors write a file in several steps.
+/// Debounce time after an event, as editors write a file in several steps.
 const QUIET: Duration = Duration::from_millis(40);
-/// How long to wait for quiet at most.
+/// The longest debounce.
 const QUIET_MAX: Duration = Duration::from_millis(500);
-/// The pause between two looks at files without events, and between checks for a stop.
+/// The polling interval: for scans of files without events, and for checks for a stop.
 const POLL: Duration = Duration::from_millis(500);
-/// After this many pauses without events, all files are looked at: a replaced directory sends no events.
+/// After this many intervals without events, all files are scanned: a replaced directory sends no events.
 const POLLS_MAX: u32 = 4;
 
 /// Watches the directories with sources.
@@ -25,7 +25,7 @@ pub(super) struct Watch {
     watched: BTreeSet<PathBuf>,
     /// Why a directory could not be watched.
     trouble: Option<String>,
-    /// Pauses in a row without events.
+    /// Polling intervals in a row without events.
     quiet: u32,
 }
 

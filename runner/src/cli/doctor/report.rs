@@ -39,13 +39,13 @@ fn print_finding(out: &mut Out, finding: &Finding) {
     let grade = if *severity == Severity::Warning { "warning: " } else { "" };
     let done = repaired.as_ref().map(|done| format!(" ({})", plain(done))).unwrap_or_default();
     out.line(&format!("{grade}{check}: {}: {}{done}", plain(place), plain(message)));
-    // The fix for damage is printed once for all, and no fix is repeated that the message contains.
+    // Skips the fix if it is the common repair hint, which is printed once, or if the message already contains it.
     if let Some(fix) = fix.as_ref().filter(|fix| *fix != REPAIR && !message.contains(fix.as_str())) {
         out.line(&format!("  fix: {}", plain(fix)));
     }
 }
 
-/// A fact with its unit at the value.
+/// Formats a fact as label and value. The unit moves from the name to the value.
 fn shown(name: &str, value: &Value) -> (String, String) {
     let unit = ["_bytes", "_ms", "_s"].into_iter().find(|unit| name.ends_with(unit));
     let text = match (value, unit) {

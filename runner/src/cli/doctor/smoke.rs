@@ -1,7 +1,7 @@
-//! `doctor --smoke`: a real job, due in a second, from the enqueue to the outcome in the store.
+//! `doctor --smoke`: enqueues a real job that is due in a second, and follows it until the store has its outcome.
 //!
-//! Without a kind it runs on a runner of the doctor's own ([`own`]), with a kind on whoever serves that. However it ends, the
-//! job does not stay: it is cancelled where it has not ended, and deleted.
+//! Without a kind, the job runs on the doctor's own runner ([`own`]). With a kind, it runs on any live runner that serves the kind.
+//! Afterwards the job is always deleted, and cancelled first if it has not ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,25 +24,25 @@ use crate::wire::stats_out::is_lane_served;
 
 mod own;
 
-/// The kind, and the queue, of jobs for a runner of the doctor's own.
+/// The kind and queue of jobs for the doctor's own runner.
 const OWN_KIND: &str = "hourhand_smoke";
-/// A job falls due so long after its enqueue.
+/// The delay of the smoke job.
 const DUE_IN: Duration = Duration::from_secs(1);
-/// A job that starts later than this is worth a word, in milliseconds.
+/// A start delay above this causes a warning, in milliseconds.
 const LATE_MS: f64 = 1_000.0;
-/// How often the job is looked at.
+/// How often the job is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How long a runner may take to give up a job that is taken back, and a store to come back.
+/// How long the removal of the job is retried: its runner may still be stopping it, or the store may be unavailable.
 const TAKE_BACK_MAX: Duration = Duration::from_secs(5);
-/// Jobs that an earlier doctor has left behind are older than this, in milliseconds.
+/// Smoke jobs older than this were left behind by an earlier doctor, in milliseconds.
 const LEFT_BEHIND_MS: u64 = 120_000;
 
-/// What became of the job.
+/// The result of the smoke job.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct SmokeOut {
     pub(super) kind: Name,
     pub(super) id: String,
-    /// Its state in the end; `null` when it did not end in time.
+    /// Its final state; `null` if it did not end in time.
     pub(super) state: Option<State>,
     pub(super) runner: Option<String>,
     pub(super) handler: Option<String>,
@@ -52,11 +52,11 @@ pub(super) struct SmokeOut {
     pub(super) duration_ms: Option<f64>,
     /// From its due time until its outcome was read from the store.
     pub(super) settled_ms: Option<f64>,
-    /// From the enqueue until then, or until the wait was given up.
+    /// From the enqueue until its outcome was read, or until the wait ended without one.
     pub(super) total_ms: f64,
 }
 
-/// Runs a job of this kind, or one of the doctor's own; what it brought.
+/// Runs a smoke job of `kind`, or on the doctor's own runner without a kind. Returns its result and the findings.
 pub(super) async fn run(
     context: &Context,
     store: &Arc<dyn Store>,
@@ -81,9 +81,9 @@ pub(super) async fn run(
         forget_left_behind(&**store, &kind).await;
         return match (smoked, ended) {
             (Ok(smoked), Ok(())) => Ok(smoked),
-            // Its end tells why it did not serve.
+            // The runner's own error explains why it did not serve.
             (Err(_), Err(end)) if !served => Err(end),
-            // What is left of the job is in it.
+            // This error reports whether the job was left in the store.
             (Err(fault), _) => Err(fault),
             (Ok((_, found)), Err(mut end)) => {
                 for finding in &found {
@@ -99,7 +99,7 @@ pub(super) async fn run(
     smoke(context, &**store, kind, within, &mut stop).await
 }
 
-/// Why no job of this kind would run now.
+/// A finding if no job of this kind would run now: no live runner serves it, or its queue is paused.
 async fn obstacle(store: &dyn Store, kind: &Name) -> Result<Option<Finding>, StoreError> {
     let (sessions, counts) = (store.sessions().await?, store.counts_of(Counted::One(kind)).await?);
     if !is_lane_served(kind, kind, &sessions, counts.now_ms) {
@@ -123,7 +123,7 @@ async fn smoke(
     within: Duration,
     stop: &mut Stop,
 ) -> Result<(Option<SmokeOut>, Vec<Finding>), CliError> {
-    // Known before it is sent: it can be taken back though the answer is lost.
+    // The id is chosen before the enqueue, so that the job can be removed even if the reply is lost.
     let id = unique_id("smoke-")?;
     let place = JobRef { queue: kind.clone(), id };
     let job = NewJob {
@@ -145,7 +145,7 @@ async fn smoke(
     };
     let seen = monotonic();
     let ms_of = |us: u64| us as f64 / 1_000.0;
-    // The due time is by the store's clock, which was read before its answer to the enqueue came.
+    // A lower bound for `settled_ms`. The store read its clock before it replied, so the real due time is earlier than `due`.
     let ran_ms = view
         .as_ref()
         .map_or(0.0, |view| ms_of(view.lateness_us.unwrap_or(0) + duration_us(view).unwrap_or(0)));
@@ -172,7 +172,7 @@ async fn smoke(
     Ok((Some(out), found))
 }
 
-/// What an enqueue that failed comes to. The job may be there all the same: then it is taken back, or what is left is told.
+/// The error for a failed enqueue. If the job may be stored anyway, removes it. If that fails too, the error reports it.
 async fn not_enqueued(store: &dyn Store, place: &JobRef, error: StoreError, within: Duration) -> CliError {
     let nothing_done =
         matches!(error, StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_));
@@ -188,10 +188,10 @@ fn rounded(ms: f64) -> f64 {
     (ms * 1_000.0).round() / 1_000.0
 }
 
-/// The job once it has ended; `None` when it has not until then.
+/// Polls until the job has ended, and returns it. `None` if the deadline `until` passes, or its record is already gone.
 async fn ended(store: &dyn Store, place: &JobRef, until: Monotonic) -> Option<JobView> {
     loop {
-        // A store that is away for a moment may come back in time.
+        // Ignores errors: an unavailable store may come back before the deadline.
         let views = store.find(Some(&place.queue), &place.id).await.unwrap_or_default();
         let is_gone = views.is_empty() && how_it_ended(store, place).await.is_some();
         let view = views.into_iter().next().filter(|view| view.state.is_finished());
@@ -202,12 +202,12 @@ async fn ended(store: &dyn Store, place: &JobRef, until: Monotonic) -> Option<Jo
     }
 }
 
-/// The end of a job whose record was removed by the limits of retention.
+/// The final state of a job whose record was removed by retention.
 async fn how_it_ended(store: &dyn Store, place: &JobRef) -> Option<State> {
     Some(removed_job(store, &place.queue, &place.id).await.ok()??.state)
 }
 
-/// What is to be said about a job that has ended.
+/// A finding if the ended job did not complete, or started late.
 fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
     if view.state != State::Completed {
         let why = view.error.as_ref().map_or_else(String::new, |error| {
@@ -228,7 +228,7 @@ fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
     })
 }
 
-/// Why the job has not ended.
+/// The finding for a job that did not end in time, with the likely cause.
 async fn not_in_time(store: &dyn Store, kind: &Name, place: &JobRef, within: Duration) -> Finding {
     let views = store.find(Some(&place.queue), &place.id).await.unwrap_or_default();
     let (state, fix) = match views.first().map(|view| view.state) {
@@ -250,13 +250,13 @@ fn interrupted(kind: &Name) -> Finding {
     failed(kind, "it was interrupted before the job had ended".to_owned(), "run it again")
 }
 
-/// Sees to it that the job does not run later, and is gone; what stands against that.
+/// Cancels and deletes the job, so that it cannot run later. Returns a finding if that does not succeed in time.
 async fn take_back(store: &dyn Store, place: &JobRef, within: Duration) -> Option<Finding> {
     let jobs = std::slice::from_ref(place);
     let until = monotonic() + within;
     loop {
         let done = async {
-            // One that has ended is in conflict, which is as good; one that runs answers when it has stopped.
+            // Cancelling an ended job is a harmless conflict. A running job can be deleted only after it has stopped.
             store.cancel(jobs, Retention::FINISHED).await?;
             Ok::<_, StoreError>(store.delete(jobs).await?.first().copied())
         };
@@ -281,13 +281,13 @@ async fn take_back(store: &dyn Store, place: &JobRef, within: Duration) -> Optio
     }
 }
 
-/// What to say of a finding when there is no report for it.
+/// Formats a finding for an error message, when no report is printed.
 fn in_words(finding: &Finding) -> String {
     let fix = finding.fix.as_ref().map(|fix| format!(": {fix}")).unwrap_or_default();
     format!("{}: {}{fix}", finding.place, finding.message)
 }
 
-/// Deletes what doctors have left that were killed, and nothing of one that works right now. A failure leaves it to the next.
+/// Deletes old smoke jobs of killed doctors, but not the job of a running doctor. After an error, the next doctor retries.
 async fn forget_left_behind(store: &dyn Store, kind: &Name) {
     let query =
         ListQuery { queue: Some(kind.clone()), kind: Some(kind.clone()), limit: 250, ..ListQuery::default() };
@@ -325,10 +325,10 @@ mod tests {
         let fault = not_enqueued(&store, &place, lost(), within).await;
         assert_eq!(fault, CliError::from(lost()), "nothing is left to tell of");
         assert_eq!(store.find(None, &place.id).await.expect("an answer"), []);
-        // It is not there, which is as good.
+        // The job does not exist, which counts as removed.
         assert_eq!(not_enqueued(&store, &place, lost(), within).await, CliError::from(lost()));
 
-        // A port that nobody listens to.
+        // A port without a listener.
         let port =
             std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
         let url = format!("redis://127.0.0.1:{port}");

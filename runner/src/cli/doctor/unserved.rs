@@ -5,8 +5,8 @@ use crate::alerts::unserved::{kinds, listed};
 use crate::queue::{Counted, Finding, QueueCounts, Severity, Store, StoreError};
 use crate::wire::stats_out::is_live;
 
-/// The check's name. It says nothing of the store itself, and `--strict` is for stores: it is also asked before the
-/// first runner starts.
+/// The check's name. `--strict` ignores its warnings: they are not about the store itself, and `doctor --strict` is also run
+/// before the first runner starts.
 pub(super) const CHECK: &str = "unserved";
 
 /// The findings about due jobs.

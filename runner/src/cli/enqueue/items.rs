@@ -48,7 +48,7 @@ impl<R: Read> Items<R> {
         }
     }
 
-    /// Whether the next job may still have to come.
+    /// Whether reading the next job may block, because the buffer holds no complete job.
     pub(super) fn may_block(&self) -> bool {
         let end = if self.layout == Some(Layout::Array) { b'}' } else { b'\n' };
         let mut nesting = Nesting::default();
@@ -93,7 +93,7 @@ impl<R: Read> Items<R> {
         }
     }
 
-    /// What the numbers count.
+    /// The unit of `numbers`: `line`, or `job` in an array.
     pub(super) fn unit(&self) -> &'static str {
         if self.layout == Some(Layout::Array) { "job" } else { "line" }
     }
@@ -135,7 +135,7 @@ impl<R: Read> Items<R> {
                 return Ok(before > 0);
             }
             let line = &self.text[before..];
-            // An object can only begin after one of these. So the earlier one has no end, which its parser reports.
+            // A nested object can only begin after `:`, `,` or `[`. Otherwise the previous job is unterminated, which its parser reports.
             let is_value = matches!(last, None | Some(b':' | b',' | b'['));
             if !is_value && line.trim_ascii_start().starts_with(b"{") {
                 self.text.truncate(before);
@@ -212,7 +212,7 @@ impl<R: Read> Items<R> {
         let read = self.input.by_ref().take(room as u64).read_until(end, &mut self.text);
         let read = read.map_err(unreadable)?;
         if read == room && (room == 0 || self.text.last() != Some(&end)) {
-            // A missing quote or bracket makes one job of many.
+            // A missing quote or bracket merges many jobs into one: report the syntax error, if there is one.
             let broken =
                 serde_json::from_slice::<IgnoredAny>(&self.text).err().filter(|error| !error.is_eof());
             return Err(match broken {
@@ -232,7 +232,7 @@ fn line_ends(bytes: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', bytes).count() as u64
 }
 
-/// Brackets that are open, and whether a string is.
+/// Tracks the depth of brackets, and whether the position is inside a string.
 #[derive(Debug, Default)]
 struct Nesting {
     depth: usize,
@@ -241,7 +241,7 @@ struct Nesting {
 }
 
 impl Nesting {
-    /// Whether a job that ends with `end` may end here. No string goes on in the next line.
+    /// Whether a job that ends with `end` may end here. A string never continues on the next line.
     fn is_closed(&self, end: u8) -> bool {
         if end == b'\n' { self.depth == 0 || self.in_string } else { self.depth == 0 && !self.in_string }
     }

@@ -47,7 +47,7 @@ pub(super) struct Reading {
     pub(super) from_line: u64,
     /// For [`job_in::parse`], in milliseconds since 1970.
     pub(super) now_ms: u64,
-    /// Who enqueues.
+    /// The `source` of the jobs: who enqueues them.
     pub(super) source: String,
     /// Whether to return a batch early rather than wait for more input. True for a pipe.
     pub(super) eager: bool,
@@ -105,7 +105,7 @@ impl Reading {
             let Ok(text) = std::str::from_utf8(text) else {
                 return self.wrong(items, 1, &not_utf8(text));
             };
-            // The message has the column of broken JSON, and not its line.
+            // The message has the column of a syntax error, but not its line: parse again to find the line.
             match serde_json::from_str::<IgnoredAny>(text) {
                 Ok(_) => self.wrong(items, 1, &message),
                 Err(error) => self.wrong(items, error.line() as u64, &format!("{message}{}", pasted(text))),
@@ -113,7 +113,7 @@ impl Reading {
         })
     }
 
-    /// The error of a job. `line` is the one in its text, counted from 1.
+    /// The error for an invalid job. `line` counts from 1 within the job's text.
     fn wrong<R: Read>(&self, items: &Items<R>, line: u64, message: &str) -> CliError {
         CliError::usage(format!("{}, {}: {message}", self.shown, items.place(line)))
     }
@@ -130,7 +130,7 @@ mod tests {
         Reading { shown: "f".to_owned(), from_line: 1, now_ms: 0, source: String::new(), eager }
     }
 
-    /// Ids of the jobs of each batch, and how it ended.
+    /// Returns the job ids of each batch, and the result of reading.
     fn read(reading: &Reading, input: impl Read) -> (Vec<Vec<String>>, Result<(), CliError>) {
         let mut batches = Vec::new();
         let ended = reading.batches(input, |batch| {
@@ -200,7 +200,7 @@ mod tests {
             format!("[{one},{two},{three}]"),
             format!(" \n[\n{one}\n,\n{two}, {three}\n]\n\n"),
             format!("[{}]", compact.join(",")),
-            // As people leave it when they delete the last job.
+            // A trailing comma, as left by deleting the last job.
             format!("[{},]", compact.join(",\n")),
         ] {
             let utf16: Vec<u8> =
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn an_eager_reader_hands_on_what_is_there_before_it_waits() {
-        /// Gives one piece a read, as a pipe whose writer is slow.
+        /// Returns one piece per read, like a pipe with a slow writer.
         struct Pieces(Vec<Vec<u8>>);
         impl Read for Pieces {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

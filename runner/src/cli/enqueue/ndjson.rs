@@ -51,7 +51,7 @@ struct Tally {
     /// What `last_line` counts: lines, or the jobs of an array.
     #[serde(skip)]
     unit: &'static str,
-    /// Whether the lines after that may have been enqueued too.
+    /// Whether the lines after `last_line` may have been enqueued too.
     #[serde(skip)]
     unsure: bool,
 }
@@ -187,7 +187,7 @@ async fn enqueue(
     });
     let interrupted = async {
         if tokio::signal::ctrl_c().await.is_err() {
-            // The signal then ends the process.
+            // Without a handler, Ctrl-C simply ends the process.
             std::future::pending::<()>().await;
         }
     };

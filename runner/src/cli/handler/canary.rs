@@ -1,4 +1,4 @@
-//! `handler canary`: gives the candidate of a kind a share of the jobs, decides about it, and shows how it does.
+//! `handler canary`: gives a kind's candidate a share of the jobs, promotes or aborts it, and shows its results.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<Exit
     Ok(ExitCode::Done)
 }
 
-/// Waits a moment if no runner has the candidate yet: its file may have just been copied.
+/// Stores the decision. Retries for a while if no runner has the candidate yet: its file may have just been copied.
 async fn decide(store: &dyn Store, kind: &Name, decision: &Decision, by: &str) -> Result<(), CliError> {
     let until = monotonic() + LOADED_WITHIN;
     let mut waits = false;

@@ -39,7 +39,7 @@ struct CheckOut<'a> {
     imports: &'a [String],
     exports: &'a [String],
     producers: &'a [String],
-    /// What keeps it from serving in the handlers directory.
+    /// Reasons why it would not serve from the handlers directory.
     notes: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ struct GetsOut<'a> {
     max_attempts: u32,
     grants: GrantsOut<'a>,
     notes: &'a [String],
-    /// When jobs of the kind come by themselves.
+    /// The schedule of the kind, if it has one.
     schedule: Option<FiresOut<'a>>,
     #[serde(skip)]
     grants_in_short: String,
@@ -100,7 +100,7 @@ struct NeedsOut {
 impl From<&Build> for NeedsOut {
     fn from(build: &Build) -> Self {
         let Build { compile_ms, memories, tables, table_elements } = *build;
-        // Always there: a check uses no cache.
+        // `compile_ms` is always set, as a check uses no cache.
         Self { compile_ms: compile_ms.unwrap_or_default(), memories, tables, table_elements }
     }
 }
@@ -117,7 +117,7 @@ struct DeclaredOut<'a> {
     asks: AsksOut<'a>,
 }
 
-/// What it asks to reach; `null` if it declares nothing.
+/// The memory and grants that a module asks for; `null` for each that it does not declare.
 #[derive(Debug, Serialize)]
 struct AsksOut<'a> {
     memory_bytes: Option<u64>,
@@ -142,7 +142,7 @@ impl<'a> From<&'a Asks> for AsksOut<'a> {
 }
 
 impl AsksOut<'_> {
-    /// The same in one line. Empty if it asks for nothing.
+    /// The requested memory and grants in one line. Empty if the module asks for nothing.
     fn in_short(&self) -> String {
         let list = |key: &str, of: &[String]| format!("{key} {}", of.join(", "));
         let parts = [

@@ -105,7 +105,7 @@ fn say_next(lang: Lang, dir: &Path) {
     let prepare = match lang {
         Lang::Rust | Lang::Plain => "rustup target add wasm32-wasip1   # once",
         Lang::Js => "npm ci                            # once",
-        // Its build script installs what it needs.
+        // The Python project's build script installs its dependencies.
         Lang::Python => "",
     };
     note("next:");

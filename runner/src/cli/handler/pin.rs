@@ -1,7 +1,7 @@
 //! `handler rollback`, `pin` and `unpin`: pin a version of a handler, or remove the pin.
 //!
-//! A pin is a file beside the module. The commands decide like a runner which version serves a kind. So they can print
-//! what a pin changes for other kinds.
+//! A pin is a file beside the module. These commands use the runner's logic to decide which version serves a kind, so they can
+//! print how a pin affects other kinds.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -110,7 +110,7 @@ impl fmt::Display for KindChange {
 }
 
 impl ModuleVersions<'_> {
-    /// The changes that a decision makes for other kinds, and for this one if this module no longer serves it.
+    /// The kinds whose module changes with the decision `after`. This kind is included only if this module does not serve it then.
     fn changes(&self, after: &Decision) -> Vec<KindChange> {
         let before = self.survey.decide();
         let file = |place: usize| self.survey.file(&self.survey.names[place].stem);

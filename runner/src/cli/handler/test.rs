@@ -87,7 +87,7 @@ fn read_cases(folder: &Path, only: Option<&str>) -> Result<Vec<Case>, CliError> 
     let mut files: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|file| file.extension().is_some_and(|extension| extension == "toml") && !file.is_dir())
-        // Editors lock a file by a hidden link beside it.
+        // Skips hidden files: editors lock a file with a hidden link beside it.
         .filter(|file| !file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b".")))
         .filter(|file| {
             only.is_none_or(|part| file.file_stem().unwrap_or_default().to_string_lossy().contains(part))
@@ -179,7 +179,7 @@ fn show(out: &mut Out, all: &[Ran]) {
     let failed = all.iter().filter(|ran| !ran.passed()).count();
     let blessed = all.iter().filter(|ran| ran.blessed).count();
     let passed = all.len() - failed - blessed;
-    // Keeps the order on a terminal.
+    // Flushes stdout first, so that a terminal shows the summary last.
     out.flush();
     let blessed = if blessed > 0 { format!(", {blessed} blessed") } else { String::new() };
     note(&format!("{passed} passed, {failed} failed{blessed}"));

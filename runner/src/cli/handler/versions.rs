@@ -44,7 +44,7 @@ struct VersionOut {
     kept: bool,
     /// Whether it has ever served.
     served: bool,
-    /// Whether `rollback` pins it.
+    /// Whether `rollback` would pin it.
     before: bool,
 }
 
@@ -139,7 +139,7 @@ impl<'a> ModuleVersions<'a> {
         served.map(|served| &served.version)
     }
 
-    /// Hashes of all known modules, with those first that are not kept.
+    /// Hashes of all known modules. Modules that are not kept in the cache come first.
     fn hashes(&self) -> Vec<&str> {
         let kept = |sha256: &str| self.kept.iter().any(|version| version.sha256 == sha256);
         let beside =
@@ -214,7 +214,7 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// Finds a version by the first digits of its module's hash. If the module has had several manifests, `+` and the
-    /// first digits of a manifest's hash select one. Without those, `hold` selects the version that serves.
+    /// first digits of a manifest's hash select one. Without that suffix, `hold` allows selecting the version that serves now.
     pub(super) fn named(&self, name: &str, hold: bool) -> Result<StoredVersion, CliError> {
         let (module, manifest) =
             name.split_once('+').map_or((name, None), |(module, rest)| (module, Some(rest)));
@@ -287,7 +287,7 @@ impl<'a> ModuleVersions<'a> {
         {
             return Ok(Some(stored));
         }
-        // Some versions are left only beside the pin.
+        // Some versions exist only as the copy beside the pin file.
         Ok(self
             .pinned()
             .filter(|pinned| *pinned == version)

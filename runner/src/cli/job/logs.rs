@@ -16,7 +16,7 @@ use crate::wire::job_out::LogOut;
 
 /// The pause between two reads.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Bytes of printed text that are searched for in a log whose middle was cut since.
+/// How many of the last printed bytes are searched for in a log that has since been truncated in the middle.
 const ANCHOR_BYTES: usize = 256;
 
 /// Prints the logs of a job. With `follow`, goes on until the job has finished.
@@ -74,7 +74,7 @@ async fn follow(context: &mut Context, store: &dyn Store, place: &JobRef) -> Res
     }
 }
 
-/// Reads a job that was `seen` before, then its logs: so they include its last lines if it has finished.
+/// Reads the `seen` job again, and then its logs. In this order, the logs of a finished job include its last lines.
 async fn look(
     store: &dyn Store,
     place: &JobRef,
@@ -84,13 +84,13 @@ async fn look(
         Some(seen) => find_same(store, seen).await?,
         None => None,
     };
-    // If a newer job has the id by now, this one has another name.
+    // If a newer job has taken the id, this job has another id now.
     let id = view.as_ref().map_or_else(|| place.id.clone(), |view| view.job.id.clone());
     let logs = store.logs(&JobRef { queue: place.queue.clone(), id }).await?;
     Ok((view, logs))
 }
 
-/// Prints logs, and remembers what was printed by life and attempt.
+/// Prints logs, and remembers the printed text of each life and attempt. Each `job retry` starts a new life.
 #[derive(Debug, Default)]
 struct Printer {
     seen: BTreeMap<(u32, u32), String>,
@@ -128,8 +128,8 @@ impl Printer {
     }
 }
 
-/// The part of `text` that `seen` does not have. The middle of a long log is cut: then the text after the end of `seen`
-/// is new. If that end was cut too, everything that differs is returned after a mark.
+/// The part of `text` that is not in `seen`. If the log was truncated in the middle, that is the text after the end of `seen`.
+/// If that end was truncated too, returns `[...]` and everything from the first difference on.
 fn news(seen: &str, text: &str) -> String {
     if let Some(new) = text.strip_prefix(seen) {
         return new.to_owned();

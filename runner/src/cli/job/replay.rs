@@ -1,5 +1,5 @@
-//! `job replay`: runs an attempt again on this machine, with what it was given, and compares. Nothing of it has an effect
-//! outside.
+//! `job replay`: reruns an attempt on this machine with its recorded inputs, and compares the two runs. A replay has no
+//! side effects.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ struct ReplayOut<'a> {
     kind: &'a str,
     attempt: u32,
     recorded_at: String,
-    /// The modules of both runs.
+    /// The hashes of the recorded and the replayed module.
     recorded_on: &'a str,
     replayed_on: &'a str,
     same: bool,
@@ -59,9 +59,9 @@ struct ReplayOut<'a> {
     difference: Option<String>,
     recorded: DidOut<'a>,
     replayed: DidOut<'a>,
-    /// What the journal does not have on purpose.
+    /// Data that was deliberately left out of the journal.
     left_out: &'a [String],
-    /// What the replay wanted, and the journal does not have.
+    /// Inputs that the replay asked for and the journal does not have.
     missing: Vec<String>,
     log: String,
 }
@@ -124,7 +124,7 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     Ok(if is_good { ExitCode::Done } else { ExitCode::Failed })
 }
 
-/// Loads the module that is named, or the one that ran the attempt.
+/// Loads the module of `--handler`, or else the module that ran the attempt.
 async fn load(
     context: &Context,
     args: &ReplayArgs,
@@ -156,7 +156,7 @@ async fn load(
     Ok((LoadedHandlers::load_for_replay(context, &artifact).await?, Some(dir)))
 }
 
-/// Reads state of the store, for a version that looks at entries which the recorded one did not look at.
+/// Read-only access to the store's state, for a version that reads entries which the recorded run did not read.
 struct ReadOnly(Arc<dyn Store>);
 
 #[async_trait]
@@ -168,7 +168,7 @@ impl HostServices for ReadOnly {
     fn progress(&self, _: Progress) {}
 }
 
-/// Both runs.
+/// The recorded run and its replay.
 struct Replay<'a> {
     journal: &'a Journal,
     stored: &'a StoredJournal,
@@ -183,7 +183,7 @@ impl Replay<'_> {
         self.journal.did.difference(&self.again.did)
     }
 
-    /// What the replay did not have.
+    /// The secrets and journal entries that the replay lacked.
     fn missing(&self) -> Vec<String> {
         let secrets = self.handler.grants.secrets.iter();
         let unknown = secrets.filter(|secret| secret.value == SecretText::stand_in(&secret.name));

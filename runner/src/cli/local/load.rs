@@ -29,7 +29,7 @@ impl Artifact {
     /// A module with the manifest of the same name in `folder`, if there is one.
     pub(in crate::cli) fn with_manifest_in(module: PathBuf, folder: &Path) -> Self {
         let manifest = module.file_stem().map(|stem| folder.join(stem).with_extension_added("toml"));
-        // A link that leads nowhere is a mistake, and no missing manifest.
+        // A dangling symlink is an error, not a missing manifest.
         let is_there = |file: &PathBuf| file.symlink_metadata().is_ok_and(|file| !file.is_dir());
         Self { module, manifest: manifest.filter(is_there) }
     }
@@ -73,7 +73,7 @@ impl LoadedHandlers {
         Self::load_with(context, operator, artifacts).await
     }
 
-    /// Loads a module that runs with what a journal has. Secrets may be missing on this machine.
+    /// Loads a module for the replay of a journal. Secrets may be missing on this machine.
     ///
     /// # Errors
     /// When it does not load.
@@ -111,7 +111,7 @@ impl LoadedHandlers {
             })
             .collect();
         if !problems.is_empty() {
-            // Removes the temporary directory, which the user does not know, from the messages.
+            // Removes the path of the temporary directory from the messages: it means nothing to the user.
             let place = format!("{}/", dir.path().display());
             return Err(CliError::usage(problems.join("\n").replace(&place, "")));
         }
@@ -145,7 +145,7 @@ pub(in crate::cli) async fn load(
     settings: &OperatorSettings,
 ) -> Result<(Registry, Arc<Sandbox>), CliError> {
     let memory_bytes_max = setup::memory_bytes_max(settings);
-    // A replay has a part of the memory that all jobs have.
+    // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
     let memory_bytes_total =
         SandboxConfig::default().memory_bytes_total.max(BACKGROUND_MEMORY_PART * memory_bytes_max);
     let sandbox = SandboxConfig {
@@ -162,8 +162,8 @@ pub(in crate::cli) async fn load(
     Ok((registry, sandbox))
 }
 
-/// Copies the module and its manifest into the directory. Old times make the registry load them at once: it waits for
-/// new files, which may still be written.
+/// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits
+/// before it loads a recent file, which may be incomplete.
 fn place(artifact: &Artifact, dir: &Path) -> Result<(), CliError> {
     let stem = artifact.stem();
     check_module(&artifact.module)?;

@@ -18,7 +18,7 @@ use super::load::Artifact;
 
 /// Directories in which npm projects and scripts leave their modules.
 const OUTPUT_FOLDERS: [&str; 3] = ["", "dist", "build"];
-/// The expected directory, for errors.
+/// Describes a project directory, for error messages.
 pub(in crate::cli) const WHAT_IS_ONE: &str =
     "a directory with a Cargo.toml, a package.json with a build script, or a build.sh";
 
@@ -94,7 +94,7 @@ impl BuildStop {
                 signal(group, libc::SIGKILL);
             }
         };
-        // Without a thread the build is not killed.
+        // If the thread cannot start, the build gets only SIGTERM.
         let _ = std::thread::Builder::new().name("dev-kill".to_owned()).spawn(kill);
     }
 
@@ -363,7 +363,7 @@ mod tests {
         stop.stop();
         let ended = building.join().expect("no panic");
         assert!(matches!(ended, Err(BuildError::Stopped)), "{ended:?}");
-        // Its parent is gone, so that the system takes its end.
+        // The child is an orphan now, so init reaps it. Waits until it is gone or a zombie.
         let stat = PathBuf::from(format!("/proc/{child}/stat"));
         while fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z ")) {
             std::thread::sleep(std::time::Duration::from_millis(5));

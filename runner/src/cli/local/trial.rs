@@ -16,7 +16,7 @@ use crate::outcome::{Outcome, RunEnd};
 use crate::runner::{Attempt, outcome_of};
 use crate::sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, StopSignal};
 
-/// The random number without effect on a delay: the printed backoff has no jitter.
+/// The random value at which jitter is zero, so that the printed backoff has none.
 const NO_JITTER: f64 = 0.5;
 
 /// The job to run.
@@ -28,9 +28,9 @@ pub(in crate::cli) struct TrialJob {
     pub(in crate::cli) queue: Option<Name>,
     /// Number of the attempt, from 1.
     pub(in crate::cli) attempt: u32,
-    /// As the handler says if `None`.
+    /// Most attempts; the handler's setting if `None`.
     pub(in crate::cli) max_attempts: Option<u32>,
-    /// In milliseconds; at most that of the handler.
+    /// Timeout in milliseconds, capped at the handler's timeout.
     pub(in crate::cli) timeout_ms: Option<u64>,
     /// Due time, in milliseconds since 1970; now if `None`.
     pub(in crate::cli) due_ms: Option<u64>,
@@ -129,7 +129,7 @@ pub(in crate::cli) async fn run(
     let state_after = match effects.state.as_ref().map(|effects| state::changed(&job.state, effects)) {
         None => job.state.clone(),
         Some(Ok(after)) => after,
-        // A runner would release it, and every attempt would end like this.
+        // A runner would release the job after this state conflict, and every attempt would end the same way.
         Some(Err(conflict)) => {
             end = RunEnd::Released(conflict);
             job.state.clone()
@@ -176,7 +176,7 @@ fn guest_job(kind: &Name, job: &TrialJob, max_attempts: u32) -> GuestJob {
     let now_ms = clock::wall_ms();
     let due_ms = job.due_ms.unwrap_or(now_ms);
     GuestJob {
-        // Fixed, as the ids of enqueued jobs follow from it.
+        // Fixed, as the ids of enqueued jobs are derived from it.
         run_id: RunId { record: 1, session: Arc::from("local"), token: 1 },
         id: job.id.to_string(),
         kind: kind.to_string(),

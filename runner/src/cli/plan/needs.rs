@@ -1,4 +1,4 @@
-//! From what a job costs to what a load needs. Each figure comes with its formula.
+//! Calculates the capacity that a load needs from the cost of a job. Each figure comes with its formula.
 
 use serde::{Serialize, Serializer};
 
@@ -6,23 +6,23 @@ use crate::cli::bench::{number, whole};
 use crate::queue::{IdMemory, Retention};
 
 const DAY_SECONDS: f64 = 86_400.0;
-/// How much of a core or of its slots may be in use in the busiest minutes: jobs come unevenly, and when a runner or server is lost
-/// others have its work.
+/// The target utilisation of cores and slots at peak load. The rest is headroom: jobs arrive unevenly, and the others must
+/// take over the work of a lost runner or server.
 const USE: f64 = 0.6;
-/// One may be lost, or replaced.
+/// At least two runners, as one may be lost or being replaced.
 const RUNNERS_MIN: f64 = 2.0;
 
-/// What is to be carried.
+/// The load to plan for.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Load {
     pub(super) jobs_per_day: u64,
-    /// The busiest minutes, compared to the average.
+    /// The ratio of the peak rate to the average rate.
     pub(super) peak: f64,
     /// How long a job waits until it is due.
     pub(super) delay_ms: u64,
     /// How long finished jobs are kept; `None` for the settings of the runner.
     pub(super) retention_ms: Option<u64>,
-    /// How long a job runs, and computes.
+    /// The run time of a job, and its CPU time.
     pub(super) run_ms: u64,
     pub(super) run_cpu_ms: u64,
 }
@@ -51,17 +51,17 @@ pub(super) struct Costs {
     /// 0 for an embedded store, which is a part of the processes that use it.
     #[serde(serialize_with = "as_number")]
     pub(super) store_cpu_ms: f64,
-    /// The rate at which these two were measured.
+    /// The rate at which the two CPU times were measured, in jobs/s.
     #[serde(serialize_with = "as_number")]
     pub(super) pace_per_second: f64,
     #[serde(serialize_with = "as_number")]
     pub(super) runner_bytes: f64,
-    /// Memory of a runner for each job that runs.
+    /// The runner's memory for each running job.
     #[serde(serialize_with = "as_number")]
     pub(super) running_job_bytes: f64,
 }
 
-/// What the deployment is set to.
+/// The settings of the deployment.
 #[derive(Debug, Clone)]
 pub(super) struct Setting {
     pub(super) finished: Retention,
@@ -74,7 +74,7 @@ pub(super) struct Setting {
 /// A figure of the answer.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Need {
-    /// Ends in its unit.
+    /// The figure's name, which ends in its unit.
     pub(super) name: &'static str,
     #[serde(serialize_with = "as_number")]
     pub(super) value: f64,
@@ -85,7 +85,7 @@ fn as_number<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Erro
     number(*value).serialize(serializer)
 }
 
-/// How many finished jobs these settings keep. `kept` says how many end in so many milliseconds.
+/// How many finished jobs the retention settings keep. `kept(ms)` is the number of jobs that finish in `ms` milliseconds.
 fn kept_by(finished: &Retention, costs: &Costs, kept: impl Fn(u64) -> f64) -> f64 {
     let by_bytes = finished.bytes.map(|bytes| bytes as f64 / costs.finished_job_bytes);
     let limits = [finished.age_ms.map(kept), finished.count.map(|count| count as f64), by_bytes];
@@ -124,7 +124,7 @@ pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
         finished * costs.finished_job_bytes,
         format!("{} jobs × {} B{limits}", whole(finished), whole(costs.finished_job_bytes)),
     );
-    // A finished job that is kept has its id with it.
+    // The id of a retained job is part of its record, so it is not counted again.
     let ids = (kept(set.ids.age_ms) - finished).max(0.0);
     let ids = add(
         "remembered_ids_bytes",
@@ -231,14 +231,14 @@ mod tests {
         assert_eq!((need("mean_per_second"), need("peak_per_second")), (100.0, 300.0));
         assert_eq!(need("waiting_jobs_bytes"), 6_000.0 * 400.0);
         assert_eq!(need("finished_jobs_bytes"), 360_000.0 * 500.0);
-        // 12 hours of ids are more than they may have.
+        // 12 hours of ids exceed `id_memory_bytes`.
         assert_eq!(need("remembered_ids_bytes"), f64::from(64 << 20));
         assert_eq!(need("store_data_bytes"), 2_400_000.0 + 180_000_000.0 + f64::from(64 << 20));
         assert!((need("store_cores") - 0.03).abs() < 1e-9);
         assert_eq!(need("store_servers"), 1.0);
         assert_eq!(need("running_jobs"), 300.0);
         assert!((need("runner_cores") - 3.06).abs() < 1e-9);
-        // 300 slots of 60 each are more than 3.06 cores of 1.2 each.
+        // Slots decide: 300 jobs at 60 per runner need more runners than 3.06 cores at 1.2 per runner.
         assert_eq!(need("runners"), 5.0);
         assert_eq!(need("runner_memory_bytes"), 40_000_000.0 + 60.0 * 100_000.0);
         assert!(of(&load, true)("store_servers").is_nan(), "an embedded store has none");

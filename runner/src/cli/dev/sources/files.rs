@@ -37,7 +37,7 @@ const NO_SOURCES: [&str; 14] = [
 const HASHED_BYTES_MAX: u64 = 4 << 20;
 /// Most files that are watched in a project.
 pub(in crate::cli::dev) const FILES_MAX: usize = 20_000;
-/// A file as it was seen.
+/// The state of a file at the last scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seen {
     /// Length, inode and times. The contents are read only if these change.
@@ -45,7 +45,7 @@ struct Seen {
     contents: [u8; 32],
 }
 
-/// The files of a project at the last look.
+/// The files of a project at the last scan.
 #[derive(Debug)]
 pub(super) struct Files {
     root: PathBuf,
@@ -56,14 +56,14 @@ pub(super) struct Files {
     entered: BTreeSet<(u64, u64)>,
 }
 
-/// Files with other contents than at the last look, and files that were rewritten with the same.
+/// Files whose contents changed since the last scan (`other`), and files that were rewritten with the same contents.
 pub(super) struct Changes {
     pub(super) other: Vec<PathBuf>,
     pub(super) rewritten: BTreeSet<PathBuf>,
 }
 
 impl Files {
-    /// Knows no files yet: the first look finds all.
+    /// Starts with no known files: the first scan reports all files as changed.
     pub(super) fn new(root: PathBuf) -> Self {
         Self { root, seen: BTreeMap::new(), folders: BTreeSet::new(), entered: BTreeSet::new() }
     }
@@ -77,7 +77,7 @@ impl Files {
         self.seen.len() >= FILES_MAX
     }
 
-    /// Looks again, and returns the changes.
+    /// Scans the project again, and returns the changes.
     pub(super) fn changes(&mut self) -> Changes {
         let before = std::mem::take(&mut self.seen);
         self.folders.clear();

@@ -1,5 +1,5 @@
-//! A runner of the doctor's own, for one kind: made as `run` makes one, with a handlers directory that holds a module that does
-//! nothing. It leaves all other kinds and queues alone.
+//! The doctor's own runner for the smoke job. It is set up as in `run`, but its only handler is a no-op module.
+//! It claims no jobs of other kinds or queues.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,7 +19,7 @@ use crate::names::Name;
 /// How long its jobs may take to end once it stops.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The runner, and its handlers and the lock of its session.
+/// The runner, and the temporary directory with its handler and its session lock.
 pub(super) struct SmokeRunner {
     runner: OwnRunner,
     _folder: TempDir,
@@ -44,13 +44,13 @@ impl SmokeRunner {
         self.runner.ready().await.map(drop)
     }
 
-    /// Lets it stop, as SIGTERM would, and waits for that.
+    /// Stops it as SIGTERM would, and waits until it has ended.
     pub(super) async fn end(self) -> Result<(), CliError> {
         self.runner.end().await
     }
 }
 
-/// Those of `run`, but for what would let it touch more than its own job.
+/// The settings of `run`, restricted so that the runner touches only its own job.
 fn settings(context: &Context, kind: &Name, folder: &Path) -> Result<RunSettings, CliError> {
     let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     settings.name = format!("{} (doctor)", context.machine.runner_name());
@@ -62,7 +62,7 @@ fn settings(context: &Context, kind: &Name, folder: &Path) -> Result<RunSettings
     settings.concurrency = 1;
     settings.grace = GRACE;
     settings.operator = OperatorSettings::default();
-    // What waits in the operator's spool is for `spool drain`, and for runners that were given it.
+    // Only `spool drain` and runners that are configured for it may drain the operator's spool.
     settings.spool.drained = false;
     Ok(settings)
 }

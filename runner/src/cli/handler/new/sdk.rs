@@ -1,5 +1,5 @@
 //! The hourhand-sdk of a new crate: a copy of the source that this binary was built with, or the directory that
-//! `--sdk` names. No registry is asked, and SDK and runner fit together.
+//! `--sdk` names. The copy needs no registry, and always matches the runner's version.
 
 use std::path::Path;
 
@@ -62,18 +62,18 @@ const SOURCES: [(&str, &str); 35] = sources![
 /// The dependency of a new crate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sdk {
-    /// What stands in Cargo.toml after `hourhand-sdk = `.
+    /// The value after `hourhand-sdk = ` in Cargo.toml.
     pub(super) dependency: String,
-    /// Files that the project gets for it: paths and texts.
+    /// The SDK's files to write into the project: paths and contents.
     pub(super) files: Vec<(String, String)>,
 }
 
 impl Sdk {
     /// A copy within the project.
     pub(super) fn copied() -> Self {
-        // The lints are those of this workspace.
+        // Removes `[lints]`, which refers to Hourhand's workspace.
         let manifests = MANIFESTS.map(|(path, text)| (path, text.replace(LINTS, "")));
-        // The examples of the documentation are tests of the SDK, and their pages aren't copied.
+        // Removes the doctests, which include documentation pages that aren't copied.
         let without_examples =
             |text: &str| text.split("\n#[cfg(doctest)]").next().unwrap_or_default().to_owned();
         let sources = SOURCES.iter().map(|&(path, text)| (path, without_examples(text)));
@@ -87,7 +87,7 @@ impl Sdk {
     /// The crate in this directory.
     ///
     /// # Errors
-    /// When it's not the SDK's.
+    /// When the directory does not hold the hourhand-sdk package.
     pub(super) fn at(dir: &Path) -> Result<Self, CliError> {
         if !is_sdk(dir) {
             return Err(CliError::usage(format!(

@@ -30,7 +30,7 @@ macro_rules! template {
 pub(super) struct Values<'a> {
     /// The handler's names.
     pub(super) names: &'a Names,
-    /// What stands in Cargo.toml after `hourhand-sdk = `.
+    /// The value after `hourhand-sdk = ` in Cargo.toml.
     pub(super) sdk: Option<&'a str>,
 }
 
@@ -115,7 +115,7 @@ pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
 fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
     let names = values.names;
     let kind_setting = if names.are_one() { String::new() } else { format!("kind = \"{}\", ", names.kind) };
-    // A module with the SDK declares its kind. Any other serves the kind that its file name says.
+    // A module that uses the SDK declares its kind. Any other module serves the kind in its file name.
     let by_file = lang == Lang::Plain && !names.are_one();
     let kinds_line = if by_file { format!("kinds = [\"{}\"]\n", names.kind) } else { String::new() };
     text.replace("{{kinds_line}}\n", &kinds_line)

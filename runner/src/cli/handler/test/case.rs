@@ -189,7 +189,7 @@ fn read_payload(file: &Path) -> Result<Bytes, String> {
 }
 
 impl Expect {
-    /// Refuses values that no run can have, as they are mistakes in the case. Spells the others as runs do.
+    /// Rejects values that no run can produce, as they are mistakes in the case. Normalises the spelling of outcome and reason.
     fn check(&mut self) -> Result<(), String> {
         let Some(outcome) = &mut self.outcome else {
             return Err(format!("expect: outcome is missing: expected one of {}", OUTCOMES.join(", ")));
