@@ -1,4 +1,4 @@
-//! The Redis store. Every verb of [`Store`] is one Lua script (lua/), so it is atomic. The Rust side builds the
+//! The Redis store. Every operation of [`Store`] is one Lua script (lua/), so it is atomic. The Rust side builds the
 //! arguments and parses the replies.
 //!
 //! Only this module and those below it name a Redis key. `connection` holds the connection, `scripts` the embedded
@@ -86,21 +86,21 @@ use self::with_keys::LanesWithKeys;
 /// Settings of a [`RedisStore`].
 #[derive(Debug, Clone)]
 pub struct RedisOptions {
-    /// Longest time of a call, connecting included.
+    /// Timeout of a call, connecting included.
     pub call_timeout: Duration,
-    /// Longest time of one attempt to connect.
+    /// Timeout of one attempt to connect.
     pub connect_timeout: Duration,
-    /// How long the doctor searches the keys of other programs for names of ours.
+    /// Time limit of the doctor's scan for Hourhand's keys, which also passes over the keys of other programs.
     #[doc(hidden)]
     pub names_within: Duration,
     /// An enqueue is acknowledged once this many replicas have it; 0 waits for none.
     pub wait_replicas: u32,
-    /// How long jobs that this program ends keep their ids, and how many bytes of ids are remembered in all.
+    /// How long the jobs that this program finishes keep their ids, and the total size limit of remembered ids, in bytes.
     pub id_memory: IdMemory,
-    /// How long a runner on this store may be silent before others take its jobs. It is sent with each heartbeat.
-    /// Without it, the others wait for a minute.
+    /// How long a runner may miss heartbeats before other runners reclaim its jobs. It is sent with each heartbeat. With
+    /// `None`, they wait for a minute.
     pub lease: Option<Duration>,
-    /// Whether this program has another store for the same jobs, which logs what happens to the server.
+    /// Whether this program has another store for the same jobs. That store logs failovers, so this one doesn't.
     #[doc(hidden)]
     pub is_second: bool,
     /// Faults to put into the scripts, for tests/mutants.
@@ -109,7 +109,7 @@ pub struct RedisOptions {
 }
 
 impl Default for RedisOptions {
-    /// 5 s a call, 3 s to connect, no wait for replicas, the default memory of ids.
+    /// 5 s per call, 3 s to connect, no wait for replicas, and the default limits for remembered ids.
     fn default() -> Self {
         Self {
             call_timeout: Duration::from_secs(5),
@@ -128,40 +128,40 @@ impl Default for RedisOptions {
 #[derive(Clone)]
 pub struct RedisStore {
     connection: Arc<SharedConnection>,
-    /// A second connection for heartbeats and the list of leases, so that they wait for no payload.
+    /// A second connection for heartbeats and the list of leases, so that they never queue behind large payloads.
     heartbeats: Arc<SharedConnection>,
     /// The connection for enqueues that wait for replicas.
     replicas: Option<Arc<Replicas>>,
     keys: Arc<Keys>,
     scripts: Arc<Scripts>,
     namespace: Name,
-    /// How long the doctor searches the keys of other programs.
+    /// Time limit of the doctor's scan of the whole database.
     names_within: Duration,
     id_memory: IdMemory,
     lease: Option<Duration>,
     with_keys: Arc<LanesWithKeys>,
-    /// What scripts that create jobs check first, in one of several shards.
+    /// In a cluster: lets the scripts that create jobs check first that this is still the right shard.
     guard: Option<Arc<Guard>>,
-    /// Whether claims tell what they leave.
+    /// Whether each claim publishes the next due times of its lanes to all runners.
     tells_heads: Arc<AtomicBool>,
-    /// How far the current round of pruning is.
+    /// Progress of the current round of pruning.
     prune_round: Arc<tokio::sync::Mutex<prune::Round>>,
-    /// When the journals were last looked through.
+    /// When the journals were last pruned.
     journals_pruned: Arc<parking_lot::Mutex<Option<crate::clock::Monotonic>>>,
 }
 
 /// Checks whether [`RedisStore::connect`] accepts this URL. Does not connect.
 ///
 /// # Errors
-/// What is wrong with the URL. The message has no part of it.
+/// The reason why the URL is invalid. The message quotes no part of the URL.
 pub fn check_url(url: &str) -> Result<(), &'static str> {
     target_of(url, 0).map(drop)
 }
 
-/// How to reach the server of a URL, and its name for people.
+/// Returns how to reach the server of a URL, and the server's name for messages.
 ///
 /// # Errors
-/// What is wrong with the URL. The message has no part of it.
+/// The reason why the URL is invalid. The message quotes no part of the URL.
 fn target_of(url: &str, shard: usize) -> Result<(Target, String), &'static str> {
     let guides = if is_sentinel(url) {
         sentinel_address::read(url)?
@@ -192,7 +192,7 @@ impl RedisStore {
         Self::open(url, namespace, &options, Arc::new(load_scripts(&options)?), None)
     }
 
-    /// The same, or one `shard` of the namespace, which needs [guarded](Scripts::guarded) scripts.
+    /// Like `connect`, but can also open one `shard` of the namespace, which needs [guarded](Scripts::guarded) scripts.
     fn open(
         url: &str,
         namespace: &Name,

@@ -1,24 +1,24 @@
-//! Parses the URL of a Redis server as the client library does. Errors say what is wrong, and show no password.
+//! Parses the URL of a Redis server as the client library does. Errors name the mistake and never show a password.
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
-/// Redis can be configured for so many databases.
+/// The highest number of databases that Redis can be configured for.
 const DATABASE_MAX: i64 = i32::MAX as i64;
 
 /// A valid URL.
 pub(super) struct Address {
     pub(super) info: ConnectionInfo,
-    /// Scheme, host, port and database, for people.
+    /// Scheme, host, port and database, for messages.
     pub(super) place: String,
     pub(super) tls: bool,
 }
 
 impl Address {
-    /// Parses `redis://` or `rediss://[user][:password@]host[:port][/database]`. A `?protocol=` may follow: other
-    /// programs that share the variable may speak RESP3, and Hourhand always speaks RESP2.
+    /// Parses `redis://` or `rediss://[user][:password@]host[:port][/database]`. A `?protocol=` may follow, because other
+    /// programs that share the URL may use RESP3. Hourhand always uses RESP2.
     ///
     /// # Errors
-    /// What is wrong with the URL. The message has no part of it.
+    /// The reason why the URL is invalid. The message quotes no part of the URL.
     pub(super) fn read(url: &str) -> Result<Self, &'static str> {
         let info = url.into_connection_info().map_err(|_| problem(url))?;
         let db = info.redis_settings().db();
@@ -48,7 +48,7 @@ impl Address {
         Ok(Self { info, place, tls })
     }
 
-    /// Host and port as they stand in a URL.
+    /// Host and port as they are written in a URL.
     pub(super) fn host_and_port(&self) -> &str {
         let rest = self.place.split_once("://").map_or(&*self.place, |(_, rest)| rest);
         rest.split('/').next().unwrap_or_default()
@@ -63,16 +63,16 @@ const INSECURE: &str = "TLS without a check of the certificate (#insecure) is no
 const SEVERAL: &str = "several hosts are those of sentinels or of a cluster: redis+sentinel://host:port,host:port/master-name or \
      redis+cluster://host:port,host:port";
 
-/// A host as it stands in a URL.
+/// A host as it is written in a URL: an IPv6 address gets brackets.
 pub(super) fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-/// What is wrong with a URL that the library refuses. The library does not say it.
+/// Explains why the client library rejected a URL. The library's own error gives no reason.
 fn problem(url: &str) -> &'static str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    // The password has a character that ends the host.
+    // The password contains an unescaped `/`, `?` or `#`.
     if rest.contains('@') && !authority.contains('@') {
         return ESCAPES;
     }

@@ -1,9 +1,9 @@
-//! The arguments of a script in one piece of memory, for scripts that are called often with many arguments.
+//! The arguments of a script in one buffer, for scripts that are called often with many arguments.
 
 use std::fmt::Arguments as Text;
 use std::io::Write as _;
 
-/// See the module.
+/// The bytes of all arguments, and the offset at which each argument ends.
 #[derive(Debug)]
 pub(super) struct Arguments {
     bytes: Vec<u8>,
@@ -28,16 +28,16 @@ impl Arguments {
 
     /// Begins an argument. The next push ends it.
     pub(super) fn begin(&mut self, text: Text<'_>) {
-        // Memory does not fail.
+        // Writing to a `Vec` cannot fail.
         let _ = self.bytes.write_fmt(text);
     }
 
-    /// Continues an argument.
+    /// Appends to the current argument without ending it.
     pub(super) fn go_on(&mut self, part: impl AsRef<[u8]>) {
         self.bytes.extend_from_slice(part.as_ref());
     }
 
-    /// Each argument.
+    /// One slice per argument.
     pub(super) fn slices(&self) -> Vec<&[u8]> {
         let mut from = 0;
         self.ends.iter().map(|end| &self.bytes[std::mem::replace(&mut from, *end)..*end]).collect()

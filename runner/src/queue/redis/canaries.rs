@@ -1,4 +1,4 @@
-//! The canaries of handlers: fields of `meta`.
+//! Reads and changes the canaries of handlers, which are stored in fields of the `meta` hash.
 
 use async_trait::async_trait;
 

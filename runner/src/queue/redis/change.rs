@@ -1,6 +1,6 @@
-//! An operator's verbs on jobs: cancel, reschedule, requeue, delete.
+//! Operator actions on jobs: cancel, reschedule, requeue, delete.
 //!
-//! A script must be given every key that it touches, and a job's keys depend on its lane. So each verb first looks the
+//! A script must be given every key that it touches, and a job's keys depend on its lane. So each action first looks the
 //! jobs up, and then passes their record ids to the script. Record ids are never reused, so a job that is deleted in
 //! between is simply not found.
 
@@ -21,7 +21,7 @@ use crate::queue::{Change, ChangeJobs, JobRef, StoreError, Verdict};
 
 /// Jobs that one script changes.
 const STEP: usize = 250;
-/// How often a job is looked up again that was replaced meanwhile.
+/// Most lookups of one job. The lookup is repeated if a newer job may have replaced the job meanwhile.
 const LOOKUPS_MAX: usize = 3;
 
 #[async_trait]
@@ -107,7 +107,7 @@ impl RedisStore {
                 args.push(lanes.number(&place.lane).to_string().into());
                 args.push(rid_text(place.record).into());
             }
-            // A repeat would return verdicts on the first run's work, so a lost reply is an error.
+            // A retry would report on jobs that the first call already changed, so a lost reply is an error.
             let reply =
                 self.connection.script(script, &self.lane_keys(&lanes).await, &args, Repeat::Never).await?;
             let before = verdicts.len();

@@ -55,7 +55,7 @@ impl ClaimJobs for RedisStore {
                 rate.map_or_else(Vec::new, |rate| rate.interval_us.to_string().into()),
             ]);
         }
-        // A repeat finds no lease of that session.
+        // Safe to retry: the session no longer holds the leases by then.
         let keys = self.lane_keys(&lanes).await;
         number(self.connection.script(&self.scripts.give_keys, &keys, &args, Repeat::Once).await?)
     }
@@ -85,7 +85,7 @@ impl RedisStore {
             u8::from(self.tells_heads.load(Relaxed)).to_string(),
             part_number(lowest).to_owned(),
         ];
-        // The lanes for jobs with keys, where there are any, follow the others.
+        // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes.
         let beside = self.beside(request.lanes.iter().map(|claim| &claim.lane));
         let lanes = request.lanes.iter().map(|claim| (claim, claim.lane.clone()));
         let keyed =
@@ -94,8 +94,8 @@ impl RedisStore {
             keys.extend(self.keys.due(&lane));
             args.extend([lane.queue.to_string(), lane.kind.to_string(), policy_text(claim)]);
         }
-        // A claim is never repeated after a lost reply: it would take jobs twice. The runner finds the lost leases in
-        // its list, and releases them; those attempts do not count.
+        // A claim is never retried after a lost reply: it would take jobs twice. The runner finds those jobs in the list of
+        // leases and releases them, which doesn't count as an attempt.
         let mut reply = match usual(request) {
             Some(claim) if beside.is_empty() => self.claim_lane(request, claim, lowest).await,
             _ => Ok(Value::Nil),
@@ -104,18 +104,18 @@ impl RedisStore {
             reply = self.connection.script(&self.scripts.claim, &keys, &args, Repeat::Never).await;
         }
         if matches!(reply, Err(StoreError::Unreachable(_))) {
-            // The heartbeat connection, by which the runner finds them, may be dead too.
+            // The runner lists the leases over the heartbeat connection, which may be dead too.
             self.heartbeats.let_go();
         }
         let claimed = read_claimed(reply?, request, &beside)?;
         if claimed.jobs.iter().any(|claimed| claimed.job.batch().is_some()) {
-            // Their batches want to know when they end.
+            // Settling these jobs must update their batches, which needs the Redis keys of gates.
             self.look_for_gates().await;
         }
         Ok(claimed)
     }
 
-    /// Claims with lua/claim_lane.lua. It returns nil, and has taken nothing, if that is not enough.
+    /// The fast path, lua/claim_lane.lua. Returns nil, and claims nothing, if the claim needs the general script.
     async fn claim_lane(
         &self,
         request: &ClaimRequest,
@@ -144,7 +144,7 @@ impl RedisStore {
     }
 }
 
-/// The only lane of a claim, if it has no limits.
+/// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane has no limits.
 fn usual(request: &ClaimRequest) -> Option<&LaneClaim> {
     let [claim] = &request.lanes[..] else { return None };
     (claim.kind_max, claim.attempts_cap, claim.fleet).eq(&(None, None, None)).then_some(claim)
@@ -209,16 +209,16 @@ fn read_claimed(reply: Value, request: &ClaimRequest, beside: &[usize]) -> Resul
     Ok(Claimed { jobs, now_us, answered_us: now_us, next_due_ms, heads, damaged, beat })
 }
 
-/// Parses `due_ms/suspect_ms`: `-` stands for no due job, and nothing for no suspect.
+/// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no suspect.
 fn read_head(text: &str) -> LaneHead {
     let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
     LaneHead { due_ms: due.parse().ok(), suspect_ms: suspect.parse().ok() }
 }
 
-/// The names of the request, which the jobs share.
+/// Looks up queue and kind names in the request, so that claimed jobs share them instead of allocating copies.
 struct Names<'a> {
     lanes: &'a [LaneClaim],
-    /// Where the last name was found: jobs of one lane follow each other.
+    /// The index of the lane that matched last. The search starts there, because jobs of one lane follow each other.
     last: usize,
 }
 

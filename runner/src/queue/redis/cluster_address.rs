@@ -1,4 +1,4 @@
-//! Parses a URL with nodes of a cluster. Errors say what is wrong, and show no password.
+//! Parses the URL of a Redis Cluster. Errors name the mistake and never show a password.
 
 use super::address::{Address, ESCAPES};
 use super::primary::{Guides, Question};
@@ -21,17 +21,17 @@ fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
     }
 }
 
-/// Parses `redis+cluster://[user:password@]host[:port][,host[:port]…]`. Some nodes are enough: they name the others.
-/// User and password are for all. `rediss+cluster://` uses TLS.
+/// Parses `redis+cluster://[user:password@]host[:port][,host[:port]…]`. A few seed nodes are enough: the others are
+/// discovered from them. User and password apply to all nodes. `rediss+cluster://` uses TLS.
 ///
 /// # Errors
-/// What is wrong with the URL. The message has no part of it.
+/// The reason why the URL is invalid. The message quotes no part of the URL.
 pub(super) fn read(url: &str) -> Result<Guides, &'static str> {
     let (scheme, rest) = scheme_of(url).ok_or("expected a URL of a cluster")?;
-    // As in the URL of a single server, other programs may speak another protocol.
+    // Ignore `?protocol=`, as for a single server: other programs that share the URL may need it.
     let rest = rest.split_once("?protocol=").map_or(rest, |(rest, _)| rest);
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    // The password has a character that ends the hosts.
+    // The password contains an unescaped `/`, `?` or `#`.
     if rest.contains(['#', '?']) || path.contains('@') {
         return Err(ESCAPES);
     }
@@ -43,7 +43,7 @@ pub(super) fn read(url: &str) -> Result<Guides, &'static str> {
         Some((user, hosts)) => (format!("{user}@"), hosts),
         None => (String::new(), authority),
     };
-    // It may be a password, which would be shown as a host.
+    // Such text may be a misplaced password, which messages would show as a host name.
     if hosts.contains(['&', ';', '=']) {
         return Err(HOSTS_FORM);
     }

@@ -1,4 +1,4 @@
-//! Completions with effects: the Rust side of lua/commit.lua.
+//! Commits completions together with their effects (jobs and state written by a handler): the Rust side of lua/commit.lua.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -19,11 +19,11 @@ use crate::queue::checks::{named_record, random_text};
 use crate::queue::history::event_text;
 use crate::queue::{Lane, Settled, Settlement, StoreError, skipped_children};
 
-/// Most completions in one script, and most new jobs of several completions.
+/// Most completions in one script call, and most new jobs in a call that has several completions.
 const TOGETHER: usize = 32;
 const TOGETHER_JOBS: usize = 250;
 
-/// How many of the first settlements fit one script of completions with effects. 0 if the first has none.
+/// How many of the first settlements fit into one call of lua/commit.lua. 0 if the first has no effects.
 pub(super) fn together(settlements: &[Settlement]) -> usize {
     let (mut jobs, mut bytes) = (0, 0);
     let fit =
@@ -175,7 +175,7 @@ fn push_completion(
     }
 }
 
-/// The number of a priority's due index among those of a lane.
+/// The position of a priority's due index among the due indexes of a lane, from 1.
 pub(super) fn part_number(priority: Priority) -> &'static str {
     match priority {
         Priority::High => "1",
@@ -184,7 +184,7 @@ pub(super) fn part_number(priority: Priority) -> &'static str {
     }
 }
 
-/// The record of a new job up to its id, and from after its times to its payload.
+/// Two parts of a new job's record: the bytes before the id, and the bytes between the timestamps and the payload.
 pub(super) fn record_parts(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
     let lane = Lane::from(job);
     let head = Head {
@@ -199,7 +199,8 @@ pub(super) fn record_parts(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
     head.text()
 }
 
-/// The common parts of new jobs, which are usually the same for a whole call. They are sent and assembled once.
+/// Deduplicates the parts that new jobs have in common (a class), so that each class is sent and assembled once. A call
+/// usually has one class.
 struct Classes<'a> {
     lanes: &'a Lanes,
     guard: Option<&'a Guard>,

@@ -1,5 +1,4 @@
-//! The fast path for the usual end of a job: the Rust side of lua/complete.lua and lua/trim.lua. Other ends go to
-//! lua/settle.lua.
+//! The fast path for plain completions: the Rust side of lua/complete.lua and lua/trim.lua. Other outcomes go to lua/settle.lua.
 
 use std::collections::HashSet;
 
@@ -15,11 +14,11 @@ use crate::outcome::Outcome;
 use crate::queue::history::event_text;
 use crate::queue::{Retention, Settled, Settlement, StoreError};
 
-/// Bytes of a past beyond its parts: PAST_COST in lua/includes/finish.lua.
+/// The fixed overhead in bytes that is counted for a job's `past` entry: PAST_COST in lua/includes/finish.lua.
 const PAST_COST: usize = 128;
 
 impl RedisStore {
-    /// Settles what has no effects: usual completions with the fast script, the others with lua/settle.lua.
+    /// Settles outcomes without effects: plain completions with the fast script, the others with lua/settle.lua.
     pub(super) async fn settle_plain(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
         let mut answers = vec![None; settlements.len()];
         let classes = classes(settlements);
@@ -28,7 +27,7 @@ impl RedisStore {
         if usual.is_empty() || (usual.len() < settlements.len() && !all_differ(settlements)) {
             return self.settle_some(settlements).await;
         }
-        // The others first: if one of them is invalid, nothing is written.
+        // Settle the other outcomes first: if one of them is invalid, nothing is written.
         let mut is_usual = vec![false; settlements.len()];
         usual.iter().for_each(|place| is_usual[*place] = true);
         self.settle_those(settlements, &mut answers, |place, _| !is_usual[place]).await?;
@@ -56,7 +55,7 @@ impl RedisStore {
         Ok(())
     }
 
-    /// Returns which of them are done. The others are unchanged.
+    /// Runs the fast script. Returns for each job whether it was completed. The other jobs are unchanged.
     async fn complete_usual(&self, classes: &[Class<'_>], jobs: usize) -> Result<Vec<bool>, StoreError> {
         let mut keys = self.keys.some(&["running", "recalls", "past", "totals", "holders", "sizes"]);
         if self.keys.are_gates_used() {
@@ -68,7 +67,7 @@ impl RedisStore {
             keys.push(self.completed(class));
             class.push(&mut args);
         }
-        // A repeat finds no lease, and returns that the job is unknown.
+        // Safe to retry: a second run finds no lease, and reports the job as unknown.
         let reply =
             self.connection.script(&self.scripts.complete, &keys, &args.slices(), Repeat::Once).await?;
         if reply == Value::Nil {
@@ -78,18 +77,18 @@ impl RedisStore {
         if answers.ends_with('+') {
             answers.pop();
             if let Err(error) = self.trim(classes).await {
-                // The jobs are done. The next completion trims too.
+                // The jobs are completed anyway, and the next completion trims again.
                 tracing::debug!(%error, "finished jobs over the limit are kept until later");
             }
         }
         Ok(read_answers(answers, jobs)?.into_iter().map(|answer| answer == 'D').collect())
     }
 
-    /// Removes the oldest completed jobs over the limits.
+    /// Removes the oldest completed jobs that exceed the retention limits.
     async fn trim(&self, classes: &[Class<'_>]) -> Result<(), StoreError> {
         let (mut keys, mut args) = (self.keys.globals().to_vec(), Vec::new());
         for (place, class) in classes.iter().enumerate() {
-            // The last policy of a call counts for each kind.
+            // If a lane has several policies in one call, the last one applies.
             if classes[place + 1..].iter().any(|later| later.like.lane == class.like.lane) {
                 continue;
             }
@@ -108,7 +107,7 @@ impl RedisStore {
     }
 }
 
-/// The usual completions, with their places.
+/// Groups the completions that can take the fast path into classes. Each keeps its index in `settlements`.
 fn classes(settlements: &[Settlement]) -> Vec<Class<'_>> {
     let mut classes: Vec<Class<'_>> = Vec::new();
     for (place, settlement) in settlements.iter().enumerate() {
@@ -121,13 +120,13 @@ fn classes(settlements: &[Settlement]) -> Vec<Class<'_>> {
     classes
 }
 
-/// Whether each is of another job. Settlements of one job must be written in order.
+/// Whether no job is settled twice in this call. Settlements of one job must be written in order.
 fn all_differ(settlements: &[Settlement]) -> bool {
     let mut seen = HashSet::with_capacity(settlements.len());
     settlements.iter().all(|settlement| seen.insert(settlement.lease.record))
 }
 
-/// Settlements that share the arguments which are sent once.
+/// Settlements with the same lane, session and retention policy. These shared arguments are sent once.
 struct Class<'a> {
     like: &'a Settlement,
     jobs: Vec<(usize, Usual<'a>)>,
@@ -154,7 +153,7 @@ impl Class<'_> {
     }
 }
 
-/// The completion of a job without a history.
+/// A completion that can take the fast path, which is for jobs without a history.
 struct Usual<'a> {
     settlement: &'a Settlement,
     result: &'a [u8],
@@ -164,7 +163,7 @@ struct Usual<'a> {
 impl<'a> Usual<'a> {
     fn of(settlement: &'a Settlement) -> Option<Self> {
         let Outcome::Completed { result } = &settlement.outcome else { return None };
-        // Without a run, the script has to add the time.
+        // Without a run the event has no timestamp, which lua/settle.lua has to add.
         settlement.run.as_ref()?;
         let lease = lease_parts(std::str::from_utf8(&settlement.receipt).ok()?)?;
         let fits = is_rid_of(lease.member, settlement.lease.record)
@@ -185,10 +184,10 @@ impl<'a> Usual<'a> {
             session, token, attempt, max_attempts, crashes, due_ms, order, record_bytes, ..
         } = lease;
         let event = event_text(settlement.run.as_ref(), &settlement.outcome);
-        // `R`, and what follows the attempt.
+        // Split off the event's letter, `R`: the attempt number is inserted after it.
         let (letter, rest) = event.split_at(1);
         let event_bytes = event.len() + decimal_digits(*attempt) + 1;
-        // The event has its length before it, a colon and a comma.
+        // The event is stored as a netstring: length, colon, event, comma.
         let tail_bytes = decimal_digits(event_bytes as u32) + event_bytes + 2;
         let bytes = record_bytes + tail_bytes + result.len() + PAST_COST;
         args.push(lease.member);

@@ -15,18 +15,18 @@ use crate::queue::StoreError;
 /// The oldest major version of Redis that runs our scripts. They need script flags and errors as tables.
 const VERSION_MIN: u32 = 7;
 
-/// Servers that call themselves a Redis of a late version, and do not run its scripts, by their own field of INFO.
+/// Servers that report a recent Redis version but can't run the scripts. Each is recognised by its own field in INFO.
 const LOOKALIKES: [(&str, &str); 1] = [("dragonfly_version:", "Dragonfly")];
 
 /// A connection, and its traffic.
 pub(super) type Connected = (MultiplexedConnection, Arc<Traffic>);
 
-/// What the client library still has to do on a connection that is logged in: nothing.
+/// Settings that make the client library skip its own handshake, because the connection is already logged in.
 pub(super) fn nothing_more() -> RedisConnectionInfo {
     RedisConnectionInfo::default().set_skip_set_lib_name()
 }
 
-/// A connection to a sentinel, or to a server that was checked.
+/// Connects without checking the server: for a sentinel, or for a server that was already checked.
 pub(super) async fn connect(
     server: &ConnectionInfo,
     place: &str,
@@ -35,14 +35,14 @@ pub(super) async fn connect(
     multiplexed(log_in(server, place, opening, &[]).await?, place).await
 }
 
-/// A connection without deadlines. The caller has its own; the library's would fail single calls and keep the
-/// connection.
+/// Turns a logged-in stream into a multiplexed connection without timeouts. The caller has its own deadlines. The library's
+/// timeouts would fail single calls but keep a dead connection.
 async fn multiplexed(logged_in: LoggedIn, place: &str) -> Result<Connected, StoreError> {
     let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
     let settings = nothing_more();
     let connecting = MultiplexedConnection::new_with_config(&settings, logged_in.stream, config);
     let (connection, driver) = connecting.await.map_err(|error| store_error(&error, place))?;
-    // It ends with the last clone of the connection.
+    // The driver task ends when the last clone of the connection is dropped.
     tokio::spawn(driver);
     Ok((connection, logged_in.traffic))
 }
@@ -50,7 +50,7 @@ async fn multiplexed(logged_in: LoggedIn, place: &str) -> Result<Connected, Stor
 /// A connection to a server that can run the scripts and has data of a known layout.
 ///
 /// # Errors
-/// When the server is unavailable or unfit. This check comes before the scripts, which would fail one by one.
+/// When the server is unavailable or unsupported. Without this check, the scripts would fail one by one.
 pub(super) async fn dial(
     server: &ConnectionInfo,
     keys: &Keys,
@@ -60,7 +60,7 @@ pub(super) async fn dial(
     multiplexed(dial_lone(server, keys, place, opening).await?, place).await
 }
 
-/// Does the same as [`dial`], for a single caller.
+/// Like [`dial`], but returns the plain stream, for one caller at a time.
 ///
 /// # Errors
 /// As [`dial`].
@@ -75,7 +75,7 @@ pub(super) async fn dial_lone(
     Ok(logged_in)
 }
 
-/// Does the same as [`dial`], for a server that is a primary, alone or in a cluster.
+/// Like [`dial`], but also checks that the server is a primary, standalone or in a cluster.
 ///
 /// # Errors
 /// As [`dial`], and [`StoreError::NotReady`] when it is a replica.
@@ -95,7 +95,7 @@ pub(super) async fn dial_primary(
     let role = logged_in.answers.get(2).map(|answer| readable(answer, place)).transpose()?.flatten();
     match role.and_then(|info| field(info, "role:")) {
         Some(role) if role != "master" => Err(StoreError::NotReady(format!("{place} is a replica"))),
-        // It may answer reads although others have its place.
+        // A primary that is cut off from its cluster may still answer reads after a replica has replaced it.
         _ if matches!(logged_in.answers.get(3), Some(Ok(state)) if state.contains("cluster_state:fail")) => {
             Err(StoreError::NotReady(format!("{place} has no contact to most of its cluster")))
         }
@@ -109,7 +109,7 @@ fn info(section: &str) -> Cmd {
     info
 }
 
-/// The answer to INFO. `None` if the user may not read it, who may still run jobs.
+/// The reply to INFO. `None` if the Redis user lacks permission for INFO, which running jobs doesn't need.
 fn readable<'a>(answer: &'a Answer, place: &str) -> Result<Option<&'a str>, StoreError> {
     match answer {
         Ok(info) => Ok(Some(info)),
@@ -118,7 +118,7 @@ fn readable<'a>(answer: &'a Answer, place: &str) -> Result<Option<&'a str>, Stor
     }
 }
 
-/// Checks the answers to the first two questions of [`dial`], and the database.
+/// Checks the replies to the first two commands of [`dial`] (server info and layout version), and that the database was selected.
 fn check(logged_in: &LoggedIn, keys: &Keys, place: &str, in_cluster: bool) -> Result<(), StoreError> {
     let [info, layout, ..] = &*logged_in.answers else { return Ok(()) };
     if let Some(info) = readable(info, place)? {
@@ -128,7 +128,7 @@ fn check(logged_in: &LoggedIn, keys: &Keys, place: &str, in_cluster: bool) -> Re
     layout::check(layout, keys, place)
 }
 
-/// Checks what a server says of itself.
+/// Checks the server's product, version and mode in its reply to INFO.
 fn check_server(info: &str, place: &str, in_cluster: bool) -> Result<(), StoreError> {
     let refused = |why: String| Err(StoreError::Refused(format!("{place} {why}")));
     for (name, server) in LOOKALIKES {
@@ -143,7 +143,7 @@ fn check_server(info: &str, place: &str, in_cluster: bool) -> Result<(), StoreEr
     if major.is_none_or(|major| major < VERSION_MIN) {
         return refused(format!("runs Redis {version:?}: {SUPPORTED}"));
     }
-    // Valkey has its own name for it.
+    // Valkey calls this field `server_mode`.
     match field(info, "redis_mode:").or_else(|| field(info, "server_mode:")) {
         Some("cluster") if !in_cluster => refused(
             "is a node of a cluster: begin the store's URL with redis+cluster instead of redis".to_owned(),

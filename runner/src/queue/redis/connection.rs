@@ -1,9 +1,9 @@
 //! The shared connection to Redis.
 //!
-//! It is opened at its first use, and again after a failure. Every call has a deadline, which is extended while data
-//! moves (`traffic`). Scripts are called by digest, and sent whole if Redis does not know them.
+//! It is opened at its first use, and again after a failure. Every call has a deadline, which is extended while data is
+//! being transferred (`traffic`). Scripts are called by digest, and sent in full if Redis has not cached them.
 //!
-//! Whether a call may be repeated after a lost reply is the caller's decision.
+//! The caller decides whether a call may be retried after a lost reply.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -32,18 +32,18 @@ pub(super) use lone::OnceCall;
 /// Whether a call may be sent again after its connection was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// Once more: a second run does no harm.
+    /// Retry once: a second run does no harm.
     Once,
-    /// Never: only the caller can find out whether it was done.
+    /// Never retry: only the caller can find out whether the call took effect.
     Never,
 }
 
 /// How to reach the server.
 #[derive(Clone)]
 pub(super) enum Target {
-    /// At an address.
+    /// At a fixed address.
     One(Arc<ConnectionInfo>),
-    /// At the address that sentinels or the nodes of a cluster name.
+    /// At the primary's address, which is looked up from sentinels or cluster nodes.
     Found(Arc<Finder>),
 }
 
@@ -53,11 +53,11 @@ pub(super) struct Opened {
     pub(super) traffic: Arc<Traffic>,
     /// For more connections to the same server.
     pub(super) address: Arc<ConnectionInfo>,
-    /// The host and port that a sentinel or a node named.
+    /// The primary's host and port, if a sentinel or a cluster node reported them.
     pub(super) server: Option<String>,
 }
 
-/// A reply with its connection.
+/// A reply, and the connection on which it arrived.
 pub(super) struct Sent {
     pub(super) value: Value,
     pub(super) connection: MultiplexedConnection,
@@ -73,17 +73,17 @@ pub(super) struct SharedConnection {
     call_timeout: Duration,
     connect_timeout: Duration,
     live: Arc<Mutex<Live>>,
-    /// Beside the live connection, for small calls.
+    /// A second connection, for one small call at a time.
     lone: Arc<Lone>,
-    /// Counts the reconnects.
+    /// Notifies watchers of each reconnect, with the new connection's number.
     renewals: watch::Sender<u64>,
-    /// The reconnects of another connection that this one has followed.
+    /// The other connection's value of `renewals` at the last call of `follow`.
     followed: AtomicU64,
     /// Connections up to this number may be dead: a caller gave up waiting on one.
     doubted: AtomicU64,
     /// The traffic of the newest connection, or of the one that is being opened.
     newest: parking_lot::Mutex<Arc<Traffic>>,
-    /// Whether it logs a new primary. One of several connections does.
+    /// Whether this connection logs a change of the primary. Only one of a store's connections does.
     tells: bool,
 }
 
@@ -92,18 +92,18 @@ pub(super) struct SharedConnection {
 struct Live {
     number: u64,
     connection: Option<(MultiplexedConnection, Arc<Traffic>)>,
-    /// The primary that was named last.
+    /// The primary's address from the last lookup.
     server: Option<String>,
-    /// When it was named, or asked for again.
+    /// When the primary was last looked up.
     asked: Option<Monotonic>,
 }
 
-/// A call whose reply was lost is repeated only so long after it was first sent. The scripts know a repeat for a little
-/// longer (lua/enqueue.lua).
+/// A call whose reply was lost is retried only within this time after it was first sent. The scripts recognise a retry for
+/// a little longer (lua/enqueue.lua).
 const REPEAT_WITHIN: Duration = Duration::from_secs(15);
 
-/// A call that a node of a cluster sends elsewhere is sent again after this time. Its slot is on the way to another
-/// node, or has just come there.
+/// The pause before a call is sent again after a cluster node redirected it. The call's slot is migrating to another node,
+/// or has just migrated.
 const MOVED_PAUSE: Duration = Duration::from_millis(20);
 
 /// While there are calls, a sentinel is asked for the primary this often. After a failover, the old primary accepts
@@ -111,8 +111,8 @@ const MOVED_PAUSE: Duration = Duration::from_millis(20);
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 impl SharedConnection {
-    /// Does not connect. `place` is for people: the URL without user and password. Calls work on `keys`. `tells` says
-    /// whether it logs a new primary.
+    /// Does not connect. `place` is the URL without user and password, for messages. Calls work on `keys`. If `tells` is
+    /// set, this connection logs a change of the primary.
     pub(super) fn new(
         target: Target,
         place: String,
@@ -138,7 +138,7 @@ impl SharedConnection {
         }
     }
 
-    /// Until when the server may be silent, if it has this long for an answer.
+    /// The time until which the server counts as alive, if it may take `silence` to reply.
     pub(super) fn alive_until(&self, silence: Duration) -> Monotonic {
         let newest = Arc::clone(&self.newest.lock());
         newest.alive_until(silence)
@@ -153,8 +153,8 @@ impl SharedConnection {
         self.renewals.subscribe()
     }
 
-    /// Drops this connection if another one to the same store has `failed`, or has reconnected since the last call.
-    /// Then this one is probably dead, or leads to the wrong server. Does not wait.
+    /// Drops this connection if the `other` connection to the same store has `failed`, or has reconnected since the last
+    /// call. This connection is then probably dead, or leads to the wrong server. Does not wait.
     pub(super) fn follow(&self, other: &Self, failed: bool) {
         let renewed = *other.renewals.borrow();
         if self.followed.swap(renewed, Relaxed) != renewed || failed {
@@ -162,7 +162,7 @@ impl SharedConnection {
         }
     }
 
-    /// Lets the next call reconnect. Does not wait.
+    /// Drops the connection, so that the next call reconnects. Does nothing if its lock is held.
     pub(super) fn let_go(&self) {
         if let Ok(mut live) = self.live.try_lock() {
             live.connection = None;
@@ -190,7 +190,7 @@ impl SharedConnection {
         }
     }
 
-    /// Marks a call as under way on the connection with this number.
+    /// Marks a call as in flight on the connection with this number.
     pub(super) fn unanswered(&self, number: u64) -> Unanswered<'_> {
         Unanswered { doubted: &self.doubted, number }
     }
@@ -215,8 +215,8 @@ impl SharedConnection {
         self.run(script, keys, args, repeat, self.deadline(), false).await.map(|sent| sent.value)
     }
 
-    /// Runs a script by a deadline. Returns the reply with its connection. `lost` says that the call was sent before, and its
-    /// reply is lost.
+    /// Runs a script with a deadline. Returns the reply with its connection. `lost` is true if the call was sent before and
+    /// its reply was lost.
     pub(super) async fn run(
         &self,
         script: &Script,
@@ -254,7 +254,7 @@ impl SharedConnection {
         }
     }
 
-    /// Sets `lost` if the connection broke with the answer outstanding. Then the call may have been done.
+    /// Sends a command. Sets `lost` if the connection broke before the reply arrived: the call may then have taken effect.
     async fn send(
         &self,
         cmd: &Cmd,
@@ -299,7 +299,7 @@ impl SharedConnection {
                     if error.code() != Some("TRYAGAIN") {
                         self.forget(number).await;
                     }
-                    // It was not done.
+                    // The node did not run the call, so sending it again is safe.
                     if left(deadline) <= MOVED_PAUSE {
                         return Err(Failed::Store(store_error(&error, &self.place)));
                     }
@@ -322,7 +322,7 @@ impl SharedConnection {
         &self,
         deadline: Monotonic,
     ) -> Result<(u64, MultiplexedConnection, Arc<Traffic>), StoreError> {
-        // Nearly always, and much cheaper than to prepare an attempt to connect.
+        // Fast path: the connection nearly always exists, and this is much cheaper than preparing an attempt to connect.
         if let Ok(mut live) = self.live.try_lock()
             && let Some(usable) = self.usable(&mut live)
         {
@@ -369,7 +369,7 @@ impl SharedConnection {
         opened.unwrap_or_else(|| Err(self.no_connection(patience)))
     }
 
-    /// Runs a call on a separate connection, within the time of a call.
+    /// Runs a call on a separate connection, with the usual call timeout.
     pub(super) async fn in_time<T>(
         &self,
         call: impl Future<Output = Result<T, RedisError>>,
@@ -380,8 +380,8 @@ impl SharedConnection {
         }
     }
 
-    /// Asks a sentinel from time to time whether the primary has changed, and then drops the connection. Nobody waits
-    /// for the answer.
+    /// Periodically asks a sentinel whether the primary has changed, and drops the connection if so. The check runs in the
+    /// background, so no call waits for it.
     fn look_around(&self, live: &mut Live) {
         let (Target::Found(finder), Some(server)) = (&self.target, &live.server) else { return };
         let now = monotonic();
@@ -425,7 +425,7 @@ impl SharedConnection {
         ))
     }
 
-    /// Nothing was sent to the store, so nothing was done.
+    /// The error for a connect timeout. Nothing was sent to the store, so the call had no effect.
     fn no_connection(&self, patience: Duration) -> StoreError {
         let (place, seconds) = (&self.place, patience.as_secs_f32().ceil());
         StoreError::NotReady(if !self.newest.lock().is_connected() {
@@ -434,7 +434,7 @@ impl SharedConnection {
                  is in the way"
             )
         } else if place.starts_with("rediss") {
-            // Redis may take the first message of TLS for half a command, and wait for the rest.
+            // A Redis without TLS may read the TLS hello as an incomplete command, and wait for the rest.
             format!(
                 "{place} accepts connections, but has not answered within {seconds} s: it is overloaded, or has no TLS. If it has \
                  none, begin its URL with redis instead of rediss"
@@ -463,15 +463,15 @@ fn call(command: &str, script: &str, keys: &[impl AsRef<[u8]>], args: &[impl AsR
     cmd
 }
 
-/// A call under way. If it is dropped, its caller has given up by a deadline of its own. Then the connection may be
-/// dead, and this is the only sign.
+/// A drop guard for a call in flight. It is dropped only if the caller cancels the call, after a timeout of its own. The
+/// connection may then be dead, and this is the only sign of it.
 pub(super) struct Unanswered<'a> {
     doubted: &'a AtomicU64,
     number: u64,
 }
 
 impl Unanswered<'_> {
-    /// The call has ended, in whatever way.
+    /// Disarms the guard: the call has ended, successfully or not.
     pub(super) fn over(self) {
         std::mem::forget(self);
     }
@@ -484,7 +484,7 @@ impl Drop for Unanswered<'_> {
 }
 
 impl Live {
-    /// Keeps a new connection. Logs a change of the primary if there is a `place` to name.
+    /// Stores a new connection. Logs a change of the primary if `place` is given.
     fn take(&mut self, opened: &Opened, place: Option<&String>) {
         self.number += 1;
         self.connection = Some((opened.connection.clone(), Arc::clone(&opened.traffic)));
@@ -507,7 +507,7 @@ impl Live {
 /// Why a call returned no value.
 enum Failed {
     NoScript,
-    /// Foreign data under one of our names. The server does not say which.
+    /// One of our keys has the wrong type (WRONGTYPE). The server's error doesn't name the key.
     Foreign(StoreError),
     Store(StoreError),
 }
@@ -525,7 +525,7 @@ impl Failed {
     }
 }
 
-/// Corrects the error of a repeat after a `lost` answer.
+/// If an earlier reply was `lost`, turns the retry's error into one that shows that the first call may have taken effect.
 fn after_loss(error: StoreError, lost: bool) -> StoreError {
     match error {
         StoreError::NotReady(_) | StoreError::Full(_) | StoreError::Refused(_) if lost => {

@@ -1,4 +1,4 @@
-//! Counting jobs.
+//! Counts the jobs of each queue by state.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -22,7 +22,7 @@ impl CountJobs for RedisStore {
 }
 
 impl RedisStore {
-    /// The same, and the queues in `busy` count as busy.
+    /// Like `counts_of`, but also treats the queues in `busy` as busy.
     pub(super) async fn counts_with(&self, which: Counted<'_>, busy: &[Name]) -> Result<Counts, StoreError> {
         let (mut lanes, left_out) = match which {
             Counted::All | Counted::One(_) => (self.all_lanes().await?, false),

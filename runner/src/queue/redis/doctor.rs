@@ -1,11 +1,11 @@
-//! The doctor of the Redis store. It checks every key under our names and every job, in bounded steps.
+//! The doctor of the Redis store. It checks every job and every key with Hourhand's prefix, in bounded steps.
 //!
-//! One small script (lua/examine.lua and others) judges each suspicion, and repairs it if asked to. It sees the job,
-//! its past, its lease and its places at one moment. So the doctor can run beside working runners, and never reports a
-//! job that only moves.
+//! A small script (lua/examine.lua and others) checks each possible fault, and repairs it if asked to. It reads the job,
+//! its history, its lease and its index entries atomically. So the doctor can run while runners work, and never reports a
+//! job that is merely changing state.
 //!
-//! Repairs have an order, so that no job can be claimed twice at any moment: entries in the wrong place go first, then
-//! missing jobs come back, and counters are counted last.
+//! Repairs run in an order in which no job can ever be claimed twice. Misplaced index entries are removed first, then
+//! missing entries are restored, and counters are recounted last.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -29,7 +29,7 @@ mod walks;
 
 /// Keys, entries or fields in one step.
 const STEP: usize = 100;
-/// Most indexes that one script counts. With more, each job's own place is checked, but not their sum.
+/// Most indexes that the census script counts. With more, each job's own index entry is still checked, but not the total.
 const CENSUS_MAX: usize = 5_000;
 /// How often the census is repeated because a lane was added meanwhile.
 const CENSUS_TRIES: usize = 5;
@@ -76,7 +76,7 @@ impl RepairStore for RedisStore {
             while !items.is_empty() {
                 let text = String::from_utf8_lossy(&items.bytes()?).into_owned();
                 let at_ms = items.text()?.parse::<f64>().unwrap_or(0.0) as u64;
-                // The parts are its place, its score, and the entry itself.
+                // The member has three parts: the index that the entry came from, its score, and the entry itself.
                 let mut words = text.splitn(3, ' ');
                 let place = words.next().unwrap_or_default().to_owned();
                 let entry = words.nth(1).unwrap_or_default().to_owned();
@@ -92,7 +92,7 @@ impl RepairStore for RedisStore {
 impl RedisStore {
     /// The job whose record an entry of a due index names.
     async fn job_of(&self, entry: &str) -> Result<Option<JobRef>, StoreError> {
-        // After a first attempt, an entry is place, record and attempts.
+        // After a first attempt, an entry consists of the job's position in the order, its record id and its attempts.
         let digits = if entry.len() > 14 { entry.get(14..28) } else { Some(entry) };
         let Some(record) = digits.and_then(|digits| digits.parse::<u64>().ok()) else { return Ok(None) };
         let mut cmd = redis::cmd("HGET");
@@ -104,7 +104,7 @@ impl RedisStore {
     }
 }
 
-/// One check of a namespace.
+/// The state of one run of the doctor on a namespace.
 struct Doctor<'a> {
     store: &'a RedisStore,
     repair: bool,
@@ -119,7 +119,7 @@ struct Doctor<'a> {
     indexes: Vec<Index>,
     /// The buckets of state that have entries.
     buckets: BTreeSet<Name>,
-    /// The largest record id or version so far.
+    /// The largest record id or state version seen so far.
     order_max: u64,
     /// The largest record so far, in bytes.
     record_max: u64,
@@ -148,7 +148,8 @@ impl Doctor<'_> {
     async fn ask(&mut self, script: &Script, keys: Vec<String>, args: &[Vec<u8>]) -> Result<(), StoreError> {
         let mut keys = keys;
         keys.push(self.store.keys.quarantine());
-        // A repeat finds only what the first run did not repair. The repairs of the first run are not reported then.
+        // Safe to retry: a second run finds only the faults that the first did not repair. The first run's repairs then go
+        // unreported.
         let reply = self.store.connection.script(script, &keys, args, Repeat::Once).await?;
         let mut items = Items::of(reply)?;
         while !items.is_empty() {
@@ -159,7 +160,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// The first argument of a script that may repair.
+    /// The repair flag, `1` or `0`: the first argument of a script that may repair.
     fn mends(&self) -> Vec<u8> {
         u8::from(self.repair).to_string().into_bytes()
     }
@@ -170,7 +171,7 @@ impl Doctor<'_> {
         self.ask(&self.store.scripts.check_sequence, self.store.keys.globals().to_vec(), &args).await
     }
 
-    /// Without other findings, there must be one place for each record.
+    /// Checks that there are as many index entries and leases as job records. This holds only if no other check found an error.
     async fn take_census(&mut self) -> Result<(), StoreError> {
         for _ in 0..CENSUS_TRIES {
             let mut keys = self.store.keys.globals().to_vec();

@@ -13,15 +13,15 @@ use crate::job::{Due, NewJob, OnConflict, Priority};
 use crate::queue::checks::{check_batch, random_text};
 use crate::queue::{Disposition, EnqueueJobs, Enqueued, Lane, StoreError};
 
-/// The versions of the protocol of lua/enqueue.lua: for jobs without, and with keys or batches.
+/// The protocol versions of lua/enqueue.lua: the first for plain jobs, the second for jobs with keys or batches.
 const PROTOCOLS: [&str; 2] = ["1", "2"];
-/// How long lua/enqueue.lua keeps its answer for a repeat, in seconds.
+/// How long lua/enqueue.lua stores its reply for a retry, in seconds.
 pub(super) const ONCE_SECONDS: u64 = 20;
 
-/// What lets the store recognise a repeat of an enqueue, whichever script has done it.
+/// The idempotency token by which the store recognises a retried enqueue, whichever script ran the first call.
 pub(super) struct Once<'a> {
     pub(super) token: &'a str,
-    /// The key with the answer.
+    /// The key of the stored reply.
     pub(super) key: String,
 }
 
@@ -34,7 +34,7 @@ impl EnqueueJobs for RedisStore {
         check_batch(jobs)?;
         let mut random = random_text(25)?;
         if let Some(shard) = self.keys.shard() {
-            // All shards count through the same numbers, and must not generate the same id.
+            // Each shard has its own sequence with the same numbers. The shard's digit keeps generated ids unique.
             random.replace_range(24.., &format!("{shard:x}"));
         }
         let (token, suffix) = random.split_at(20);

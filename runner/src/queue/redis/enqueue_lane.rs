@@ -16,8 +16,8 @@ use crate::queue::checks::generated_record;
 use crate::queue::{Disposition, Enqueued, Lane, StoreError};
 
 impl RedisStore {
-    /// Enqueues valid jobs if they are new, and nothing is unusual. Otherwise it returns `None`, and has written nothing.
-    /// `suffix` is the random part of generated ids.
+    /// Enqueues validated jobs if they are new and need no special handling. Otherwise it writes nothing and returns
+    /// `None`. `suffix` is the random part of generated ids.
     pub(super) async fn enqueue_lane(
         &self,
         jobs: &[NewJob],
@@ -45,7 +45,8 @@ impl RedisStore {
     }
 }
 
-/// Whether the jobs wait in one index, are probably new, and need no rule of lua/enqueue.lua.
+/// Whether the jobs can take the fast path: they go into one due index, are probably new, and need no rule that only
+/// lua/enqueue.lua has.
 fn are_usual(jobs: &[NewJob], first: &NewJob) -> bool {
     let mut ids = HashSet::new();
     let names_no_record = |id: &JobId| !id.as_str().contains('~') && generated_record(id).is_none();
@@ -97,7 +98,7 @@ fn arguments(jobs: &[NewJob], lane: &Lane, token: &str, suffix: &str) -> Argumen
     args
 }
 
-/// The answers for new jobs. They follow from the time and the last number of the sequence.
+/// Builds the results for the new jobs from the script's reply: the store's time and the last sequence number used.
 fn created(jobs: &[NewJob], suffix: &str, reply: &str) -> Option<Vec<Enqueued>> {
     let (now_ms, last) = reply.split_once(' ')?;
     let (now_ms, last): (u64, u64) = (now_ms.parse().ok()?, last.parse().ok()?);

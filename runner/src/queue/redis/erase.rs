@@ -1,6 +1,6 @@
-//! Deletes all keys of a namespace that was made for a measurement, and that no other program uses.
+//! Deletes all keys of a benchmark's namespace, which no other program uses.
 //!
-//! Only `bench` calls this. It is not a verb of the `Store`, so no command can delete a deployment by mistake.
+//! Only `bench` calls this. It is not a method of `Store`, so no command can delete a deployment by mistake.
 
 use super::RedisStore;
 use super::connection::Repeat;
@@ -26,7 +26,7 @@ impl RedisStore {
         Ok(gone)
     }
 
-    /// Deletes the answers that are kept for repeats of calls. There must be no call under way.
+    /// Deletes the replies that are stored for retries. No call may be in flight.
     ///
     /// # Errors
     /// As [`erase`](Self::erase).

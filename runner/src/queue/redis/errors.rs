@@ -1,4 +1,4 @@
-//! The meaning of an error from Redis, for the connection and for the caller.
+//! Classifies errors from Redis: what happens to the connection, and which error the caller gets.
 
 use redis::{ErrorKind, RedisError, ServerError};
 
@@ -8,46 +8,46 @@ use crate::queue::{StoreError, WANTS_PASSWORD, WRONG_PASSWORD};
 /// The meaning of an error for its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Consequence {
-    /// The server does not know the script: send it whole.
+    /// The server has not cached the script: send its full text.
     SendWhole,
     /// The connection is fine.
     Keep,
     /// The server is not, or no longer, the right one. The next call reconnects, which after a failover leads to the
     /// new primary.
     Reconnect,
-    /// In a cluster, another node has our slot, or is getting it. The call was not done, and can be sent again.
+    /// In a cluster, our slot has moved or is moving to another node. The call did not run, and can be sent again.
     Moved,
-    /// The connection broke. The call may or may not have been done.
+    /// The connection broke. The call may or may not have taken effect.
     Lost,
 }
 
-/// Answers of a server that is the wrong one, or not started yet.
+/// Error codes of a server that is not a usable primary, or is still starting.
 const RECONNECT: [&str; 7] =
     ["READONLY", "LOADING", "MASTERDOWN", "UNBLOCKED", "CLUSTERDOWN", "NOREPLICAS", "NOMASTERLINK"];
-/// Answers of a node whose slots move. A script gets TRYAGAIN while some of its keys are here and some are not, also
-/// because they don't exist.
+/// Error codes of a node whose slots are migrating. A script gets TRYAGAIN while only some of its keys are on the node,
+/// even if the other keys simply don't exist.
 const MOVED: [&str; 3] = ["MOVED", "ASK", "TRYAGAIN"];
-/// Answers of a busy server, on a connection that is fine.
+/// Error codes of a busy server. The connection is fine.
 const BUSY: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
-/// A script's answer to a program that is older than the data.
+/// The error code that a script returns when the data has a newer layout than this program supports.
 const NEWER_LAYOUT: &str = "HOURHAND_LAYOUT";
-/// Answers that an operator must act on. Until then no connection helps.
+/// Error codes that an operator must act on. Until then, reconnecting doesn't help.
 const REFUSED: [&str; 6] = ["WRONGPASS", "NOAUTH", "NOPERM", "NOPROTO", "DENIED", NEWER_LAYOUT];
 
-/// Part of the error of a call that was not done because the slot moves. The connection sends the call again.
+/// Part of the error message for a call that did not run because its slot is migrating. The connection sends such a call again.
 pub(super) const IS_MOVING: &str = ": the slot of Hourhand's keys is moving to another node";
 
-/// The end of the error of a call that lua/includes/guard.lua has refused.
+/// The end of the error message for a call that lua/includes/guard.lua rejected.
 pub(super) const ELSEWHERE: &str = ": the shard of these jobs has just changed";
 
 /// The servers that Hourhand works with.
 pub(super) const SUPPORTED: &str = "expected Redis 7.0 or newer, or Valkey";
 
-/// What to do about foreign data under one of our names.
+/// The advice for one of our keys that holds another program's data.
 pub(super) const FOREIGN_FIX: &str =
     "`hourhand doctor --repair` quarantines it; the program that wrote it needs another prefix";
 
-/// Whether Redis refused a command because a key has another type. It does not say which key.
+/// Whether Redis rejected a command because a key has the wrong type. The error doesn't name the key.
 pub(super) fn is_foreign_data(error: &RedisError) -> bool {
     error.code() == Some("WRONGTYPE")
 }
@@ -77,7 +77,7 @@ pub(super) fn store_error(error: &RedisError, place: &str) -> StoreError {
     ))
 }
 
-/// The server's own error. That of a transaction is the reason why it was not done.
+/// The error that the server returned, if any. For a transaction, this is the error that aborted it.
 fn inner(error: &RedisError) -> Option<ServerError> {
     error.clone().into_server_errors()?.first().map(|(_, error)| error.clone())
 }
@@ -90,7 +90,7 @@ pub(super) fn refusal(line: &str, place: &str) -> StoreError {
 
 fn answered(code: &str, detail: &str, place: &str) -> StoreError {
     use StoreError::{Full, Invalid, NotReady, Refused};
-    // The rest of such a message has the command's arguments, which may be a password.
+    // Cut off the command's arguments, which Redis appends and which may contain a password.
     let detail = without_script(detail).split(", with args beginning with").next().unwrap_or_default();
     match code {
         "HOURHAND_INVALID" => Invalid(invalid_text(detail)),
@@ -112,7 +112,7 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
             Refused(format!("{place}{WANTS_PASSWORD}: {fix}"))
         }
         "WRONGPASS" => Refused(format!("{place}{WRONG_PASSWORD} in the store's URL ({detail})")),
-        // The others are refusals inside a script.
+        // Inside a script, a missing permission comes as ERR, with one of these two messages.
         "NOPERM" | "ERR"
             if code == "NOPERM"
                 || detail.starts_with("The user executing the script can't")
@@ -167,7 +167,7 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
     }
 }
 
-/// A script's error without its place in the script: ` script: <sha>, on @user_script:<line>.`
+/// Strips the source location from a script's error: ` script: <sha>, on @user_script:<line>.`
 fn without_script(detail: &str) -> &str {
     detail.rsplit_once(" script: ").map_or(detail, |(text, _)| text)
 }

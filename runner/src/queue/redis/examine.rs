@@ -1,5 +1,5 @@
-//! How the server is set up and doing: the replies of INFO and CONFIG (`server`), the findings about them (`judge`),
-//! the permissions of this user (`permits`), and the time that calls and claims take.
+//! Checks the server's configuration and health: the replies of INFO and CONFIG (`server`), the findings about them
+//! (`judge`), the Redis user's permissions (`permits`), and the latency of calls and claims.
 
 use async_trait::async_trait;
 use redis::{Cmd, Value};
@@ -18,7 +18,7 @@ mod server;
 
 /// The target for a round trip, in milliseconds.
 const ROUND_TRIP_MS_MAX: f64 = 10.0;
-/// What to do when it is missed.
+/// The advice when round trips miss that target.
 const SLOW_WAY: &str =
     "run the runners in the network of their Redis, and look at its load (`redis-cli --latency`)";
 /// The settings that matter to us.
@@ -38,7 +38,8 @@ const SLOW_LOG: usize = 128;
 
 #[async_trait]
 impl ExamineStore for RedisStore {
-    /// Questions that the user may not ask are a finding of the doctor, not a warning at each start.
+    /// Leaves out missing permissions for INFO and CONFIG: the doctor reports those, so that they don't cause a warning at
+    /// each start.
     async fn warnings(&self) -> Result<Vec<String>, StoreError> {
         let server = self.look_at_server().await?;
         let found = judge::set_up(&server, self.connection.place(), self.replicas_wanted());
@@ -65,7 +66,7 @@ impl ExamineStore for RedisStore {
                 measures.tell(&mut examination.facts);
                 examination.findings.extend(measures.judge(place, ROUND_TRIP_MS_MAX, SLOW_WAY));
             }
-            // A missing permission is a finding already.
+            // The findings already include the missing permission.
             Err(StoreError::Refused(_)) if examination.findings.iter().any(is_refusal) => {}
             Err(error) => examination.explain(error, "claims are refused", place)?,
         }
@@ -80,7 +81,7 @@ impl RedisStore {
     }
 
     async fn look_at_server(&self) -> Result<Server, StoreError> {
-        // The server is reached. From here on, a refusal comes from the user's permissions or from the kind of server.
+        // Connect first, so that any later rejection is due to the user's permissions or to an unsupported command.
         self.connection.reach().await?;
         let info = match self.look(redis::cmd("INFO").arg("default")).await? {
             Looked::There(info) => Looked::There(text(info)?),
@@ -97,8 +98,8 @@ impl RedisStore {
         Ok(Server::read(info, settings))
     }
 
-    /// Whether the server has finished its background work: `fsync` and rewrites of the append-only file, snapshots,
-    /// and freeing memory. True if it does not say.
+    /// Whether the server has finished its background work: `fsync` and rewrites of the append-only file, snapshots, and
+    /// freeing memory. Work that the server doesn't report counts as finished.
     ///
     /// # Errors
     /// When the store is unavailable.
@@ -113,7 +114,7 @@ impl RedisStore {
         Ok(busy.iter().all(|name| server.number(name).is_none_or(|number| number == 0)))
     }
 
-    /// The CPU time of the server's main thread, which runs all commands, in milliseconds. `None` if it does not say.
+    /// The CPU time of the server's main thread, which runs all commands, in milliseconds. `None` if the server doesn't report it.
     ///
     /// # Errors
     /// When the store is unavailable.
@@ -129,7 +130,7 @@ impl RedisStore {
         self.replicas.as_ref().map_or(0, |replicas| replicas.wanted())
     }
 
-    /// Asks something that the user may lack permission for, or the server may not know.
+    /// Sends a command that the user may lack permission for, or that the server may not support.
     async fn look(&self, cmd: &Cmd) -> Result<Looked<Value>, StoreError> {
         match self.connection.command(cmd, Repeat::Once).await {
             Ok(Value::Nil) => Ok(Looked::Unknown),
@@ -167,7 +168,8 @@ impl RedisStore {
         Ok(Some((count, slowest_us as f64 / 1_000.0)))
     }
 
-    /// The clock by the fastest of some round trips, and the times of all.
+    /// Times several round trips. Returns the server's clock offset, measured by the fastest one, and the spread of their
+    /// durations.
     async fn time_calls(&self) -> Result<(ClockSeen, Spread), StoreError> {
         let mut took = Vec::with_capacity(CALLS_TIMED);
         let mut best: Option<ClockSeen> = None;

@@ -27,7 +27,7 @@ const PAGE_JOBS: usize = 100;
 const STEP_BYTES: usize = 1 << 20;
 /// Ids of a page.
 const PAGE_IDS: usize = 500;
-/// From here on nothing expires, in milliseconds since 1970, as in lua/includes/finish.lua.
+/// An expiry time from this value on means never. In milliseconds since 1970, as in lua/includes/finish.lua.
 pub(super) const NEVER_MS: u64 = 9_000_000_000_000_000;
 
 #[async_trait]
@@ -62,7 +62,7 @@ impl ExportJobs for RedisStore {
 
 impl RedisStore {
     pub(super) async fn mark(&self, args: &[String]) -> Result<Items, StoreError> {
-        // A repeat would find the mark of the first run.
+        // No retry: a second run would find the mark that the first run wrote.
         Items::of(
             self.connection.script(&self.scripts.copy_mark, self.keys.globals(), args, Repeat::Never).await?,
         )
@@ -87,7 +87,7 @@ impl RedisStore {
         Ok(Page { items, cursor: next.map(|next| format!("jobs:{next}")) })
     }
 
-    /// Exports the first of these jobs, as many as one step takes. Returns how many it has looked at.
+    /// Exports as many of the first jobs as fit into one script call. Returns how many jobs it has processed.
     async fn export_some(
         &self,
         jobs: &[(u64, Lane)],
@@ -119,8 +119,8 @@ impl RedisStore {
         Ok(looked)
     }
 
-    /// Notes whether a dead letter keeps its ordering key. Writes how many jobs of a batch have ended into the payload of
-    /// the job that comes after it.
+    /// Adds data from the gates to a job. A dead letter gets whether it still holds its ordering key. A job that waits for
+    /// a batch gets the counts of the batch's finished jobs in its payload.
     async fn add_gate(&self, exported: &mut ExportedJob) -> Result<(), StoreError> {
         if let (Some(Key::Ordering(_)), Some(_)) = (exported.job.key(), &exported.end) {
             let mut cmd = redis::cmd("HEXISTS");
@@ -231,7 +231,7 @@ fn add_past(job: &mut ExportedJob, past: &PastText<'_>, ended_ms: Option<u64>) {
     (job.events, job.history) = (past.events, Bytes::copy_from_slice(past.history));
     job.end = past.state.map(|state| JobEnd {
         state,
-        // The job is in no index, which is damage, so the time of its end is unknown.
+        // A finished job without an index entry is damaged, and its end time is unknown. The due time stands in for it.
         at_ms: ended_ms.unwrap_or(past.due_ms),
         expires_ms: Some(past.expire_ms).filter(|ms| *ms < NEVER_MS),
         forget_ms: past.forget_ms,

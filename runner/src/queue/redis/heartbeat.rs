@@ -15,7 +15,7 @@ use crate::queue::{
     Away, Lane, Pulse, Recall, RecallAction, RunnerInfo, RunnerSessions, SessionId, SessionSeen, StoreError,
 };
 
-/// Places in gates that one heartbeat looks at.
+/// Most occupied places in gates that one heartbeat checks for a missing lease (lua/mend_gates.lua).
 const PLACES_STEP: &str = "1000";
 
 #[async_trait]
@@ -106,7 +106,7 @@ fn read_sessions(mut list: Items) -> Result<Vec<SessionSeen>, StoreError> {
     Ok(sessions)
 }
 
-/// Parses `beat beat_ms \31 name \31 JSON`; empty for a session that is known by its leases alone.
+/// Parses `beat beat_ms \31 name \31 JSON`. The text is empty for a session that has leases but no entry in `sessions`.
 fn read_session(session: SessionId, text: &str) -> SessionSeen {
     let mut parts = text.splitn(3, '\u{1f}');
     let (beat, beat_ms) = parts.next().and_then(|beats| beats.split_once(' ')).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Ids that finished jobs still have: the Rust side of lua/kept_ids.lua and lua/free_ids.lua.
+//! Lists and frees the ids that finished jobs still hold: the Rust side of lua/kept_ids.lua and lua/free_ids.lua.
 
 use async_trait::async_trait;
 
@@ -45,7 +45,7 @@ impl JobIds for RedisStore {
 
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError> {
         let args: Vec<&str> = ids.iter().flat_map(|job| [job.queue.as_str(), job.id.as_str()]).collect();
-        // A repeat could not return what the first run did.
+        // No retry: a second run could not report which ids the first run freed.
         let reply =
             self.connection.script(&self.scripts.free_ids, self.keys.of_jobs(), &args, Repeat::Never).await?;
         let mut items = Items::of(reply)?;

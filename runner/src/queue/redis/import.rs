@@ -13,7 +13,7 @@ use crate::queue::copy::{ExportedJob, ExportedState, Line, Stretches, check_impo
 use crate::queue::history::letter_of;
 use crate::queue::{Exported, ImportJobs, Imported, Lane, Source, StoreError};
 
-/// Bytes of a past beyond its events and its result, as in lua/includes/finish.lua.
+/// The fixed overhead in bytes that is counted for a job's `past` entry, as in lua/includes/finish.lua.
 const PAST_COST: usize = 128;
 
 #[async_trait]
@@ -99,7 +99,7 @@ impl ImportJobs for RedisStore {
 
 impl RedisStore {
     async fn import_script(&self, keys: &[String], args: &[Vec<u8>]) -> Result<Vec<Imported>, StoreError> {
-        // A repeat finds what the first run has imported.
+        // Safe to retry: a second run recognises the items that the first run imported.
         let reply = self.connection.script(&self.scripts.import, keys, args, Repeat::Once).await?;
         let mut words = Items::of(reply)?;
         let mut answers = Vec::with_capacity(words.len());
@@ -172,7 +172,7 @@ fn push_job(args: &mut Vec<Vec<u8>>, exported: &ExportedJob, lanes: &Lanes) {
     args.extend([job.id.as_str().into(), state.into(), number((*attempt).into()), number((*crashes).into())]);
     args.extend([number(*due_ms), priority.into(), record, before.into(), after]);
     args.extend([number(at_ms), number(size as u64), number(expire_ms), number(forget_ms)]);
-    // No lease has this progress any more. Its number tells it from that of a later attempt.
+    // No lease owns this progress any more (`- 0`). Its attempt number distinguishes it from the progress of a later attempt.
     let told = exported.progress.as_ref();
     let told = told.map(|p| format!("- 0 {} {} {} {}", p.attempt, p.at_us, p.percent, p.message));
     args.push(told.unwrap_or_default().into());

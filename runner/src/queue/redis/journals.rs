@@ -16,7 +16,7 @@ use crate::queue::{JobRef, JournalWrite, Journals, Settled, StoreError, StoredJo
 
 /// Journals that one script looks at.
 const STEP: u64 = 500;
-/// How often they are all looked at.
+/// How often all journals are checked for pruning.
 const PRUNE_EVERY: Duration = Duration::from_secs(300);
 /// The highest number of an attempt whose journal is looked for, if the caller names none.
 const ATTEMPTS: u32 = crate::job::MAX_ATTEMPTS_MAX;
@@ -115,7 +115,7 @@ impl RedisStore {
         number(self.connection.command(&cmd, Repeat::Once).await?)
     }
 
-    /// Removes the journals that are too old, or whose jobs are gone, if it is time.
+    /// Removes the journals that are too old, or whose jobs are gone. Runs at most once per `PRUNE_EVERY`.
     pub(super) async fn prune_journals(&self) -> Result<(), StoreError> {
         let now = monotonic();
         let is_time = |last: Monotonic| now.saturating_duration_since(last) >= PRUNE_EVERY;
@@ -127,7 +127,7 @@ impl RedisStore {
             let args = [JOURNAL_MS_MAX, STEP, place].map(|number| number.to_string());
             place = match self.connection.script(script, &self.journal_keys(), &args, Repeat::Once).await {
                 Ok(reply) => number(reply)?,
-                // This user may not see journals, so it has written none.
+                // This Redis user has no permission for journals, so it has written none.
                 Err(StoreError::Refused(_)) => 0,
                 Err(error) => return Err(error),
             };

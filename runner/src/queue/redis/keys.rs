@@ -1,4 +1,4 @@
-//! The names of all Redis keys of a shard. No other file names one.
+//! The names of all Redis keys of a shard. No other file builds a key name.
 //!
 //! Keys are `<namespace>:{<shard>}:<name>`. The hash tag keeps a shard's keys in one slot (rule 9). Names have no `:`
 //! or `{`, so two namespaces never share a key (rule 10). Only the key of the tokens has no hash tag, unless the server is in a cluster.
@@ -9,50 +9,50 @@ use super::slot::TAGS;
 use crate::names::Name;
 use crate::queue::Lane;
 
-/// The keys that every shard has, with their types. Scripts know them by their place in this list
+/// The keys that every shard has, with their types. Scripts refer to them by their position in this list
 /// (lua/includes/globals.lua).
 const GLOBALS: [(&str, &str); 20] = [
-    ("seq", "string"),    // the last order given
+    ("seq", "string"),    // the last sequence number used
     ("jobs", "hash"),     // record id -> record, written once
-    ("past", "hash"),     // record id -> what has happened, absent before the first settle
+    ("past", "hash"),     // record id -> the job's history, absent before the first settle
     ("running", "hash"),  // record id -> lease
-    ("recalls", "hash"),  // record id -> session, token, what an operator wants
+    ("recalls", "hash"),  // record id -> session, token, requested action (cancel or release)
     ("ids", "hash"),      // queue/id -> record id, or what is remembered of a finished job
-    ("memory", "zset"),   // queue/id by the time at which it is forgotten
-    ("lanes", "set"), // queue:kind, every one that a job was ever enqueued to; of very many, those at rest are left out (lua/prune.lua)
-    ("paused", "set"), // queues that claims leave alone
+    ("memory", "zset"),   // queue/id, scored by the time at which the id is forgotten
+    ("lanes", "set"), // queue:kind of every lane that ever had a job; with very many lanes, idle ones are left out (lua/prune.lua)
+    ("paused", "set"), // paused queues, which claims skip
     ("totals", "hash"), // queue:enqueued, :completed, :failed, :dropped forever, and :running now
     ("sizes", "hash"), // a finished index without `done:` -> bytes of its jobs; :age -> their retention
-    ("sessions", "hash"), // session -> beat and what its runner says of itself
+    ("sessions", "hash"), // session -> beat and the runner's metadata
     ("holders", "hash"), // session -> how many leases it has
     ("logs", "hash"), // record id:number -> text; record id -> its numbers and its progress
-    ("orphans", "zset"), // index entries without a record, set aside
-    ("dirt", "zset"), // index entries that are no job's, set aside
+    ("orphans", "zset"), // quarantined index entries without a record
+    ("dirt", "zset"), // quarantined index entries that are malformed
     ("meta", "hash"), // store_id, stale, record_max, id_bytes, made_bytes, lookalikes, layout (see layout.rs), unlisted: 1 once a lane was left out, canaries and their version
-    ("buckets", "zset"), // buckets of state that hold anything, all with the score 0
+    ("buckets", "zset"), // the non-empty buckets of state, all with the score 0
     ("holdings", "hash"), // bucket -> its entries, bytes of their keys and values
-    ("made", "zset"), // as memory, for ids that clients made for jobs without one: they go first
+    ("made", "zset"), // like memory, for ids that clients generated; these are evicted first
 ];
 
-/// The keys of gates, with their types, which scripts know as the globals after those (lua/includes/gates.lua). They are
-/// called `<namespace>:keyed:{<shard>}:<name>`, because the doctors of earlier versions would move keys that they do not
-/// know, and a user of Redis who may only enqueue jobs without keys needs no permission for them.
+/// The keys of gates, with their types. Scripts get them after the keys above (lua/includes/gates.lua). They have a prefix
+/// of their own, `<namespace>:keyed:{<shard>}:<name>`, for two reasons. The doctors of earlier versions would quarantine
+/// unknown keys under the usual prefix. And a Redis user who only enqueues jobs without keys needs no permission for gates.
 const GATES: [(&str, &str); 7] = [
     ("lines", "zset"),   // waiting jobs with a key, in the order of each key
-    ("open", "zset"),    // of each key the job that may start next
+    ("open", "zset"),    // for each key, the job that may start next
     ("gates", "hash"),   // gate -> its entry in `open`
     ("holds", "hash"),   // record id -> the gates in which it has a place
     ("places", "zset"),  // gate, record id
-    ("rests", "zset"),   // gate by the time when it has rested from its starts
+    ("rests", "zset"),   // gate, scored by the time when its rate limit allows a full burst again
     ("members", "hash"), // record id -> batch
 ];
 
-/// Those of them that lua/enqueue.lua takes.
+/// The positions in `GATES` of the keys that lua/enqueue.lua takes.
 const ENQUEUE_GATES: [usize; 6] = [0, 1, 2, 5, 4, 6];
 
 /// Sorted sets that exist only with several shards.
 const OF_SHARDS: [&str; 3] = [
-    "shards",   // a copy of the map: facts by their versions. `meta` has the highest one under `shards`
+    "shards",   // the shard map: facts by version. `meta` has the highest version under `shards`
     "outbox",   // lua/includes/outbox.lua. `meta` has its last number under `posted`
     "reserved", // lua/includes/reserved.lua
 ];
@@ -60,26 +60,27 @@ const OF_SHARDS: [&str; 3] = [
 /// The keys that lua/enqueue.lua takes, in its order.
 const ENQUEUE: [&str; 9] = ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs"];
 
-/// The place of the key for the answer, which follows them.
+/// The position of the key for the stored reply, right after the `ENQUEUE` keys.
 pub(super) const ONCE_KEY: usize = ENQUEUE.len();
 
-/// A hash of what the doctor has quarantined. Whole keys are beside it, with their name after a colon.
+/// A hash of the values that the doctor has quarantined. A whole key is quarantined by renaming it to `quarantine:<name>`.
 const QUARANTINE: &str = "quarantine";
 
-/// A hash of the tokens of the HTTP API: name -> record. Its key is `<namespace>:tokens`. A user of Redis who may only
-/// enqueue (`~<namespace>:{0}:*`) can't add a token there, and the doctors of earlier versions don't move it.
+/// A hash of the tokens of the HTTP API: name -> record. Its key is `<namespace>:tokens`. A Redis user who may only enqueue
+/// (`~<namespace>:{0}:*`) can't add a token there, and the doctors of earlier versions don't quarantine it.
 const TOKENS: &str = "tokens";
 
-/// Counts of runs: a string for each minute, which expires. Their keys are `<namespace>:minutes:{<shard>}:<minute>`, with
-/// the hash tag behind the name: the doctors of earlier versions look at `<namespace>:{<shard>}:*`, and would move them.
+/// Run counts: one expiring string for each minute. Their keys are `<namespace>:minutes:{<shard>}:<minute>`, with the hash
+/// tag after the name. The doctors of earlier versions scan `<namespace>:{<shard>}:*`, and would quarantine them there.
 const MINUTES: &str = "minutes";
 
-/// Schedules: a hash of all, and an index of those that want to be looked after. Their keys are
-/// `<namespace>:schedules:{<shard>}:all` and `:due`, for the same reason.
+/// Schedules: a hash of all, and an index by next wake-up time. Their keys are `<namespace>:schedules:{<shard>}:all` and
+/// `:due`, which the doctors of earlier versions don't scan.
 const SCHEDULES: &str = "schedules";
 
 /// Journals of attempts: a hash of all, and their index by age. Their keys are `<namespace>:journals:{<shard>}:all` and
-/// `:age`, for the same reason, and because they may have credentials.
+/// `:age`. The doctors of earlier versions don't scan this prefix, and it needs its own permission, because journals may
+/// contain credentials.
 const JOURNALS: &str = "journals";
 
 /// The four due indexes of a lane: by priority, and suspects.
@@ -92,13 +93,13 @@ const DONE_STATES: [char; 3] = ['c', 'x', 'd'];
 pub(super) enum KeyName {
     /// A key that every shard has, the quarantine, the tokens or schedules; with its type.
     Global(&'static str),
-    /// A due index of a lane: its place among them, from 1.
+    /// A due index of a lane, with its position among the lane's keys, from 1.
     Due(Lane, usize),
-    /// A finished index of a lane: its place after the due indexes, from 5.
+    /// A finished index of a lane, with its position among the lane's keys, from 5.
     Done(Lane, usize),
     /// The entries of a bucket of state.
     State(Name),
-    /// The answer to a call, kept for a repeat.
+    /// The reply to a call, stored for a retry.
     Once,
     /// The counts of runs of a minute.
     Minute,
@@ -109,7 +110,7 @@ pub(super) enum KeyName {
 }
 
 impl KeyName {
-    /// The Redis type that it must have, if there is one.
+    /// The Redis type that the key must have; `None` for a quarantined or unknown key.
     pub(super) fn expected_type(&self) -> Option<&'static str> {
         match self {
             Self::Global(kind) => Some(kind),
@@ -126,14 +127,14 @@ impl KeyName {
 pub(super) struct Keys {
     namespace: Name,
     prefix: String,
-    /// With those of gates.
+    /// The keys of `GLOBALS`, followed by the keys of `GATES`.
     globals: Vec<String>,
-    /// The same with `seq` in the places of gates.
+    /// Like `globals`, with the key `seq` as a placeholder for each key of gates.
     without_gates: Vec<String>,
-    /// Whether any job has a key, or any kind a limit over all runners, as far as this store knows. Before that, its user
-    /// of Redis needs no permission for gates.
+    /// Whether this store has seen a job with a key, or a kind with a limit over all runners. Until then, its Redis user
+    /// needs no permission for gates.
     uses_gates: AtomicBool,
-    /// Those of lua/enqueue.lua, in its order.
+    /// The keys that lua/enqueue.lua takes, in its order.
     enqueue: Vec<String>,
     tokens: String,
     /// The hash tag, with its braces.
@@ -142,7 +143,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// `shard` is `None` for a store that knows no shards. It has the keys of shard 0.
+    /// `shard` is `None` for a store without shard support, which uses the keys of shard 0.
     pub(super) fn new(namespace: &Name, in_cluster: bool, shard: Option<usize>) -> Self {
         let tag = format!("{{{}}}", TAGS[shard.unwrap_or(0)].0);
         let prefix = format!("{namespace}:{tag}:");
@@ -177,7 +178,7 @@ impl Keys {
         place.map_or("", |i| &self.globals[i])
     }
 
-    /// Some of them, for scripts that need few.
+    /// The global keys with these names, for scripts that need only a few.
     pub(super) fn some(&self, names: &[&str]) -> Vec<String> {
         names.iter().map(|name| self.global(name).to_owned()).collect()
     }
@@ -192,7 +193,7 @@ impl Keys {
         self.uses_gates.store(true, Relaxed);
     }
 
-    /// The same without those of gates, for scripts that only read jobs.
+    /// The keys that every shard has, without the keys of gates, for scripts that only read jobs.
     pub(super) fn of_jobs(&self) -> &[String] {
         &self.globals[..GLOBALS.len()]
     }
@@ -202,7 +203,7 @@ impl Keys {
         &self.globals[GLOBALS.len()..]
     }
 
-    /// A pattern for all keys of gates, for people.
+    /// A pattern for all keys of gates, for messages.
     pub(super) fn gates_pattern(&self) -> String {
         format!("{}:keyed:{}:*", self.namespace, self.tag)
     }
@@ -212,12 +213,12 @@ impl Keys {
         self.of_gates_named("gates")
     }
 
-    /// The key of the hash of places by record.
+    /// The key of the hash from record id to the gates in which the job has a place.
     pub(super) fn holds(&self) -> &str {
         self.of_gates_named("holds")
     }
 
-    /// The key of the hash of batches by record.
+    /// The key of the hash from record id to the job's batch.
     pub(super) fn members(&self) -> &str {
         self.of_gates_named("members")
     }
@@ -226,7 +227,8 @@ impl Keys {
         GATES.iter().position(|(known, _)| *known == name).map_or("", |place| &self.of_gates()[place])
     }
 
-    /// The keys for lua/enqueue.lua, with room for that of its answer at [`ONCE_KEY`]; `keyed` if any job has a key.
+    /// The keys for lua/enqueue.lua, with an empty slot at [`ONCE_KEY`] for the key of the stored reply. `keyed` adds the
+    /// keys of gates.
     pub(super) fn for_enqueue(&self, keyed: bool) -> Vec<String> {
         let mut keys = self.enqueue.clone();
         keys.push(String::new());
@@ -246,7 +248,7 @@ impl Keys {
         DUE_PARTS.map(|part| self.due_part(lane, part))
     }
 
-    /// One of them, by its letter.
+    /// One due index of a lane, by its letter.
     pub(super) fn due_part(&self, lane: &Lane, part: impl std::fmt::Display) -> String {
         format!("{}due:{}:{}:{part}", self.prefix, lane.queue, lane.kind)
     }
@@ -257,7 +259,7 @@ impl Keys {
         DONE_STATES.map(|state| format!("{}done:{name}:{state}", self.prefix))
     }
 
-    /// A finished index by the name of its counter of bytes.
+    /// The finished index whose bytes this field of `sizes` counts.
     pub(super) fn done_counted_by(&self, counter: &str) -> String {
         format!("{}done:{counter}", self.prefix)
     }
@@ -267,17 +269,17 @@ impl Keys {
         self.state_named(bucket.as_str())
     }
 
-    /// The same, for a name that may be invalid.
+    /// Like `state`, for a bucket name that may be invalid.
     pub(super) fn state_named(&self, bucket: &str) -> String {
         format!("{}state:{bucket}", self.prefix)
     }
 
-    /// The key of a call's answer, which is kept for a repeat.
+    /// The key that stores a call's reply for a retry.
     pub(super) fn once(&self, token: &str) -> String {
         format!("{}once:{token}", self.prefix)
     }
 
-    /// The number of their shard; `None` for a store that knows no shards.
+    /// The shard's number; `None` for a store without shard support.
     pub(super) fn shard(&self) -> Option<usize> {
         self.shard
     }
@@ -292,7 +294,7 @@ impl Keys {
         format!("{}:{}", self.namespace, self.tokens)
     }
 
-    /// The keys of schedules: a hash of all, and the index of those that want to be looked after.
+    /// The keys of schedules: a hash of all, and their index by next wake-up time.
     pub(super) fn schedules(&self) -> [String; 2] {
         ["all", "due"].map(|name| format!("{}:{SCHEDULES}:{}:{name}", self.namespace, self.tag))
     }
@@ -327,7 +329,7 @@ impl Keys {
         format!("{}{QUARANTINE}", self.prefix)
     }
 
-    /// The name of a whole key in quarantine. `again` counts up while the name is taken.
+    /// The name that a whole key gets in quarantine. The caller increments `again` while the name is taken.
     pub(super) fn aside(&self, key: &[u8], again: usize) -> Vec<u8> {
         let mut aside = format!("{}{QUARANTINE}:", self.prefix).into_bytes();
         aside.extend_from_slice(self.rest(key).unwrap_or(key));
@@ -342,7 +344,7 @@ impl Keys {
         key.strip_prefix(self.prefix.as_bytes())
     }
 
-    /// A pattern for all keys of the shard, and no others. Names have no special characters of patterns.
+    /// A pattern for all keys with the shard's prefix, and no others. Names contain no glob characters.
     pub(super) fn pattern(&self) -> String {
         format!("{}*", self.prefix)
     }
@@ -380,8 +382,8 @@ impl Keys {
 /// The name of a lane's finished indexes and their counters: the queue alone if the kind has the same name, otherwise
 /// both.
 ///
-/// The first programs of this layout keep the finished jobs of all kinds under the queue alone, and look nowhere else.
-/// So jobs of other kinds may be in either index (`Lanes::with_namesakes`).
+/// The earliest versions with this layout keep the finished jobs of all kinds under the queue's name alone, and look
+/// nowhere else. So a job whose kind differs from its queue may be in either index (`Lanes::with_namesakes`).
 pub(super) fn done_name(lane: &Lane) -> String {
     if lane.kind == lane.queue { lane.queue.to_string() } else { format!("{}:{}", lane.queue, lane.kind) }
 }

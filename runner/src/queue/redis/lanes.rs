@@ -1,4 +1,4 @@
-//! The lanes of a call, in the form that scripts take, and the lanes that exist.
+//! Lists the lanes of the store, and turns the lanes of a call into keys and arguments for scripts.
 
 use std::collections::BTreeSet;
 
@@ -30,22 +30,23 @@ impl RedisStore {
         keys
     }
 
-    /// Notes which lanes are for jobs with keys.
+    /// Remembers the keyed lanes (lanes for jobs with keys) among these.
     pub(super) fn learn_lanes<'a>(&self, lanes: impl IntoIterator<Item = &'a Lane>) {
         self.with_keys.learn(lanes);
     }
 
-    /// The places of lanes that have one for jobs with keys beside them, if this user may use gates.
+    /// The indexes of the given lanes that also have a keyed lane. Empty while this store doesn't use gates.
     pub(super) fn beside<'a>(&self, lanes: impl Iterator<Item = &'a Lane>) -> Vec<usize> {
         if self.keys.are_gates_used() { self.with_keys.beside(lanes) } else { Vec::new() }
     }
 
-    /// Whether this lane has one for jobs with keys beside it.
+    /// Whether this lane also has a keyed lane.
     pub(super) fn has_keys_in(&self, lane: &Lane) -> bool {
         !self.beside([lane].into_iter()).is_empty()
     }
 
-    /// Looks whether other programs use gates in this namespace. Without a permission for them, this one does not.
+    /// Starts using gates if another program uses them in this namespace. Does nothing if the Redis user lacks permission
+    /// for gates.
     pub(super) async fn look_for_gates(&self) {
         if self.keys.are_gates_used() {
             return;
@@ -58,7 +59,7 @@ impl RedisStore {
     /// Uses gates from now on.
     ///
     /// # Errors
-    /// Without a permission for them. Then nothing changes.
+    /// When the Redis user lacks permission for gates. Then nothing changes.
     pub(super) async fn need_gates(&self) -> Result<(), StoreError> {
         if !self.keys.are_gates_used() {
             self.has_gates().await?;
@@ -148,8 +149,8 @@ impl Lanes {
         all
     }
 
-    /// Adds the lane for each queue whose kind has the queue's name. Its finished indexes may have jobs of other kinds
-    /// (`keys::done_name`).
+    /// Adds, for each queue, the lane whose kind equals the queue's name. That lane's finished indexes may hold jobs of
+    /// other kinds (`keys::done_name`).
     pub(super) fn with_namesakes(mut self) -> Self {
         for lane in self.list.clone() {
             self.place(&Lane { kind: lane.queue.clone(), queue: lane.queue });
@@ -173,7 +174,7 @@ impl Lanes {
     }
 }
 
-/// The lanes as arguments: their number, then queue and kind of each.
+/// Appends the lanes as arguments: their count, then queue and kind of each.
 pub(super) fn push_lanes(args: &mut Vec<Vec<u8>>, lanes: &Lanes) {
     args.push(lanes.list.len().to_string().into());
     for lane in &lanes.list {

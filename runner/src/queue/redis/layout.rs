@@ -1,11 +1,11 @@
-//! The number of the layout: which keys there are, and what they hold.
+//! Checks the layout version, which defines the Redis keys that exist and what they hold.
 //!
-//! A program that is older than the data refuses it before it writes. It reads the number on each new connection. A
-//! runner also sends its own with each heartbeat (lua/heartbeat.lua), so a running one notices too. The heartbeat
-//! writes the number if there is none.
+//! A program rejects data with a newer layout before it writes anything. It reads the version on each new connection. A
+//! runner also sends its own version with each heartbeat (lua/heartbeat.lua), so a running one detects a newer layout too.
+//! The heartbeat stores the version if there is none.
 //!
-//! The first programs of layout 1 neither write nor read the number, and may run beside newer ones. So data that they
-//! cannot handle must lie where they do not look, whatever the number is.
+//! The earliest programs with layout 1 neither write nor read the version, and may run alongside newer ones. So data that
+//! they cannot handle must be stored where they do not look, whatever the version is.
 
 use redis::Cmd;
 
@@ -14,8 +14,8 @@ use super::keys::Keys;
 use super::login::Answer;
 use crate::queue::StoreError;
 
-/// The layout of a namespace with shards. Without them it has 1, so that earlier versions can work on it. Any change of
-/// keys or values that the version before would misread needs a higher number.
+/// The layout version of a namespace with shards. Without shards it stays 1, so that earlier releases can work on the
+/// namespace. Any change of keys or values that the previous release would misread needs a higher version.
 pub(super) const WITH_SHARDS: u64 = 2;
 
 /// The highest layout that a store with these keys can work on.
@@ -23,20 +23,20 @@ pub(super) fn known(keys: &Keys) -> u64 {
     if keys.shard().is_some() { WITH_SHARDS } else { 1 }
 }
 
-/// The field of the key `meta` with the number. Without it, the data has layout 1.
+/// The field of the key `meta` that holds the layout version. Without it, the data has layout 1.
 const FIELD: &str = "layout";
 
-/// Asks for the number.
+/// The command that reads the layout version.
 pub(super) fn question(keys: &Keys) -> Cmd {
     let mut ask = redis::cmd("HGET");
     ask.arg(keys.global("meta")).arg(FIELD);
     ask
 }
 
-/// Refuses data of a newer layout, by the answer to [`question`].
+/// Rejects data with a newer layout. `answer` is the reply to [`question`].
 ///
 /// # Errors
-/// [`StoreError::Refused`] with both numbers, or the server's answer if it is not ready.
+/// [`StoreError::Refused`] with both versions, or the server's error if it is not ready.
 pub(super) fn check(answer: &Answer, keys: &Keys, place: &str) -> Result<(), StoreError> {
     match answer {
         Ok(number) => match number.parse::<u64>() {
@@ -44,14 +44,14 @@ pub(super) fn check(answer: &Answer, keys: &Keys, place: &str) -> Result<(), Sto
             _ => Ok(()),
         },
         Err(reason) => match refusal(reason, place) {
-            // A missing permission, or foreign data under our name. The calls will report it.
+            // A missing permission, or another program's data in our key. Later calls will report it.
             StoreError::Refused(_) => Ok(()),
             error => Err(error),
         },
     }
 }
 
-/// The refusal of data of a newer layout.
+/// The error message for data with a newer layout.
 pub(super) fn newer(place: &str, number: &str) -> String {
     if number == WITH_SHARDS.to_string() {
         return format!(

@@ -19,7 +19,7 @@ use crate::queue::{FindJobs, Lane, ListQuery, Page, StoreError};
 /// Indexes that one script reads.
 const STEP_INDEXES: usize = 256;
 
-/// Stands before the shard at the end of a cursor.
+/// Separates the shard's number from the rest of a cursor.
 const IN_SHARD: char = '_';
 
 /// An entry of an index.
@@ -45,7 +45,7 @@ struct Step {
 #[async_trait]
 impl FindJobs for RedisStore {
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
-        // Generated ids and lasting names have no entry in `ids`. They contain the record's number.
+        // Generated ids and lasting names (`<id>~<record>`) have no entry in `ids`. They contain the record id.
         let named: Vec<u64> = named_record(id).into_iter().collect();
         let mut found = self.views(&named).await?;
         found.retain(|(record, view)| {
@@ -58,7 +58,7 @@ impl FindJobs for RedisStore {
             None => self.queues().await?,
         };
         let mut records = self.given_ids(&queues, id).await?;
-        // A copied job is found in both ways.
+        // A job copied from another store is found both by its record id and in `ids`.
         records.retain(|record| found.iter().all(|(known, _)| known != record));
         found.extend(self.views(&records).await?);
         Ok(found.into_iter().map(|(_, view)| view).collect())
@@ -69,7 +69,7 @@ impl FindJobs for RedisStore {
     }
 }
 
-/// A page of the jobs of these shards, each with its number.
+/// A page of the jobs of these shards. `shards` has the number and the store of each.
 pub(super) async fn list_of(
     shards: &[(usize, &RedisStore)],
     query: &ListQuery,
@@ -104,7 +104,7 @@ pub(super) async fn list_of(
         let ascending = (a.entry.score, a.shard).cmp(&(b.entry.score, b.shard));
         if phase == Phase::Finished { ascending.reverse() } else { ascending }
     });
-    // Entries that a shard has left out come after so many.
+    // Only the first entries are sure to have no gaps: an entry that a shard did not return may sort before later ones.
     let sure = entries.len().min(entries_of(phase, query));
     let (items, looked) = view_step(query, &entries[..sure]).await?;
     let last = entries[..looked].last().filter(|_| more || looked < entries.len());
@@ -115,10 +115,11 @@ pub(super) async fn list_of(
     Ok(Page { items, cursor: cursor_behind(phase, position, query) })
 }
 
-/// The views of the first entries, as far as the query wants them, and how many entries were read.
+/// Reads the jobs of the first entries until the page is full. Returns the views that match the query, and how many entries
+/// were read.
 async fn view_step(query: &ListQuery, entries: &[InShard<'_>]) -> Result<(Vec<JobView>, usize), StoreError> {
     let (mut items, mut bytes) = (Vec::new(), 0);
-    // By shard and record. A job may have been deleted meanwhile.
+    // A cache by shard and record id. `None` stands for a job that was deleted meanwhile.
     let mut read: HashMap<(usize, u64), Option<JobView>> = HashMap::new();
     for (looked, InShard { shard, store, entry }) in entries.iter().enumerate() {
         if items.len() == query.limit || bytes >= PAGE_BYTES {
@@ -179,8 +180,8 @@ impl RedisStore {
         Ok(step)
     }
 
-    /// Leases have no order. There are only as many as all runners have slots, so all are read, and sorted by record
-    /// id.
+    /// Leases have no order. There are at most as many as all runners have slots, so this reads them all and sorts them by
+    /// record id.
     async fn running_step(&self, query: &ListQuery, after: Option<Entry>) -> Result<Step, StoreError> {
         let (mut records, mut cursor) = (Vec::new(), "0".to_owned());
         loop {
@@ -219,7 +220,8 @@ impl RedisStore {
         for step in indexes.chunks(STEP_INDEXES) {
             let reply = self.connection.script(&self.scripts.list, step, &args, Repeat::Once).await?;
             let mut items = Items::of(reply)?;
-            // A step with more entries has returned `limit` of them, so none that it left out is among the first.
+            // A script call that has more entries has returned `limit` of them, so the rest can't be among the first
+            // `limit` overall.
             more |= items.number::<u8>()? > 0;
             entries.extend(read_entries(items)?);
             entries.sort_unstable_by(|a, b| {
@@ -239,7 +241,7 @@ impl RedisStore {
     }
 }
 
-/// The record id in a member of a due or finished index, or of the running phase; 0 is no job.
+/// The record id in a member of a due or finished index, or of the running phase. 0 if the member is malformed.
 fn record_of(member: &str) -> u64 {
     let digits = match member.len() {
         14 => Some(member),

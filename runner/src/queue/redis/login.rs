@@ -1,7 +1,7 @@
-//! The first exchange on a new connection: login, database, and questions, in one round trip.
+//! The handshake on a new connection: logs in, selects the database, and sends the caller's first commands, in one round trip.
 //!
-//! The client library can log in too. But it reduces the server's reason to its own few kinds of errors, and misses one
-//! that the server sends before it closes the connection.
+//! The client library can log in too. But it reduces the server's error to a few generic kinds, and misses an error that
+//! the server sends just before it closes the connection.
 
 use std::io;
 use std::sync::Arc;
@@ -15,28 +15,28 @@ use super::stream::{self, Stream};
 use super::traffic::Traffic;
 use crate::queue::{StoreError, WRONG_PASSWORD};
 
-/// The answer to a question: a text, or the server's error.
+/// The reply to a handshake command: a text, or the server's error.
 pub(super) type Answer = Result<String, String>;
 
-/// A longer answer is not one of Redis, in bytes.
+/// Most bytes of a reply. A longer one does not come from Redis.
 const ANSWER_MAX: u64 = 1 << 20;
-/// So many bytes show what else answers.
+/// How many bytes of a non-Redis reply are kept for the error message.
 const SHOWN: usize = 120;
 
-/// How the server's list of clients calls us. Servers before Redis 7.2 do not know the command.
+/// The name and version that CLIENT LIST shows for this client. Servers before Redis 7.2 don't support CLIENT SETINFO.
 const NAMES: [(&str, &str); 2] = [("LIB-NAME", "hourhand"), ("LIB-VER", env!("CARGO_PKG_VERSION"))];
 
-/// A connection with a user and a database.
+/// A connection that is logged in and has tried to select its database.
 pub(super) struct LoggedIn {
     pub(super) stream: Box<dyn Stream>,
     pub(super) traffic: Arc<Traffic>,
     /// Why the server did not select the database of the URL.
     no_database: Option<String>,
-    /// One for each question.
+    /// One reply for each of the caller's commands.
     pub(super) answers: Vec<Answer>,
 }
 
-/// Connects, logs in, and asks `questions`, whose answers are texts.
+/// Connects, logs in, and sends the commands in `questions`, whose replies must be texts.
 ///
 /// # Errors
 /// When there is no connection, or the server refuses the login.
@@ -53,7 +53,7 @@ pub(super) async fn log_in(
         auth
     });
     let names = NAMES.map(|(what, value)| redis::cmd("CLIENT").arg("SETINFO").arg(what).arg(value).clone());
-    // Every server has database 0, and sentinels know no SELECT.
+    // Every server starts in database 0, and sentinels don't support SELECT.
     let select = (settings.db() != 0).then(|| redis::cmd("SELECT").arg(settings.db()).clone());
     let (logs_in, selects) = (auth.is_some(), select.is_some());
     let commands: Vec<Cmd> =
@@ -79,8 +79,8 @@ pub(super) async fn log_in(
 
 impl LoggedIn {
     /// # Errors
-    /// When the server did not select the database of the URL. The answer to a question may show why: a cluster has
-    /// database 0 alone.
+    /// When the server did not select the database of the URL. The reply to another handshake command may show why: a
+    /// cluster has only database 0.
     pub(super) fn check_database(&self, place: &str) -> Result<(), StoreError> {
         match &self.no_database {
             None => Ok(()),
@@ -119,8 +119,8 @@ async fn exchange(
 ) -> Result<(Box<dyn Stream>, Vec<Answer>), NoConnection> {
     let mut stream = BufReader::new(stream);
     let packed: Vec<u8> = commands.iter().flat_map(Cmd::get_packed_command).collect();
-    // The server may have closed the connection already, and have sent its reason before. So an error counts only if
-    // there is nothing to read.
+    // Ignore write errors: the server may have sent an error message and closed the connection already. The reads below
+    // return that message, or fail if there is none.
     let _ = stream.write_all(&packed).await;
     let _ = stream.flush().await;
     let mut answers: Vec<Answer> = Vec::with_capacity(commands.len());
@@ -142,7 +142,7 @@ async fn exchange(
     }
 }
 
-/// An answer of the kinds that our questions have.
+/// Reads one reply of a type that handshake commands return: simple string, error, integer or bulk string.
 async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoConnection> {
     let first = stream.fill_buf().await.map_err(broken)?;
     if !matches!(first.first(), None | Some(b'+' | b'-' | b':' | b'$')) {
@@ -168,7 +168,7 @@ async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoCon
     }
 }
 
-/// A connection that broke during the exchange. With TLS 1.3 a server may refuse a client after the handshake.
+/// Classifies an IO error during the handshake. With TLS 1.3 a server may reject a client even after the TLS handshake.
 fn broken(error: io::Error) -> NoConnection {
     match cause(&error) {
         Some(_) => NoConnection::Tls(error),
@@ -183,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    /// What comes of a server that sends this, and closes the connection.
+    /// Runs the handshake against a server that sends these bytes and closes the connection.
     async fn met(bytes: &[u8]) -> Result<Vec<Answer>, NoConnection> {
         let (ours, mut theirs) = duplex(1 << 10);
         theirs.write_all(bytes).await.expect("room");

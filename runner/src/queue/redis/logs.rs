@@ -1,4 +1,4 @@
-//! Logs of jobs. They are written under the lease.
+//! Writes and reads the logs of jobs. Writing needs the job's lease.
 
 use async_trait::async_trait;
 
@@ -33,7 +33,7 @@ impl JobLogs for RedisStore {
         let mut get = redis::cmd("HGET");
         get.arg(key).arg(&record);
         let list = text(self.connection.command(&get, Repeat::Once).await?)?;
-        // The job's progress follows the numbers.
+        // The first line has the numbers of the logs. The job's progress follows it.
         let list = list.lines().next().unwrap_or_default();
         let numbers: Vec<u64> = list.split(' ').filter_map(|number| number.parse().ok()).collect();
         if numbers.is_empty() {

@@ -1,4 +1,4 @@
-//! Counts of runs: a string for each of the last minutes, which expires by itself.
+//! Stores run counts: one expiring string for each of the last minutes.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ impl MinuteCounts for RedisStore {
         for (minute, kinds) in reported {
             args.extend([minute.to_string(), lines(kinds.into_iter())]);
         }
-        // The script knows a repeat by its number.
+        // Safe to retry: the script recognises a duplicate report by its number.
         self.connection.script(&self.scripts.count_runs, &keys, &args, Repeat::Once).await.map(drop)
     }
 
@@ -46,7 +46,7 @@ impl MinuteCounts for RedisStore {
             let (now, texts) = self.read_minutes(next, STEP).await?;
             let first = now.saturating_sub(MINUTES_KEPT - 1);
             if next < first {
-                // Only the answer says which minutes there are.
+                // The store's current minute is known only from the reply. Skip ahead to the oldest minute that is kept.
                 next = first;
                 continue;
             }

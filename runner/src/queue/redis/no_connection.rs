@@ -1,31 +1,31 @@
-//! Why there is no connection to a server, for the person who must change something. Nothing was sent to the store, so
-//! nothing was done.
+//! Turns a failed attempt to connect into an error message with advice for the operator. No call was sent to the store, so
+//! none took effect.
 
 use std::io;
 
 use super::errors::refusal;
 use crate::queue::{NO_TLS, StoreError};
 
-/// How far an attempt to connect came, and why it ended there.
+/// The stage at which an attempt to connect failed, and why.
 #[derive(Debug)]
 pub(super) enum NoConnection {
-    /// The host's name has no address.
+    /// The host name did not resolve.
     Unknown(io::Error),
     /// The host did not accept a connection.
     Refused(io::Error),
-    /// There is no TLS connection that we accept.
+    /// The TLS handshake failed.
     Tls(io::Error),
     /// The server closed the connection before its first answer.
     Closed(io::Error),
-    /// It did so after this reason.
+    /// The server sent this error, and then closed the connection.
     Dismissed(String),
-    /// It did so without a reason, and speaks TLS.
+    /// The server closed the connection without an error, and expects TLS.
     WantsTls,
-    /// The first bytes of an answer that is not one of Redis.
+    /// The first bytes of a reply that does not come from Redis.
     Foreign(Vec<u8>),
 }
 
-/// What those wrote who have a URL for another kind of connection.
+/// The advice for a URL whose scheme doesn't match the server's use of TLS.
 const WRITE_TLS: &str = "it expects TLS: begin its URL with rediss instead of redis";
 const WRITE_PLAIN: &str = "the server answers without TLS: begin its URL with redis instead of rediss";
 
@@ -50,7 +50,7 @@ impl NoConnection {
             )),
             Self::Dismissed(reason) => refusal(reason, place),
             Self::WantsTls => Refused(format!("{place}: {WRITE_TLS}")),
-            // It may be a proxy whose server is being restarted.
+            // Not a permanent error: the peer may be a proxy whose server is restarting.
             Self::Foreign(bytes) => NotReady(format!(
                 "{place} is no Redis server: {}; correct host and port in the store's URL",
                 kind_of(bytes)
@@ -100,7 +100,7 @@ fn tls(error: &io::Error, place: &str) -> StoreError {
             refused(format!("{cause}: {fix}"))
         }
         Some(cause) => refused(cause.to_string()),
-        // A server with as many clients as it accepts does not even begin with TLS.
+        // A server that has reached `maxclients` closes the connection before the TLS handshake.
         None if is_end(error) => StoreError::NotReady(format!(
             "{place} closed the connection instead of beginning with TLS: it has as many clients as it accepts \
              (maxclients), or speaks no TLS"
@@ -120,7 +120,7 @@ pub(super) fn cause(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// What answers there, by its first bytes.
+/// Describes a server that is not Redis, by the first bytes of its reply.
 fn kind_of(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let line = text.lines().next().unwrap_or_default();

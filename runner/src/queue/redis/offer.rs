@@ -23,7 +23,7 @@ impl RestoreJobs for RedisStore {
         for claimed in jobs {
             push_offer(&mut args, claimed, lanes.number(&claimed.lane));
         }
-        // A repeat keeps what the first run has restored.
+        // Safe to retry: a second run keeps the jobs that the first run restored.
         let reply = self
             .connection
             .script(&self.scripts.offer, &self.lane_keys(&lanes).await, &args, Repeat::Once)

@@ -1,10 +1,11 @@
-//! Finds the primary by asking those who know it, the guides: sentinels, or the nodes of a cluster.
+//! Finds the primary by asking the guides: sentinels, or the nodes of a cluster.
 //!
-//! Each new connection asks the guides, and no address is remembered. So after a failover the next connection leads to
-//! the new primary. A server is used only if it also calls itself a primary, because a guide may be behind.
+//! Each new connection asks the guides; the primary's address is never cached. So after a failover the next connection
+//! leads to the new primary. A server is used only if it also reports itself as a primary, because a guide may be out of
+//! date.
 //!
-//! The library's own client would wait for silent sentinels. This one asks the next guide while the last is still
-//! silent. An attempt to connect goes through the list once; its caller repeats it.
+//! The library's own client would wait for unresponsive sentinels. This one asks the next guide while the previous request
+//! is still pending. An attempt to connect goes through the list once; the caller retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +27,10 @@ use super::traffic::{Traffic, in_time};
 use crate::clock::monotonic;
 use crate::queue::StoreError;
 
-/// Who is asked, and for what.
+/// The kind of guides, and which primary they are asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Question {
-    /// Sentinels, for the primary that they call by this name.
+    /// Sentinels, for the primary with this master name.
     Sentinels(String),
     /// The nodes of a cluster, for the primary that serves our slot.
     Cluster,
@@ -43,13 +44,13 @@ pub(super) struct Guides {
     /// How to connect to the primary. Its address comes from the guides.
     pub(super) server: ConnectionInfo,
     pub(super) tls: bool,
-    /// Scheme, hosts and what follows them, for people.
+    /// The URL without credentials, for messages.
     pub(super) place: String,
 }
 
 /// Finds one primary.
 pub(super) struct Finder {
-    /// Whose primary is wanted in a cluster.
+    /// In a cluster: the shard whose primary is wanted.
     shard: usize,
     question: Question,
     server: ConnectionInfo,
@@ -61,19 +62,19 @@ pub(super) struct Finder {
 struct Guide {
     address: ConnectionInfo,
     place: String,
-    /// Whether the URL names it. The other nodes of a cluster are known from an answer.
+    /// Whether the URL lists this guide. The other nodes of a cluster are discovered with CLUSTER SLOTS.
     is_in_url: bool,
-    /// A connection that has answered. It is taken for each question, and put back after the answer.
+    /// A cached connection that has worked before. Each request takes it out, and puts it back after the reply.
     kept: Mutex<Option<MultiplexedConnection>>,
 }
 
-/// When the kernel checks a silent connection, how often, and at which interval: a dead one ends within ten seconds.
+/// TCP keepalive: idle time before the first probe, interval, and number of probes. A dead connection ends within ten seconds.
 const ALIVE_AFTER: Duration = Duration::from_secs(5);
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
 const ALIVE_TRIES: u32 = 5;
 /// How long one guide is asked alone before the next one is asked too.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// Once others have answered, the last guides may be silent for this many of those intervals.
+/// Once another guide has answered, the remaining guides may stay silent for this many `HEAD_START` intervals.
 const QUIET_MAX: u32 = 4;
 /// How long a sentinel may take to confirm the primary.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -96,19 +97,18 @@ impl Finder {
         Self { shard, question, server: kept_alive(server), tls, guides }
     }
 
-    /// Whether an old primary may accept writes for some seconds after a failover, and lose them. That of a cluster
-    /// refuses them.
+    /// Whether an old primary may accept writes for some seconds after a failover, and lose them. In a cluster, the old
+    /// primary rejects them.
     pub(super) fn may_be_behind(&self) -> bool {
         self.question != Question::Cluster
     }
 
-    /// A connection to the primary, and to data of a known layout: see [`dial_primary`]. The guides are asked one after
-    /// the other, each a little later than the one before. So a silent one delays nothing, and a distant one has all the
-    /// time there is. `patience` is for the whole.
+    /// Connects to the primary and checks the layout of its data: see [`dial_primary`]. The requests to the guides are
+    /// staggered: each starts a little after the previous one. So an unresponsive guide doesn't hold up the others, and a
+    /// distant one can use the whole timeout. `patience` is the timeout of the whole attempt.
     ///
     /// # Errors
-    /// The answers of the guides and of the servers that they named. [`StoreError::Refused`] if waiting helps with none
-    /// of them.
+    /// The errors of the guides and of the servers that they named. [`StoreError::Refused`] if none of these errors is temporary.
     pub(super) async fn open(
         &self,
         keys: &Keys,
@@ -140,7 +140,7 @@ impl Finder {
                     quiet += 1;
                     match next.next() {
                         Some(guide) => asked.push(ask(guide)),
-                        // The answers of other guides are more useful than the silence of one.
+                        // Report the errors of the other guides: they are more useful than a timeout of this one.
                         None if quiet >= QUIET_MAX && !faults.is_empty() => {
                             return Err(no_primary(place, &faults));
                         }
@@ -181,8 +181,8 @@ impl Finder {
         }
     }
 
-    /// Whether the guide that answered last names another primary now. If it is silent, the next one is asked the next
-    /// time.
+    /// Whether the guide that answered last now reports a primary other than `server`. If that guide fails, the next call
+    /// asks the next guide.
     pub(super) async fn name_another_than(&self, server: &str) -> bool {
         let Some(guide) = self.guides.lock().first().cloned() else { return false };
         let asked = timeout(ANSWERS_WITHIN, self.ask(&guide, &Arc::default())).await;
@@ -195,7 +195,7 @@ impl Finder {
         }
     }
 
-    /// Puts a guide at this place of the order, or at the end.
+    /// Moves a guide to this position in the order, or to the end if the list is shorter.
     fn move_guide(&self, guide: &Arc<Guide>, to: usize) {
         let mut guides = self.guides.lock();
         if let Some(from) = guides.iter().position(|known| Arc::ptr_eq(known, guide)) {
@@ -205,7 +205,7 @@ impl Finder {
         }
     }
 
-    /// The primary's address, by one guide.
+    /// Asks one guide for the primary's address.
     async fn ask(&self, guide: &Guide, opening: &Arc<Traffic>) -> Result<(String, u16), StoreError> {
         let place = &guide.place;
         let kept = guide.kept.lock().take();
@@ -237,13 +237,13 @@ impl Finder {
             Question::Sentinels(master) => {
                 redis::cmd("SENTINEL").arg("get-master-addr-by-name").arg(master).clone()
             }
-            // CLUSTER SHARDS would do too, but older proxies and services know only this one.
+            // CLUSTER SHARDS would work too, but older proxies and managed services support only CLUSTER SLOTS.
             Question::Cluster => redis::cmd("CLUSTER").arg("SLOTS").clone(),
         }
     }
 
-    /// The primary's address by the answer of a node. From now on, the other nodes that it names are asked too: those of
-    /// the URL may all be replaced while a runner works.
+    /// Reads the primary's address from a node's reply. The other nodes in the reply become guides too, because all nodes
+    /// in the URL may be replaced while a runner is running.
     fn by_node(&self, answer: Result<Value, RedisError>, guide: &Guide) -> Result<(String, u16), StoreError> {
         let place = &guide.place;
         let slots = answer.map_err(|error| match error.code() {
@@ -256,7 +256,7 @@ impl Finder {
             )),
             _ => store_error(&error, place),
         })?;
-        // A node that does not know its own address, or may not tell it, leaves it out.
+        // A node leaves out its own address if that is unknown or hidden. Then use the host that we connected to.
         let own = match guide.address.addr() {
             ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. } => host,
             _ => "",
@@ -329,7 +329,7 @@ fn place_of((host, port): &(String, u16)) -> String {
     format!("node {}:{port}", bracketed(host))
 }
 
-/// An address whose connections end soon after their server is gone.
+/// Turns on TCP keepalive, so that a connection ends soon after its server is gone. Also sets TCP_NODELAY.
 pub(super) fn kept_alive(info: ConnectionInfo) -> ConnectionInfo {
     let alive =
         TcpKeepalive::new().with_time(ALIVE_AFTER).with_interval(ALIVE_EVERY).with_retries(ALIVE_TRIES);

@@ -1,4 +1,4 @@
-//! Pruning: removes what retention does not keep. With many lanes, each call looks at some.
+//! Pruning: removes the jobs and ids that retention no longer keeps. With many lanes, each call covers only some of them.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +21,14 @@ const COUNTERS: usize = 4;
 const SCRIPT_LANES: usize = 100;
 const SCRIPT_JOBS: usize = 500;
 
-/// How far the current round through all lanes is.
+/// Progress of the current round through all lanes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Round {
     /// Where the next call continues: in the list of lanes or in the names of finished indexes, with a cursor.
     at: (Names, String),
-    /// Whether there are idle lanes, which only their finished indexes show.
+    /// Whether there are unlisted idle lanes, which can be found only by their finished indexes.
     unlisted: bool,
-    /// When something expires in the lanes that this round has looked at.
+    /// Milliseconds until the earliest expiry in the lanes that this round has covered.
     again_ms: Option<u64>,
 }
 
@@ -72,7 +72,7 @@ impl PruneJobs for RedisStore {
         }
         pruned.dead_dropped = dropped.into_iter().collect::<Vec<(Name, u64)>>();
         if pruned.more {
-            // The same lanes again: each script removes a limited number.
+            // Continue with the same lanes: each script call removes a limited number of jobs.
             pruned.again_ms = Some(0);
             return Ok(pruned);
         }
@@ -94,11 +94,11 @@ impl PruneJobs for RedisStore {
 }
 
 impl RedisStore {
-    /// Some lanes, and where the next call continues; `None` at the end of the round.
+    /// The next lanes to prune, and where the next call continues; `None` at the end of the round.
     async fn lanes_from(&self, round: &Round) -> Result<(Lanes, Option<(Names, String)>), StoreError> {
         let (names, mut cursor) = round.at.clone();
-        // Whether a lane is idle also depends on the lane that has its queue's name. Finished indexes include that lane
-        // already.
+        // Whether a lane is idle also depends on the lane whose kind equals the queue's name. The scan of finished indexes
+        // finds that lane by itself.
         let all = |lanes: Vec<Lane>, names| match names {
             Names::Listed => Lanes::of(lanes).with_namesakes(),
             Names::Finished => Lanes::of(lanes),

@@ -1,4 +1,4 @@
-//! An operator's verbs on whole queues: pause, resume, purge.
+//! Operator actions on whole queues: pause, resume, purge.
 
 use async_trait::async_trait;
 
@@ -18,7 +18,7 @@ const RECALL_STEP: &str = "500";
 #[async_trait]
 impl ManageQueues for RedisStore {
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
-        // A plain write is refused at the memory limit. This script is not.
+        // Use a script, because Redis rejects a plain write at its memory limit, but not this script.
         let args = [queue.as_str()];
         self.connection.script(&self.scripts.pause, self.keys.globals(), &args, Repeat::Once).await?;
         self.recall_held(queue, "").await.map(drop)
@@ -47,15 +47,15 @@ impl ManageQueues for RedisStore {
             .await?;
         let mut reply = Items::of(reply)?;
         let (jobs, mark): (u64, u64) = (reply.number()?, reply.number()?);
-        // Prefetched jobs count as scheduled. They return when their runners have released them, and are deleted then.
+        // Prefetched jobs count as scheduled. Their runners must release them first, and a later step deletes them.
         let more = jobs > 0 || self.recall_held(queue, &mark.to_string()).await? > 0;
         Ok(Purged { jobs, more, mark })
     }
 }
 
 impl RedisStore {
-    /// Recalls the prefetched jobs of a queue with a place up to `mark`; all of them if that is empty. Returns their
-    /// number.
+    /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue order; all of them if `mark`
+    /// is empty. Returns the number of these jobs.
     async fn recall_held(&self, queue: &Name, mark: &str) -> Result<u64, StoreError> {
         let (mut cursor, mut held) = ("0".to_owned(), 0);
         loop {

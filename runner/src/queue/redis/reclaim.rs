@@ -1,4 +1,4 @@
-//! Leases, and reclaiming those of lost runners: the Rust side of lua/reclaim.lua.
+//! Lists leases, and reclaims the jobs of lost runners: the Rust side of lua/reclaim.lua.
 //!
 //! All leases are in one hash. There are only as many as all runners have slots, so it is cheap to list.
 
@@ -52,7 +52,7 @@ impl ReclaimJobs for RedisStore {
             args.push(seen.lease.session.0.as_bytes().to_vec());
             args.push(seen.lease.token.to_string().into());
         }
-        // A repeat finds no lease of that session. The counts of the first run may be lost, but not its work.
+        // Safe to retry: a second run finds the leases gone. The first run's counts may be lost, but not its work.
         let reply = self.connection.script(&self.scripts.reclaim, &keys, &args, Repeat::Once).await?;
         let mut items = Items::of(reply)?;
         Ok(Reclaimed {

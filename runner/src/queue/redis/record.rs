@@ -3,7 +3,7 @@
 //! A record is written once, at the enqueue. A claim writes token and attempt into the lease (`running`), and `past`
 //! has the job's history, if there is any. So a scheduled job costs one hash field and one index entry.
 //!
-//! Reading never fails on bytes of a foreign program: what cannot be read is left out.
+//! Data written by another program never makes reading fail: unreadable parts are left out.
 
 use bytes::Bytes;
 
@@ -44,7 +44,8 @@ pub(super) fn lane_in(record: &[u8]) -> Option<Lane> {
     Some(Lane { queue, kind })
 }
 
-/// Does the same with a look-up for `name`s, and a function that returns the `payload` from a place in the record on.
+/// Like `read_record`, with two callbacks: `name` looks up a queue or kind name, and `payload` returns the record's bytes
+/// from an offset on.
 pub(super) fn read_record_with(
     rid: u64,
     bytes: &[u8],
@@ -88,7 +89,7 @@ pub(super) fn read_record_with(
     Some((job, enqueued_ms + delay_ms))
 }
 
-/// The job with the name of lua/includes/name.lua, if that is not its id.
+/// Replaces the job's id with `name`, the `<id>~<record>` of lua/includes/name.lua. An empty `name` leaves the id as it is.
 pub(super) fn called(mut job: Job, name: &str) -> Job {
     if let Ok(name) = JobId::new(name) {
         job.id = name;
@@ -113,7 +114,7 @@ pub(super) fn record_text(job: &Job, due_ms: u64) -> Vec<u8> {
     text
 }
 
-/// The same record, as the parts before and after the id.
+/// Like `record_text`, but returns the parts before and after the id.
 pub(super) fn record_around_id(job: &Job, lane: &Lane, due_ms: u64) -> (Vec<u8>, Vec<u8>) {
     let meta = match job.meta.is_empty() {
         true => Vec::new(),
@@ -154,7 +155,7 @@ pub(super) struct Head<'a> {
 }
 
 impl Head<'_> {
-    /// The record up to its id, and from after its times to its payload.
+    /// Two parts of the record: the bytes before the id, and the bytes between the timestamps and the payload.
     pub(super) fn text(&self) -> (Vec<u8>, Vec<u8>) {
         let unit = char::from(UNIT);
         let max = self.max_attempts.map(|max| max.to_string()).unwrap_or_default();
@@ -224,13 +225,13 @@ pub(super) struct LeaseParts<'a> {
     pub(super) queue: &'a str,
     pub(super) kind: &'a str,
     pub(super) record_bytes: usize,
-    /// Empty when it was generated.
+    /// The job's id; empty if it was generated.
     pub(super) id: &'a str,
 }
 
 /// Parses a lease. `None` if it is not one of ours.
 pub(super) fn lease_parts(text: &str) -> Option<LeaseParts<'_>> {
-    // The parts are short: a search for a set of characters finds their ends sooner than one for a single character.
+    // The parts are short, so splitting on a set of characters is faster than splitting on a single `char`.
     let mut parts = text.splitn(14, [' ']);
     let mut part = || parts.next();
     let session = part()?;
@@ -373,7 +374,7 @@ pub(super) struct Raw<'a> {
     /// The name of the runner that has the lease.
     pub(super) runner: &'a str,
     pub(super) progress: &'a [u8],
-    /// The job's name, if that is not its id.
+    /// The job's lasting name (`<id>~<record>`), if a newer job has taken its id.
     pub(super) name: &'a str,
 }
 

@@ -14,9 +14,9 @@ use super::{Guard, RedisStore};
 use crate::clock::Monotonic;
 use crate::queue::{HAS_TAKEN, StoreError};
 
-/// How long replicas may take, in milliseconds. Beyond that they have a problem.
+/// How long replicas may take to acknowledge, in milliseconds. A healthy replica needs less.
 const PATIENCE_MS: u64 = 1_000;
-/// How much longer the answer may take on its way.
+/// Extra time for the reply to WAIT to cross the network.
 const REPLY_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The number of replicas that must have an enqueue, and the connection.
@@ -43,8 +43,8 @@ impl Replicas {
 }
 
 impl RedisStore {
-    /// Runs a script that enqueues, and waits for replicas if there are any to wait for. `once` is the key with the
-    /// answer for a repeat. A small call has one job, and may change that key.
+    /// Runs a script that enqueues, and waits for replicas if that is configured. `once` is the key that stores the reply
+    /// for a retry. A small call (one job) may use the lone connection, which may change `once`.
     pub(super) async fn run_enqueue(
         &self,
         call: OnceCall<'_>,
@@ -91,8 +91,8 @@ impl Replicas {
     async fn wait(&self, sent: &Sent, once: &str, left: Duration) -> Result<(), StoreError> {
         let patience_ms = PATIENCE_MS.min(left.saturating_sub(REPLY_PATIENCE).as_millis() as u64).max(1);
         let mut pipe = redis::pipe();
-        // WAIT covers the writes of its own connection. A repeated script may write nothing, because an earlier
-        // connection has written the jobs. So there is always one write after them.
+        // WAIT covers only the writes of its own connection. A retried script may write nothing, because the first call
+        // wrote the jobs on an earlier connection. So always write once more here: WAIT then covers the jobs too.
         pipe.cmd("EXPIRE").arg(once).arg(super::enqueue::ONCE_SECONDS).ignore();
         pipe.cmd("WAIT").arg(self.wanted).arg(patience_ms);
         let mut connection = sent.connection.clone();
@@ -122,7 +122,8 @@ impl Replicas {
         Err(self.too_few(&format!("whether {} replicas have it is not known: {why}", self.wanted)))
     }
 
-    /// A repeat does not help: an operator must grant the permission for WAIT, or turn off waiting for replicas.
+    /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission, or turn off waiting for
+    /// replicas.
     fn never_known(&self, why: &str) -> StoreError {
         StoreError::Refused(format!(
             "{}{HAS_TAKEN}cannot be asked whether {} replicas have it: {why}; waiting for replicas needs \

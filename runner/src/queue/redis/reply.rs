@@ -1,5 +1,4 @@
-//! Parses replies of scripts. An unexpected reply is an error, never a panic: another program may have written under
-//! our names.
+//! Parses replies of scripts. An unexpected reply is an error, never a panic: another program may have written to our keys.
 
 use bytes::Bytes;
 use redis::Value;

@@ -1,4 +1,4 @@
-//! Goes through large data in bounded steps.
+//! Scans large hashes and sets in bounded steps.
 
 use redis::Value;
 
@@ -7,7 +7,7 @@ use super::connection::Repeat;
 use super::reply::{Items, text};
 use crate::queue::StoreError;
 
-/// Most bytes of records that one script reads, by the size of the largest one.
+/// Most bytes of records that one script reads, assuming that every record is as large as the largest.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// What a step through a hash returns of each entry.

@@ -1,4 +1,4 @@
-//! Schedules: a hash of all, and an index of those that want to be looked after.
+//! Stores schedules: a hash of all, and an index by next wake-up time.
 
 use async_trait::async_trait;
 
@@ -33,7 +33,7 @@ impl Schedules for RedisStore {
         let mut items = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
             let (name, text) = (fields.text()?, fields.text()?);
-            // One with an invalid name, which no command accepts, is left out.
+            // Skip a schedule with an invalid name, which no command would accept.
             items.extend(Name::new(&name).ok().and_then(|name| read(name, &text)));
         }
         Ok(Page { items, cursor })
@@ -80,7 +80,7 @@ impl Schedules for RedisStore {
 }
 
 impl RedisStore {
-    /// Corrects the earliest time of all schedules, which heartbeats read: a call without a change does that.
+    /// Recomputes the earliest wake-up time of all schedules, which heartbeats read. A script call without changes does that.
     pub(super) async fn change_schedules_meta(&self) -> Result<(), StoreError> {
         self.send_changes(&[]).await.map(drop)
     }

@@ -1,6 +1,6 @@
-//! The Lua scripts, embedded in the binary. Each file in lua/ is one command; lua/includes/ has the shared parts. A
-//! line `--- @include name` is replaced by that part, once in a script. Some parts are in enqueue.lua, between
-//! `--- @begin name` and `--- @end name`, because programs copy that as one file.
+//! The Lua scripts, embedded in the binary. Each file in lua/ is one command; lua/includes/ has the shared parts. A line
+//! `--- @include name` is replaced by that part, once per script. Some parts are in enqueue.lua, between `--- @begin name`
+//! and `--- @end name`, because other programs copy enqueue.lua as a single file.
 
 /// A script for Redis, with the digest by which it is called.
 #[derive(Debug)]
@@ -10,7 +10,7 @@ pub(super) struct Script {
     pub(super) sha: String,
 }
 
-/// A deliberate change of a Lua file, for tests/mutants. No setting reaches it.
+/// A deliberate change of a Lua file, for tests/mutants. Users can't configure it.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct ScriptEdit {
@@ -160,7 +160,7 @@ includes!(
 );
 
 impl Scripts {
-    /// The same with lua/includes/guard.lua before the scripts that create jobs.
+    /// Prepends lua/includes/guard.lua to the scripts that create jobs.
     pub(super) fn guarded(mut self) -> Self {
         let guard = concat!("\n", include_str!("../../../lua/includes/guard.lua"));
         for script in [&mut self.enqueue, &mut self.enqueue_lane, &mut self.commit, &mut self.arrive] {
@@ -260,7 +260,7 @@ mod tests {
         assert!(!include_str!("../../../lua/enqueue.lua").contains("@include"));
     }
 
-    /// Redis 8.6 and newer answer for no other number.
+    /// Redis 8.6 and newer check a permission only if the command has a valid number of arguments.
     #[test]
     fn permissions_are_asked_for_with_all_arguments_of_a_command() {
         let scripts = Scripts::load(&[]).expect("they resolve");

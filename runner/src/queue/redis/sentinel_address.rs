@@ -1,4 +1,4 @@
-//! Parses a URL with sentinels and the primary that they watch. Errors say what is wrong, and show no password.
+//! Parses a URL with sentinels and the primary that they watch. Errors name the mistake and never show a password.
 
 use super::address::{Address, ESCAPES};
 use super::primary::{Guides, Question};
@@ -30,7 +30,7 @@ fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
 /// and password are for the servers. `rediss+sentinel://` uses TLS with sentinels and servers.
 ///
 /// # Errors
-/// What is wrong with the URL. The message has no part of it.
+/// The reason why the URL is invalid. The message quotes no part of the URL.
 pub(super) fn read(url: &str) -> Result<Guides, &'static str> {
     let (scheme, rest) = scheme_of(url).ok_or("expected a URL of sentinels")?;
     if rest.contains('#') {
@@ -38,12 +38,12 @@ pub(super) fn read(url: &str) -> Result<Guides, &'static str> {
     }
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    // The password has a character that ends the hosts.
+    // The password contains an unescaped `/`, `?` or `@`.
     if [path, query].iter().any(|part| part.contains('@')) {
         return Err(ESCAPES);
     }
     let (user, hosts) = authority.rsplit_once('@').map_or(("", authority), |(user, hosts)| (user, hosts));
-    // This is a query without its `?`, which may have a password. It would be shown as a host.
+    // This is a query without its `?`. It may contain a password, which messages would show as a host name.
     if hosts.contains(['&', ';', '=']) {
         return Err(QUERY_FORM);
     }
@@ -69,12 +69,12 @@ pub(super) fn read(url: &str) -> Result<Guides, &'static str> {
 }
 
 fn with_port(host: &str) -> String {
-    // An IPv6 address with colons stands in brackets. Other mistakes are found later.
+    // Skip the colons of an IPv6 address in brackets. `Address::read` finds invalid hosts later.
     let tail = host.rsplit_once(']').map_or(host, |(_, tail)| tail);
     if host.is_empty() || tail.contains(':') { host.to_owned() } else { format!("{host}:{PORT_DEFAULT}") }
 }
 
-/// The user and password for the sentinels, in the form that stands before a host. `query` is the text after `?`.
+/// The user and password for the sentinels, as `user:password@`. `query` is the text after `?`.
 fn credentials(query: &str) -> Result<String, &'static str> {
     let (mut user, mut password) = (None, None);
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {

@@ -1,5 +1,5 @@
-//! Settling: the Rust side of lua/settle.lua. `complete` has the fast path for the usual end of a job, `commit` the
-//! completions with effects.
+//! Writes the outcomes of attempts: the Rust side of lua/settle.lua. `complete` has the fast path for plain completions,
+//! and `commit` has the completions that also write jobs or state.
 
 use async_trait::async_trait;
 use redis::Value;
@@ -15,7 +15,8 @@ use crate::queue::checks::{check_settlements, random_text};
 use crate::queue::history::event_text;
 use crate::queue::{IdMemory, Retention, SettleJobs, Settled, Settlement, StoreError};
 
-/// How long a settle's answer is kept for a repeat, in seconds. It is kept only if the data does not show the answer.
+/// How long a settle's reply is stored for a retry, in seconds. It is stored only if a retry could not derive it from the
+/// jobs' data.
 pub(super) const ONCE_SECONDS: &str = "20";
 /// Most bytes of results or logs in one script.
 pub(super) const SCRIPT_BYTES_MAX: usize = 1 << 20;
@@ -116,7 +117,7 @@ pub(super) fn read_answers(reply: String, asked: usize) -> Result<Vec<char>, Sto
     }
 }
 
-/// The distinct policies of a call.
+/// The distinct retention policies of a call.
 #[derive(Debug, Default)]
 pub(super) struct Policies(Vec<(Retention, IdMemory)>);
 
@@ -131,7 +132,7 @@ impl Policies {
         place + 1
     }
 
-    /// The policies as arguments: their number, and five for each.
+    /// Appends the policies as arguments: their count, and five arguments for each.
     pub(super) fn push(self, args: &mut Vec<Vec<u8>>) {
         args.push(self.0.len().to_string().into());
         for (retention, memory) in self.0 {
@@ -142,7 +143,7 @@ impl Policies {
 
 /// The five arguments of a retention policy: see lua/includes/finish.lua.
 pub(super) fn push_policy(args: &mut Vec<Vec<u8>>, retention: Retention, memory: IdMemory) {
-    // Beyond the exact range of a double, a limit is no limit.
+    // Lua numbers are doubles, so a limit too large to be exact is sent as no limit.
     let limit = |n: Option<u64>| n.filter(|n| *n < 1 << 52).map(|n| n.to_string().into()).unwrap_or_default();
     args.extend([retention.age_ms, retention.count, retention.bytes].map(limit));
     args.extend([memory.age_ms, memory.bytes].map(|n| n.min(1 << 52).to_string().into()));

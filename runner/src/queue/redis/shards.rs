@@ -1,8 +1,8 @@
 //! A namespace in a Redis Cluster: one or more shards, each a [`RedisStore`] in a slot of its own.
 //!
-//! Shard 0 has all that the namespace has once: state, schedules, tokens, canaries, counts of runs, and gates with
-//! their jobs. The `map` says where other jobs go, `placing` keeps their ids unique, and the `outbox` carries jobs from
-//! one shard to another. A new map moves no job: it is for new ones.
+//! Shard 0 holds everything that exists once per namespace: state, schedules, tokens, canaries, run counts, and gates with
+//! their jobs. The `map` assigns the other jobs to shards, `placing` keeps their ids unique, and the `outbox` carries jobs
+//! from one shard to another. A change of the map moves no job: it applies only to new jobs.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Deref;
@@ -42,7 +42,7 @@ mod upkeep;
 pub const SHARDS_MAX: usize = TAGS.len();
 /// The shard that every namespace has.
 const HOME: usize = 0;
-/// The records of a shard have 14 digits. In a lease, the shard stands before them.
+/// Record ids within a shard have 14 digits. In a lease, the shard's number is prefixed to them.
 const RECORDS: u64 = 100_000_000_000_000;
 
 /// The jobs of one namespace in a Redis Cluster, with any number of shards. Cheap to clone; all clones share their
@@ -51,26 +51,26 @@ const RECORDS: u64 = 100_000_000_000_000;
 pub struct ClusterStore(Arc<Shared>);
 
 struct Shared {
-    /// All that there can be. Each connects at its first use.
+    /// All possible shards. Each connects at its first use.
     shards: Vec<Shard>,
-    /// The newest map that is known here.
+    /// The newest shard map that this program has seen.
     map: watch::Sender<Arc<Map>>,
     /// Kinds whose jobs may use state.
     with_state: Mutex<HashSet<Name>>,
     sessions: Mutex<HashMap<SessionId, sessions::Beats>>,
-    /// The marks of each shard, for the purges that are under way.
+    /// For each queue that is being purged: the purge mark of each shard other than shard 0.
     purges: Mutex<HashMap<Name, BTreeMap<usize, u64>>>,
     pruned: Mutex<upkeep::PruneRound>,
 }
 
 struct Shard {
     store: RedisStore,
-    /// It has the map of this version, or a newer one.
+    /// The shard's copy of the map has at least this version.
     has_map: AtomicU64,
     heads: Mutex<heads::Heads>,
     /// Held while its outbox is relayed. A second caller would only send the same entries.
     relaying: tokio::sync::Mutex<()>,
-    /// Whether that has failed the last time.
+    /// Whether the last relay of this shard's outbox failed.
     is_stuck: AtomicBool,
 }
 
@@ -118,7 +118,7 @@ impl ClusterStore {
         Arc::clone(&self.0.map.borrow())
     }
 
-    /// Makes a call in each shard that has ever had jobs. The answers are in their order.
+    /// Makes a call in each shard that has ever had jobs. The results are in the order of the shards.
     async fn in_all<'a, T, F>(&'a self, call: impl Fn(&'a RedisStore) -> F) -> Result<Vec<T>, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,
@@ -128,7 +128,7 @@ impl ClusterStore {
     }
 }
 
-/// Makes calls at once. All come to their end, also if one fails.
+/// Makes calls concurrently. All run to completion, even if one fails.
 async fn each<I, T, F>(
     items: impl IntoIterator<Item = I>,
     call: impl FnMut(I) -> F,
@@ -156,19 +156,19 @@ where
     Ok(order.iter().filter_map(|shard| answers.get_mut(shard)?.next()).collect())
 }
 
-/// The items of each shard, in their order.
+/// Groups items by shard, and keeps their order within each shard.
 fn grouped<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Vec<I>> {
     let mut groups: BTreeMap<usize, Vec<I>> = BTreeMap::new();
     items.into_iter().for_each(|(shard, item)| groups.entry(shard).or_default().push(item));
     groups
 }
 
-/// The record of a shard as callers know it.
+/// The record id that callers see: the shard's number, then the record id within the shard.
 fn with_shard(shard: usize, record: u64) -> u64 {
     shard as u64 * RECORDS + record
 }
 
-/// Items with leases as their shards know them, each with its shard.
+/// Pairs each item with its shard, and strips the shard's number from the record id in its lease.
 fn in_shards<I: Clone>(items: &[I], lease: fn(&mut I) -> &mut Lease) -> Vec<(usize, I)> {
     let inside = |mut item| {
         let lease = lease(&mut item);

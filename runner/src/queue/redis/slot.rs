@@ -1,9 +1,9 @@
-//! The slot of a cluster in which the keys of a shard lie, and who serves it.
+//! The cluster slot of each shard's keys, and the node that serves it.
 
 use redis::Value;
 
-/// The hash tag of each shard, and its slot: CRC16 of the tag, modulo 16384. The tags are chosen so that the first 2 to
-/// 6, 8 or 16 shards lie on as many nodes, if those have equal ranges of slots.
+/// The hash tag of each shard, and its slot: CRC16 of the tag, modulo 16384. The tags are chosen so that N shards land on N
+/// different nodes, for N = 2 to 6, 8 or 16 nodes with equal slot ranges.
 pub(super) const TAGS: [(&str, u16); 16] = [
     ("0", 13907),
     ("1bj", 4657),
@@ -23,12 +23,12 @@ pub(super) const TAGS: [(&str, u16); 16] = [
     ("15ff", 6628),
 ];
 
-/// What a node says of its cluster.
+/// A node's view of its cluster, from CLUSTER SLOTS.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Served {
     /// Host and port of the primary that serves our slot.
     pub(super) primary: Option<(String, u16)>,
-    /// Those of all nodes that serve any slot, with their replicas.
+    /// Host and port of every node that serves any slot, replicas included.
     pub(super) nodes: Vec<(String, u16)>,
 }
 
@@ -57,7 +57,7 @@ fn read_node(node: &Value, own: &str) -> Option<(String, u16)> {
     let Value::Array(node) = node else { return None };
     let [host, Value::Int(port), more @ ..] = &**node else { return None };
     let host = match host {
-        // It is to give a host name, and has none. Its address is among the names and values at the end.
+        // The node is configured to announce a host name, but has none. Its IP address is in the metadata at the end.
         Value::BulkString(host) if host == b"?" => text_after(more.last()?, "ip")?,
         Value::BulkString(host) if !host.is_empty() => String::from_utf8(host.clone()).ok()?,
         _ => own.to_owned(),
@@ -94,7 +94,7 @@ mod tests {
                     *3 :13908 :16383 *3 $1 a :1 $2 id ";
         let wanted = [node("a", 1), node("b", 2), node("c", 3)];
         assert_eq!(read(told), Served { primary: Some(wanted[1].clone()), nodes: wanted.to_vec() });
-        // A node that does not know its address, or keeps it for itself.
+        // A node whose own address is unknown or hidden.
         for host in ["$0 ", "$-1"] {
             let told = format!("*1 *3 :0 :16383 *3 {host} :7 $2 id ");
             assert_eq!(read(&told).primary, Some(node("me", 7)), "{told}");

@@ -1,5 +1,5 @@
-//! State of handlers: the Rust side of lua/state_read.lua, lua/state_set.lua and lua/state_delete.lua, and the lists
-//! for operators.
+//! Reads and changes the state of handlers: the Rust side of lua/state_read.lua, lua/state_set.lua and
+//! lua/state_delete.lua. Also lists buckets and entries for operators.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -109,7 +109,7 @@ impl HandlerState for RedisStore {
         check_state_entry(key, value)?;
         let args = [bucket.as_str().as_bytes(), key.as_bytes(), value];
         let script = &self.scripts.state_set;
-        // A repeat sets the same value again.
+        // Safe to retry: a second run sets the same value again.
         number(self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Once).await?)
     }
 
@@ -117,7 +117,7 @@ impl HandlerState for RedisStore {
         check_state_keys(&[key])?;
         let args = [bucket.as_str(), key];
         let script = &self.scripts.state_delete;
-        // A repeat would find no entry.
+        // No retry: a second run would report the entry as missing.
         let reply = self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Never).await?;
         Ok(Items::of(reply)?.number::<u64>()? > 0)
     }
@@ -143,7 +143,7 @@ impl RedisStore {
         if names.is_empty() {
             return Ok(None);
         }
-        // Returning `None` here would end the iteration early, without a sign.
+        // An invalid name is an error: returning `None` would silently end the iteration early.
         let text = names.text()?;
         Name::new(&text).map(Some).map_err(|error| unexpected(&format!("a bucket's name: {error}")))
     }

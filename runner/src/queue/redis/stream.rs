@@ -1,4 +1,4 @@
-//! The transport to a server: TCP, TLS over it, or a Unix socket, with its traffic watched.
+//! Opens the transport to a server: TCP, TLS over TCP, or a Unix socket. Its traffic is monitored (`traffic`).
 
 use std::io;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(super) async fn open(
     }
 }
 
-/// Whether the server at an address without TLS speaks TLS.
+/// Probes whether a server that the URL addresses without TLS expects TLS.
 pub(super) async fn speaks_tls(server: &ConnectionInfo) -> bool {
     let ConnectionAddr::Tcp(host, port) = server.addr() else { return false };
     let (host, port) = (host.clone(), *port);
@@ -61,7 +61,7 @@ fn no_tls(why: String) -> NoConnection {
     NoConnection::Tls(io::Error::other(why))
 }
 
-/// Connects to the address of the host that answers first.
+/// Connects to all addresses of the host at once, and keeps the first connection that succeeds.
 async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> Result<TcpStream, NoConnection> {
     let addresses: Vec<_> = lookup_host((host, port)).await.map_err(NoConnection::Unknown)?.collect();
     if addresses.is_empty() {

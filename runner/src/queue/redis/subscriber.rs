@@ -1,13 +1,13 @@
-//! Wake-ups: a separate connection that subscribes to the signals of the scripts.
+//! Receives wake-up signals: a separate Pub/Sub connection that subscribes to the channel on which the scripts publish.
 //!
-//! Signals may be lost: while it reconnects, and when the receiver is too slow. [`Wake::Missed`] follows each time.
+//! Signals may be lost during a reconnect, and when the receiver is too slow. [`Wake::Missed`] follows each time.
 //!
 //! A dead connection is found by the kernel's keepalive (see `primary::kept_alive`), which costs the server nothing, and
 //! by a PING every minute. A server that is no longer the primary may stay connected and silent forever. So the
 //! subscriber also reconnects whenever the store's own connections have done so.
 //!
-//! A user without permission for the channel is logged once. The runner then looks for jobs by itself, and the
-//! subscriber tries again.
+//! If the Redis user lacks permission for the channel, a warning is logged once. The runner then polls for jobs, and the
+//! subscriber keeps retrying.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,12 +25,12 @@ use super::connect::nothing_more;
 use super::login::log_in;
 use crate::queue::{Lane, SessionId, Wake, WakeSignals};
 
-/// Signals that may wait for the receiver. With more, it looks at all lanes anyway.
+/// Most signals that are buffered for the receiver. After an overflow, the receiver checks all lanes anyway.
 const WAITING_MAX: usize = 1_024;
 /// How often a silent connection is checked with PING, and how long the answer may take.
 const PING_AFTER: Duration = Duration::from_secs(60);
 const PING_PATIENCE: Duration = Duration::from_secs(5);
-/// The pause before the next attempt to connect grows from the first to the second.
+/// The pause between attempts to connect doubles from `PAUSE_MIN` up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -54,7 +54,7 @@ async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
     let (mut pause, mut refused) = (PAUSE_MIN, false);
     let (mut calls, mut beats) = (store.connection.renewals(), store.heartbeats.renewals());
     loop {
-        // Before connecting, so that no later reconnect is missed.
+        // Mark these as seen before connecting, so that no later reconnect is missed.
         calls.mark_unchanged();
         beats.mark_unchanged();
         let connected = tokio::select! {
@@ -89,7 +89,7 @@ async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
     }
 }
 
-/// The error of Redis; `None` if no server was found.
+/// Connects and subscribes. The error is `None` if finding the server or logging in failed.
 async fn subscribe(store: &RedisStore) -> Result<(PubSubSink, PubSubStream), Option<RedisError>> {
     let server = store.connection.server().await.map_err(|_| None)?;
     let logged_in =
@@ -119,7 +119,7 @@ async fn relay(
     let mut missed = true;
     loop {
         if missed {
-            // Waits for room: until the receiver has this, other signals don't matter.
+            // Wait for room in the channel: until the receiver has `Missed`, other signals don't matter.
             if sender.send(Wake::Missed).await.is_err() {
                 return;
             }
@@ -140,7 +140,7 @@ async fn relay(
     }
 }
 
-/// Returns false if there was no room.
+/// Parses a message and passes its signal to the receiver. Returns false if the channel was full.
 async fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>) -> bool {
     let wake = match read_wake(message.get_payload_bytes()) {
         None => return true,
@@ -152,7 +152,7 @@ async fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>)
             Wake::Due { lane: lane.served(), due_ms }
         }
         Some(Wake::Heads(mut heads)) => {
-            // Jobs with keys wait beside them, and may fall due earlier.
+            // Drop the heads of lanes that also have a keyed lane, whose jobs may become due earlier.
             heads.retain(|(lane, _)| !store.has_keys_in(lane));
             Wake::Heads(heads)
         }

@@ -18,7 +18,7 @@ impl ApiTokens for RedisStore {
         let mut tokens = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
             let (name, record) = (fields.text()?, fields.text()?);
-            // The API could not name a token with an invalid name, so it does not accept it either.
+            // Skip a token with an invalid name: the API could not refer to it, so it does not accept it either.
             tokens.extend(Name::new(&name).ok().map(|name| StoredToken { name, record }));
         }
         tokens.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -41,7 +41,7 @@ impl ApiTokens for RedisStore {
     async fn revoke_token(&self, name: &Name) -> Result<bool, StoreError> {
         let mut cmd = redis::cmd("HDEL");
         cmd.arg(self.keys.tokens()).arg(name.as_str());
-        // A repeat would find no token.
+        // No retry: a second run would report the token as missing.
         Ok(number::<u64>(self.connection.command(&cmd, Repeat::Never).await?)? > 0)
     }
 }

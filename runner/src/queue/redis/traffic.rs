@@ -1,8 +1,8 @@
-//! Watches the traffic of connections. A call may exceed its deadline while data comes in.
+//! Monitors the traffic of connections, so that a call's deadline is extended while data is still being transferred.
 //!
-//! A fixed deadline for a claim of 300 KB is either too short for a slow network or too long for a dead one. And a
-//! batch that is given up and sent again would never arrive. Sent data may lie in buffers on its way, where nothing
-//! shows that it moves. So the server may also be silent for as long as a slow network needs for the unanswered bytes.
+//! A fixed deadline for a claim of 300 KB is either too short for a slow network or too long for a dead one. And a batch
+//! that times out and is sent again would never arrive. Sent data may wait in network buffers, where its progress can't be
+//! observed. So the server may also stay silent for as long as a slow network needs to transfer the unanswered bytes.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -15,18 +15,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::clock::{Monotonic, monotonic};
 
-/// The slowest network that counts as alive, in bytes a second, if a call has [`USUAL`] for its answer. With less time,
-/// the network must be faster.
+/// The slowest network that counts as alive, in bytes/s, for a call with the timeout [`USUAL`]. With a shorter timeout, the
+/// network must be faster.
 const SLOWEST: u64 = 12 << 10;
 const USUAL: Duration = Duration::from_secs(5);
-/// How far a call may exceed its deadline in any case.
+/// The upper limit for extending a call's deadline.
 const LONGEST: Duration = Duration::from_secs(300);
 
 /// The traffic of one connection.
 #[derive(Debug)]
 pub(super) struct Traffic {
     state: Mutex<State>,
-    /// The attempt to connect that it belongs to.
+    /// The traffic of the attempt to connect that opened this connection, which is updated too.
     opening: Option<Arc<Traffic>>,
 }
 
@@ -36,7 +36,7 @@ struct State {
     heard: Monotonic,
     /// Whether there is a connection.
     connected: bool,
-    /// Bytes of all calls, and of those up to the last answered one.
+    /// Total bytes sent, and the part of them up to the end of the last answered call.
     sent: u64,
     answered: u64,
 }
@@ -51,19 +51,20 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// The traffic of a connection that is part of an attempt.
+    /// The traffic of a connection that is opened during this attempt to connect.
     pub(super) fn within(opening: &Arc<Self>) -> Arc<Self> {
         Arc::new(Self { opening: Some(Arc::clone(opening)), ..Self::default() })
     }
 
-    /// Counts a call of this many bytes. It is under way until the result is dropped.
+    /// Counts a call of this many bytes. The call is in flight until the returned guard is dropped.
     pub(super) fn send(&self, bytes: usize) -> Sent<'_> {
         let mut state = self.state.lock();
         state.sent += bytes as u64;
         Sent { traffic: self, end: state.sent }
     }
 
-    /// Until when the server may be silent, if it has this long for each answer.
+    /// The time until which the server counts as alive: the last data received, plus `silence`, plus the time to transfer
+    /// unanswered bytes.
     pub(super) fn alive_until(&self, silence: Duration) -> Monotonic {
         let state = self.state.lock();
         let patience = silence.as_secs_f64() / USUAL.as_secs_f64();
@@ -91,7 +92,7 @@ impl Traffic {
     }
 }
 
-/// A call under way. When it ends, everything that was sent before is answered, or never will be.
+/// A guard for a call in flight. When it is dropped, all calls sent before it are answered, or never will be.
 pub(super) struct Sent<'a> {
     traffic: &'a Traffic,
     end: u64,
@@ -104,7 +105,7 @@ impl Drop for Sent<'_> {
     }
 }
 
-/// The result of `work`. `None` if there is none by the deadline, nor by `alive_until`.
+/// Runs `work` with a deadline, which `alive_until` may extend. `None` on a timeout.
 pub(super) async fn in_time<T>(
     deadline: Monotonic,
     alive_until: impl Fn() -> Monotonic,
@@ -122,7 +123,7 @@ pub(super) async fn in_time<T>(
     }
 }
 
-/// A stream with watched traffic.
+/// A stream that records in its `Traffic` when data comes in.
 pub(super) struct Watched<S> {
     stream: S,
     traffic: Arc<Traffic>,

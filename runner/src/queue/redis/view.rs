@@ -1,4 +1,4 @@
-//! Where jobs are, and everything about them.
+//! Looks up jobs: their record ids and lanes, and their full views.
 
 use super::RedisStore;
 use super::connection::Repeat;
@@ -14,7 +14,7 @@ pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 /// Most jobs of one script.
 const READ_JOBS_MAX: usize = 250;
 
-/// The place of a job.
+/// Where a job is stored: its record id and its lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) record: u64,
@@ -22,7 +22,7 @@ pub(super) struct Place {
 }
 
 impl RedisStore {
-    /// The records of jobs that were enqueued with this id, in any of these queues.
+    /// The record ids of the jobs that were enqueued with this id, in any of these queues.
     pub(super) async fn given_ids(&self, queues: &[Name], id: &JobId) -> Result<Vec<u64>, StoreError> {
         let mut records = Vec::new();
         for step in queues.chunks(READ_JOBS_MAX) {
@@ -33,7 +33,7 @@ impl RedisStore {
             }
             let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
             while !items.is_empty() {
-                // The entry of a finished job without a record is no number.
+                // Skip an entry that is not a number: it is the remembered id of a finished job whose record is gone.
                 records.extend(items.text()?.parse::<u64>().ok());
             }
         }
@@ -77,7 +77,7 @@ impl RedisStore {
         Ok(views)
     }
 
-    /// The views of the first jobs, as many as one step takes. Returns also how many it has looked at.
+    /// The views of as many of the first jobs as fit into one script call. Also returns how many records it has processed.
     pub(super) async fn view_some(
         &self,
         records: &[u64],
@@ -112,7 +112,7 @@ impl RedisStore {
         Ok((views, looked))
     }
 
-    /// Adds to jobs that are due and have a key whether it keeps them from starting.
+    /// For each due job with a key, records whether the key blocks it from starting.
     async fn note_blocked(&self, views: &mut [(u64, JobView)]) -> Result<(), StoreError> {
         let mut due: Vec<&mut (u64, JobView)> = views
             .iter_mut()

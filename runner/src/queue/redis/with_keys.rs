@@ -1,5 +1,5 @@
-//! Which lanes have one for jobs with keys beside them, as far as this store knows: from the list of lanes, and from
-//! signals. So claims of other lanes cost nothing more.
+//! Remembers which lanes also have a keyed lane (a lane for jobs with keys), so that claims of other lanes cost nothing
+//! extra. The store learns this from the list of lanes and from signals.
 
 use std::collections::HashSet;
 
@@ -7,12 +7,12 @@ use parking_lot::RwLock;
 
 use crate::queue::Lane;
 
-/// See the module.
+/// The lanes that are known to have a keyed lane.
 #[derive(Debug, Default)]
 pub(super) struct LanesWithKeys(RwLock<HashSet<Lane>>);
 
 impl LanesWithKeys {
-    /// Notes those of these lanes that are for jobs with keys.
+    /// Remembers the keyed lanes among these.
     pub(super) fn learn<'a>(&self, lanes: impl IntoIterator<Item = &'a Lane>) {
         for lane in lanes.into_iter().filter(|lane| lane.is_for_keys()) {
             let served = lane.clone().served();
@@ -22,7 +22,7 @@ impl LanesWithKeys {
         }
     }
 
-    /// The places of lanes that have one beside them.
+    /// The indexes of the given lanes that also have a keyed lane.
     pub(super) fn beside<'a>(&self, lanes: impl Iterator<Item = &'a Lane>) -> Vec<usize> {
         let known = self.0.read();
         if known.is_empty() {

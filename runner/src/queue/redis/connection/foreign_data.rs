@@ -1,5 +1,4 @@
-//! Finds the key of foreign data under one of our names. Redis does not name it in the error, so the types of all keys
-//! of the call are read.
+//! Finds the key that caused a WRONGTYPE error. Redis does not name the key, so this reads the types of all keys of the call.
 
 use redis::{Arg, Cmd};
 use tokio::time::timeout;
@@ -18,7 +17,8 @@ pub(super) fn words(cmd: &Cmd) -> impl Iterator<Item = &[u8]> {
 }
 
 impl SharedConnection {
-    /// The error with the name of the key. Returns `error` itself if the key can't be found, or was repaired meanwhile.
+    /// Returns an error that names the key with the wrong type. Returns `error` itself if the key can't be found, or was
+    /// repaired meanwhile.
     pub(super) async fn named<'a>(
         &self,
         words: impl Iterator<Item = &'a [u8]>,

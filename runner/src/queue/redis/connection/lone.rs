@@ -1,8 +1,9 @@
-//! A connection for one small call at a time, such as the enqueue of a job. The caller itself writes the call and reads
-//! the reply. On the shared connection a task does both for all callers, which suits many calls, and slows a single one.
+//! A low-latency connection for one small call at a time, such as the enqueue of one job. The caller itself writes the call
+//! and reads the reply. On the shared connection a background task does both, which suits many calls but slows a single
+//! one.
 //!
-//! Nothing depends on it. It is opened in the background at the second such call. While it is in use, being opened or
-//! broken, callers take the shared connection, which is also where a call goes whose reply was lost here.
+//! This connection is only an optimisation. It is opened in the background at the second small call. While it is in use,
+//! being opened or broken, callers use the shared connection. A call whose reply was lost here is also retried there.
 
 use std::io;
 use std::sync::Arc;
@@ -21,12 +22,12 @@ use crate::queue::redis::connect::dial_lone;
 use crate::queue::redis::scripts::Script;
 use crate::queue::redis::stream::Stream;
 
-/// Room for the reply to an enqueue of one job, in bytes.
+/// Initial size of the reply buffer in bytes: enough for the enqueue of one job.
 const REPLY: usize = 512;
-/// After a failure it is opened again after so long.
+/// The pause before the connection is reopened after a failure.
 const OPEN_AGAIN: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// The lone connection, in its current state.
 #[derive(Default)]
 pub(super) struct Lone(Mutex<Line>);
 
@@ -34,28 +35,29 @@ pub(super) struct Lone(Mutex<Line>);
 enum Line {
     #[default]
     Unused,
-    /// There was one call, which took the shared connection.
+    /// There has been one small call, which used the shared connection.
     UsedOnce,
-    /// Opened beside the shared connection with this number. It ends with that one.
+    /// Idle. The number is that of the shared connection when this one was opened. When that connection is replaced, so is
+    /// this one.
     Free(Free, u64),
-    /// In use, being opened, or broken, since then. A call that is dropped leaves it so: the next one would get its
-    /// reply.
+    /// In use, being opened, or broken, since this time. A cancelled call leaves this state in place, because the next call
+    /// would otherwise read the cancelled call's reply.
     Away(Monotonic),
 }
 
 /// An open connection.
 struct Free {
     stream: Box<dyn Stream>,
-    /// Names the key in which the store keeps the answer to its last call for a repeat. No other connection has this name.
+    /// A random name, unique to this connection. It names the Redis key that keeps the last call's reply for a retry.
     name: String,
 }
 
-/// A call of a script that keeps its answer for a repeat.
+/// A call of a script that stores its reply, so that a retry gets the same reply.
 #[derive(Clone, Copy)]
 pub(in crate::queue::redis) struct OnceCall<'a> {
     pub(in crate::queue::redis) script: &'a Script,
     pub(in crate::queue::redis) keys: &'a [&'a str],
-    /// The place among them that is left for the key of the answer.
+    /// The index in `keys` that is reserved for the key of the stored reply.
     pub(in crate::queue::redis) once_at: usize,
     pub(in crate::queue::redis) args: &'a [&'a [u8]],
 }
@@ -68,20 +70,20 @@ impl OnceCall<'_> {
     }
 }
 
-/// What became of a call.
+/// The result of trying a call on the lone connection.
 #[derive(Debug, PartialEq)]
 pub(super) enum Asked {
-    /// It was not sent.
+    /// The call was not sent.
     Unsent,
-    /// It was sent, and its reply is lost.
+    /// The call was sent, and its reply was lost.
     Lost,
     /// The server's reply, which may be an error.
     Answered(RedisResult<Value>),
 }
 
 impl Lone {
-    /// Sends a call that must be answered `within` this time. It is made with the name of the connection. `beside` is the
-    /// number of the shared connection.
+    /// Sends a call that must be answered `within` this time. `call` builds the command from the connection's name.
+    /// `beside` is the number of the shared connection.
     pub(super) async fn ask<F: Future<Output = Option<Box<dyn Stream>>> + Send + 'static>(
         self: &Arc<Self>,
         call: impl FnOnce(&str) -> Cmd,
@@ -127,12 +129,12 @@ impl Lone {
 }
 
 impl SharedConnection {
-    /// Runs a script in a small call that may be repeated, and writes nothing if it returns an error. It takes the lone
-    /// connection if that is free. What that does not answer, the shared one does.
+    /// Runs a small script call on the lone connection if that is free. Otherwise, or if the call fails there, it uses the
+    /// shared connection. The script must be safe to retry, and must write nothing if it returns an error.
     ///
-    /// The script keeps its answer for a repeat in the key `once`. Calls on the lone connection share one such key,
-    /// because a key for each call costs the server memory, and later the time to delete it. After a lost reply, `once`
-    /// is that key: the lost call may still arrive, and must find the answer of any later script for the same jobs.
+    /// The script stores its reply for a retry in the key `once`. Calls on the lone connection share one such key, because
+    /// a key for each call costs the server memory, and later the time to delete it. After a lost reply, `once` is set to
+    /// that shared key: the lost call may still arrive, and must find the reply of any later script for the same jobs.
     pub(in crate::queue::redis) async fn small_script(
         &self,
         small: OnceCall<'_>,
@@ -149,14 +151,15 @@ impl SharedConnection {
             call("EVALSHA", &script.sha, &small.keys_with(&lone_once), args)
         };
         let began = monotonic();
-        // The shared connection has the other half of the time.
+        // Half of the timeout is left for a retry on the shared connection.
         match self.lone.ask(cmd, number, self.call_timeout / 2, || self.opening_lone(server)).await {
             Asked::Answered(Ok(value)) => Ok(value),
             Asked::Answered(Err(_)) | Asked::Unsent => {
                 self.script(script, &small.keys_with(once), args, Repeat::Once).await
             }
             Asked::Lost => {
-                // It led to the same server, so the shared one may be dead too, and this call is repeated only once.
+                // The shared connection leads to the same server and may be dead too. Reconnect first, because the call is
+                // retried only once.
                 self.forget(number).await;
                 if monotonic().saturating_duration_since(began) >= REPEAT_WITHIN {
                     return Err(self.no_answer());
@@ -186,7 +189,7 @@ impl SharedConnection {
 }
 
 /// # Errors
-/// When the connection breaks, or what comes is no reply.
+/// When the connection breaks, or the data received is not a Redis reply.
 async fn exchange(stream: &mut Box<dyn Stream>, cmd: &Cmd) -> RedisResult<Value> {
     stream.write_all(&cmd.get_packed_command()).await?;
     stream.flush().await?;
@@ -196,7 +199,7 @@ async fn exchange(stream: &mut Box<dyn Stream>, cmd: &Cmd) -> RedisResult<Value>
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         match redis::parse_redis_value(&reply) {
-            // The reply goes on.
+            // The reply is incomplete: read more.
             Err(error) if error.is_io_error() => {}
             whole => return whole,
         }

@@ -1,7 +1,7 @@
-//! Checks that each counter is what it counts.
+//! Checks each stored counter against the data that it counts.
 //!
-//! Large data is read in steps while it may change. So it is watched until its counter is read, and a transaction ends
-//! the watch. Redis refuses that after a change, and the count begins again.
+//! Large data is read in steps, and may change meanwhile. So the doctor uses optimistic locking: WATCH the data, read it
+//! and its counter, then run a transaction. If the data changed, Redis aborts the transaction and the count starts again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::queue::redis::record::read_lease;
 use crate::queue::redis::reply::{Items, number, text, unexpected};
 use crate::queue::redis::scan::step_of;
 
-/// How often changing data is read again, and the pause before.
+/// Most tries to read data that keeps changing, and the pause between tries.
 pub(super) const TRIES: u32 = 50;
 pub(super) const PAUSE: Duration = Duration::from_millis(2);
 /// Entries of an index in one command, and commands that are sent together.
@@ -25,7 +25,7 @@ const ENTRIES: usize = 1_000;
 const TOGETHER: usize = 10;
 /// Leases in one step.
 const LEASES: usize = 1_000;
-/// Bytes of a remembered id beyond twice its length, as in lua/includes/ids.lua.
+/// A remembered id counts as twice its length plus this many bytes, as in lua/includes/ids.lua.
 const ID_COST: usize = 200;
 
 /// Fields of a hash with their values.
@@ -40,7 +40,7 @@ impl Doctor<'_> {
         self.count_memory(&mut connection).await
     }
 
-    /// The leases of each queue and of each session.
+    /// Checks the lease counters of each queue and of each session.
     async fn count_leases(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
         let (running, totals, holders) = (self.key("running"), self.key("totals"), self.key("holders"));
         for _ in 0..TRIES {
@@ -76,7 +76,8 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// Totals cannot be counted again. They only have to be numbers, or scripts fail on them.
+    /// Checks that counters are numbers, because scripts fail on other values. That is the only check for totals, which
+    /// cannot be recounted.
     async fn look_at_numbers(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
         for name in ["totals", "meta", "sizes"] {
             let all = fields(self.call(connection, redis::cmd("HGETALL").arg(self.key(name))).await?)?;
@@ -102,7 +103,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// The bytes of each queue's finished jobs.
+    /// Checks the byte counters of each queue's finished jobs.
     async fn count_finished(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
         let key = self.key("sizes");
         let all = fields(self.call(connection, redis::cmd("HGETALL").arg(&key)).await?)?;
@@ -128,7 +129,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// The bytes of remembered ids.
+    /// Checks the byte counters of remembered ids.
     async fn count_memory(&mut self, connection: &mut MultiplexedConnection) -> Result<(), StoreError> {
         let bytes = |member: &str| (2 * member.len() + ID_COST) as u64;
         for (memory, counter) in [("memory", "id_bytes"), ("made", "made_bytes")] {
@@ -196,8 +197,7 @@ impl Doctor<'_> {
         Ok(sum)
     }
 
-    /// Moves a counter that is no number into quarantine, and sets it to 0, if the doctor repairs. Returns what was
-    /// done.
+    /// In repair mode, quarantines a counter's invalid value and sets the counter to `anew`. Returns a description of the repair.
     async fn replace(
         &self,
         connection: &mut MultiplexedConnection,
@@ -217,9 +217,9 @@ impl Doctor<'_> {
         Ok(Some(format!("quarantined; set to {anew}")))
     }
 
-    /// Makes the changes, if the watched key has not changed. Then all that was read since, and changes only together
-    /// with that key, belongs together too. A server at its memory limit accepts no command in a transaction, not even
-    /// one that reads. So there is none without changes.
+    /// Applies the changes in a transaction. Returns false if the watched key has changed. True also means that the reads
+    /// since WATCH are consistent, for all data that changes only together with that key. Without changes the transaction
+    /// stays empty, because a server at its memory limit rejects every command in a transaction, even a read.
     pub(super) async fn commit(
         &self,
         connection: &mut MultiplexedConnection,
@@ -247,7 +247,7 @@ impl Doctor<'_> {
     }
 }
 
-/// Numbers of leases.
+/// The leases found, counted by queue and by session.
 #[derive(Default)]
 struct Counted {
     by_queue: BTreeMap<String, u64>,
@@ -314,7 +314,7 @@ impl Difference {
     }
 }
 
-/// A counter that was never set is 0.
+/// Parses a counter. One that was never set is 0.
 fn value_of(text: &str) -> Option<u64> {
     if text.is_empty() { Some(0) } else { text.parse().ok() }
 }

@@ -1,4 +1,4 @@
-//! Checks the name and type of every key under our names, and the list of lanes.
+//! Checks the name and type of every key with Hourhand's prefix, and the list of lanes.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ const SCAN_COUNT: usize = 1_000;
 /// How many names are tried for a quarantined key.
 const NAMES_MAX: usize = 1_000;
 
-/// An index: its key, its lane, and its place among that lane's keys, from 1.
+/// An index: its key, its lane, and its position among that lane's keys, from 1.
 #[derive(Debug, Clone)]
 pub(super) struct Index {
     pub(super) key: String,
@@ -28,8 +28,8 @@ pub(super) struct Index {
 }
 
 impl Doctor<'_> {
-    /// Checks the keys of the listed lanes and buckets. Then it searches all keys of the database for others with our
-    /// prefix. There may be millions of other programs, so that search is limited in time.
+    /// Checks the keys of the listed lanes and buckets. Then it scans the whole database for more keys with our prefix.
+    /// Other programs may have millions of keys there, so the scan has a time limit.
     pub(super) async fn look_at_names(&mut self) -> Result<(), StoreError> {
         let until = monotonic() + self.store.names_within;
         let minutes = self.store.minute_keys().await?.into_iter().map(String::into_bytes).collect();
@@ -161,7 +161,7 @@ impl Doctor<'_> {
             }
         };
         let repaired = if self.repair { Some(self.move_aside(key, kind, passes).await?) } else { None };
-        // At the second look the key was another one: nothing is wrong any more.
+        // `Some(None)`: the key changed or vanished before the repair, so there is nothing to report.
         if repaired != Some(None) {
             let place = format!("key {}", String::from_utf8_lossy(key));
             self.add(check, place, message, repaired.flatten())?;
@@ -169,7 +169,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// Renames a key if it is still the same. Returns its new name.
+    /// Moves a key into quarantine, unless it has changed since it was checked. Returns a message with its new name.
     async fn move_aside(&self, key: &[u8], kind: &str, passes: bool) -> Result<Option<String>, StoreError> {
         let passes = u8::from(passes).to_string();
         for again in 0..NAMES_MAX {
@@ -222,7 +222,7 @@ impl Doctor<'_> {
     }
 }
 
-/// The index that a key is, if it is one.
+/// Returns the index with this key; `None` if the key is no due or finished index.
 fn index_of(name: KeyName, key: &[u8]) -> Option<Index> {
     let (lane, part) = match name {
         KeyName::Due(lane, part) | KeyName::Done(lane, part) => (lane, part),

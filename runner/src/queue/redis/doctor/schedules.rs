@@ -1,4 +1,4 @@
-//! Checks that each schedule is looked after when it wants to be.
+//! Checks that each schedule is readable, and that the index of schedules has its correct wake-up time.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ impl Doctor<'_> {
     }
 
     async fn compare_schedules(&mut self) -> Result<(), StoreError> {
-        // Schedules change while one looks: only what is wrong twice is wrong.
+        // Schedules may change during the scan, so report only the faults that a second scan finds too.
         let first = self.wrong_times().await?;
         if first.is_empty() {
             return Ok(());
@@ -60,7 +60,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// What is wrong with schedules and with entries of their index, by name.
+    /// The faults of schedules and of their index entries, by schedule name.
     async fn wrong_times(&self) -> Result<BTreeMap<String, Wrong>, StoreError> {
         let [all, due] = self.store.keys.schedules();
         let mut cmd = redis::cmd("ZRANGE");
@@ -93,10 +93,10 @@ impl Doctor<'_> {
     }
 }
 
-/// What is wrong with a schedule.
+/// A fault of a schedule.
 #[derive(Debug, PartialEq, Eq)]
 enum Wrong {
     Unreadable,
-    /// The index has another time; this is the right one.
+    /// The index has a wrong time. This is the right one; `None` if the schedule must not be in the index.
     Time(Option<u64>),
 }

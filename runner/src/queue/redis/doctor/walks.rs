@@ -1,4 +1,4 @@
-//! Goes through all entries of indexes, leases, records, and what else belongs to jobs.
+//! Scans and checks all index entries, leases, job records, and the other data of jobs.
 
 use super::{Doctor, STEP};
 use crate::queue::redis::connection::Repeat;
@@ -10,18 +10,18 @@ use crate::queue::{Lane, StoreError};
 /// Entries in one step of a hash with values of unknown size.
 const FEW: usize = 50;
 
-/// One item for lua/examine.lua. It has no lane if it cannot be read.
+/// One item for lua/examine.lua. An unreadable item has no lane.
 struct Item {
     what: &'static str,
     lane: Option<Lane>,
-    /// A part of the lane, or a record id.
+    /// The index's position among the lane's keys, or a record id.
     which: String,
     /// An index entry, or the value that was read.
     seen: Vec<u8>,
 }
 
 impl Doctor<'_> {
-    /// Checks that each entry belongs where it is.
+    /// Checks that each index entry belongs in its index.
     pub(super) async fn look_at_entries(&mut self) -> Result<(), StoreError> {
         let step = self.store.jobs_in_a_step(STEP).await?;
         for index in self.indexes.clone() {
@@ -65,7 +65,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// Checks that each job has a place, and can be found by its id.
+    /// Checks that each job has an index entry or a lease, and can be found by its id.
     pub(super) async fn look_at_records(&mut self) -> Result<(), StoreError> {
         let step = self.store.jobs_in_a_step(STEP).await?;
         let mut cursor = Some("0".to_owned());
@@ -89,7 +89,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// Checks pasts, logs, recalls and ids.
+    /// Checks the entries of the hashes `past`, `logs`, `recalls` and `ids`.
     pub(super) async fn look_at_belongings(&mut self) -> Result<(), StoreError> {
         for (name, step) in [("past", FEW), ("logs", FEW), ("recalls", STEP), ("ids", STEP)] {
             let mut cursor = Some("0".to_owned());

@@ -1,16 +1,16 @@
-//! Findings about the set-up of a server. Pure: it reads only what the server says of itself.
+//! Derives findings from a server's replies to INFO and CONFIG. Does no IO.
 
 use super::server::{Persistence, Server};
 use crate::queue::{Finding, Severity};
 
-/// With less free memory than this share, new jobs will soon be refused.
+/// With less free memory than this percentage, new jobs will soon be rejected.
 const MEMORY_LEFT_PERCENT: u64 = 10;
-/// This share of all connections is nearly all.
+/// The doctor warns when more than this percentage of `maxclients` is in use.
 const CLIENTS_PERCENT: u64 = 90;
-/// With more rewrites an hour than this, the server does little else; and the smallest number that counts.
+/// With more AOF rewrites per hour than this, the server does little else. The rate counts only from `REWRITES_MIN` rewrites on.
 const REWRITES_AN_HOUR: f64 = 60.0;
 const REWRITES_MIN: u64 = 10;
-/// A replica that was silent for this long is behind, in seconds.
+/// A replica that has been silent for more than this many seconds counts as lagging.
 const LAG_S: u64 = 10;
 
 /// The findings about the server at `place`. Enqueues wait for `waited_for` replicas.
@@ -41,13 +41,13 @@ pub(super) fn set_up(server: &Server, place: &str, waited_for: u32) -> Vec<Findi
 
 struct Found<'a> {
     place: &'a str,
-    /// Whether a service manages the server, where CONFIG is unknown.
+    /// Whether the server is a managed service, which has no CONFIG command.
     by_service: bool,
     list: Vec<Finding>,
 }
 
 impl Found<'_> {
-    /// How to change a setting.
+    /// The advice on how to change a setting.
     fn set(&self, name: &str, value: &str) -> String {
         if self.by_service {
             format!("set {name} to {value} in the settings of the service")
@@ -189,7 +189,7 @@ fn memory(server: &Server, found: &mut Found<'_>) {
             format!("{}; caches belong into another Redis", found.set("maxmemory-policy", "noeviction"));
         let message = format!("it evicts keys when its memory is full (maxmemory-policy {policy})");
         if policy.starts_with("volatile") {
-            // None of our keys expires but these.
+            // These policies evict only keys with a TTL. The keys of jobs have none, but the replies stored for retries do.
             found.warning(
                 "eviction",
                 format!("{message}: jobs stay, but answers that make a repeated enqueue safe can vanish"),

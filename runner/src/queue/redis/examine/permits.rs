@@ -1,4 +1,4 @@
-//! The permissions of this user. One script asks the server for them before a call fails.
+//! Checks the Redis user's ACL permissions with one script, so that a missing one is found before a call fails.
 
 use crate::queue::redis::RedisStore;
 use crate::queue::redis::connection::Repeat;
@@ -95,8 +95,8 @@ impl RedisStore {
         Ok(found)
     }
 
-    /// The keys of the HTTP API's tokens, of schedules, of journals and of the counts of runs are beside those of the jobs,
-    /// and a user may have only theirs.
+    /// Checks access to the keys of gates, API tokens, schedules, journals and run counts. These keys have other prefixes
+    /// than the keys of jobs, and a user's ACL may cover only the jobs.
     async fn refused_beside(&self) -> Result<Vec<Finding>, StoreError> {
         let tokens = (self.keys.tokens(), "the HTTP API of its runners accepts no token");
         let schedules = (self.keys.schedules_pattern(), "its runners fire no schedules");
@@ -107,7 +107,7 @@ impl RedisStore {
             (gates, self.has_gates().await.map(drop)),
             (tokens, self.tokens().await.map(drop)),
             (schedules, self.schedules_due().await.map(drop)),
-            // Their permission does not depend on the minute.
+            // Any minute will do: the permission is the same for all.
             (minutes, self.runs_since(u64::MAX).await.map(drop)),
             (journals, self.count_journals().await.map(drop)),
         ];
@@ -133,7 +133,7 @@ fn judge(refused: &[String], namespace: &str, place: &str) -> Vec<Finding> {
     let is = |command: &str, list: &[&str]| list.contains(&command);
     let mut found = Vec::new();
     if ON_KEYS.iter().all(|command| refused.iter().any(|known| known == command)) {
-        // Which of the two is missing does not show.
+        // The reply doesn't show whether the permission for the keys or for the commands is missing.
         let message =
             format!("this user may not use the keys {namespace}:*, or none of the commands on them");
         let grants = ON_KEYS.map(|command| format!(" +{}", command.to_lowercase())).concat();

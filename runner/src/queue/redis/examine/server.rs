@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::queue::examination::Facts;
 
-/// The answer to a question that the user may lack permission for, or the server may not know.
+/// The reply to a command that the user may lack permission for, or that the server may not support.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Looked<T> {
     /// The answer.
     There(T),
     /// The user lacks permission.
     Denied,
-    /// The server does not know it.
+    /// The server does not support the command.
     Unknown,
 }
 
@@ -24,7 +24,7 @@ impl<T> Looked<T> {
     }
 }
 
-/// What a server says of itself.
+/// A server's INFO fields and CONFIG settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Server {
     info: Looked<BTreeMap<String, String>>,
@@ -40,7 +40,7 @@ pub(super) enum Persistence {
     Snapshots,
     /// A log of every change.
     AppendOnly,
-    /// No log, and the server does not say whether there are snapshots.
+    /// No append-only file, and the server doesn't report whether it takes snapshots.
     NoLog,
 }
 
@@ -65,7 +65,7 @@ impl Server {
         Self { info, settings }
     }
 
-    /// The questions that this user may not ask, as ACL rules for a shell.
+    /// The ACL rules that this user lacks for INFO and CONFIG GET, quoted for a shell.
     pub(super) fn denied(&self) -> Vec<&'static str> {
         let mut denied = Vec::new();
         if self.info == Looked::Denied {
@@ -77,7 +77,7 @@ impl Server {
         denied
     }
 
-    /// Whether it hides its settings from every user, as managed services do.
+    /// Whether the server hides its settings from every user, as managed services do.
     pub(super) fn hides_settings(&self) -> bool {
         self.settings == Looked::Unknown
     }
@@ -111,13 +111,13 @@ impl Server {
         })
     }
 
-    /// Rewrites of the append-only file an hour, since the server's start.
+    /// Rewrites of the append-only file per hour, since the server's start.
     pub(super) fn rewrites_an_hour(&self) -> Option<f64> {
         let (rewrites, up_s) = (self.number("aof_rewrites")?, self.number("uptime_in_seconds")?);
         Some(rewrites as f64 * 3_600.0 / up_s.max(1) as f64)
     }
 
-    /// The memory limit, and how much of it is free, in bytes. `None` if the server does not say.
+    /// The memory limit, and how much of it is free, in bytes. `None` if the server doesn't report them.
     pub(super) fn headroom(&self) -> Option<(u64, u64)> {
         let used = self.number("used_memory")?;
         match self.number("maxmemory")? {
@@ -144,7 +144,7 @@ impl Server {
             .max()
     }
 
-    /// Adds the useful values as facts.
+    /// Adds the useful values to the doctor's report.
     pub(super) fn tell(&self, facts: &mut Facts) {
         let text = |name| self.info(name).map(str::to_owned);
         facts.add_known("version", text("redis_version"));

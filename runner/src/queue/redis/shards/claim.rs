@@ -1,8 +1,9 @@
-//! Claims from one shard after the other. A runner gets the jobs of the first that has any, so that they don't wait for
-//! a slow one. While any has a backlog, a shard gives only jobs of priorities that no other one may beat.
+//! Claims from one shard after the other. A runner gets the jobs of the first shard that has any, so that they don't wait
+//! for a slow shard. While any shard has a backlog, a claim skips a priority if another shard may have due jobs of a higher
+//! one.
 //!
-//! Jobs of kinds with state, or with limits over all runners, run in shard 0, which has both. A client that enqueues has no
-//! manifest, so the claim first moves them there.
+//! Jobs of kinds with state, or with limits over all runners, run in shard 0, which holds the state and the limits. A
+//! client that enqueues has no manifest and can't recognise such kinds, so the claim first moves their jobs to shard 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,37 +19,38 @@ use crate::queue::{
     LaneHead, StoreError,
 };
 
-/// The head of a lane that was not looked at: the runner claims again.
+/// The head of a lane that was not checked. It counts as due, so the runner claims again.
 const MAY_BE_DUE: LaneHead = LaneHead { due_ms: Some(1), suspect_ms: None };
 
-/// What else a shard has for a claim.
+/// The jobs that a shard may still have after a claim.
 enum Left {
     Nothing,
     /// Perhaps jobs of this priority, or of a lower one.
     Lower(Priority),
-    /// A heartbeat must come first.
+    /// Unknown: the runner must send a heartbeat before it claims again.
     Unknown,
 }
 
-/// A claim that is under way.
+/// The state of one claim across shards.
 struct Claiming {
-    /// What is still wanted.
+    /// The request, reduced by the jobs claimed so far.
     rest: ClaimRequest,
     /// For each lane, whether its jobs run in shard 0 alone.
     at_home: Vec<bool>,
     due: Vec<ClaimedJob>,
     ahead: Vec<ClaimedJob>,
-    /// By shard and lane.
+    /// The head (next due times) of each lane, by shard and index of the lane.
     heads: BTreeMap<(usize, usize), LaneHead>,
     damaged: u64,
-    /// The slowest clock of the shards that have given jobs, or else of all that have answered. By that one, no job starts early.
+    /// The slowest clock among the shards that returned jobs, or else among all that answered. With this clock, no job
+    /// starts early.
     clock: Option<StoreClock>,
-    /// The session's beat, as the runner is to know it.
+    /// The session's beat to return to the runner.
     beat: u64,
 }
 
 impl Claiming {
-    /// The places of the lanes that are claimed in a shard.
+    /// The indexes of the request's lanes that are claimed in this shard.
     fn lanes_in(&self, shard: usize) -> Vec<usize> {
         (0..self.at_home.len()).filter(|n| shard == HOME || !self.at_home[*n]).collect()
     }
@@ -100,7 +102,7 @@ impl ClaimJobs for ClusterStore {
 
     async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
         check_claim(request)?;
-        // Heartbeats bring the map, and signals the news of the shards. A caller without a beat has neither.
+        // Heartbeats refresh the map, and signals show which shards have due jobs. A caller without a beat gets neither.
         let looks_at_all = request.beat == 0;
         if looks_at_all {
             self.relay_all().await?;
@@ -147,14 +149,14 @@ impl ClaimJobs for ClusterStore {
         Ok(claiming.answer(request))
     }
 
-    /// A job of another shard has no lease in shard 0, and stays as it is.
+    /// Applies to shard 0 only. A job of another shard has no lease there, and stays unchanged.
     async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
         self.home().give_keys(jobs).await
     }
 }
 
 impl ClusterStore {
-    /// Moves jobs that run in shard 0 there.
+    /// Moves the waiting jobs that must run in shard 0 from the other shards to shard 0.
     async fn gather(&self, map: &Map, claiming: &mut Claiming, looks_at_all: bool) -> Result<(), StoreError> {
         let Claiming { rest, at_home, .. } = &*claiming;
         let from = |shard: usize| {

@@ -33,7 +33,8 @@ impl EnqueueJobs for ClusterStore {
 }
 
 impl ClusterStore {
-    /// The only check of input that needs the store's clock. No shard may take its jobs if another one refuses.
+    /// Checks that no due time is too far ahead: the only input check that needs the store's clock. It runs first, so that
+    /// no shard stores its jobs while another rejects the call.
     async fn check_due_times(&self, jobs: &[NewJob]) -> Result<(), StoreError> {
         let beyond = |limit| jobs.iter().position(|job| matches!(job.due, Due::At(ms) if ms > limit));
         if beyond(DELAY_MS_MAX).is_some()
@@ -47,7 +48,7 @@ impl ClusterStore {
         Ok(())
     }
 
-    /// Tries once for the jobs without an answer.
+    /// Tries once to enqueue the jobs that have no result yet.
     async fn enqueue_rest(
         &self,
         jobs: &[NewJob],
@@ -71,7 +72,7 @@ impl ClusterStore {
         }
         let groups = grouped(placed);
         if groups.len() > 1 {
-            // Otherwise each repeat of the call would be done in part, for as long as a node is down or full.
+            // Check all shards first. Otherwise each retry would succeed only in part, for as long as a node is down or full.
             let shards: Vec<usize> = groups.keys().copied().collect();
             let asked = each(shards, |shard| self.has_room(shard, version)).await.map_err(before_writing)?;
             if asked.contains(&false) {
@@ -91,7 +92,7 @@ impl ClusterStore {
             }
         }
         let Some(first) = errors.first() else { return Ok(()) };
-        // An error such as `Unreplicated` says what has become of all jobs, so all must have fared alike.
+        // An error such as `Unreplicated` describes all jobs of the call, so return it only if every shard failed in the same way.
         let is_alike = |error: &StoreError| {
             std::mem::discriminant(error) == std::mem::discriminant(first) && error.is_unsure()
         };
@@ -100,7 +101,7 @@ impl ClusterStore {
         Err(if says_all { first.clone() } else { in_part(first) })
     }
 
-    /// Fails if a shard takes no new jobs. False if they may belong in another one by now.
+    /// Fails if the shard accepts no new jobs. Returns false if the map has changed, so that the jobs may belong in another shard.
     async fn has_room(&self, shard: usize, version: u64) -> Result<bool, StoreError> {
         let (store, none): (_, [&str; 0]) = (self.shard(shard), []);
         let answer = store
@@ -127,7 +128,7 @@ impl ClusterStore {
     }
 }
 
-/// The error of a call that some shards may have done.
+/// The error for an enqueue that may have succeeded in only some shards.
 fn in_part(error: &StoreError) -> StoreError {
     StoreError::Unreachable(format!("not all shards have taken their jobs: {}", error.text()))
 }

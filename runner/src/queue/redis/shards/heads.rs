@@ -1,4 +1,4 @@
-//! The signals of all shards, and what they let a runner rely on: a claim skips shards in which nothing is due.
+//! Merges the wake-up signals of all shards and caches their next due times, so that a claim skips shards in which nothing is due.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -11,24 +11,25 @@ use crate::clock::{Monotonic, StoreClock, monotonic};
 use crate::job::Priority;
 use crate::queue::{ClaimRequest, Lane, LaneHead, Wake, WakeSignals};
 
-/// Signals that may wait for the receiver. With more, the shards report that some were missed.
+/// Most signals that are buffered for the receiver. On overflow, the shards report that signals were missed.
 const WAITING_MAX: usize = 1_024;
 
-/// A shard with jobs of low priority is passed over for so long: no signal says when a scheduled job becomes due there.
+/// How long a shard with only low-priority jobs due is passed over. This is limited, because no signal is sent when a
+/// scheduled job becomes due.
 const LOW_FOR: Duration = Duration::from_millis(50);
 
-/// What claims have left in a shard. Signals keep it up to date, until the next heartbeat.
+/// A cache of a shard's next due time for each lane. Claims fill it, signals update it, and each heartbeat clears it.
 #[derive(Default)]
 pub(super) struct Heads {
     lanes: HashMap<Lane, LaneHead>,
     /// The highest priority that may be due, and since when that is known.
     priority: Option<(Priority, Monotonic)>,
-    /// Whether the last claim has left no job that was due.
+    /// Whether the last claim took all due jobs.
     pub(super) is_drained: bool,
     pub(super) clock: Option<StoreClock>,
-    /// Counts up with each signal and heartbeat: an answer that was on its way may be out of date.
+    /// Incremented by each signal and heartbeat, to detect a reply that became stale in transit.
     pub(super) changes: u64,
-    /// Receivers of signals. Without one, nothing is kept.
+    /// The number of signal listeners. Without a listener, nothing is cached.
     listeners: usize,
 }
 
@@ -54,7 +55,7 @@ impl Heads {
         [head.due_ms, head.suspect_ms].into_iter().flatten().any(|due_ms| due_ms <= horizon_ms)
     }
 
-    /// Keeps the answer to a call that was sent after so many `changes`.
+    /// Caches the heads from a reply, unless they may be stale. `changes` is the counter's value when the call was sent.
     pub(super) fn keep(
         &mut self,
         changes: u64,
@@ -67,7 +68,7 @@ impl Heads {
         }
     }
 
-    /// Takes in the signal of a job that is due earlier than all others of its priority.
+    /// Applies the signal for a job that is due earlier than all other jobs of its priority.
     fn signalled(&mut self, lane: &Lane, due_ms: u64) {
         (self.changes, self.priority) = (self.changes + 1, None);
         if let Some(head) = self.lanes.get_mut(lane) {
@@ -140,7 +141,7 @@ impl ClusterStore {
                 }),
                 Wake::Recall(_) => {}
             }
-            // Without a receiver, the loop ends above.
+            // Ignore the error: if the receiver is gone, the `select!` above ends the loop.
             let _ = sender.send(wake).await;
         }
         let mut heads = heads.lock();

@@ -1,4 +1,5 @@
-//! What shard 0 does alone: all that a namespace has once, and copies of a namespace without other shards.
+//! Forwards to shard 0 the operations on data that exists once per namespace, and the export and import of a namespace with
+//! one shard.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::queue::{
 };
 
 impl ClusterStore {
-    /// The shards with jobs, as the sources of a copy. Their outboxes are empty.
+    /// The shards that have had jobs, as the sources of a copy. Their outboxes are emptied first.
     ///
     /// # Errors
     /// When a shard is unavailable or refuses.
@@ -25,7 +26,7 @@ impl ClusterStore {
         Ok(self.map().used().into_iter().map(|shard| Arc::new(self.shard(shard).clone()) as _).collect())
     }
 
-    /// Shard 0, if it has all jobs.
+    /// Returns shard 0, or an error if other shards have had jobs.
     async fn only_shard(&self) -> Result<&RedisStore, StoreError> {
         if self.read_map().await?.is_single() {
             return Ok(self.home());
@@ -37,7 +38,7 @@ impl ClusterStore {
     }
 }
 
-/// Implements methods of a trait by those of another store.
+/// Implements the methods of a trait by forwarding them to another store.
 macro_rules! forward {
     ($name:ident for $this:ident => $store:expr; $(fn $method:ident($($arg:ident: $type:ty),*) -> $answer:ty;)* $({ $($more:tt)* })?) => {
         #[async_trait]

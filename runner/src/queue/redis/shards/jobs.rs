@@ -15,7 +15,7 @@ use crate::queue::{
 };
 
 impl ClusterStore {
-    /// The shard with a job; shard 0 if there is no such job.
+    /// The shard that holds this job; shard 0 if there is no such job.
     async fn shard_with(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
         for shard in self.read_map().await?.others() {
             if self.shard(shard).locate(std::slice::from_ref(job)).await?.iter().any(Option::is_some) {
@@ -25,7 +25,7 @@ impl ClusterStore {
         Ok(self.home())
     }
 
-    /// Changes the jobs that were not found so far, as far as a shard has them.
+    /// Applies the change in this shard to the jobs that were not found so far, and updates their verdicts.
     async fn change_in(
         &self,
         shard: usize,
@@ -51,7 +51,7 @@ impl FindJobs for ClusterStore {
             self.relay_all().await?;
             found = self.in_all(|shard| shard.find(queue, id)).await?.concat();
         }
-        // A job that moves may be seen in both shards.
+        // A job that is moving between shards may be found in both.
         found.sort_by(|a, b| a.job.queue.cmp(&b.job.queue));
         found.dedup_by(|a, b| a.job == b.job);
         Ok(found)
@@ -66,7 +66,8 @@ impl FindJobs for ClusterStore {
 
 #[async_trait]
 impl ChangeJobs for ClusterStore {
-    /// It follows the way of a job: from an outbox into its shard, and from there through the outbox into shard 0.
+    /// Searches in the order in which a job can move, so that none is missed: from an outbox into its shard, then through
+    /// that shard's outbox into shard 0.
     async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError> {
         let mut verdicts = vec![Verdict::NotFound; jobs.len()];
         let mut relayed = self.relay_all().await;

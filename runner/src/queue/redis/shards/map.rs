@@ -1,7 +1,8 @@
-//! The map of a namespace: in which shard a new job goes, and in which an older one may be. Pure.
+//! The shard map of a namespace: which shard a new job goes to, and which shards may hold an older one. Does no IO.
 //!
-//! It is a set of facts, each with the version at which it was last stated: `shards 4`, `buckets 2 orders`, `used 3`.
-//! None is ever removed, so any two copies can be merged, and each shard has one. Of two numbers the newer one holds.
+//! The map is a set of facts, each with the version at which it was last set: `shards 4`, `buckets 2 orders`, `used 3`.
+//! Each shard stores a copy. No fact is ever removed, so any two copies can be merged. Of two values for one setting, the
+//! newer one applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +15,15 @@ pub(super) type Facts = BTreeMap<String, u64>;
 #[derive(Debug, Default)]
 pub(super) struct Map {
     pub(super) facts: Facts,
-    /// That of the newest fact; 0 without any.
+    /// The version of the newest fact; 0 for an empty map.
     pub(super) version: u64,
     shards: Numbers,
     buckets: BTreeMap<Name, Numbers>,
-    /// The shards but the first that have ever had jobs.
+    /// The shards other than shard 0 that have ever had jobs.
     used: BTreeSet<usize>,
 }
 
-/// All values that a number was set to, the current one last. At first it is 1.
+/// All values that a setting has had, the current one last. The default is 1.
 #[derive(Debug, Default)]
 struct Numbers(Vec<usize>);
 
@@ -37,7 +38,7 @@ impl Numbers {
 }
 
 impl Map {
-    /// Facts that can't be read say nothing.
+    /// Builds the map from its facts. Invalid facts are ignored.
     pub(super) fn of(facts: Facts) -> Self {
         let mut stated: Vec<(u64, &str)> = facts.iter().map(|(fact, version)| (*version, &**fact)).collect();
         stated.sort_unstable();
@@ -57,7 +58,7 @@ impl Map {
         Self { facts, ..map }
     }
 
-    /// With the facts of another copy.
+    /// Merges this map with the facts of another copy.
     pub(super) fn with(&self, others: &Facts) -> Self {
         let mut facts = self.facts.clone();
         for (fact, version) in others {
@@ -92,7 +93,7 @@ impl Map {
         [HOME].into_iter().chain(self.others()).collect()
     }
 
-    /// The same without shard 0.
+    /// Like `used`, without shard 0.
     pub(super) fn others(&self) -> Vec<usize> {
         self.used.iter().copied().collect()
     }
@@ -106,13 +107,13 @@ impl Map {
         self.used.is_empty()
     }
 
-    /// The shard of a new job. Its id decides about its bucket; without one, `chance` does.
+    /// The shard of a new job. The hash of its id selects its bucket; without an id, the random number `chance` does.
     pub(super) fn place(&self, queue: &Name, id: Option<&JobId>, chance: u64) -> usize {
         let within = id.map_or(chance, |id| hash(id.as_str().as_bytes()));
         shard_of(queue, within, self.shards(), self.buckets_of(queue))
     }
 
-    /// The shards in which a job with this id was placed by this map or an earlier one. Shard 0 is among them.
+    /// The shards in which this map or an earlier one may have placed a job with this id. Shard 0 is among them.
     pub(super) fn places(&self, queue: &Name, id: &JobId) -> Vec<usize> {
         let (within, one) = (hash(id.as_str().as_bytes()), Numbers::default());
         let buckets = self.buckets.get(queue).unwrap_or(&one);
@@ -129,7 +130,7 @@ fn shard_of(queue: &Name, within: u64, shards: usize, buckets: usize) -> usize {
     (first + within % buckets.min(shards) as u64) as usize % shards
 }
 
-/// FNV-1a, mixed once more so that its low bits depend on all others. It is part of the layout.
+/// FNV-1a, mixed once more so that its low bits depend on all others. Changing this function changes the data layout.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, step);

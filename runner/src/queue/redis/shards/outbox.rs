@@ -1,7 +1,7 @@
-//! Relays the outbox of a shard (lua/includes/outbox.lua): reads its first entries, lets them arrive in their shards, and
-//! then removes them. Any number of programs may do so at once, and may die at any point.
+//! Relays the outbox of a shard (lua/includes/outbox.lua): reads its first entries, delivers them to their shards, and then
+//! removes them. Any number of programs may relay at once, and may crash at any point.
 //!
-//! The program that writes to an outbox relays it at once. Each heartbeat finds what others have left.
+//! The program that writes to an outbox relays it at once. Each heartbeat relays the entries that other programs have left behind.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,12 +25,12 @@ use crate::throttled::Throttled;
 /// Limits the log lines about outboxes that can't be relayed.
 static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
 
-/// How the entries for one shard fare, while an outbox is relayed once.
+/// The state of delivery to one target shard, during one relay of an outbox.
 #[derive(Clone, Copy)]
 enum Way {
     Open,
-    /// Too few replicas have those up to this number. They stay in the outbox, and so do the later ones, which arrive
-    /// without waiting for replicas.
+    /// Too few replicas have the entries up to this number, so they stay in the outbox. Later entries stay too, and are
+    /// delivered without waiting for replicas.
     Unreplicated(u64),
     Closed,
 }
@@ -60,7 +60,7 @@ impl Entry {
         self.job.key().is_some() || self.job.batch().is_some()
     }
 
-    /// A job that moves goes to shard 0, and has its id already.
+    /// The input for choosing the entry's shard. An existing job that moves goes to shard 0, and needs no check of its id.
     fn wish(&self) -> Wish<'_> {
         let is_new = matches!(self.letter, 'n' | 'c');
         Wish {
@@ -73,7 +73,7 @@ impl Entry {
 }
 
 impl ClusterStore {
-    /// Relays the entries that a shard's outbox has now. After an error, it still relays those for other shards.
+    /// Relays the entries that a shard's outbox has now. If delivery to one shard fails, it still delivers to the others.
     pub(super) async fn relay(&self, shard: usize) -> Result<(), StoreError> {
         let mut left = BTreeSet::from([shard]);
         for _ in 0..TRIES {
@@ -85,7 +85,8 @@ impl ClusterStore {
         if left.is_empty() { Ok(()) } else { Err(self.always_refused()) }
     }
 
-    /// The same for a caller whose own work is done. It doesn't wait for an outbox that is stuck.
+    /// Like `relay`, for a caller whose own work is done: errors are only logged. If the last relay failed, this one runs
+    /// in the background.
     pub(super) async fn try_relay(&self, shard: usize) {
         if self.0.shards[shard].is_stuck.load(Relaxed) {
             self.relay_soon(shard)
@@ -118,7 +119,7 @@ impl ClusterStore {
         }
     }
 
-    /// Returns the shards that have passed entries on, into their own outboxes.
+    /// Relays one outbox. Returns the target shards that forwarded entries into their own outboxes.
     async fn relay_one(&self, from: usize) -> Result<Vec<usize>, StoreError> {
         let _alone = self.0.shards[from].relaying.lock().await;
         let (newest, mut entries) = self.read_outbox(from, 0, &[]).await?;
@@ -149,7 +150,8 @@ impl ClusterStore {
         failed.map_or(Ok(passed_on), Err)
     }
 
-    /// Removes entries that have `arrived`. Returns the number of the newest entry, and the first ones `after` a number.
+    /// Removes the entries that have `arrived`. Returns the number of the newest entry, and the first entries with a number
+    /// above `after`.
     async fn read_outbox(
         &self,
         shard: usize,
@@ -174,8 +176,9 @@ impl ClusterStore {
         Ok((newest, entries))
     }
 
-    /// Lets entries arrive. Only the shard that an entry names knows whether it has arrived before, so that one passes it on
-    /// if it belongs in another by now. Then this returns the shard. `after` is that of [`Way::Unreplicated`].
+    /// Delivers entries to shard `to`. Only that shard can detect a duplicate delivery, so an entry goes there even if it
+    /// now belongs in another shard. `to` then forwards it through its own outbox, and this function returns `to`. `after`
+    /// is the number in [`Way::Unreplicated`].
     async fn deliver(
         &self,
         from: usize,
@@ -193,7 +196,7 @@ impl ClusterStore {
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let wishes: Vec<Wish<'_>> = entries.iter().map(|entry| entry.wish()).collect();
         for tries in 0..TRIES {
-            // A job may come to shard 0 because its own has refused it, and must not be sent back.
+            // A job may be sent to shard 0 because its own shard rejected it, and must not be sent back.
             let (places, version) = self.place(&wishes, tries > 0 || to == HOME).await?;
             let (mut guard, mut passes_on) = (Guard::of(version), false);
             let mut args: Vec<Vec<u8>> =

@@ -1,4 +1,4 @@
-//! A queue over all shards: counts, pause, resume, purge.
+//! Counts, pauses, resumes and purges queues across all shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ impl CountJobs for ClusterStore {
     async fn counts_of(&self, which: Counted<'_>) -> Result<Counts, StoreError> {
         let mut shards = self.in_all(|shard| shard.counts_of(which)).await?;
         if which == Counted::Busy && shards.len() > 1 && shards.iter().any(|counts| counts.left_out) {
-            // A queue that is busy in one shard may be left out by another, which has a part of its totals.
+            // A queue that is busy in one shard may be idle in another, which leaves it out but holds part of its totals.
+            // So count again.
             let busy: Vec<Name> =
                 shards.iter().flat_map(|counts| &counts.queues).map(|it| it.queue.clone()).collect();
             shards = self.in_all(|shard| shard.counts_with(which, &busy)).await?;
@@ -36,7 +37,7 @@ impl CountJobs for ClusterStore {
 
 #[async_trait]
 impl ManageQueues for ClusterStore {
-    // Shard 0 comes before the map is read: a concurrent `set_shards` copies the pauses from there.
+    // Pause shard 0 before reading the map: a concurrent `set_shards` copies the paused queues from shard 0.
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
         self.home().pause(queue).await?;
         let others = 1..self.read_map().await?.most_shards();
@@ -49,7 +50,7 @@ impl ManageQueues for ClusterStore {
         each(others, |shard| self.shard(shard).resume(queue)).await.map(drop).map_err(in_part)
     }
 
-    /// The caller has the mark of shard 0. Those of the others are kept here.
+    /// The caller passes the purge mark of shard 0. This store keeps the marks of the other shards between steps.
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
         let marks: Vec<(usize, Option<u64>)> = match mark {
             None => {
@@ -81,10 +82,10 @@ fn in_part(error: StoreError) -> StoreError {
 }
 
 impl ClusterStore {
-    /// Gives a shard that is new, or has lost data, the pauses of the others.
+    /// Copies the paused queues from the other shards to a shard that is new or has lost data.
     pub(super) async fn restore_pauses(&self, shard: usize) -> Result<(), StoreError> {
         let from = if shard == HOME { self.map().others() } else { vec![HOME] };
-        // Its own first: a queue that is being resumed is resumed in shard 0 before.
+        // Read this shard's pauses first: a resume reaches shard 0 first, so this order doesn't undo it.
         let own = self.paused_in(shard).await?;
         for from in from {
             for queue in &self.paused_in(from).await? - &own {
@@ -94,7 +95,7 @@ impl ClusterStore {
         Ok(())
     }
 
-    /// Pauses the same queues in the first so many shards as in shard 0.
+    /// Makes the first `shards` shards pause exactly the queues that are paused in shard 0.
     pub(super) async fn copy_pauses(&self, shards: usize) -> Result<(), StoreError> {
         let mut wanted = self.paused_in(HOME).await?;
         loop {

@@ -1,8 +1,8 @@
-//! The session of a runner in all shards: heartbeats, leases, and jobs that a shard has lost.
+//! A runner's session across all shards: heartbeats, leases, and restoring the jobs that a shard has lost.
 //!
-//! A runner knows one beat: that of shard 0, with the number of breaks in its high bits. A break is a shard that has lost
-//! data or forgotten the session. Until the runner's beat has that number, claims take nothing, and each heartbeat
-//! reports the break as if it had been in shard 0.
+//! A runner sees a single beat (heartbeat counter): that of shard 0, with the number of breaks in its high bits. A break
+//! occurs when a shard has lost data or forgotten the session. Until the runner's beat includes the current number of
+//! breaks, claims return no jobs, and each heartbeat reports the break as if it had occurred in shard 0.
 
 use std::collections::BTreeSet;
 
@@ -17,22 +17,22 @@ use crate::queue::{
     RestoreJobs, Retention, RunnerInfo, RunnerSessions, SessionId, SessionSeen, StoreError,
 };
 
-/// What a break adds to a beat.
+/// The amount that each break adds to the runner's beat.
 const BREAK: u64 = 1 << 44;
 
-/// What the shards have reported to one session.
+/// The beats and breaks that one session has seen in the shards.
 #[derive(Default)]
 pub(super) struct Beats {
     shards: [RollbackDetector; SHARDS_MAX],
     breaks: u64,
-    /// The last break that was a loss of data.
+    /// The value of `breaks` at the last loss of data.
     last_loss: u64,
     /// The shards that have lost data, until the runner claims again.
     have_lost: BTreeSet<usize>,
 }
 
 impl ClusterStore {
-    /// The beat on which a claim may rely in a shard; `None` if a heartbeat must come first.
+    /// The beat to send with a claim in this shard; `None` if a heartbeat must come first.
     pub(super) fn beat_in(&self, request: &ClaimRequest, shard: usize) -> Option<u64> {
         if request.beat == 0 {
             return Some(0);
@@ -45,7 +45,7 @@ impl ClusterStore {
         (beat > 0).then_some(beat)
     }
 
-    /// Takes in the beat with which a shard has answered a claim. Returns that for the runner.
+    /// Records the beat in a shard's reply to a claim. Returns the beat to report to the runner.
     pub(super) fn note_beat(&self, request: &ClaimRequest, shard: usize, beat: u64) -> u64 {
         let breaks = request.beat / BREAK;
         if let Some(beats) = self.0.sessions.lock().get_mut(&request.session).filter(|it| it.breaks == breaks)
@@ -71,7 +71,7 @@ impl ClusterStore {
             self.restore_pauses(shard).await?;
             pulse.identity = store.identity().await?;
         }
-        // A signal may have been lost.
+        // Clear the cached due times, because a signal may have been lost.
         self.0.shards[shard].heads.lock().forget();
         let mut sessions = self.0.sessions.lock();
         let beats = sessions.entry(session.clone()).or_default();
@@ -95,7 +95,8 @@ impl ClusterStore {
     async fn offer_to(&self, shard: usize, jobs: Vec<ClaimedJob>) -> Result<Vec<Offered>, StoreError> {
         let is_intact = |beats: &Beats| !beats.have_lost.is_empty() && !beats.have_lost.contains(&shard);
         let mut answers = if self.0.sessions.lock().get(&jobs[0].lease.session).is_some_and(is_intact) {
-            // It would take a job that has ended, and is forgotten, for a lost one.
+            // Don't offer jobs to an intact shard: it would restore a job that has finished and was removed, as if it had
+            // been lost.
             jobs.iter().map(|job| Offered::Kept { record: job.lease.record }).collect()
         } else {
             self.shard(shard).offer(&jobs).await?
@@ -140,7 +141,7 @@ impl RunnerSessions for ClusterStore {
         let others = self.map().others();
         let beat_in = |shard| self.heartbeat_in(shard, session, info, known_beat, lanes);
         let pulses = each(others.clone(), beat_in).await?;
-        // Last: others watch this beat, and must take over from a runner that can't reach all shards.
+        // Shard 0 comes last: other runners watch its beat, and must reclaim the jobs of a runner that can't reach all shards.
         let mut pulse = beat_in(HOME).await?;
         others.into_iter().zip(pulses).for_each(|(shard, other)| merge(&mut pulse, shard, other));
 
@@ -202,7 +203,7 @@ impl ReclaimJobs for ClusterStore {
         for (shard, some) in grouped(in_shards(leases, |seen| &mut seen.lease)) {
             let (session, mut its_beat) = (&some[0].lease.session, beat);
             if shard != HOME && beat.is_some() {
-                // In this order: a runner that comes back meanwhile changes one of the two.
+                // Read this shard's beat before that of shard 0: a runner that comes back meanwhile then changes one of the two.
                 its_beat = Some(self.beat_of(shard, session).await?);
                 if Some(self.beat_of(HOME, session).await?) != beat {
                     all.stale += some.len() as u64;

@@ -1,4 +1,4 @@
-//! Reads and changes the map in the store: the Rust side of lua/shard_map.lua.
+//! Reads and changes the shard map in the store: the Rust side of lua/shard_map.lua.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,17 +16,17 @@ use crate::queue::redis::reply::Items;
 use crate::queue::redis::slot::TAGS;
 use crate::queue::{QueueCounts, StoreError};
 
-/// Most different settings of buckets. Every program holds all of them.
+/// Most distinct bucket settings in the map. Every program keeps all of them in memory.
 const SETTINGS_MAX: usize = 1_000;
 
-/// How a namespace is spread.
+/// How the jobs of a namespace are spread over shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Sharding {
     /// The number of shards that get new jobs.
     pub shards: usize,
     /// The queues with more than one bucket.
     pub buckets: BTreeMap<Name, usize>,
-    /// These shards, and those that have had jobs before.
+    /// The shards that get new jobs, and those that have had jobs before.
     pub items: Vec<ShardSeen>,
 }
 
@@ -50,7 +50,7 @@ pub struct ShardSeen {
 }
 
 impl ClusterStore {
-    /// Spreads new jobs over so many shards. Safe to repeat.
+    /// Spreads new jobs over this many shards. Safe to repeat.
     ///
     /// # Errors
     /// When the number is not 1 to [`SHARDS_MAX`], or a shard is unavailable or refuses.
@@ -59,7 +59,7 @@ impl ClusterStore {
             return Err(StoreError::Invalid(format!("{shards} shards: expected 1 to {SHARDS_MAX}")));
         }
         self.recover_map().await?;
-        // Nothing is changed unless each can be used.
+        // Check that each shard can be used before changing anything.
         each(0..shards, |shard| self.exchange(shard, &[])).await?;
         let map = self.read_map().await?;
         self.copy_pauses(shards).await?;
@@ -71,7 +71,7 @@ impl ClusterStore {
         self.spread_map().await.map(drop)
     }
 
-    /// Spreads the new jobs of a queue over so many shards. Safe to repeat.
+    /// Spreads the new jobs of a queue over this many shards. Safe to repeat.
     ///
     /// # Errors
     /// When the namespace has fewer shards, or one is unavailable or refuses.
@@ -122,8 +122,8 @@ impl ClusterStore {
         })
     }
 
-    /// Looks for the map in all shards that can be reached, and restores what shard 0 has lost of it, with the pauses.
-    /// Returns whether there was any.
+    /// Merges the maps of all reachable shards. If shard 0 has lost part of the map, restores that part and the paused
+    /// queues. Returns whether anything was lost.
     pub(super) async fn recover_map(&self) -> Result<bool, StoreError> {
         join_all((1..SHARDS_MAX).map(|shard| self.exchange(shard, &[]))).await;
         let found = self.map();
@@ -143,7 +143,7 @@ impl ClusterStore {
         Ok(self.map())
     }
 
-    /// Gives all shards with jobs the current map. Returns those whose outboxes have entries.
+    /// Sends the current map to all shards that have had jobs. Returns the shards whose outboxes have entries.
     pub(super) async fn spread_map(&self) -> Result<Vec<usize>, StoreError> {
         let at_home = self.share_map(HOME).await?;
         let others = self.map().others();
@@ -160,7 +160,7 @@ impl ClusterStore {
         Ok(())
     }
 
-    /// Merges the map that is known here with a shard's copy, both ways. Returns the entries of its outbox.
+    /// Merges this program's map with a shard's copy, in both directions. Returns the number of entries in the shard's outbox.
     pub(super) async fn share_map(&self, shard: usize) -> Result<u64, StoreError> {
         let before = self.map();
         let (outbox, theirs) = self.exchange(shard, &[]).await?;
@@ -179,18 +179,19 @@ impl ClusterStore {
         Ok(outbox)
     }
 
-    /// Shard 0 gives each new fact its version.
+    /// Adds a fact to the map in shard 0, which assigns its version.
     pub(super) async fn add_fact(&self, fact: String) -> Result<(), StoreError> {
         self.exchange(HOME, &[fact, String::new()]).await.map(drop)
     }
 
-    /// Adds to a shard's copy, and learns from it. Returns the entries of its outbox, and its facts if they were others.
+    /// Adds facts to a shard's copy of the map, and merges that copy into this program's map. Returns the number of entries
+    /// in the shard's outbox, and the shard's facts if they differed.
     async fn exchange(&self, shard: usize, added: &[String]) -> Result<(u64, Option<Facts>), StoreError> {
         let (store, map) = (self.shard(shard), self.map());
         let keys = [&store.keys.some(&["meta"])[..], &store.keys.of_shards()].concat();
         let args =
             [&[map.version, map.facts.len() as u64, WITH_SHARDS].map(|n| n.to_string()), added].concat();
-        // Heartbeats wait for this, so it must not wait for payloads.
+        // Use the heartbeat connection: heartbeats wait for this call, so it must not queue behind payloads.
         let reply = store.heartbeats.script(&store.scripts.shard_map, &keys, &args, Repeat::Once).await;
         store.connection.follow(&store.heartbeats, reply.is_err());
         let mut reply = Items::of(reply?)?;

@@ -44,8 +44,8 @@ impl ClusterStore {
         Ok(settled)
     }
 
-    /// Turns completions with state into releases, and returns their places. Their kinds have got state since the claim.
-    /// The next claim moves the jobs to the state.
+    /// Turns completions that used state into releases, and returns their indexes. Their kinds began to use state after the
+    /// claim. The next claim moves these jobs to shard 0, which holds the state.
     fn release_with_state(&self, settlements: &mut [Settlement]) -> Vec<usize> {
         let mut released = Vec::new();
         for (n, settlement) in settlements.iter_mut().enumerate() {
@@ -78,7 +78,7 @@ impl ClusterStore {
             for (wish, place) in wishes.iter().zip(places) {
                 match place.shard() {
                     Some(its) if its == shard => guard.add(*wish, place),
-                    // Its id may be free once its parent has ended.
+                    // A job whose id is taken goes through the outbox too: the id may be free once the parent job has ended.
                     its => guard.post(*wish, its.unwrap_or(HOME)),
                 }
             }

@@ -11,10 +11,10 @@ use crate::queue::{
     Examination, ExamineStore, Finding, PruneJobs, Pruned, RepairStore, SetAside, Severity, StoreError,
 };
 
-/// How often, and how far apart, pauses are compared. They differ for a moment while a queue is paused or resumed.
+/// How often, and how far apart, the paused queues of shards are compared. They differ briefly during a pause or resume.
 const LOOKS: (usize, Duration) = (20, Duration::from_millis(20));
 
-/// What the shards have reported while pruning.
+/// The results that the shards have returned while pruning.
 #[derive(Default)]
 pub(super) struct PruneRound {
     /// The totals of dropped dead letters, by queue and shard.
@@ -60,10 +60,10 @@ impl ExamineStore for ClusterStore {
         Ok(self.in_all(|shard| shard.warnings()).await?.concat())
     }
 
-    /// The facts are those of shard 0.
+    /// Examines all shards. The server details in the report are those of shard 0.
     async fn examine(&self) -> Result<Examination, StoreError> {
         let mut all = self.home().examine().await?;
-        // The reason of a refusal is among these findings.
+        // Ignore a failure here: the findings of shard 0 already explain a rejection.
         let map = self.read_map().await.unwrap_or_default();
         if map.version > 0 {
             all.findings = self.placed(HOME, Ok(all.findings)).await;
@@ -115,13 +115,13 @@ impl ClusterStore {
                     "check whether it has lost jobs too",
                 )))
             }
-            // The reason of a refusal is among the findings of shard 0.
+            // The findings of shard 0 already explain a rejection.
             Ok(false) | Err(StoreError::Refused(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// The findings of a shard with its number and node, or why there are none.
+    /// Labels a shard's findings with its number and node. An error becomes a finding.
     async fn placed(&self, shard: usize, found: Result<Vec<Finding>, StoreError>) -> Vec<Finding> {
         let (connection, mut name) = (&self.shard(shard).connection, format!("shard {shard}"));
         let mut found = match found {
@@ -140,7 +140,7 @@ impl ClusterStore {
         found
     }
 
-    /// The queues that are paused either in this shard or in shard 0.
+    /// The queues that are paused in this shard or in shard 0, but not in both.
     async fn paused_differently(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
         let look =
             || async { Ok::<_, StoreError>(&self.paused_in(HOME).await? ^ &self.paused_in(shard).await?) };
