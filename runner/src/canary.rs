@@ -1,7 +1,7 @@
 //! Canaries: a new version of a handler runs a share of the jobs first, and is judged by them. Pure, no IO.
 //!
-//! The new version is the *candidate*: `order_close.next.wasm` beside `order_close.wasm`, the *stable* version. A store
-//! keeps one record of all canaries ([`Canaries`]), and every runner acts by it. One runner judges ([`judge`]).
+//! The new version is the *candidate*: `order_close.next.wasm` beside `order_close.wasm`, the *stable* version. A store keeps
+//! one record of all canaries ([`Canaries`]), and every runner follows it. One runner judges ([`judge`]).
 //!
 //! Only first attempts run on a candidate. A job that fails there is retried on the stable version.
 
@@ -26,7 +26,7 @@ pub use tally::{Sides, Tally};
 pub const STEPS_MAX: usize = 20;
 /// The last events that a canary keeps.
 const EVENTS_KEPT: usize = 12;
-/// So many candidates of a kind before are known.
+/// How many earlier candidates of a kind are remembered.
 const PAST_KEPT: usize = 20;
 
 /// All canaries of a namespace, by kind.
@@ -34,11 +34,10 @@ const PAST_KEPT: usize = 20;
 pub struct Canaries {
     /// One for each kind that has had any.
     pub kinds: BTreeMap<Name, Canary>,
-    /// The candidates before, the last one last. Their ramps don't begin again by themselves.
+    /// Earlier candidates, oldest first. Their ramps don't restart automatically.
     #[serde(default)]
     tried: BTreeMap<Name, Vec<String>>,
-    /// Those of them that were promoted. On machines where one has not taken the place of the stable version yet, it still runs
-    /// all jobs.
+    /// The earlier candidates that were promoted. Each still runs all jobs on machines where it has not yet replaced the stable version.
     #[serde(default)]
     promoted: BTreeMap<Name, Vec<Versions>>,
 }
@@ -46,13 +45,13 @@ pub struct Canaries {
 /// The versions of a canary: the first 12 hex digits of the hashes of their modules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// What served before.
+    /// The version that has served so far.
     pub stable: String,
-    /// What is to take over.
+    /// The new version on trial.
     pub candidate: String,
 }
 
-/// The shares of a candidate, one after the other.
+/// The growing shares of jobs that a candidate gets, step by step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ramp {
     /// Percent of the jobs in each step.
@@ -68,7 +67,7 @@ impl Ramp {
     }
 }
 
-/// What becomes of a candidate.
+/// The state of a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
@@ -83,7 +82,7 @@ pub enum State {
 }
 
 impl State {
-    /// The word for it, everywhere.
+    /// The name used in all output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Running => "running",
@@ -93,7 +92,7 @@ impl State {
         }
     }
 
-    /// What happens when this state begins.
+    /// The event that marks entering this state.
     fn begun(self) -> What {
         match self {
             Self::Running => What::Started,
@@ -107,10 +106,10 @@ impl State {
 /// The canary of one kind.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Canary {
-    /// Its versions. It has no effect on a runner that has others.
+    /// Its versions. The canary has no effect on a runner with different versions.
     #[serde(flatten)]
     pub versions: Versions,
-    /// What becomes of the candidate.
+    /// The state of the candidate.
     pub state: State,
     /// The shares.
     pub ramp: Ramp,
@@ -118,12 +117,12 @@ pub struct Canary {
     pub step: usize,
     /// Since when it is in this state and step, in milliseconds since 1970.
     pub since_ms: u64,
-    /// What has counted in this step.
+    /// The run counts of this step.
     count: judge::Count,
     /// How the candidate compares as a shadow.
     #[serde(default)]
     pub shadow: Shadow,
-    /// What has happened, the last event last.
+    /// The latest events, oldest first.
     pub events: Vec<Event>,
 }
 
@@ -134,7 +133,7 @@ pub struct Event {
     pub at_ms: u64,
     /// The candidate.
     pub candidate: String,
-    /// What.
+    /// The type of event.
     pub what: What,
     /// The share from then on, in percent.
     pub percent: u8,
@@ -142,7 +141,7 @@ pub struct Event {
     pub why: String,
 }
 
-/// What has happened.
+/// The type of a canary's event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum What {
@@ -174,7 +173,7 @@ impl What {
         Self::Promoted,
     ];
 
-    /// The word for it, everywhere.
+    /// The name used in all output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Started => "started",
@@ -189,7 +188,7 @@ impl What {
 }
 
 impl Canaries {
-    /// Reads the record of a store; empty text is none.
+    /// Reads the record of a store; empty text means no canaries.
     ///
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
@@ -204,7 +203,7 @@ impl Canaries {
 
     /// The record for the store.
     pub fn record(&self) -> String {
-        // Texts, numbers and names all have a form in JSON.
+        // Cannot fail: strings, numbers and names all serialize to JSON.
         serde_json::to_string(self).unwrap_or_default()
     }
 
@@ -235,7 +234,7 @@ impl Canaries {
         }
     }
 
-    /// Whether something was decided about this candidate, whatever stable version was beside it.
+    /// Whether this candidate has or had a canary, against any stable version.
     pub fn has_tried(&self, kind: &Name, candidate: &str) -> bool {
         self.kinds.get(kind).is_some_and(|canary| canary.versions.candidate == candidate)
             || self.tried.get(kind).is_some_and(|tried| tried.iter().any(|before| before == candidate))
@@ -254,7 +253,7 @@ impl Canaries {
         }
     }
 
-    /// Another canary takes the place of this one.
+    /// Adds a canary that is being replaced to `tried`, and to `promoted` if it was promoted.
     fn keep(&mut self, kind: &Name, canary: Canary) {
         fn add<T: PartialEq>(known: &mut Vec<T>, new: T) {
             known.retain(|before| *before != new);
@@ -267,14 +266,14 @@ impl Canaries {
         }
     }
 
-    /// Whether any of them is to be judged.
+    /// Whether any canary is running, and so needs judging.
     pub fn any_running(&self) -> bool {
         self.kinds.values().any(|canary| canary.state == State::Running)
     }
 }
 
 impl Canary {
-    /// A candidate with the first share of its ramp. `version` is the one that the record gets with it.
+    /// A canary at the first step of its ramp. `version` is the record's version once this canary is written.
     pub fn new(versions: Versions, ramp: Ramp, now_ms: u64, version: u64) -> Self {
         Self {
             versions,
@@ -300,7 +299,7 @@ impl Canary {
         self.state == State::Aborted && last.is_none_or(|last| last.what == What::Aborted)
     }
 
-    /// An operator decides.
+    /// Applies an operator's decision.
     pub fn decide(&mut self, state: State, now_ms: u64, why: &str) {
         let was_shadow = std::mem::replace(&mut self.state, state) == State::Shadow;
         self.since_ms = now_ms;
@@ -325,7 +324,7 @@ impl Canary {
         (u128::from(number) * 100) >> 64 < u128::from(self.percent())
     }
 
-    /// Under which name the runs of a side are counted.
+    /// The name under which the store counts the runs of the candidate, or of the stable version.
     pub fn counted_as(&self, by_candidate: bool) -> String {
         tally::name(self.count.number(), by_candidate)
     }

@@ -1,8 +1,8 @@
 //! The only place that reads time.
 //!
-//! Durations and deadlines come from [`Monotonic`], and how long this process was away from [`BootTime`], which counts sleep; wall time is for people (log lines, the
-//! guest's deadline, resolving `--at tomorrow`) and is never compared with a due time: due
-//! times belong to the store's clock, which [`StoreClock`] maps onto the monotonic one.
+//! Durations and deadlines use [`Monotonic`]. How long this process was out of contact uses [`BootTime`], which counts sleep.
+//! Wall time is for people (log lines, the guest's deadline, resolving `--at tomorrow`) and is never compared with a due time.
+//! Due times belong to the store's clock, which [`StoreClock`] maps onto the monotonic one.
 
 use std::ops::Add;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -16,8 +16,8 @@ pub fn monotonic() -> Monotonic {
     Instant::now()
 }
 
-/// An instant on the clock that goes on while the machine sleeps. Nothing can wait for one: timers go by [`Monotonic`], which stands
-/// still in a suspend, so that whoever may have been away looks at this clock before he acts.
+/// A timestamp on the boot clock, which keeps running while the machine sleeps. Timers can't wait for one: they use
+/// [`Monotonic`], which stops during a suspend. So code that may have been suspended checks this clock before it acts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BootTime {
     us: u64,
@@ -29,10 +29,10 @@ pub fn boot_time() -> BootTime {
 }
 
 impl BootTime {
-    /// After all others.
+    /// Later than every other timestamp.
     pub const NEVER: Self = Self { us: u64::MAX };
 
-    /// The time since an earlier instant; none since a later one.
+    /// The time since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.us.saturating_sub(earlier.us))
     }
@@ -73,7 +73,7 @@ pub trait HostClock: Send + Sync + 'static {
     fn boot_id(&self) -> &str;
 }
 
-/// The name of a boot that the system does not tell.
+/// The boot id that is used when the system reports none.
 pub(crate) const BOOT_UNKNOWN: &str = "unknown";
 
 /// This machine's clocks.
@@ -115,13 +115,12 @@ pub struct StoreClock {
 }
 
 impl StoreClock {
-    /// `store_us` is what the store's clock said, in microseconds since 1970; `arrived` is when we
-    /// learnt it.
+    /// `store_us` is a reading of the store's clock, in microseconds since 1970. `arrived` is when its reply arrived.
     pub fn new(store_us: u64, arrived: Monotonic) -> Self {
         Self { store_us, at: arrived }
     }
 
-    /// What the store's clock says at `instant`, at the latest, in microseconds since 1970.
+    /// A lower bound of the store's clock at `instant`, in microseconds since 1970.
     pub fn us_at(&self, instant: Monotonic) -> u64 {
         match instant.checked_duration_since(self.at) {
             Some(after) => self.store_us.saturating_add(after.as_micros() as u64),
@@ -129,7 +128,7 @@ impl StoreClock {
         }
     }
 
-    /// What the store's clock says now, in microseconds since 1970.
+    /// The current time on the store's clock, in microseconds since 1970.
     pub fn now_us(&self) -> u64 {
         self.us_at(monotonic())
     }
@@ -142,27 +141,26 @@ impl StoreClock {
     }
 }
 
-/// The tightest map of the store's clock that its readings allow.
+/// The best estimate of the store's clock that its readings allow.
 ///
-/// Each reading was taken between the asking and the arrival of its reply, so it gives a lower and an upper
-/// bound. The map follows the highest lower bound, and so never runs ahead of the store; a reply that was
-/// slow to arrive does not set it back. A reading whose upper bound is below the map says that the store's
-/// clock was set back: the map starts again from it.
+/// Each reading was taken between the request and the reply, so it gives a lower and an upper bound. The estimate follows the
+/// highest lower bound: it never runs ahead of the store, and a slow reply does not set it back. If a reading's upper bound is
+/// below the estimate, the store's clock was set back, and the estimate restarts from that reading.
 #[derive(Debug, Default)]
 pub struct ClockTracker {
     best: Option<StoreClock>,
 }
 
-/// Two clocks may drift apart by this part of the time that passes (100 ppm).
+/// Two clocks may drift apart by 1/`DRIFT` of the elapsed time (100 ppm).
 const DRIFT: u64 = 10_000;
 
 impl ClockTracker {
-    /// The map as it is, once there was a reading.
+    /// The current estimate. `None` before the first reading.
     pub fn known(&self) -> Option<StoreClock> {
         self.best
     }
 
-    /// Takes in a reading, in microseconds since 1970, and gives the map that it leads to.
+    /// Records a reading, in microseconds since 1970, and returns the new estimate.
     pub fn observe(&mut self, store_us: u64, asked: Monotonic, arrived: Monotonic) -> StoreClock {
         let reading = StoreClock::new(store_us, arrived);
         let under_way_us = arrived.saturating_duration_since(asked).as_micros() as u64;

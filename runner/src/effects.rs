@@ -1,4 +1,4 @@
-//! What a handler does through the host that becomes true together with its completion, or not at all (rule 12). Pure, no IO.
+//! The jobs and state that a handler writes. They commit together with its completion, or not at all (rule 12). Pure, no IO.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ pub const CHILDREN_MAX: usize = 2_000;
 pub const CHILDREN_LANES_MAX: usize = 64;
 /// Bytes of payloads of all jobs that one attempt enqueues.
 pub const CHILDREN_BYTES_MAX: usize = 4 << 20;
-/// The meta key under which a child carries its depth. Whoever enqueues may set it, which only shortens its own chain.
+/// The metadata key for a child's depth. A producer may set it, which can only shorten its own chain.
 pub const META_DEPTH: &str = "hourhand.depth";
 /// The meta key under which a child carries its parent: `queue/id`.
 pub const META_PARENT: &str = "hourhand.parent";
@@ -31,10 +31,10 @@ pub const META_PARENT: &str = "hourhand.parent";
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Effects {
     /// Jobs to enqueue, each with an id and [`OnConflict::Keep`](crate::job::OnConflict::Keep), in this order; at most
-    /// [`CHILDREN_MAX`]. One whose id another job has is left out, and the history tells of it. A chain may go on under the id
-    /// of the job that completes, or of the one that [enqueued](META_PARENT) it.
+    /// [`CHILDREN_MAX`]. A child whose id is taken is skipped, and the history records that. A chain may reuse the id of the
+    /// job that completes, or of the one that [enqueued](META_PARENT) it.
     pub children: Vec<NewJob>,
-    /// What happens to its bucket of state.
+    /// The reads and changes of its state bucket.
     pub state: Option<StateEffects>,
 }
 
@@ -50,12 +50,13 @@ impl Effects {
 pub struct StateEffects {
     /// Which bucket.
     pub bucket: Name,
-    /// Entries that it may have. Where the changes would make it grow beyond, it has grown since the run looked at it: a conflict.
+    /// Most entries in the bucket. Changes that would exceed this are a conflict, because the bucket must have grown since the
+    /// run read it.
     pub entries_max: u64,
-    /// Bytes of keys and values that it may have: the same.
+    /// Most bytes of keys and values in the bucket. Exceeding it is a conflict too.
     pub bytes_max: u64,
-    /// What was read before it was changed by this attempt: the version found, 0 for no entry. Any other version at the moment
-    /// of the write is a conflict.
+    /// The keys that this attempt read before changing them, with the versions found (0 for no entry). A different version at
+    /// commit is a conflict.
     pub reads: Vec<(String, u64)>,
     /// What to change.
     pub changes: Vec<(String, StateChange)>,
@@ -76,12 +77,12 @@ impl StateEffects {
 /// A change of one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateChange {
-    /// To this value.
+    /// Sets the entry to this value.
     Set(Bytes),
-    /// To nothing.
+    /// Deletes the entry.
     Delete,
-    /// A decimal integer (no entry is 0) grows by this much. An entry that is no integer of 64 bits then, or would not be one after it,
-    /// is a conflict.
+    /// Adds to a decimal integer. A missing entry counts as 0. It is a conflict if the value is not a 64-bit integer at commit,
+    /// or if the sum overflows.
     Add(i64),
 }
 
@@ -90,7 +91,7 @@ pub enum StateChange {
 pub struct StateValue {
     /// Its value.
     pub value: Bytes,
-    /// Grows with each change, never 0; a deleted and re-made entry has one that it never had.
+    /// Grows with each change, and is never 0. An entry that is deleted and recreated gets a version that it never had.
     pub version: u64,
 }
 
@@ -117,7 +118,7 @@ pub struct StateEntry {
 /// A bucket, as operators see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketSeen {
-    /// Which.
+    /// Its name.
     pub bucket: Name,
     /// Its entries.
     pub entries: u64,
@@ -130,7 +131,7 @@ pub struct BucketSeen {
 pub struct Progress {
     /// 0 to 100.
     pub percent: u8,
-    /// What it is at, for people. At most [`PROGRESS_BYTES_MAX`] bytes.
+    /// What the job is doing, for people. At most [`PROGRESS_BYTES_MAX`] bytes.
     pub message: String,
 }
 
@@ -141,7 +142,7 @@ impl Effects {
     /// Checks every limit that needs no clock.
     ///
     /// # Errors
-    /// A message that says what was expected and what came.
+    /// A message that says what was expected and what was found.
     pub fn validate(&self) -> Result<(), String> {
         let jobs = self.children.len();
         if jobs > CHILDREN_MAX {
@@ -188,7 +189,7 @@ impl StateEffects {
 /// Checks the keys of one call.
 ///
 /// # Errors
-/// A message that says what was expected and what came.
+/// A message that says what was expected and what was found.
 pub fn check_keys(keys: &[impl AsRef<str>]) -> Result<(), String> {
     if keys.len() > STATE_ENTRIES_MAX {
         return Err(format!("{} state entries: expected at most {STATE_ENTRIES_MAX}", keys.len()));
@@ -205,7 +206,7 @@ pub fn check_keys(keys: &[impl AsRef<str>]) -> Result<(), String> {
 /// Checks a value.
 ///
 /// # Errors
-/// A message that says what was expected and what came.
+/// A message that says what was expected and what was found.
 pub fn check_value(key: &str, value: &[u8]) -> Result<(), String> {
     let bytes = value.len();
     if bytes > STATE_VALUE_BYTES_MAX {

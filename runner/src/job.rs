@@ -25,13 +25,13 @@ const SOURCE_BYTES_MAX: usize = 256;
 pub const META_BYTES_MAX: usize = 4 << 10;
 /// Furthest due time, in milliseconds from now: 100 years of 365.25 days.
 pub const DELAY_MS_MAX: u64 = 3_155_760_000_000;
-/// Largest due time, in milliseconds since 1970, whatever the clock says: what a store's numbers hold exactly.
+/// Largest due time, in milliseconds since 1970, regardless of the clock: the largest integer that a store's numbers hold exactly.
 pub const DUE_MS_MAX: u64 = (1 << 53) - 1;
-/// Longest time ago that a job may have been accepted elsewhere, in milliseconds: 30 days.
+/// Largest age of a job that was accepted elsewhere (by a spool), in milliseconds: 30 days.
 pub const AGE_MS_MAX: u64 = 2_592_000_000;
 /// Attempts when neither the job nor its handler says otherwise.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
-/// Most attempts that anybody may ask for.
+/// The upper limit of `max_attempts`.
 pub const MAX_ATTEMPTS_MAX: u32 = 1_000;
 /// Wall time of an attempt when neither the job nor its handler says otherwise, in milliseconds.
 pub const TIMEOUT_MS_DEFAULT: u64 = 30_000;
@@ -40,15 +40,13 @@ pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
 /// A job with so many crashes in a row is a poison pill: dead-lettered as `lost`.
 pub const CRASHES_MAX: u32 = 3;
 
-/// Metadata of a job that expires: so many milliseconds after it was accepted. A job that has not started by then ends
-/// as cancelled.
+/// Metadata key for a job's expiry, in milliseconds after it was accepted. A job that has not started by then ends as cancelled.
 pub const META_EXPIRES: &str = "hourhand.expires_in";
 
-/// How the source of a job ends if a command waits for the job: `enqueue --wait`, and the doctor's smoke job.
+/// Suffixes of `source` that mark a job for which a command waits: `enqueue --wait`, and the doctor's smoke job.
 const AWAITED: [&str; 2] = [" --wait", " --smoke"];
 
-/// The source of a job that a command waits for. Its record is kept for a moment after its end, whatever retention
-/// keeps.
+/// Marks `source` as that of a job for which a command waits. The job's record is kept briefly after its end, regardless of retention.
 pub(crate) fn awaited(source: &str) -> String {
     capped(source.to_owned(), SOURCE_BYTES_MAX - AWAITED[0].len()) + AWAITED[0]
 }
@@ -60,7 +58,7 @@ pub(crate) fn awaited(source: &str) -> String {
 pub enum Priority {
     /// Before all others.
     High,
-    /// What a job has unless somebody says otherwise.
+    /// The default.
     #[default]
     Normal,
     /// After all others.
@@ -71,7 +69,7 @@ impl Priority {
     /// All, the most urgent first.
     pub const ALL: [Self; 3] = [Self::High, Self::Normal, Self::Low];
 
-    /// The word for it, everywhere.
+    /// The name used in all input and output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::High => "high",
@@ -108,11 +106,11 @@ pub enum State {
     Ready,
     /// A runner has it.
     Running,
-    /// It ended well.
+    /// It succeeded.
     Completed,
-    /// It gave up: a dead letter.
+    /// It failed for good: a dead letter.
     Dead,
-    /// Somebody cancelled it.
+    /// It was cancelled.
     Cancelled,
 }
 
@@ -121,7 +119,7 @@ impl State {
     pub const ALL: [Self; 6] =
         [Self::Scheduled, Self::Ready, Self::Running, Self::Completed, Self::Dead, Self::Cancelled];
 
-    /// The word for it, everywhere.
+    /// The name used in all input and output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Scheduled => "scheduled",
@@ -175,7 +173,7 @@ impl Due {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnConflict {
-    /// Leave the old job alone and say so.
+    /// Keep the existing job, and report that it exists.
     #[default]
     Keep,
     /// The new job takes the old one's place; only while that is scheduled or ready.
@@ -187,7 +185,7 @@ pub enum OnConflict {
 }
 
 impl OnConflict {
-    /// The word for it, everywhere.
+    /// The name used in all input and output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Keep => "keep",
@@ -221,8 +219,8 @@ pub struct NewJob {
     pub priority: Priority,
     /// When it may start.
     pub due: Due,
-    /// How long ago it was accepted, in milliseconds: 0, but for a job that comes from a spool. Its acceptance is so much
-    /// before the store's now, and its delay counts from there.
+    /// How long ago it was accepted, in milliseconds: 0, except for a job from a spool. The store backdates the job by this
+    /// much, and its delay counts from then.
     pub age_ms: u64,
     /// Opaque bytes for the handler.
     pub payload: Bytes,
@@ -230,9 +228,9 @@ pub struct NewJob {
     pub max_attempts: Option<u32>,
     /// Wall time of an attempt in milliseconds; the handler's when `None`, never more than the handler's.
     pub timeout_ms: Option<u64>,
-    /// Facts for the handler and for people, in this order.
+    /// Metadata for the handler and for people, in this order.
     pub meta: Vec<(String, String)>,
-    /// W3C trace context of whoever enqueued it.
+    /// W3C trace context of the producer.
     pub traceparent: Option<String>,
     /// Who enqueued it and from where, for people.
     pub source: String,
@@ -260,8 +258,8 @@ impl NewJob {
         }
     }
 
-    /// When it is accepted and when it is due by a clock that says `now_ms`, all in milliseconds since 1970. An instant
-    /// before its acceptance means its acceptance.
+    /// The job's acceptance time and due time, given the current time `now_ms`, all in milliseconds since 1970. The due time is
+    /// never before the acceptance.
     pub fn times(&self, now_ms: u64) -> (u64, u64) {
         let accepted_ms = now_ms.saturating_sub(self.age_ms);
         let due_ms = match self.due {
@@ -290,7 +288,7 @@ impl NewJob {
     /// Checks every limit that needs no clock.
     ///
     /// # Errors
-    /// A message that says what was expected and what came.
+    /// A message that says what was expected and what was found.
     pub fn validate(&self) -> Result<(), String> {
         if self.age_ms > AGE_MS_MAX {
             return Err(format!(
@@ -366,9 +364,9 @@ pub struct Job {
     pub max_attempts: Option<u32>,
     /// Timeout that the job itself asks for, in milliseconds.
     pub timeout_ms: Option<u64>,
-    /// Facts for the handler and for people.
+    /// Metadata for the handler and for people.
     pub meta: Vec<(String, String)>,
-    /// W3C trace context of whoever enqueued it.
+    /// W3C trace context of the producer.
     pub traceparent: Option<String>,
     /// Who enqueued it and from where.
     pub source: String,
@@ -392,17 +390,17 @@ impl Job {
 /// Everything that a store knows of one job: what `job show` prints.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobView {
-    /// What was asked for.
+    /// The job as it was enqueued.
     pub job: Job,
     /// Where it is in its life.
     pub state: State,
     /// The attempt that runs or ran last; 0 before the first.
     pub attempt: u32,
-    /// Attempts it may use: its own, else what the handler said at the last claim, else the default.
+    /// Attempts it may use: the job's own limit, else the handler's at the last claim, else the default.
     pub max_attempts: u32,
-    /// How many runners in a row went away while they ran it.
+    /// How many runners in a row were lost while running it.
     pub crashes: u32,
-    /// When it may or might start, in milliseconds since 1970.
+    /// Its due time, in milliseconds since 1970.
     pub due_ms: u64,
     /// When the last attempt started, in microseconds since 1970.
     pub started_us: Option<u64>,
@@ -410,7 +408,7 @@ pub struct JobView {
     pub ended_us: Option<u64>,
     /// How long after its due time the last attempt started, in microseconds.
     pub lateness_us: Option<u64>,
-    /// Who runs or ran it last.
+    /// The runner of the current or last attempt.
     pub runner: Option<String>,
     /// First 12 hex digits of the sha256 of the module that ran it last.
     pub handler: Option<String>,
@@ -418,11 +416,11 @@ pub struct JobView {
     pub error: Option<Failure>,
     /// What the handler returned, if it is kept.
     pub result: Option<Bytes>,
-    /// How far the attempt that runs or ran last has come, if it told.
+    /// The progress of the current or last attempt, if it reported any.
     pub progress: Option<ProgressSeen>,
     /// The first 10 and the last 40 events of its life.
     pub history: Vec<HistoryEvent>,
-    /// If it is due, and its key keeps it from starting: the job that has the key, or a place of it.
+    /// Set if the job is due but its key keeps it from starting. Names a job that holds the key, or one of the key's places.
     pub blocked: Option<Blocked>,
 }
 
@@ -443,15 +441,15 @@ pub struct Blocked {
     pub by: Option<JobId>,
 }
 
-/// What a job has last said of its progress.
+/// The last progress that a job reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProgressSeen {
     /// 0 to 100.
     pub percent: u8,
-    /// What it was at.
+    /// What the job was doing.
     pub message: String,
-    /// Which attempt said so.
+    /// The attempt that reported it.
     pub attempt: u32,
-    /// When the store heard it, in microseconds since 1970.
+    /// When the store received it, in microseconds since 1970.
     pub at_us: u64,
 }

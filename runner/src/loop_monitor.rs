@@ -1,10 +1,9 @@
-//! Watches the loops that a runner cannot do without, tasks and threads, so that a service manager restarts a
-//! stuck runner.
+//! Watches the runner's essential loops, both tasks and threads, so that a service manager can restart a stuck runner.
 //!
-//! A loop counts its steps, and says when it may stand still: when it is idle, or blocked on the machine (a
-//! file system, the compiler, a slow link to the store), where a restart would only lose what serves. Steps
-//! count whether the store answers or not: an outage is no reason for a restart. A loop that stands still
-//! otherwise is stuck. One that panics has broken, and the runner ends with it.
+//! A loop counts its steps, and declares when it may make no progress: while it is idle, or blocked on the machine (a file
+//! system, the compiler, a slow link to the store). A restart then would only interrupt what still works. Steps count whether
+//! the store answers or not: an outage is no reason for a restart. A loop that makes no progress at other times is stuck. A
+//! loop that panics is broken, and the runner ends with it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
@@ -40,12 +39,12 @@ const GOING: u8 = 0;
 const IDLE: u8 = 1;
 const BLOCKED: u8 = 2;
 
-/// What one loop shows at a look.
+/// The state of one loop at a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sign {
-    /// It took so many steps: more at the next look, or it is stuck.
+    /// Its step count. The loop is stuck if the count is the same at the next check.
     Steps(u64),
-    /// It has nothing to do, and may stand still.
+    /// It has nothing to do, and need not make progress.
     Idle,
     /// It is blocked on the machine, after so many steps. A restart would not help.
     Blocked(u64),
@@ -57,7 +56,7 @@ pub(crate) enum Sign {
 pub enum Fault {
     /// It panics.
     Panic = 1,
-    /// It stands still.
+    /// It hangs.
     Hang = 2,
 }
 
@@ -70,7 +69,7 @@ impl LoopMonitor {
         MonitoredLoop { list: self.clone(), entry }
     }
 
-    /// What the loops show now, each with its name.
+    /// The name and current state of each loop.
     pub(crate) fn signs(&self) -> Vec<(&'static str, Sign)> {
         self.0.loops.lock().iter().map(|entry| (entry.name, entry.sign())).collect()
     }
@@ -91,7 +90,7 @@ impl LoopMonitor {
         self.0.loops.lock().iter().map(|entry| entry.name).collect()
     }
 
-    /// Has a loop fail at its next step, for tests.
+    /// Makes a loop fail at its next step, for tests.
     #[doc(hidden)]
     pub fn inject(&self, name: &str, fault: Fault) {
         for entry in self.0.loops.lock().iter().filter(|entry| entry.name == name) {

@@ -1,4 +1,4 @@
-//! The one rule for names (rule 10): kinds, queues, namespaces and ids, at every door.
+//! The one rule for names (rule 10): kinds, queues, namespaces and ids, in every interface.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,7 +22,7 @@ pub struct Name(Arc<str>);
 #[serde(try_from = "String", into = "String")]
 pub struct JobId(Arc<str>);
 
-/// Why a string is no name. Its message is the same at every door.
+/// Why a string is not a valid name. The message is the same in every interface.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
     /// Not a kind, queue or namespace.
@@ -30,7 +30,7 @@ pub enum InvalidName {
         "invalid name {got}: expected 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _"
     )]
     Name {
-        /// What came, quoted and shortened.
+        /// The input, quoted and shortened.
         got: String,
     },
     /// Not a job id.
@@ -38,7 +38,7 @@ pub enum InvalidName {
         "invalid id {got}: expected 1 to {ID_BYTES_MAX} bytes of UTF-8, no control characters, no white space at either end"
     )]
     Id {
-        /// What came, quoted and shortened.
+        /// The input, quoted and shortened.
         got: String,
     },
 }

@@ -21,9 +21,9 @@ pub const HISTORY_LAST: usize = 40;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Reason {
-    /// The handler said so, and asks for another try.
+    /// The handler returned an error and asks for a retry.
     Error,
-    /// The handler said that trying again cannot help.
+    /// The handler returned an error that a retry cannot fix.
     Permanent,
     /// The handler panicked.
     Panic,
@@ -43,9 +43,9 @@ pub enum Reason {
     Decode,
     /// It did what its manifest does not grant.
     Denied,
-    /// Its runner went away.
+    /// Its runner was lost.
     Lost,
-    /// Somebody cancelled it.
+    /// It was cancelled.
     Cancelled,
     /// It was not started in time.
     Expired,
@@ -70,7 +70,7 @@ impl Reason {
         Self::Expired,
     ];
 
-    /// The word for it, everywhere.
+    /// The name used in all input and output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Error => "error",
@@ -143,10 +143,10 @@ pub enum RunEnd {
     Snoozed(u64),
     /// The run was stopped for a reason that is not the job's: shut-down. Uses no attempt.
     Released(String),
-    /// The run did not happen, or was stopped, because the runner has no memory or no slot left for it.
-    /// Uses no attempt. To run it again before another guest has ended would end the same way.
+    /// The run did not start, or was stopped, because the runner has no memory or slot left for it. Uses no attempt. A rerun
+    /// before another guest has ended would end the same way.
     NoRoom(String),
-    /// Somebody cancelled the job while it ran.
+    /// The job was cancelled while it ran.
     Cancelled,
 }
 
@@ -164,39 +164,39 @@ pub enum Outcome {
         reason: Reason,
         /// What happened.
         message: String,
-        /// From the store's now, in milliseconds.
+        /// The delay from the store's current time, in milliseconds.
         delay_ms: u64,
     },
     /// To the dead letters.
     Dead {
-        /// Why it gave up.
+        /// Why the job failed for good.
         reason: Reason,
         /// What happened.
         message: String,
     },
-    /// Later; the attempt is not used.
+    /// Run again after the delay. Doesn't count as an attempt.
     Snoozed {
-        /// From the store's now, in milliseconds.
+        /// The delay from the store's current time, in milliseconds.
         delay_ms: u64,
     },
-    /// Back to where it was, at once; the attempt is not used.
+    /// Back to its place in the queue, at once. Doesn't count as an attempt.
     Released {
-        /// Why, for the history; `None` leaves no event (a held job given back).
+        /// The reason, for the history. `None` leaves no event, as for a released prefetched job.
         message: Option<String>,
     },
-    /// Cancelled while it ran or was held.
+    /// Cancelled while it was running or prefetched.
     Cancelled,
-    /// It ends as cancelled, because it was not to start any more.
+    /// Ends as cancelled without starting, because it expired, missed its slot or would overlap.
     NotStarted {
         /// Why.
         reason: Reason,
-        /// The same, for people.
+        /// The reason, for people.
         message: String,
     },
 }
 
 impl Outcome {
-    /// The word for it, everywhere.
+    /// The name used in all output.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Completed { .. } => "completed",
@@ -218,7 +218,7 @@ pub struct HistoryEvent {
     pub event: String,
     /// The attempt that it belongs to; 0 before the first.
     pub attempt: u32,
-    /// Who ran it.
+    /// The runner that ran the attempt.
     pub runner: Option<String>,
     /// First 12 hex digits of the sha256 of the module that ran it.
     pub handler: Option<String>,

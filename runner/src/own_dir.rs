@@ -47,8 +47,8 @@ pub(crate) fn check(dir: &Path) -> io::Result<PathBuf> {
     Ok(real)
 }
 
-/// Writes a file under another name first, so that no reader and no crash leaves half of it. `finish` is called before
-/// the file gets its name.
+/// Writes a file atomically, under a temporary name, so that neither a reader nor a crash finds half of it. `finish` is called
+/// before the rename.
 ///
 /// # Errors
 /// When the directory cannot be written.
@@ -58,8 +58,7 @@ pub(crate) fn write_whole(
     finish: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    // A process id would not do, because runners in containers may share it. No other user can have put a link under
-    // this name.
+    // A random number, because runners in containers may share a process id. No other user can have planted a link under this name.
     let number = getrandom::u64().map_err(io::Error::other)?;
     let temporary = path.with_file_name(format!(".{}.{number:016x}.tmp", name.trim_start_matches('.')));
     let mut file = File::create_new(&temporary)?;

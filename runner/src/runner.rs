@@ -124,7 +124,7 @@ pub enum RunnerEnd {
     Unsettled,
 }
 
-/// A runner that is to be [started](Self::start).
+/// A configured runner that has not been [started](Self::start) yet.
 pub struct Runner {
     settings: RunSettings,
     events: Option<Arc<dyn RunnerEvents>>,
@@ -134,7 +134,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// With these settings.
+    /// Creates a runner with these settings.
     pub fn new(settings: RunSettings) -> Self {
         Self { settings, events: None, reread: None, warns: true, status: RunnerStatus::default() }
     }
@@ -145,24 +145,24 @@ impl Runner {
         Self { events, ..self }
     }
 
-    /// Reads at SIGHUP again what may change while it runs.
+    /// Makes the runner reread its reloadable settings at SIGHUP.
     #[must_use]
     pub fn rereading(self, reread: Reread) -> Self {
         Self { reread: Some(reread), ..self }
     }
 
-    /// Does not log what is unwise about the store.
+    /// Turns off the warnings about the store's configuration.
     #[must_use]
     pub fn without_warnings(self) -> Self {
         Self { warns: false, ..self }
     }
 
-    /// What may be seen of it, from before its start on.
+    /// The runner's status for observers. Available before the runner starts.
     pub fn status(&self) -> RunnerStatus {
         self.status.clone()
     }
 
-    /// Blocks until it has ended. `parts` gets its parts once it claims jobs; it stops when the sender of
+    /// Blocks until the runner has ended. `parts` receives its parts once it claims jobs. The runner stops when the sender of
     /// `stop` is dropped.
     fn run(self, parts: oneshot::Sender<Parts>, stop: oneshot::Receiver<()>) -> anyhow::Result<RunnerEnd> {
         if let Err(error) = machine::raise_open_files() {
@@ -172,7 +172,7 @@ impl Runner {
         let io = runtime("io", cores.clamp(1, 4))?;
         let guests = runtime("guest", crate::sandbox::guest_threads())?;
         let end = io.block_on(self.serve(guests.handle().clone(), parts, stop));
-        // A guest that does not end does not hold the process: its job is released or left to recovery.
+        // A guest that never ends must not keep the process alive: its job is released or left to recovery.
         guests.shutdown_background();
         io.shutdown_background();
         end
@@ -199,7 +199,7 @@ impl Runner {
             Arc::new(ServiceManager::find().context("cannot start the thread for the service manager")?);
         let loops = LoopMonitor::default();
         let mut stop = std::pin::pin!(async { _ = stop.await });
-        // Until it claims there is nothing to settle or to release: a stop ends it where it is.
+        // Before the first claim there is nothing to settle or release, so a stop returns at once.
         let started = tokio::select! {
             started = starting::start(&settings, operator, &*store, (&manager, &status), &loops, warns) => started?,
             () = signals.first() => return Ok(RunnerEnd::Clean),
@@ -266,14 +266,14 @@ struct Core {
 }
 
 struct Loops {
-    /// Those that only end by a stop.
+    /// The loops that run until the runner stops.
     serving: JoinSet<()>,
     /// Ends when every outcome is written after the executor is closed.
     completer: JoinHandle<()>,
     idle: IdleWatch,
 }
 impl Core {
-    /// Makes the parts. The completer is to write the outcomes that come from the executor.
+    /// Creates the parts, and the channel on which the completer receives the executor's outcomes.
     fn new(
         settings: &RunSettings,
         Started { sandbox, registry, identity }: Started,
@@ -331,7 +331,7 @@ impl Core {
         ))
     }
 
-    /// `spool` says which spool the runner drains.
+    /// Spawns the loops. `spool` holds the spool that the runner drains, if any.
     fn start_loops(
         &self,
         outcomes: OutcomeReceiver,
@@ -417,7 +417,7 @@ impl Core {
     }
 }
 
-/// Names the store, the handlers and the limits.
+/// Logs the store, the handlers directory and the limits.
 fn log_start(settings: &RunSettings, store: &dyn Store) {
     let only = |names: &Option<BTreeSet<Name>>| {
         let names = names.as_ref()?;
@@ -431,14 +431,13 @@ fn log_start(settings: &RunSettings, store: &dyn Store) {
     );
 }
 
-/// Logs which kinds are served once every module of the start is loaded or broken; then keeps the service
-/// manager informed.
+/// Logs the served kinds once every module found at startup has loaded or failed. Then keeps the service manager up to date.
 async fn report(runner: Reported, heartbeat: Arc<Heartbeat>, manager: Arc<ServiceManager>) {
     tokio::select! {
         () = runner.served.registry.settled() => {}
         () = manager.watch(&runner, false) => {}
     }
-    // So that a job which is enqueued after this line finds its kind served.
+    // Heartbeat first, so that a job enqueued after the log line below finds its kind served.
     if let Err(error) = heartbeat.send(None).await {
         runner.link.health.failed("heartbeat", &error);
     }
@@ -457,8 +456,7 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime
         .with_context(|| format!("cannot make the {name} threads"))
 }
 
-/// SIGHUP, where it asks for another look at handlers and settings. A runner that has a terminal ends with
-/// it, as any program does.
+/// Listens for SIGHUP, which reloads handlers and settings. `None` if the runner has a terminal: SIGHUP then ends it, like any program.
 fn hang_up() -> anyhow::Result<Option<Signal>> {
     if std::fs::File::open("/dev/tty").is_ok() {
         return Ok(None);

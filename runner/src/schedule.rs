@@ -1,8 +1,8 @@
 //! Schedules: jobs that come again at set times.
 //!
-//! Each slot of a schedule has one job, whose id is `name@slot`. It is enqueued ahead of time, so that it starts as
-//! punctually as any other. [`Record`] is what a store keeps of a schedule, and [`slots`] decides which slots get a job.
-//! A store changes both in one step, so any number of runners fire a slot once. Pure, no IO.
+//! Each slot of a schedule has one job, whose id is `name@slot`. It is enqueued ahead of time, so that it starts as punctually
+//! as any other. [`Record`] is what a store keeps of a schedule, and [`slots`] decides which slots get a job. A store changes
+//! both in one step, so a slot fires once however many runners there are. Pure, no IO.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,9 +24,9 @@ pub use wanted::{Wanted, Wrong};
 
 /// Metadata of a slot's job: the name of its schedule.
 pub(crate) const META_SCHEDULE: &str = "hourhand.schedule";
-/// Metadata of a slot's job: the time that it stands for, whenever it runs, with the offset of the schedule's zone.
+/// Metadata of a slot's job: the slot's time, regardless of when the job runs, with the offset of the schedule's zone.
 pub(crate) const META_SCHEDULED_FOR: &str = "hourhand.scheduled_for";
-/// Metadata of a slot's job that is left out while an earlier one has not ended.
+/// Metadata that marks a slot's job to be skipped if an earlier one has not ended.
 pub(crate) const META_OVERLAP: &str = "hourhand.overlap";
 
 /// The file in a directory of handlers that has schedules.
@@ -36,7 +36,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 64 << 10;
 /// Longest jitter, in milliseconds: a day.
 pub const JITTER_MS_MAX: u64 = 86_400_000;
 
-/// What people say of a schedule.
+/// The definition of a schedule, as users give it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// When it fires: see [`Times`].
@@ -56,7 +56,7 @@ pub struct Schedule {
     /// What becomes of a slot if the job of an earlier one has not ended.
     #[serde(default)]
     pub overlap: Overlap,
-    /// Each job is due up to so many milliseconds later, by chance.
+    /// Each job is delayed by a pseudo-random time of up to this many milliseconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub jitter_ms: u64,
     /// There is no slot after this time, in milliseconds since 1970.
@@ -83,11 +83,11 @@ pub enum Missed {
 }
 
 impl Missed {
-    /// The most slots that are made up with `all`.
+    /// The most missed slots that `all` catches up on.
     pub const ALL_MAX: usize = 100;
     const VALUES: [Self; 3] = [Self::Skip, Self::Once, Self::All];
 
-    /// The word for it, everywhere.
+    /// The name used in all input and output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Skip => "skip",
@@ -96,7 +96,7 @@ impl Missed {
         }
     }
 
-    /// How many slots are made up.
+    /// The most missed slots to catch up on.
     fn most(self) -> usize {
         match self {
             Self::Skip => 0,
@@ -120,7 +120,7 @@ pub enum Overlap {
 impl Overlap {
     const VALUES: [Self; 2] = [Self::Allow, Self::Skip];
 
-    /// The word for it, everywhere.
+    /// The name used in all input and output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Allow => "allow",
@@ -154,7 +154,7 @@ impl Schedule {
         Some(NewJob { id: Some(slot_id(name, slot_ms)?), due, ..job })
     }
 
-    /// A job beside the slots, due now, which stands for this time.
+    /// A job outside the regular slots, due now, whose scheduled time is `at_ms`.
     pub fn job_now(&self, name: &Name, times: &Times, at_ms: u64) -> NewJob {
         NewJob {
             meta: vec![
@@ -168,7 +168,7 @@ impl Schedule {
         }
     }
 
-    /// By how much the job of a slot is due later. The same for everyone who asks.
+    /// The jitter of a slot's job, in milliseconds. It is a hash of name and slot, so every runner computes the same value.
     fn delay_ms(&self, name: &Name, slot_ms: u64) -> u64 {
         use sha2::{Digest, Sha256};
         if self.jitter_ms == 0 {
@@ -185,7 +185,7 @@ pub fn slot_id(name: &Name, slot_ms: u64) -> Option<JobId> {
     JobId::new(&format!("{name}@{}", slot_text(slot_ms))).ok()
 }
 
-/// A slot as ids have it: in UTC, to the second.
+/// A slot's time as it appears in ids: in UTC, to the second.
 pub fn slot_text(slot_ms: u64) -> String {
     units::rfc3339(slot_ms).replace(".000Z", "Z")
 }
@@ -197,12 +197,12 @@ pub struct Slot {
     pub schedule: Name,
     /// Its time, in milliseconds since 1970.
     pub slot_ms: u64,
-    /// Whether it is left out while an earlier one has not ended.
+    /// Whether the job is skipped if an earlier slot's job has not ended.
     pub alone: bool,
 }
 
 impl Slot {
-    /// The slot of a job with this id and metadata. `None` for a job that stands for none.
+    /// The slot of a job with this id and metadata. `None` if the job belongs to no slot.
     pub fn of(id: &JobId, meta: &[(String, String)]) -> Option<Self> {
         let value = |key| meta.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str());
         let schedule = Name::new(value(META_SCHEDULE)?).ok()?;

@@ -8,7 +8,7 @@ pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
     escape_with(text, |c| c.escape_default().to_string())
 }
 
-/// The same for JSON, whose value stays the same: control characters occur in its strings only.
+/// Like `escaped`, for JSON. The value stays the same, because control characters occur only in its strings.
 pub(crate) fn escaped_json(text: &str) -> Cow<'_, str> {
     escape_with(text, |c| format!("\\u{:04x}", u32::from(c)))
 }

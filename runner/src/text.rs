@@ -1,4 +1,4 @@
-//! Text as people save it: in UTF-8, or in UTF-16 with a byte order mark, as PowerShell writes it.
+//! Decodes text files: in UTF-8, or in UTF-16 with a byte order mark, as PowerShell writes it.
 //!
 //! Settings, manifests, fixtures, pins, secrets and files of jobs are all read through [`TextReader`]. A file in another
 //! encoding is an error that names it. No message quotes the text, which may be a secret.
@@ -33,7 +33,7 @@ impl<R: Read> TextReader<R> {
         Self { input, encoding: None, raw: Vec::new(), text: Vec::new(), used: 0 }
     }
 
-    /// Reads the first bytes, and what they say about the encoding.
+    /// Reads the first bytes and detects the encoding.
     fn begin(&mut self) -> io::Result<Encoding> {
         while self.raw.len() < HEAD_BYTES && read_some(&mut self.input, &mut self.raw)? > 0 {}
         let (encoding, mark) = match self.raw[..] {
@@ -104,7 +104,7 @@ impl<R: Read> Read for TextReader<R> {
     }
 }
 
-/// One read that gives something, or 0 at the end.
+/// Appends one read to `bytes`, and retries if interrupted. Returns the number of bytes, which is 0 at the end.
 fn read_some(mut input: impl Read, bytes: &mut Vec<u8>) -> io::Result<usize> {
     let before = bytes.len();
     bytes.resize(before + CHUNK_BYTES, 0);
@@ -146,8 +146,8 @@ pub(crate) fn not_utf8(bytes: &[u8]) -> String {
     format!("expected UTF-8, got {got}")
 }
 
-/// The cause of a syntax error in this text, if it came with the text from a web page, a chat or a word processor. Such
-/// characters are fine in quotes and comments. Empty if there is none.
+/// A hint for a syntax error, if the text has a character that is typically pasted from a web page, a chat or a word processor.
+/// Such characters are fine in quotes and comments. Empty if there is none.
 pub(crate) fn pasted(text: &str) -> &'static str {
     let cause = |c: char| match c {
         '`' => Some(": delete the code fence (```)"),

@@ -1,4 +1,4 @@
-//! A limit for repeated messages.
+//! Rate-limits repeated log messages.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! TLS that trusts the certificate authorities of this machine, for the store and for the requests of handlers.
-//! `SSL_CERT_FILE` and `SSL_CERT_DIR` count, so that a company's own authority is among them.
+//! TLS configuration that trusts this machine's certificate authorities, for the store and for the requests of handlers. It
+//! honours `SSL_CERT_FILE` and `SSL_CERT_DIR`, so that a company can add its own authority.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,25 +11,24 @@ use tokio::task::spawn_blocking;
 
 use crate::clock::{Monotonic, monotonic};
 
-/// How long the authorities count as known. A runner lives longer than a certificate, so it reads them again, which
-/// takes some milliseconds.
+/// How long the CA certificates are cached. A runner outlives certificates, so it rereads them, which takes some milliseconds.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
 
 static KNOWN: Mutex<Option<(Arc<ClientConfig>, Monotonic)>> = Mutex::new(None);
-/// Held while they are read.
+/// Held while the CA certificates are read.
 static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// The settings of a new connection.
 ///
 /// # Errors
-/// What to do when this machine has no authorities.
+/// When this machine has no CA certificates. The message has the remedy.
 pub(crate) async fn config() -> Result<Arc<ClientConfig>, String> {
     let known = || KNOWN.lock().clone();
     let last = match known() {
         Some((config, read)) if read.elapsed() < KNOWN_FOR => return Ok(config),
         last => last.map(|(config, _)| config),
     };
-    // One reads them, while others go on with the last ones.
+    // One task rereads the certificates, while the others keep using the cached ones.
     let _reading = match (READING.try_lock(), last.clone()) {
         (Ok(reading), _) => reading,
         (Err(_), Some(last)) => return Ok(last),
@@ -42,7 +41,7 @@ pub(crate) async fn config() -> Result<Arc<ClientConfig>, String> {
         }
     };
     let found = spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
-    // They may be missing just while they are replaced.
+    // Keep the cached certificates after an error: the files may be missing briefly while they are replaced.
     let config = found.or_else(|error| last.ok_or(error))?;
     *KNOWN.lock() = Some((Arc::clone(&config), monotonic()));
     Ok(config)
@@ -63,7 +62,7 @@ fn read() -> Result<Arc<ClientConfig>, String> {
         .map_err(|error| error.to_string())?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    // Jobs do not share sessions.
+    // Jobs must not share TLS sessions.
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }

@@ -1,11 +1,11 @@
-//! Words for one of a few values, as people type them: in any letter case, and with spaces around them.
+//! Matches typed words to the values of an enum, ignoring letter case and surrounding spaces.
 
 /// Whether `text` is this word.
 pub(crate) fn is(text: &str, word: &str) -> bool {
     text.trim().eq_ignore_ascii_case(word)
 }
 
-/// The value that `text` names, of `all` with their words.
+/// The value in `all` whose `word` matches `text`.
 pub(crate) fn named<T: Copy>(all: &[T], word: fn(T) -> &'static str, text: &str) -> Option<T> {
     all.iter().copied().find(|value| is(text, word(*value)))
 }

@@ -1,10 +1,9 @@
-//! How strongly counts speak against a candidate. The answer holds however often one looks.
+//! A sequential test of whether a candidate is worse than the stable version. It stays valid however often it is evaluated.
 //!
-//! A candidate runs a share `s` of the jobs, and chance decides which. So if it is no worse, each failure is its own with
-//! probability `s` at most, whatever the day brings. Of `n` failures, `x` were the candidate's. [`evidence`] is the
-//! likelihood of that with a higher probability than `s`, over that with `s`, averaged over all higher ones. For a
-//! candidate that is no worse, it exceeds 1/α with a probability of α at most, at any time (arXiv 2011.03567, for shares
-//! above `s` alone).
+//! A candidate runs a random share `s` of the jobs. If it is no worse, each failure is the candidate's with probability `s` at
+//! most, however the overall failure rate varies. Of `n` failures, `x` were the candidate's. [`evidence`] is the likelihood
+//! ratio of that result: a probability above `s` against `s`, averaged over all higher probabilities. For a candidate that is
+//! no worse, the chance that the ratio ever exceeds 1/α is at most α (arXiv 2011.03567, restricted to shares above `s`).
 
 use statrs::function::beta::{beta_reg, ln_beta};
 
@@ -14,10 +13,10 @@ pub(super) fn evidence(of_candidate: u64, all: u64, share: f64) -> f64 {
         return 0.0;
     }
     let (x, n) = (of_candidate as f64, all as f64);
-    // What is expected before the first failure: as much as ten of them would say.
+    // The beta prior: centred on the share, with the weight of ten failures.
     let (a, b) = (10.0 * share, 10.0 * (1.0 - share));
-    // The chance that the probability is above the share, if so much speaks for `a` and for `b`. It is 0 for a candidate
-    // that is much better.
+    // The log of the probability that a Beta(`a`, `b`) variable exceeds the share. The probability is 0 for a candidate that is
+    // much better.
     let above = |a: f64, b: f64| beta_reg(b, a, 1.0 - share).ln();
     let likelihood = ln_beta(a + x, b + n - x) - ln_beta(a, b) + above(a + x, b + n - x) - above(a, b);
     likelihood - x * share.ln() - (n - x) * (1.0 - share).ln()

@@ -1,10 +1,10 @@
 //! Decides about a candidate: abort, next step, promotion, or wait.
 //!
-//! Three things speak against a candidate: jobs that fail, jobs that take much longer than usual, and jobs that need much
-//! more memory. What is usual follows from the first runs of the stable version.
+//! There are three grounds for an abort: jobs that fail, jobs that take much longer than usual, and jobs that need much more
+//! memory. The first runs of the stable version set the baseline for "usual".
 //!
-//! Each step of a ramp is judged by its own jobs, and has its part of the chance of a false abort. If the evidence of all
-//! steps were multiplied, a candidate that was better in one step could hardly be aborted in the next.
+//! Each step of a ramp is judged by its own jobs, and gets its part of the allowed chance of a false abort. If the evidence of
+//! all steps were multiplied, a candidate that was better in one step could hardly be aborted in the next.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,32 +13,32 @@ use super::tally::Usual;
 use super::{Canary, Sides, State, What};
 use crate::queue::KindMinute;
 
-/// Fewer runs of a candidate than this say too little for the next step.
+/// The runs that a candidate needs before it moves to the next step.
 pub const RUNS_MIN: u64 = 200;
-/// After so many runs of the stable version it is known what is usual.
+/// The runs of the stable version that set the baseline.
 const USUAL_AFTER: u64 = 100;
-/// The chance that a candidate that is no worse is aborted in any step of its ramp: 1 % in all. Failures get most of it. They have to show small
-/// differences, while slow or fat versions differ in most of their jobs.
+/// For each ground, the chance of a false abort over a whole ramp: 1 % in all. Failures get most of it, because small
+/// differences in them must show. Slow or memory-hungry versions differ in most of their jobs.
 const FALSE_ABORTS: [f64; 3] = [0.008, 0.001, 0.001];
-/// What speaks against a candidate, for people.
+/// The grounds for an abort, as messages show them.
 pub const GROUNDS: [&str; 3] =
     ["jobs failed", "jobs took much longer than usual", "jobs used much more memory than usual"];
-/// Minutes after which counts are taken into the record. Stores keep them for an hour.
+/// Counts are copied into the record after this many minutes, because stores keep them for only an hour.
 const KEPT_MINUTES: u64 = 30;
 /// Runners report their counts within so many minutes.
 const OPEN_MINUTES: u64 = 3;
 
-/// What has counted since the share has changed, or since it is known what is usual.
+/// The counts since the share last changed, or since the baseline was set.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Count {
-    /// Names it in the store.
+    /// Identifies these counts in the store.
     number: u64,
     /// Counts before this minute are in `sides`.
     minute: u64,
     sides: Sides,
-    /// What is usual, once that is known.
+    /// The baseline, once it is set.
     usual: Option<Usual>,
-    /// Runs of the same step before that was known: only their failures count.
+    /// Runs of the same step from before the baseline was set. They count only for the failure rate.
     before: Sides,
 }
 
@@ -53,14 +53,14 @@ impl Count {
     }
 }
 
-/// What has become of a canary.
+/// How judging changed a canary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judged {
     /// It is as before.
     Same,
-    /// Only its counts are others.
+    /// Only its counts changed.
     Counted,
-    /// Its last event is new.
+    /// It has a new event.
     Decided,
 }
 
@@ -70,14 +70,14 @@ impl Canary {
         self.count.minute
     }
 
-    /// What has counted until now, with the counts of these minutes.
+    /// The totals so far: the counts in the record plus those in `minutes`.
     pub fn sides(&self, kind: &str, minutes: &[KindMinute]) -> Sides {
         let new = minutes.iter().filter(|counts| counts.minute >= self.count.minute);
         Sides::of(kind, self.count.number, new).plus(&self.count.sides)
     }
 
-    /// Decides about it. `minutes` has all counts since [`counts_since`](Self::counts_since), and `version` is the one that
-    /// the record gets if it changes.
+    /// Judges the canary. `minutes` has all counts since [`counts_since`](Self::counts_since). `version` is the record's next
+    /// version, used if the canary changes.
     pub fn judge(&mut self, kind: &str, minutes: &[KindMinute], now_ms: u64, version: u64) -> Judged {
         if self.state != State::Running {
             return Judged::Same;
@@ -95,7 +95,7 @@ impl Canary {
         judged
     }
 
-    /// The same with the counts of both sides.
+    /// Judges the canary by the totals of both sides.
     pub fn judge_sides(&mut self, sides: &Sides, now_ms: u64, version: u64) -> Judged {
         let percent = self.percent();
         if let Some(ground) = self.ground(sides) {
@@ -105,7 +105,7 @@ impl Canary {
             return Judged::Decided;
         }
         if self.count.usual.is_none() && sides.stable.runs >= USUAL_AFTER {
-            // What decides what is usual must not count for or against it.
+            // Runs that set the baseline must not be judged against it.
             let (usual, before) = (Some(sides.stable.usual()), sides.outcomes());
             self.count = Count { usual, before, ..Count::new(version, now_ms) };
             return Judged::Counted;
@@ -141,7 +141,7 @@ impl Canary {
         Judged::Decided
     }
 
-    /// What speaks strongly enough against the candidate to abort it: a place in [`GROUNDS`].
+    /// The first ground with enough evidence for an abort, as an index into [`GROUNDS`].
     fn ground(&self, sides: &Sides) -> Option<usize> {
         let share = f64::from(self.percent()) / 100.0;
         let steps = self.ramp.steps.len().max(1) as f64;
@@ -151,7 +151,7 @@ impl Canary {
         })
     }
 
-    /// How many runs speak against each side, of how many: those of the stable version first.
+    /// The bad runs and all runs of each side for one ground, the stable version first.
     pub fn against(&self, sides: &Sides, ground: usize) -> [(u64, u64); 2] {
         let before = &self.count.before;
         [(&sides.stable, &before.stable), (&sides.candidate, &before.candidate)].map(|(side, before)| match (

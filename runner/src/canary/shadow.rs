@@ -14,13 +14,13 @@ pub struct Shadow {
     pub compared: u64,
     /// Those of them that the candidate did differently.
     pub different: u64,
-    /// Jobs for which there was no time or no room.
+    /// Jobs that were skipped for lack of time, memory or a journal.
     pub left_out: u64,
     /// Time of all compared runs, in microseconds: of the stable version, and of the candidate.
     pub duration_us: [u64; 2],
-    /// The most memory of a compared run, in bytes: the same.
+    /// Peak memory of the compared runs, in bytes: of the stable version, and of the candidate.
     pub memory_bytes: [u64; 2],
-    /// Some differences, the last ones last.
+    /// The latest differences, oldest first.
     pub examples: Vec<Example>,
 }
 

@@ -1,4 +1,4 @@
-//! What the runs of a canary came to, on each side.
+//! Counts the runs of a canary's two sides: the stable version and the candidate.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,16 +29,16 @@ pub struct Sides {
     pub candidate: Tally,
 }
 
-/// Up to which fine buckets runs are usual: their duration, and their memory.
+/// The baseline: the highest fine buckets of duration and of memory that still count as usual.
 pub(super) type Usual = [usize; 2];
 
-/// The name under which stores count a side; `number` names the count.
+/// The name under which stores count a side; `number` identifies the counting period.
 pub(super) fn name(number: u64, by_candidate: bool) -> String {
     format!("{}{number}", if by_candidate { 'c' } else { 's' })
 }
 
 impl Sides {
-    /// The counts with this number among those of some minutes.
+    /// Sums the minutes of this kind that belong to the counting period `number`.
     pub(super) fn of<'a>(kind: &str, number: u64, minutes: impl Iterator<Item = &'a KindMinute>) -> Self {
         let (stable, candidate) = (name(number, false), name(number, true));
         let mut sides = Self::default();
@@ -99,8 +99,8 @@ impl Tally {
         [beyond(&self.duration, usual[0]), beyond(&self.memory, usual[1])]
     }
 
-    /// What is usual for these runs: at most twice what 95 % of them need. A version that runs seldom is slower by
-    /// itself, because nothing of it is in the machine's caches.
+    /// The baseline from these runs: up to twice their 95th percentile. The margin is needed because a version that seldom runs
+    /// is slower anyway, with cold caches.
     pub(super) fn usual(&self) -> Usual {
         const TWICE: usize = 2;
         let place = |counts: &Vec<u64>| {

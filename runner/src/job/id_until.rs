@@ -1,13 +1,13 @@
-//! How long a job's id keeps others from having it.
+//! How long a job's id stays taken, so that no other job can use it.
 
 use super::{Job, NewJob};
 
-/// Metadata that says how long the job's id is taken: `started`, `ended`, or a number of milliseconds.
+/// Metadata key for how long the job's id is taken: `started`, `ended`, or a number of milliseconds.
 const META_ID_UNTIL: &str = "hourhand.id_until";
-/// Metadata that says how long the job may be put off by others with its id, in milliseconds.
+/// Metadata key for the longest debounce, in milliseconds: how long enqueues with the same id may postpone the job.
 const META_AT_LATEST: &str = "hourhand.at_latest";
 
-/// How long other jobs may not have a job's id.
+/// How long a job's id stays taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdUntil {
     /// Until it starts for the first time.
@@ -42,13 +42,13 @@ fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
     meta.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
 }
 
-/// What the metadata of a job says of its id.
+/// The `id_until` in a job's metadata, if there is a valid one.
 pub(crate) fn id_until(meta: &[(String, String)]) -> Option<IdUntil> {
     value(meta, META_ID_UNTIL).and_then(IdUntil::read)
 }
 
 impl NewJob {
-    /// The same job, whose id others may have after this time.
+    /// The same job, with its id taken only for as long as `until` specifies.
     pub fn id_until(mut self, until: IdUntil) -> Self {
         let text = match until {
             IdUntil::Started => "started".to_owned(),
@@ -60,20 +60,20 @@ impl NewJob {
         self
     }
 
-    /// The same job. If it replaces or reschedules one that waits, that starts so many milliseconds after its first
-    /// enqueue at the latest.
+    /// The same job, with a limit on debouncing. If it replaces or reschedules a waiting job, that job is due at most `ms`
+    /// milliseconds after its first enqueue.
     pub fn at_latest(mut self, ms: u64) -> Self {
         self.meta.retain(|(key, _)| key != META_AT_LATEST);
         self.meta.push((META_AT_LATEST.to_owned(), ms.to_string()));
         self
     }
 
-    /// How long others may put it off, in milliseconds.
+    /// The limit that `at_latest` set, in milliseconds.
     pub(crate) fn put_off_ms(&self) -> Option<u64> {
         value(&self.meta, META_AT_LATEST)?.parse().ok()
     }
 
-    /// Checks what it says of its id.
+    /// Validates the `id_until` and `at_latest` metadata.
     pub(super) fn check_id_until(&self) -> Result<(), String> {
         let wrong = |name| value(&self.meta, name).unwrap_or_default();
         if value(&self.meta, META_ID_UNTIL).is_some() && id_until(&self.meta).is_none() {
@@ -90,7 +90,7 @@ impl NewJob {
 }
 
 impl Job {
-    /// How long its id stays taken if it ends now, in milliseconds; `None` if the job says nothing of it.
+    /// How long its id stays taken if it ends now, in milliseconds; `None` if the job has no `id_until`.
     pub(crate) fn id_stays_ms(&self, now_ms: u64) -> Option<u64> {
         Some(id_until(&self.meta)?.stays_ms(self.enqueued_ms, now_ms))
     }

@@ -1,4 +1,4 @@
-//! Keys: what jobs have in common that must run in order, or share a limit.
+//! Job keys, which group jobs that must run in order or share a limit.
 
 use super::{Job, NewJob};
 use crate::names::{JobId, NAME_BYTES_MAX};
@@ -28,7 +28,7 @@ pub enum Key<'a> {
     Ordering(&'a str),
     /// Jobs with this key share the limits that the kind's manifest sets for each key.
     Limit(&'a str),
-    /// The job starts once all jobs of this batch have ended. Its payload is their numbers.
+    /// The job starts once all jobs of this batch have ended. Its payload has the batch's job counts.
     AfterBatch(&'a str),
 }
 
@@ -133,8 +133,8 @@ fn check(key: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The id of the job that the command line enqueues after a batch has the name of that. Quotes and backslashes would look
-/// different in the numbers.
+/// Validates a batch name. The name becomes part of the id of the job that the command line enqueues after the batch. Quotes
+/// and backslashes are rejected because they would need escaping in the batch's counts.
 fn check_batch(name: &str) -> Result<(), String> {
     if name.len() > BATCH_BYTES_MAX || name.contains(['"', '\\']) || JobId::new(name).is_err() {
         return Err(format!(

@@ -1,4 +1,4 @@
-//! Looks at the signs of life again and again: have all loops gone on, and which stands still? Pure.
+//! Compares successive checks of the loops, to find out whether all have made progress and which are stalled. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 use super::Sign;
 use crate::clock::Monotonic;
 
-/// A loop that stands still for so long is logged: longer than any call of the store may take.
+/// A loop without progress for this long is logged. It is longer than any store call may take.
 const STILL_MAX: Duration = Duration::from_secs(15);
 /// The same for one that is blocked on the machine.
 const BLOCKED_MAX: Duration = Duration::from_secs(60);
-/// It is logged again after so long.
+/// Minimum time between log lines for one loop.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// What was seen of each loop.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// Steps at the last sign of life of the whole; `None` for a loop that was idle.
+    /// Each loop's step count when `all_went_on` last returned true. `None` for a loop that was idle or blocked.
     signed: BTreeMap<&'static str, Option<u64>>,
     still: BTreeMap<&'static str, Still>,
 }
@@ -28,7 +28,7 @@ struct Still {
     logged: Option<Monotonic>,
 }
 
-/// A loop that stands still, to be logged.
+/// A stalled loop to log.
 #[derive(Debug, PartialEq, Eq)]
 struct Stuck {
     name: &'static str,
@@ -38,8 +38,8 @@ struct Stuck {
 }
 
 impl Watch {
-    /// Whether every loop has gone on since the last time that this was so, or may stand still. A watched
-    /// whole that gives no sign is restarted.
+    /// Whether every loop is idle or blocked, or has made progress since this last returned true. The watchdog is pinged only
+    /// then, and restarts a runner that stops pinging.
     pub(crate) fn all_went_on(&mut self, signs: &[(&'static str, Sign)]) -> bool {
         let steps = |sign: &Sign| match sign {
             Sign::Steps(steps) => Some(*steps),
@@ -49,7 +49,7 @@ impl Watch {
             steps(sign).is_some_and(|now| self.signed.get(name).copied().flatten() == Some(now))
         });
         if stuck {
-            // One that rests has all of its next time.
+            // A loop that is idle or blocked now starts afresh: its old step count no longer applies.
             for (name, sign) in signs.iter().filter(|(_, sign)| steps(sign).is_none()) {
                 self.signed.insert(name, steps(sign));
             }
@@ -59,7 +59,7 @@ impl Watch {
         !stuck
     }
 
-    /// Logs the loops that stand still.
+    /// Logs the stalled loops.
     pub(crate) fn log_stalled(&mut self, signs: &[(&'static str, Sign)], now: Monotonic) {
         for Stuck { name, since, blocked } in self.stuck(signs, now) {
             let seconds = since.as_secs();
@@ -75,7 +75,7 @@ impl Watch {
         }
     }
 
-    /// Which loops stand still and are to be logged now.
+    /// The stalled loops that are due to be logged now.
     fn stuck(&mut self, signs: &[(&'static str, Sign)], now: Monotonic) -> Vec<Stuck> {
         self.still.retain(|name, _| signs.iter().any(|(it, _)| it == name));
         let mut stuck = Vec::new();

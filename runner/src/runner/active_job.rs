@@ -1,4 +1,4 @@
-//! A job from its claim until the store has its outcome, and what it may ask of this runner while it runs.
+//! A job from its claim until it is settled, and the host services (state reads, progress) that its handler uses.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::sandbox::{HostServices, JobLog, StopSignal};
 
 pub(super) struct ActiveJob {
     claimed: ClaimedJob,
-    /// Its record now: a store that has lost it may have given it another.
+    /// The current record number. It can change when the job is restored in a store that lost data.
     record: AtomicU64,
-    /// What its outcome keeps in memory, in bytes, once it has one.
+    /// Memory that the outcome uses, in bytes, once there is an outcome.
     outcome_bytes: AtomicUsize,
-    /// The clock by which its due time is read.
+    /// The store's clock as of the claim, for converting the due time.
     pub(super) clock: StoreClock,
     pub(super) stop: StopSignal,
     pub(super) log: Arc<JobLog>,
@@ -37,7 +37,7 @@ pub(super) struct ActiveJob {
 #[derive(Clone)]
 pub(super) struct StateReader {
     pub(super) store: Arc<dyn Store>,
-    /// Where the store's calls go on while all guest threads compute.
+    /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(super) io: tokio::runtime::Handle,
 }
 
@@ -62,22 +62,22 @@ impl ActiveJob {
         self.claimed.lease.token
     }
 
-    /// Its lease, with the record that it has now.
+    /// The lease, with the current record number.
     pub(super) fn current_lease(&self) -> Lease {
         Lease { record: self.record.load(Ordering::SeqCst), ..self.claimed.lease.clone() }
     }
 
-    /// The job as it was claimed, with the record that it has now.
+    /// The job as it was claimed, with the current record number.
     pub(super) fn current(&self) -> ClaimedJob {
         ClaimedJob { lease: self.current_lease(), ..self.claimed.clone() }
     }
 
-    /// Gives it another record. True when it had a different one.
+    /// Sets the record number. True if it changed.
     pub(super) fn renumber(&self, record: u64) -> bool {
         self.record.swap(record, Ordering::SeqCst) != record
     }
 
-    /// What it keeps in memory while its outcome waits for the store, in bytes.
+    /// Memory that the payload and the outcome use until the job is settled, in bytes.
     pub(super) fn ending_bytes(&self) -> usize {
         self.claimed.job.payload.len() + self.outcome_bytes.load(Ordering::SeqCst)
     }
@@ -141,7 +141,7 @@ impl HostServices for ActiveJob {
     }
 }
 
-/// A call of the store that ends with the run that made it.
+/// A spawned store call that is aborted when the run that made it is dropped.
 struct AbortOnDrop<T>(JoinHandle<T>);
 
 impl<T> AbortOnDrop<T> {

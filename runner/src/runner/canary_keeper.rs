@@ -1,7 +1,7 @@
-//! Follows the canaries of the store, begins those whose ramp is in a manifest, and judges them.
+//! Tracks the store's canaries, starts the ramps that manifests declare, and judges running canaries.
 //!
-//! Every runner follows them. One that has a candidate judges for all ([`Reporter`](crate::status::Reporter)). The store
-//! takes each change once, so two judges do no harm.
+//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`Reporter`](crate::status::Reporter)).
+//! Changes are compare-and-swap, so two judges do no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::status::Reporter;
 const JUDGE_EVERY: Duration = Duration::from_secs(2);
 /// How long the first job waits for the modules, if there are canaries.
 const MODULES_WITHIN: Duration = Duration::from_secs(10);
-/// How often a change is tried when others change the record too.
+/// Most tries of a change that conflicts with other writers of the record.
 const TRIES: usize = 5;
 
 pub(super) struct CanaryKeeper {
@@ -34,7 +34,7 @@ pub(super) struct CanaryKeeper {
     /// The version of the record, as heartbeats report it.
     versions: watch::Receiver<u64>,
     generations: watch::Receiver<u64>,
-    /// Kinds with a canary whose candidate is not here, as people were told.
+    /// Kinds already logged as having a canary whose versions this runner lacks.
     without: BTreeSet<Name>,
 }
 
@@ -60,14 +60,14 @@ impl CanaryKeeper {
         }
     }
 
-    /// Until the runner is over. Without a canary, it makes no call.
+    /// Runs until shutdown is complete. Makes no store call while there is no canary.
     pub(super) async fn run(mut self) {
         // Modules and canaries may have been there before this loop.
         self.generations.mark_changed();
         while !self.shutdown.is_over() {
             let idle = self.monitored.idle();
             let judges = self.reporter.is_judge() && self.served.canaries.get().canaries.any_running();
-            // A ramp begins by the store's clock.
+            // Starting a ramp needs the store's clock, so keep polling until there is a reading.
             let goes_on = judges || self.is_behind() || self.link.now_ms().is_none();
             // The senders live as long as the runner.
             tokio::select! {
@@ -108,7 +108,7 @@ impl CanaryKeeper {
         Ok(())
     }
 
-    /// Starts the ramps that manifests have, for candidates that are new.
+    /// Starts the manifest's ramp for each candidate that has not been tried yet.
     async fn begin_ramps(&self) -> Result<(), StoreError> {
         let snapshot = self.served.registry.snapshot();
         for (kind, versions) in versions_here(&snapshot) {
@@ -147,7 +147,7 @@ impl CanaryKeeper {
         .await
     }
 
-    /// Adds what shadows have come to here.
+    /// Adds this runner's new shadow results to the record.
     async fn note_shadows(&self) -> Result<(), StoreError> {
         let new = self.shadows.take();
         if new.is_empty() {
@@ -172,8 +172,8 @@ impl CanaryKeeper {
         noted
     }
 
-    /// Changes the record. `change` gets the store's clock and the version that the record gets, and returns the kinds
-    /// that it has changed. It runs again if somebody else was faster.
+    /// Changes the record by compare-and-swap. `change` gets the store's time and the record's next version, and returns the
+    /// kinds that it changed. It runs again after a conflict with another writer.
     async fn change(
         &self,
         mut change: impl FnMut(&mut Canaries, u64, u64) -> Vec<Name>,
@@ -247,15 +247,15 @@ pub(super) async fn read(link: &StoreLink, served: &Served) -> Result<(), StoreE
     Ok(())
 }
 
-/// Reads them before the first job: a candidate that was promoted must not give way to the version before. For the same
-/// reason, the first job waits a moment for the modules.
+/// Reads the canaries before the first job, so that no job falls back from a promoted candidate to the old version. For the
+/// same reason, waits briefly for the modules to load.
 pub(super) async fn read_first(link: &StoreLink, served: &Served) {
     if let Err(error) = read(link, served).await {
         link.health.failed("canaries", &error);
         return;
     }
     if served.canaries.get().canaries.kinds.values().any(|canary| canary.percent() > 0) {
-        // Without them, the stable versions run the first jobs.
+        // After a timeout, the stable versions run the first jobs.
         let _ = tokio::time::timeout(MODULES_WITHIN, served.registry.settled()).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Claims due jobs: sleeps until the next due time that is known, is woken by an earlier one, and claims no
-//! more than there is room for.
+//! Claims due jobs. Sleeps until the next known due time, wakes if an earlier one is signalled, and claims only as many jobs as
+//! there is room for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +21,13 @@ use crate::telemetry::Throttled;
 
 /// How long a runner that was full waits for more than one free slot.
 const GATHER: Duration = Duration::from_millis(1);
-/// Bounds of the look ahead, in milliseconds.
+/// Minimum and maximum of the prefetch look-ahead, in milliseconds.
 const LOOK_AHEAD_MS: (u64, u64) = (2, 100);
-/// While jobs are due that cannot start, the claimer looks again at least so often.
+/// Longest wait between checks while due jobs cannot start.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The store's list of lanes is read again after so long: heartbeats only report its length.
+/// How often the store's list of lanes is reread: heartbeats report only its length.
 const LIST_EVERY: Duration = Duration::from_secs(60);
-/// Reading it takes at most this part of the time; the regular reading, a hundredth of that.
+/// Requested reads of the list take at most 1/`LIST_PART` of the time, and periodic reads a hundredth of that.
 const LIST_PART: u32 = 10;
 
 pub(super) struct Claimer {
@@ -43,8 +43,8 @@ pub(super) struct Claimer {
     /// Moving average, in microseconds.
     round_trip_us: f64,
     delay: RetryDelay,
-    /// The last claim got all the due jobs that it asked for: more may be due. Until that is over, none is prefetched,
-    /// because a job that starts on time would delay one that is late.
+    /// The last claim got all the due jobs that it asked for, so there may be a backlog. Nothing is prefetched during a
+    /// backlog, because a job that starts on time would delay one that is late.
     is_behind: bool,
     /// The last reading of the store's list of lanes.
     listed: Option<Listed>,
@@ -56,19 +56,19 @@ pub(super) struct Claimer {
 struct Listed {
     at: Monotonic,
     took: Duration,
-    /// The handlers that there were.
+    /// The generation of the handler registry at that time.
     generation: u64,
 }
 
-/// What to wait for before the next look.
+/// What the claimer waits for before its next claim.
 enum Next {
-    /// More may be there, and room for it.
+    /// Nothing: there may be more jobs, and room for them.
     Now,
-    /// The next job falls due then, if any does; a signal ends the wait.
+    /// The next due time, if there is one. A signal ends the wait early.
     Later(Option<Monotonic>),
-    /// Jobs are due of which no more may start now: the end of a job ends the wait too.
+    /// Like `Later`, but due jobs are held back by a limit, so the end of a job also ends the wait.
     Slot(Option<Monotonic>),
-    /// The store needs a pause that no signal shortens.
+    /// A backoff after a failure. Signals don't shorten it.
     Pause(Duration),
 }
 
@@ -140,11 +140,10 @@ impl Claimer {
         }
     }
 
-    /// One claim from lanes in which jobs are due, as far as there is room, or from those that were not
-    /// looked at yet.
+    /// Makes one claim, if there is room, from lanes that have due jobs or are unchecked.
     async fn look(&mut self) -> Next {
         if self.session.contact.is_lost() {
-            // What is claimed now would be released unstarted.
+            // Jobs claimed now would be released without starting.
             self.note_obstacle();
             self.heartbeat.request();
             return Next::Pause(self.delay.after_failure());
@@ -189,7 +188,7 @@ impl Claimer {
             lanes: window,
         };
         let asked = monotonic();
-        // Payloads take their time over a slow link.
+        // Payloads can take long over a slow link.
         let blocked = self.monitored.blocked_on_os();
         let claimed = self.link.store.claim(&request).await;
         drop(blocked);
@@ -215,7 +214,7 @@ impl Claimer {
         if !unkeyed.is_empty()
             && let Err(error) = self.link.store.give_keys(&unkeyed).await
         {
-            // Their leases are found with those of lost claims, and released.
+            // The rescuer finds their leases, as it does after a lost claim reply, and releases them.
             tracing::debug!(jobs = unkeyed.len(), %error, "jobs did not get their keys: they are claimed again");
         }
         let clock = self.link.read_clock(claimed.answered_us, asked);
@@ -224,7 +223,7 @@ impl Claimer {
         Next::Now
     }
 
-    /// The lanes to claim from now, or what to wait for where none is to be looked at.
+    /// The lanes to claim from now. If there are none, `Err` has what to wait for.
     fn window(&mut self, room: Room, horizon_ms: u64, look_ahead_ms: u64) -> Result<Vec<LaneClaim>, Next> {
         let next_due = Arc::clone(&self.next_due);
         next_due.lanes().ripen(horizon_ms, room.suspect);
@@ -240,7 +239,7 @@ impl Claimer {
             self.stalled.check(is_due.then_some(cause));
             return Err(Next::Slot(None));
         }
-        // A claim brings so many at most: a bound beyond that need not be passed on.
+        // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
         let all = room.due.min(BATCH_MAX) + room.ahead.min(BATCH_MAX);
         let most = |kind: &Name| {
             let most = [self.executor.most_now(kind), self.heartbeat.share.room(kind)];
@@ -251,7 +250,7 @@ impl Claimer {
             return Ok(lanes);
         }
         let suspects = next_due.lanes().has_suspects();
-        // With a limited share, others take what is due.
+        // With a limited share, due jobs are left to other runners on purpose.
         let late = late && !self.heartbeat.share.is_limited();
         self.stalled.check(if late { Some(Cause::Limits) } else { suspects.then_some(Cause::Suspects) });
         let next = next_due.lanes().next_ms().zip(self.link.clock());
@@ -259,7 +258,7 @@ impl Claimer {
         Err(if held_back || suspects { Next::Slot(at) } else { Next::Later(at) })
     }
 
-    /// Takes in the answer to a claim: starts the jobs that are due, keeps the others until they are.
+    /// Handles the reply to a claim: starts the due jobs and prefetches the others.
     fn take(&mut self, request: &ClaimRequest, claimed: Claimed, clock: StoreClock, horizon_ms: u64) {
         self.log_damage(claimed.damaged);
         if !claimed.jobs.is_empty() {
@@ -291,23 +290,22 @@ impl Claimer {
         if self.shutdown.is_begun() {
             self.executor.release_prefetched(|_| true);
         }
-        // Only now: a lease that is neither claimed nor in flight is taken for one whose claim reply was
-        // lost.
+        // End the claim last: a lease that is neither being claimed nor in flight is treated as one whose claim reply was lost.
         self.session.end_claim();
         self.link.health.succeeded("lanes");
         self.link.health.succeeded("claim");
         self.delay.reset();
     }
 
-    /// Reads the store's list of lanes when handlers have changed, a signal or a heartbeat was about others,
-    /// or it is time.
+    /// Rereads the store's list of lanes if handlers have changed, a signal or heartbeat suggests unknown lanes, or the
+    /// periodic read is due.
     async fn list_lanes(&mut self) -> Result<(), StoreError> {
         let generation = self.next_due.served.registry.snapshot().generation;
         if let Some(Listed { at, took, generation: known }) = self.listed
             && known == generation
         {
             let pause = match self.next_due.wanted() {
-                // After a loss no signal tells of what came meanwhile.
+                // Signals may have been lost, so only the list shows new lanes: reread it soon.
                 (_, true) => took,
                 (true, false) => took * LIST_PART,
                 (false, false) => LIST_EVERY.max(took * LIST_PART * 100),
@@ -323,13 +321,13 @@ impl Claimer {
         Ok(())
     }
 
-    /// Nothing is claimed before a heartbeat has shown that the store knows this session and what it has.
+    /// Sends a heartbeat. Nothing is claimed until one has shown that the store knows this session and its jobs.
     async fn beat_first(&mut self) -> Next {
         self.monitored.step();
         match self.heartbeat.send(Some(&self.monitored)).await {
             Ok(_) if self.relies_on().is_some() => Next::Now,
             Ok(_) => {
-                // The rescuer first finds out which jobs others have.
+                // The rescuer must first find out which jobs other runners have taken over.
                 self.heartbeat.request();
                 Next::Pause(self.delay.after_failure())
             }
@@ -337,13 +335,13 @@ impl Claimer {
         }
     }
 
-    /// The beat on which a claim may rely. `None` while the jobs in flight may not all be this runner's own.
+    /// The heartbeat counter that a claim may rely on. `None` while this runner may not own all its jobs in flight.
     fn relies_on(&self) -> Option<u64> {
         self.heartbeat.rollback.claims_rely_on().filter(|_| !self.session.contact.is_doubtful())
     }
 
-    /// Four times the measured round trip, within bounds. A runner with a limited share looks as far as it may: otherwise
-    /// those without a limit are always faster, and it never gets its share.
+    /// Four times the measured round trip, within bounds. A runner with a limited share uses the maximum: otherwise unlimited
+    /// runners always claim first, and it never gets its share.
     fn look_ahead_ms(&self) -> u64 {
         if self.heartbeat.share.is_limited() {
             return LOOK_AHEAD_MS.1;
@@ -365,14 +363,14 @@ impl Claimer {
         }
     }
 
-    /// A lane without jobs, as it has this session's random name. Claims from it show that claims work while no job is
-    /// due: they go the whole way of any other, and take nothing.
+    /// An empty lane, named after this session's random id. Claiming from it is a health probe while no job is due: the claim
+    /// takes the normal path and returns nothing.
     fn no_lane(&self) -> LaneClaim {
         let name = Name::new(&self.session.id.0).expect("hex digits are a name");
         LaneClaim::new(Lane { queue: name.clone(), kind: name }, 1)
     }
 
-    /// Claims wait for another call, which fails.
+    /// Marks claims as failing while they are held up by another store call that fails.
     fn note_obstacle(&self) {
         if let Some(error) = self.link.health.error() {
             self.health.failed(&error);
@@ -384,7 +382,7 @@ impl Claimer {
         self.health.failed(error);
         let undone = matches!(error, StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_));
         if verb == "claim" && !undone {
-            // Before the claim has ended, or a stop might see neither.
+            // Record the loss before ending the claim, or a shutdown might see neither a pending nor a lost claim.
             self.session.lose_claim();
         }
         self.session.end_claim();

@@ -1,7 +1,6 @@
 //! Writes outcomes to the store: in batches, kept while the store is unavailable, never dropped.
 //!
-//! The log of an attempt is written just before its outcome, while the lease is still valid, and is tried
-//! again with it.
+//! The log of an attempt is written just before its outcome, while the lease is still valid, and is retried with it.
 
 use std::sync::Arc;
 
@@ -18,13 +17,13 @@ use crate::queue::batch::calls;
 use crate::queue::{Settled, Settlement, StoreError};
 use crate::telemetry::Throttled;
 
-/// After so many refused outcomes of one lane the lane is at fault.
+/// A lane is barred once the store has refused this many of its outcomes.
 const REFUSED_MAX: usize = 10;
 
-/// What the completer is to write.
+/// The completer's end of the channel of outcomes.
 pub(super) type OutcomeReceiver = mpsc::UnboundedReceiver<PendingOutcome>;
 
-/// The way to the completer.
+/// The sending end of the channel of outcomes.
 pub(super) struct Outcomes(Mutex<Option<mpsc::UnboundedSender<PendingOutcome>>>);
 
 impl Outcomes {
@@ -33,7 +32,7 @@ impl Outcomes {
         (Self(Mutex::new(Some(outcomes))), to_write)
     }
 
-    /// `job` is given if it ran.
+    /// Queues an outcome for the completer. `job` is `Some` if the job ran.
     pub(super) fn send(&self, settlement: Settlement, job: Option<Arc<ActiveJob>>) {
         let outcomes = self.0.lock();
         let sent = outcomes.as_ref().is_some_and(|it| it.send(PendingOutcome { settlement, job }).is_ok());
@@ -56,7 +55,7 @@ pub(super) struct Completer {
     executor: Arc<Executor>,
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
-    /// Runs whose effects did not fit what others had changed meanwhile.
+    /// Number of runs whose state changes conflicted with concurrent ones.
     conflicts: u64,
     conflicts_logged: Throttled,
     refusals_logged: Throttled,
@@ -86,8 +85,8 @@ impl Completer {
         }
     }
 
-    /// Writes outcomes until no more come and all are written. One batch is on its way at a time; what comes
-    /// meanwhile makes the next one.
+    /// Writes outcomes until the channel is closed and all are written. One batch is written at a time. Outcomes that arrive
+    /// meanwhile form the next batch.
     pub(super) async fn run(mut self, mut outcomes: OutcomeReceiver) {
         let mut pending = PendingOutcomes::default();
         loop {
@@ -106,7 +105,7 @@ impl Completer {
             for settlement in refused {
                 let lane = settlement.lane.clone();
                 pending.refuse(settlement, monotonic());
-                // A single one may be at fault itself. So many would fill the runner and stop all other jobs.
+                // One refusal may be that job's own fault. Many refused outcomes would fill the runner and block all other jobs.
                 if pending.refused_of(&lane) >= REFUSED_MAX
                     && self.next_due.lanes().bar(&lane.clone().served())
                 {
@@ -151,8 +150,8 @@ impl Completer {
         }
     }
 
-    /// Tries until the store has answered for every outcome, and writes the logs of their runs before.
-    /// Returns those that it refused, each for itself.
+    /// Writes the logs and journals of `jobs`, then the outcomes, and retries until the store has answered for each outcome.
+    /// Returns the outcomes that the store refused even when sent alone.
     async fn write(
         &mut self,
         mut settlements: Vec<Settlement>,
@@ -178,7 +177,7 @@ impl Completer {
                         self.executor.in_flight.settled(rejected.iter().map(|s| s.lease.token));
                         return Vec::new();
                     }
-                    // Their leases are there again: once more.
+                    // The leases may have been restored: settle again.
                     settlements = rejected;
                     jobs.retain(|job| settlements.iter().any(|s| s.lease.token == job.token()));
                     logs_written = false;
@@ -188,15 +187,14 @@ impl Completer {
                         self.fail_without_effects(&mut settlements[0], &message);
                         continue;
                     }
-                    // Trying again does not help. The job is in flight nowhere from now on, and its lease is
-                    // released.
+                    // A retry would not help. Drop the job from those in flight: the rescuer then releases its lease.
                     tracing::error!(%message, "the store does not accept an outcome");
                     self.executor.session.lose_claim();
                     self.executor.in_flight.settled(settlements.iter().map(|s| s.lease.token));
                     return Vec::new();
                 }
                 Err(error @ StoreError::Refused(_)) if settlements.len() == 1 => {
-                    // Only an operator can repair that. Others don't wait for it.
+                    // Only an operator can repair this. Other outcomes must not wait for it.
                     self.link.health.failed("settle_alone", &error);
                     return settlements;
                 }
@@ -216,7 +214,7 @@ impl Completer {
         }
     }
 
-    /// One call, while no jobs are restored. What it settled is not in flight any more before that may begin.
+    /// Makes one `settle` call while blocking the restoring of jobs. Settled jobs leave the in-flight set before a restore can begin.
     async fn settle(&self, settlements: &mut [Settlement]) -> Result<Vec<Settled>, StoreError> {
         let idle = self.monitored.idle();
         let _none_restored = self.heartbeat.rollback.hold_off().await;
@@ -237,18 +235,18 @@ impl Completer {
         Ok(answers)
     }
 
-    /// Writes the last state of each log and progress. False when the store did not take them: outcomes don't
-    /// wait for that, but they are tried again together.
+    /// Writes the final log and progress of each job. False if the write failed. Outcomes don't wait for it, but a retry of the
+    /// outcomes retries the logs too.
     async fn write_logs(&self, jobs: &[Arc<ActiveJob>]) -> bool {
         let restored = self.heartbeat.rollback.times_restored();
         match self.write_logs_once(jobs).await {
-            // Rejected for want of a lease, which may be there again.
+            // Rejected because of a missing lease, which may have been restored since.
             Ok(true) if self.was_restored_since(restored).await => self.write_logs_once(jobs).await.is_ok(),
             written => written.is_ok(),
         }
     }
 
-    /// Writes the journals of runs. What the store refuses is dropped: no job depends on it.
+    /// Writes the journals of runs. A journal that the store refuses is dropped: no job depends on it.
     async fn write_journals(&mut self, jobs: &[Arc<ActiveJob>]) {
         let journals = jobs.iter().filter_map(|job| job.journal());
         for some in calls(journals, |write| write.journal.len()) {
@@ -269,7 +267,7 @@ impl Completer {
         }
     }
 
-    /// Whether the store rejected one of them.
+    /// Writes the logs without a retry. True if the store rejected one for a stale lease.
     async fn write_logs_once(&self, jobs: &[Arc<ActiveJob>]) -> Result<bool, StoreError> {
         let logs = jobs.iter().filter(|job| job.log_version() > 0).map(|job| job.log_write());
         let mut rejected = false;
@@ -285,8 +283,8 @@ impl Completer {
         Ok(rejected)
     }
 
-    /// Whether the jobs in flight were restored since that was so `restored` times, because the store has
-    /// lost data. Asks with a heartbeat, until there is an answer.
+    /// Whether the jobs in flight were restored after a data loss since `times_restored` returned `restored`. Sends a heartbeat
+    /// to find out, and retries it until the store answers.
     async fn was_restored_since(&self, restored: u64) -> bool {
         let mut delay = RetryDelay::default();
         while self.heartbeat.rollback.times_restored() == restored {
@@ -302,8 +300,7 @@ impl Completer {
         self.heartbeat.rollback.times_restored() != restored
     }
 
-    /// The store cannot write what the job enqueued or changed, and could not the next time either: the job
-    /// has failed.
+    /// Turns the outcome into a dead letter: the store can never accept the jobs and state that the handler wrote.
     fn fail_without_effects(&self, settlement: &mut Settlement, why: &str) {
         let kind = settlement.lane.served_kind();
         tracing::warn!(%kind, record = settlement.lease.record, why, "the store does not accept the jobs and state that a job wrote");
@@ -316,8 +313,8 @@ impl Completer {
         settlement.effects = None;
     }
 
-    /// Logs runs that are done again, because others changed meanwhile the state that they had read, or
-    /// filled the bucket. That is normal unless it does not end, so not each one is logged.
+    /// Logs runs that are repeated because of a conflict: another writer changed state that they had read, or filled the
+    /// bucket. Occasional conflicts are normal, so the warning is rate-limited.
     fn log_conflicts(&mut self, settlements: &[Settlement], answers: &[Settled]) {
         let answered = settlements.iter().zip(answers);
         for (settlement, _) in answered.filter(|(_, answer)| **answer == Settled::Conflict) {
@@ -336,7 +333,7 @@ impl Completer {
     }
 }
 
-/// Those whose lease is no longer held.
+/// The settlements whose lease is no longer held.
 fn rejected(settlements: Vec<Settlement>, answers: &[Settled]) -> Vec<Settlement> {
     let answered = settlements.into_iter().zip(answers);
     answered.filter(|(_, answer)| **answer == Settled::Stale).map(|(settlement, _)| settlement).collect()

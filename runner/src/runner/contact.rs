@@ -1,10 +1,9 @@
-//! Whether this runner may still act for its jobs.
+//! Tracks whether this runner may still act for its jobs.
 //!
-//! A runner that was out of contact with its store for its lease may have lost its jobs to others. What its
-//! jobs still did to the outside world would then be done twice. So until the store has answered again, no
-//! prefetched job starts, nothing is claimed, and no job makes calls.
+//! A runner that has not reached its store for a whole lease may have lost its jobs to other runners. Their side effects would
+//! then happen twice. So until the store answers again, no prefetched job starts, nothing is claimed, and no job makes calls.
 //!
-//! Time is read from the clock that counts sleep: after a suspend the monotonic clock shows no gap.
+//! Times come from the boot clock, which counts sleep: after a suspend the monotonic clock shows no gap.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -17,7 +16,7 @@ use crate::clock::{BootTime, boot_time};
 pub(super) struct Contact {
     lease: Duration,
     known: Mutex<BootTime>,
-    /// Others took this session for lost: which of the jobs in flight they have is not known yet.
+    /// Other runners declared this session lost, and it is not yet known which jobs in flight they reclaimed.
     doubtful: AtomicBool,
 }
 
@@ -32,34 +31,33 @@ impl Contact {
         self.lease
     }
 
-    /// Whether others may have this runner's jobs by now.
+    /// Whether other runners may have reclaimed this runner's jobs by now.
     pub(super) fn is_lost(&self) -> bool {
         self.is_expired() || self.is_doubtful()
     }
 
-    /// Whether the lease is over since the store last heard from this runner.
+    /// Whether a whole lease has passed since the last confirmed heartbeat.
     pub(super) fn is_expired(&self) -> bool {
         self.until() <= boot_time()
     }
 
-    /// When the lease is over, unless the store hears from this runner before.
+    /// When the lease expires, unless another heartbeat is confirmed first.
     pub(super) fn until(&self) -> BootTime {
         *self.known.lock() + self.lease
     }
 
-    /// Whether others took this session for lost. A machine that was paused from outside learns that from the
-    /// store alone.
+    /// Whether other runners declared this session lost. A machine that was paused from outside can learn this only from the store.
     pub(super) fn is_doubtful(&self) -> bool {
         self.doubtful.load(SeqCst)
     }
 
-    /// Others took this session for lost, or what they have has been sorted out.
+    /// Set when other runners declared this session lost. Cleared once the jobs that they reclaimed are given up.
     pub(super) fn set_doubtful(&self, doubtful: bool) {
         self.doubtful.store(doubtful, SeqCst);
     }
 
-    /// A heartbeat that was `sent` then has been answered, and every job in flight is this runner's own.
-    /// Others count the lease from the moment at which the store had the heartbeat, which is later.
+    /// Records that the heartbeat sent at `sent` was answered, and that this runner owns every job in flight. Other runners
+    /// count the lease from the heartbeat's arrival at the store, which is later.
     pub(super) fn confirmed(&self, sent: BootTime) {
         *self.known.lock() = sent;
     }

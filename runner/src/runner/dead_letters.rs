@@ -39,7 +39,7 @@ struct Others {
     error: String,
 }
 
-/// The line for dead letters without one of their own.
+/// The summary line for the dead letters that got no line of their own.
 #[derive(Debug, PartialEq, Eq)]
 struct Rest {
     jobs: u64,
@@ -69,7 +69,7 @@ impl DeadLetterLog {
         }
     }
 
-    /// Logs what has waited for the end of the period. To be called every now and then.
+    /// Logs the summary line if the period has ended. Call it periodically.
     pub(super) fn log_pending(&self) {
         let now = monotonic();
         let mut state = self.0.lock();
@@ -80,7 +80,7 @@ impl DeadLetterLog {
         }
     }
 
-    /// Logs what is left at the end of the runner.
+    /// Logs the last summary line when the runner ends.
     pub(super) fn log_last(&self) {
         let rest = self.0.lock().take_rest();
         log_rest(rest);
@@ -126,7 +126,7 @@ pub(super) async fn log_lost(store: &dyn Store, leases: &[LeaseSeen], dead: u64,
             limit: left,
             ..ListQuery::default()
         };
-        // Without an answer, the number of dead letters is all that the log has.
+        // If the call fails, the log has only the number of dead letters.
         let newest = store.list(&query).await.map(|page| page.items).unwrap_or_default();
         for JobView { job, attempt, error, .. } in newest {
             if let Some(error) = error.filter(|error| error.reason == Reason::Lost) {
@@ -139,7 +139,7 @@ pub(super) async fn log_lost(store: &dyn Store, leases: &[LeaseSeen], dead: u64,
 
 fn log(kind: &Name, queue: &Name, id: &str, attempt: u32, reason: Reason, message: &str) {
     let error = one_line(reason, message);
-    // Texts of others are quoted, so that they are not taken for fields.
+    // The id and the error are untrusted text, and are quoted so that they can't pass for log fields.
     tracing::warn!(%kind, %queue, id, attempt, %reason, error, "a job became a dead letter");
 }
 
@@ -152,7 +152,7 @@ fn log_rest(rest: Option<Rest>) {
 /// A message of a handler as one short line without control characters.
 fn one_line(reason: Reason, message: &str) -> String {
     if reason == Reason::Decode {
-        // It quotes the payload, which no log has.
+        // The message quotes the payload, which must never be logged.
         return "the payload is not what the handler expects: `hourhand job show` has the details".to_owned();
     }
     let line = message.trim().replace(char::is_control, " ");

@@ -1,7 +1,7 @@
-//! The schedules in this runner's directory of handlers, which it brings to the store: those of `schedules.toml`, and
-//! those that modules have. A table of the file goes before a module's schedule of the same name.
+//! Syncs the schedules in this runner's handlers directory to the store: those in `schedules.toml`, and those in modules. An
+//! entry in the file overrides a module's schedule of the same name.
 //!
-//! A schedule stays while the files of a live runner name it. Where files differ, the newest one counts.
+//! A schedule stays while the files of a live runner declare it. If the runners' files differ, the newest one wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,29 +20,29 @@ use crate::names::Name;
 use crate::queue::{Counted, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError, StoredSchedule};
 use crate::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Upheld};
 
-/// How often the files are compared with the store: what counted in place of them may be gone.
+/// How often the files are compared with the store: a schedule that overrode them may be gone.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);
-/// A runner that has just started does not decide that nobody has a schedule: others may be starting too.
+/// How long a runner must be up before it treats a schedule as abandoned: other runners may still be starting.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
-/// A schedule goes when its runners have been away for so long, in milliseconds. One may have stopped for a moment.
+/// A schedule is removed once all its runners have been gone this long, in milliseconds. A runner may have stopped only briefly.
 const LEFT_MS: u64 = 60_000;
 
 pub(super) struct DeclaredSchedules {
     served: Arc<Served>,
-    /// This runner, without the time of a file.
+    /// This runner's entry, with `file_ms` left at 0.
     me: Upheld,
     file: watch::Receiver<Arc<FileSchedules>>,
     generations: watch::Receiver<u64>,
     started: Monotonic,
-    /// Whether all modules of the start are loaded.
+    /// Whether all modules found at startup have been loaded.
     is_loaded: bool,
     /// When to compare the files with the store again.
     due: Option<Monotonic>,
-    /// What the files say. `None` for a schedule with an error.
+    /// The schedules that the files declare. `None` for a schedule with an error.
     told: BTreeMap<Name, Option<Entry>>,
     /// Files that have an error: their schedules stay as they are.
     unreadable: BTreeSet<String>,
-    /// Those about which people were told that another one counts.
+    /// Schedules whose name conflict has already been logged.
     warned: BTreeSet<Name>,
 }
 
@@ -54,7 +54,7 @@ struct Entry {
     file_ms: u64,
 }
 
-/// What a comparison with the store has come to.
+/// The result of comparing the files with the store.
 #[derive(Default)]
 struct Compared {
     changes: Vec<ScheduleChange>,
@@ -87,7 +87,7 @@ impl DeclaredSchedules {
         }
     }
 
-    /// Resolves when the files may have other schedules: then [`read`](Self::read) them.
+    /// Resolves when the schedules in the files may have changed. Then call [`read`](Self::read).
     pub(super) async fn changed(&mut self) {
         if !self.is_loaded {
             return self.served.registry.settled().await;
@@ -99,7 +99,7 @@ impl DeclaredSchedules {
         }
     }
 
-    /// Reads what the files say now.
+    /// Reads the schedules that the files declare now.
     pub(super) async fn read(&mut self) {
         let snapshot = self.served.registry.snapshot();
         let of_modules: Vec<(Name, Schedule, PathBuf)> = snapshot
@@ -130,12 +130,12 @@ impl DeclaredSchedules {
         }
     }
 
-    /// Has the files compared with the store again: it may have lost schedules, or its clock was wrong.
+    /// Requests another comparison with the store, which may have lost schedules or had a wrong clock.
     pub(super) fn again(&mut self) {
         self.due = self.is_loaded.then(monotonic);
     }
 
-    /// Brings the schedules of the files to the store, if there is anything new.
+    /// Compares the files with the store, if a comparison is due, and writes the differences.
     pub(super) async fn bring(&mut self, store: &dyn Store, seen: SchedulesSeen) -> Result<(), StoreError> {
         let now = monotonic();
         let is_due = self.due.map_or(seen.wake_ms.is_some(), |due| due <= now);
@@ -157,7 +157,7 @@ impl DeclaredSchedules {
         let is_done =
             write(store, &compared.changes).await?.iter().all(|answer| *answer == ScheduleChanged::Done);
         log_changes(&compared);
-        // Others may change schedules at the same time, and a prefetched job may have to come back first.
+        // Retry at once unless all changes were made: another writer may have interfered, or a prefetched job must be released first.
         let is_watched = !known.is_empty() || !self.told.is_empty();
         self.due = if is_done { is_watched.then(|| now + COMPARE_EVERY) } else { Some(now) };
         Ok(())
@@ -193,7 +193,7 @@ impl DeclaredSchedules {
                     compared.changes.extend(with_upheld(&record, declared, upheld, stored));
                 }
                 (_, Some(Some(entry))) => self.compare_one(&mut compared, stored, &record, entry, live, seen),
-                // Only a runner whose files had it may say that it is gone.
+                // Only a runner whose files declared the schedule may remove it at once.
                 (Origin::Declared(declared), None) if self.had(declared) => {
                     let others = self.upheld(declared, live, None);
                     if others.is_empty() {
@@ -228,17 +228,17 @@ impl DeclaredSchedules {
         compared
     }
 
-    /// Whether the files of this runner had a schedule, now or before it started.
+    /// Whether a runner with this host and handlers directory declared the schedule, in this session or an earlier one.
     fn had(&self, declared: &Declared) -> bool {
         declared.upheld.iter().any(|by| by.home == self.me.home)
     }
 
-    /// Who has a schedule: other live runners, and this one if it has it, in a file of this time.
+    /// The runners that declare a schedule: the other live ones, and this one if `file_ms` (its file's modification time) is given.
     fn upheld(&self, declared: &Declared, live: &BTreeSet<String>, file_ms: Option<u64>) -> Vec<Upheld> {
         let mut upheld = declared.upheld.clone();
         upheld.retain(|by| by.session != self.me.session && live.contains(&by.session));
         upheld.extend(file_ms.map(|file_ms| Upheld { file_ms, ..self.me.clone() }));
-        // The same for everyone who asks.
+        // Sorted, so that every runner computes the same list.
         upheld.sort_unstable_by(|a, b| a.session.cmp(&b.session));
         upheld
     }
@@ -264,7 +264,7 @@ impl DeclaredSchedules {
         };
         let others = self.upheld(declared, live, None);
         let is_same = record.schedule == entry.schedule;
-        // One with the same directory only has not read it again yet.
+        // Ignore runners with the same host and directory: they just haven't reread the file yet.
         let elsewhere = others.iter().filter(|by| by.home != self.me.home);
         let newest = elsewhere.max_by_key(|by| by.rank()).filter(|_| !is_same).cloned();
         let mine = Upheld { file_ms: entry.file_ms, ..self.me.clone() };
@@ -307,7 +307,7 @@ impl DeclaredSchedules {
     }
 }
 
-/// The change that notes who has a schedule, if that is new.
+/// The change that records which runners declare a schedule. `None` if the record is up to date.
 fn with_upheld(
     record: &Record,
     declared: &Declared,
@@ -315,7 +315,7 @@ fn with_upheld(
     stored: &StoredSchedule,
 ) -> Option<ScheduleChange> {
     let mut new = Declared { upheld, left_ms: None, ..declared.clone() };
-    // The runner that is named may be gone.
+    // The runner named in the record may be gone.
     if let Some(last) = new.upheld.last().filter(|_| new.upheld.iter().all(|by| by.runner != new.runner)) {
         new.runner = last.runner.clone();
     }
@@ -329,7 +329,7 @@ fn of_module((name, schedule, path): (Name, Schedule, PathBuf)) -> (Name, Option
     (name, Some(Entry { schedule, file: name_of(&path), file_ms: since.as_millis() as u64 }))
 }
 
-/// The sessions that live.
+/// The ids of the sessions registered in the store.
 async fn live(store: &dyn Store) -> Result<BTreeSet<String>, StoreError> {
     Ok(store.sessions().await?.into_iter().map(|seen| seen.session.to_string()).collect())
 }

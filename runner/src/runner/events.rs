@@ -1,5 +1,4 @@
-//! What happens in a runner, for whoever watches it: `hourhand dev` shows jobs as they run, `bench` counts
-//! them.
+//! Callbacks for observers of a runner: `hourhand dev` shows jobs as they run, and `bench` counts them.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -12,6 +11,6 @@ pub trait RunnerEvents: Debug + Send + Sync {
     /// A job has a slot, and its run begins. Its log grows meanwhile.
     fn begun(&self, job: &ClaimedJob, log: &Arc<JobLog>);
 
-    /// The run is over, and this is to be written. It has the lease of the job that began.
+    /// The run has ended, and `settlement` will be written. Its lease matches that of the job passed to `begun`.
     fn ended(&self, settlement: &Settlement);
 }

@@ -1,7 +1,6 @@
-//! Starts claimed jobs: those that are due at once, prefetched ones at their moment, each on a slot and a
-//! guest thread.
+//! Starts claimed jobs, each on a slot and a guest thread: due jobs at once, prefetched jobs at their due time.
 //!
-//! Guests run on threads of their own, so that those that compute without end stop no loop of the runner.
+//! Guests have their own threads, so that a guest in an endless loop blocks no loop of the runner.
 
 use std::sync::Arc;
 
@@ -46,7 +45,7 @@ pub(super) struct Executor {
     pub(super) dead_letters: DeadLetterLog,
     pub(super) shadows: Arc<Shadows>,
     pub(super) pool: Arc<ExecutorPool<Slot>>,
-    /// Starts prefetched jobs; none before the start and after the end.
+    /// Starts prefetched jobs. `None` before `start` and after `close`.
     pub(super) timer: Mutex<Option<Timer>>,
 }
 
@@ -67,13 +66,13 @@ impl Executor {
         Ok(executor)
     }
 
-    /// No prefetched job starts any more, and no outcome is taken.
+    /// Stops the timer for prefetched jobs, and closes the channel of outcomes.
     pub(super) fn close(&self) {
         self.outcomes.close();
         self.timer.lock().take();
     }
 
-    /// A job that was claimed by this clock.
+    /// Wraps a claimed job. `clock` is the store's clock as of the claim.
     pub(super) fn activate(&self, claimed: ClaimedJob, clock: StoreClock) -> Arc<ActiveJob> {
         let handler = self.served.handler(&claimed.job.kind);
         let log_bytes = handler.map_or(Limits::default().log_bytes, |handler| handler.limits.log_bytes);
@@ -111,7 +110,8 @@ impl Executor {
         }
     }
 
-    /// Logs the dead letters among settled jobs, which are still in flight. Whoever gets the events shows them itself.
+    /// Logs the dead letters among settled jobs, which are still in flight. Does nothing if there is an event listener, which
+    /// shows them itself.
     pub(super) fn log_dead_letters(&self, settlements: &[Settlement], answers: &[Settled]) {
         if self.events.is_none() {
             self.dead_letters.settled(settlements, answers, &self.in_flight);
@@ -139,8 +139,8 @@ impl Executor {
         !taken.is_empty()
     }
 
-    /// How many more jobs of a kind may start now, if there is a bound: by its manifest, or by the memory and
-    /// files that are left.
+    /// How many more jobs of a kind may start now, by its manifest and by the memory and open files that are left. `None` if
+    /// there is no limit.
     pub(super) fn most_now(&self, kind: &Name) -> Option<u32> {
         let Some(handler) = self.served.handler(kind) else { return Some(0) };
         let by_manifest = handler.concurrency.map(|most| most.saturating_sub(self.in_flight.busy(kind)));

@@ -1,8 +1,8 @@
-//! Runs jobs that have a slot on the guests' threads.
+//! Runs jobs that have a slot on the guest threads.
 //!
-//! A task for each job would be made, queued and woken for a run that mostly takes microseconds. Instead a
-//! few *workers* take jobs from one queue and run them one after the other. A worker whose job has to wait
-//! (for a call, its turn, a timer) first has another worker go on with the queue.
+//! Most runs take microseconds, too little to spawn, queue and wake a task for each. Instead, a few *workers* take jobs from
+//! one queue and run them in sequence. If a job has to wait (for a call, its turn, a timer), its worker first hands the queue
+//! over to another worker.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -13,10 +13,10 @@ use std::task::Poll;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-/// A worker lets other tasks have its thread after so many jobs.
+/// A worker yields its thread to other tasks after this many jobs.
 const JOBS_IN_A_ROW: usize = 64;
 
-/// `J` is what a job is made of.
+/// A pool of workers. `J` is the type of a job.
 pub(super) struct ExecutorPool<J> {
     guests: Handle,
     /// Most workers that take from the queue at once: as many as there are threads.
@@ -26,18 +26,18 @@ pub(super) struct ExecutorPool<J> {
 
 struct Inner<J> {
     queue: VecDeque<J>,
-    /// Workers that take from the queue, and wait for no job.
+    /// Workers that are taking from the queue, not counting those whose job waits.
     working: usize,
 }
 
 impl<J: Send + 'static> ExecutorPool<J> {
-    /// Jobs will run on `guests`, which has so many threads.
+    /// Jobs will run on `guests`, a runtime with `threads` threads.
     pub(super) fn new(guests: Handle, threads: usize) -> Self {
         let inner = Mutex::new(Inner { queue: VecDeque::new(), working: 0 });
         Self { guests, most: threads.max(1), inner }
     }
 
-    /// Has `run` run the jobs, in this order.
+    /// Queues the jobs in this order. Workers call `run` for each.
     pub(super) fn push<F>(self: &Arc<Self>, jobs: impl IntoIterator<Item = J>, run: fn(J) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -79,7 +79,7 @@ impl<J: Send + 'static> ExecutorPool<J> {
     }
 }
 
-/// The right of one worker to take from the queue.
+/// A worker's permit to take jobs from the queue.
 struct Place<J: Send + 'static, F: Future<Output = ()> + Send + 'static> {
     pool: Arc<ExecutorPool<J>>,
     run: fn(J) -> F,
@@ -87,7 +87,7 @@ struct Place<J: Send + 'static, F: Future<Output = ()> + Send + 'static> {
 }
 
 impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
-    /// The next job. The place is free when there is none.
+    /// The next job. If there is none, releases the permit.
     fn next(&mut self) -> Option<J> {
         let mut inner = self.pool.inner.lock();
         let job = inner.queue.pop_front();
@@ -98,7 +98,7 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
         job
     }
 
-    /// Another worker gets the place while there is something to do.
+    /// Hands the permit to a new worker if jobs are queued, and releases it otherwise.
     fn leave(&mut self) {
         if !std::mem::replace(&mut self.taken, false) {
             return;
@@ -114,7 +114,7 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
         }
     }
 
-    /// Whether there is a place again, and something to do.
+    /// Takes a permit again if one is free and jobs are queued. True if it did.
     fn take_again(&mut self) -> bool {
         let mut inner = self.pool.inner.lock();
         self.taken = !inner.queue.is_empty() && inner.working < self.pool.most;
@@ -124,7 +124,7 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
 }
 
 impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Drop for Place<J, F> {
-    /// After a panic others go on.
+    /// Passes the permit on, so that the queue keeps moving after a panic.
     fn drop(&mut self) {
         self.leave();
     }

@@ -1,7 +1,8 @@
 //! Keeps this runner's part of the fleet's work below its share (`--share`).
 //!
-//! The runs of all runners earn it the right to claim: at 10 %, one job for every ten that have run. This holds for each
-//! kind by itself, and only while a live runner without a limit serves that kind too: jobs matter more than shares.
+//! Runs across the fleet earn this runner credit for claims: at 10 %, one job for every ten that have run. Each kind has its
+//! own credit. The limit applies only while a live, unlimited runner serves the kind too: running jobs matters more than
+//! keeping shares.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,9 +18,9 @@ use crate::wire::stats_out::serving;
 
 /// How often the runs of the fleet are read.
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// The credit for one job.
+/// The credit that one job costs.
 const JOB: u64 = 100;
-/// Most jobs that the credit of a kind is good for: after a pause, this runner must not take everything at once.
+/// Cap on a kind's saved credit, in jobs: after a pause, this runner must not take everything at once.
 const SAVED_MAX: u64 = 100;
 
 pub(super) struct FleetShare {
@@ -38,8 +39,8 @@ impl FleetShare {
         self.percent < 100
     }
 
-    /// How many jobs of a kind this runner may claim now, where there is a limit. None of a kind before a heartbeat has told of
-    /// it, and shown who else serves it.
+    /// How many jobs of a kind this runner may claim now. `None` if there is no limit. 0 until a heartbeat has reported the
+    /// kind and shown which other runners serve it.
     pub(super) fn room(&self, kind: &Name) -> Option<u32> {
         if !self.is_limited() {
             return None;
@@ -59,7 +60,7 @@ impl FleetShare {
         }
     }
 
-    /// Takes in what a heartbeat of this runner has brought. `about` is what it has reported of itself.
+    /// Updates from a heartbeat's reply which kinds unlimited runners serve too. `about` is this runner's own report.
     pub(super) fn look_around(
         &self,
         (own, about): (&SessionId, &RunnerInfo),
@@ -71,7 +72,7 @@ impl FleetShare {
                 sessions.iter().filter(|seen| seen.session != *own).cloned().collect();
             let free: Vec<&RunnerInfo> =
                 serving(&others, now_ms).filter(|info| info.share.is_none()).collect();
-            // From every queue that this runner takes it from.
+            // Shared means that unlimited runners serve the kind in every queue that this runner serves.
             let is_shared = |kind: &Name| {
                 let of_kind = || free.iter().filter(|info| info.kinds.contains(kind));
                 let is_served = |queue| of_kind().any(|info| info.queues.contains(queue));
@@ -88,7 +89,7 @@ impl FleetShare {
         }
     }
 
-    /// So many jobs of a kind have run in the fleet.
+    /// Adds the credit for `jobs` runs of a kind in the fleet.
     fn ran(&self, kind: &str, jobs: u64) {
         let mut credits = self.credits.lock();
         if let Some((_, Some(credit))) = credits.iter_mut().find(|(known, _)| known.as_str() == kind) {
@@ -124,7 +125,7 @@ pub(super) async fn follow_fleet(
                     };
                     let now: HashMap<_, _> =
                         runs.iter().filter(|counts| !counts.is_of_canary()).map(known).collect();
-                    // What ran before this runner started earns it nothing.
+                    // Runs from before this runner started earn no credit.
                     if let Some(seen) = &seen {
                         for (place, runs) in &now {
                             let before = seen.get(place).copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! A runner from outside: on threads of its own in this process, with a handle to wait for it and to stop it.
+//! Starts a runner on its own threads in this process, and returns a handle to wait for it or stop it.
 
 use std::sync::Arc;
 use std::thread;
@@ -18,14 +18,14 @@ pub struct RunnerHandle {
     ready: oneshot::Receiver<Parts>,
 }
 
-/// What others may use of a runner.
+/// The parts of a runner that its caller may use.
 #[derive(Clone)]
 pub struct Parts {
     /// Its store.
     pub store: Arc<dyn Store>,
     /// Its handlers.
     pub registry: Registry,
-    /// Where calls of the store run.
+    /// The runtime for store calls.
     pub io: tokio::runtime::Handle,
     /// Its loops.
     #[doc(hidden)]
@@ -50,9 +50,8 @@ impl Runner {
 }
 
 impl RunnerHandle {
-    /// Waits until the store has answered and the runner claims jobs. Its handlers may still load
-    /// ([`Registry::settled`]). `None` when it ended before; [`wait`](Self::wait) tells why. To be called
-    /// once.
+    /// Waits until the store has answered and the runner claims jobs. Its handlers may still load ([`Registry::settled`]).
+    /// `None` when it ended before; [`wait`](Self::wait) returns the reason. Call it only once.
     pub async fn ready(&mut self) -> Option<Parts> {
         (&mut self.ready).await.ok()
     }
@@ -63,7 +62,7 @@ impl RunnerHandle {
         std::mem::replace(&mut self.ready, never).blocking_recv().ok()
     }
 
-    /// Has it stop, as SIGTERM would.
+    /// Asks the runner to stop, as SIGTERM would.
     pub fn stop(&mut self) {
         self.stop.take();
     }

@@ -1,4 +1,4 @@
-//! The heartbeat: shows that this session is alive, and brings back what a runner must know. An idle runner
+//! Sends heartbeats, which show that this session is alive, and passes their replies on to the runner's parts. An idle runner
 //! sends one every second.
 
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use crate::loop_monitor::MonitoredLoop;
 use crate::queue::{Away, Pulse, RunnerInfo, SessionId, StoreError};
 use crate::status::Reporter;
 
-/// What the last answer said of schedules, by the store's clock in milliseconds since 1970.
+/// The data about schedules in the last heartbeat reply. Times are on the store's clock, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SchedulesSeen {
     pub(super) now_ms: u64,
-    /// When one wants to be looked after.
+    /// When the next schedule needs an update.
     pub(super) wake_ms: Option<u64>,
-    /// The last time without any runner.
+    /// The last period in which no runner was alive.
     pub(super) away: Option<Away>,
 }
 
 pub(super) struct Heartbeat {
-    /// How the runner presents itself, but for what changes.
+    /// The fixed part of the runner's report about itself.
     pub(super) about: RunnerInfo,
     link: Arc<StoreLink>,
     session: Arc<Session>,
@@ -36,9 +36,9 @@ pub(super) struct Heartbeat {
     reporter: Arc<Reporter>,
     pub(super) share: Arc<FleetShare>,
     pub(super) rollback: RollbackGuard,
-    /// The store's name: it gets another one when it has lost its own.
+    /// The store's identity. A store that has lost its identity gets a new one.
     store_name: watch::Sender<String>,
-    /// One at a time: an answer is judged by what was known before the call.
+    /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
     sending: tokio::sync::Mutex<()>,
     schedules: watch::Sender<SchedulesSeen>,
     /// The version of the canaries.
@@ -97,16 +97,14 @@ impl Heartbeat {
         }
     }
 
-    /// Sends one. When it shows that the store has lost data, the jobs in flight have been restored before
-    /// this returns.
+    /// Sends a heartbeat. If the reply shows that the store has lost data, restores the jobs in flight before returning.
     ///
-    /// `monitored` is the loop that sends it.
+    /// `monitored` is the calling loop.
     ///
     /// # Errors
-    /// What the store says, of the heartbeat or of a job that is to be restored: the next heartbeat goes on
-    /// with it.
+    /// The store's error, from the heartbeat or from restoring a job. The next heartbeat retries the restore.
     pub(super) async fn send(&self, monitored: Option<&MonitoredLoop>) -> Result<Pulse, StoreError> {
-        // The heartbeat before may be restoring jobs, in many calls.
+        // The previous heartbeat may be restoring jobs, which takes many calls.
         let idle = monitored.map(MonitoredLoop::idle);
         let _one = self.sending.lock().await;
         drop(idle);
@@ -135,33 +133,33 @@ impl Heartbeat {
                 *known = identity;
                 is_new
             });
-            // The store has forgotten queues, and others may have come.
+            // The store may have lost lanes, and gained new ones.
             self.next_due.look_at_all();
         }
         Ok(pulse)
     }
 
-    /// Asks for one now: an operator recalls a job, or there is news to report.
+    /// Requests a heartbeat now: an operator has recalled a job, or there is something new to report.
     pub(super) fn request(&self) {
         self.wanted.notify_one();
     }
 
-    /// Resolves when one is asked for.
+    /// Resolves when a heartbeat is requested.
     pub(super) async fn requested(&self) {
         self.wanted.notified().await;
     }
 
-    /// What is known of schedules, and reports of each answer.
+    /// Subscribes to the data about schedules, which each reply updates.
     pub(super) fn schedules(&self) -> watch::Receiver<SchedulesSeen> {
         self.schedules.subscribe()
     }
 
-    /// The version of the canaries, and reports of changes.
+    /// Subscribes to the version of the canary record.
     pub(super) fn canaries(&self) -> watch::Receiver<u64> {
         self.canaries.subscribe()
     }
 
-    /// The last time without any runner, as it is known after this time.
+    /// The last period without any runner, from a reply at or after `ms`. Sends a heartbeat if the last reply is older.
     ///
     /// # Errors
     /// As [`send`](Self::send).
@@ -173,17 +171,17 @@ impl Heartbeat {
         Ok(self.send(None).await?.away)
     }
 
-    /// Whose it is.
+    /// The id of this runner's session.
     pub(super) fn session(&self) -> &SessionId {
         &self.session.id
     }
 
-    /// The store's name, and those that it gets later.
+    /// Subscribes to the store's identity.
     pub(super) fn store_names(&self) -> watch::Receiver<String> {
         self.store_name.subscribe()
     }
 
-    /// Waits for the next answer.
+    /// Waits for the next heartbeat reply.
     pub(super) async fn answered(&self) {
         self.answered.notified().await;
     }
@@ -194,7 +192,7 @@ impl Heartbeat {
             started_ms: self.started_ms.load(SeqCst),
             running: counts.running as u32,
             held: counts.prefetched as u32,
-            // Before the kinds: once it is false, they are all there.
+            // Read before `kinds`: once `loading` is false, `kinds` must be complete.
             loading: !self.next_due.served.registry.is_settled(),
             kinds: self.next_due.served.kinds(),
             stopping: self.shutdown.is_begun(),

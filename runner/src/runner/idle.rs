@@ -1,4 +1,4 @@
-//! Whether any work is left: for a runner that ends when there is none (`run --until-idle`).
+//! Detects that no work is left, for `run --until-idle`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -13,8 +13,7 @@ use crate::schedule::Slot;
 
 /// How often the jobs in flight are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How often all lanes are looked at again: jobs may have been cancelled, deleted or paused, of which no
-/// signal tells.
+/// How often all lanes are rechecked: no signal reports jobs that were cancelled, deleted or paused.
 const LOOK_AGAIN_EVERY: Duration = Duration::from_secs(3);
 
 pub(super) struct IdleWatch {
@@ -47,9 +46,9 @@ impl IdleWatch {
         }
     }
 
-    /// Whether no work is left. Jobs move while one looks, from a runner into a lane and back. So the runners are looked at before the
-    /// lanes and after them, and this one must have claimed nothing meanwhile. With `looks_at_jobs`, the next jobs of schedules
-    /// don't count.
+    /// Whether no work is left. Jobs move between runners and lanes during the check. So leases are checked both before and
+    /// after the lanes, and this runner must claim nothing meanwhile. With `looks_at_jobs`, the upcoming jobs of schedules
+    /// don't count as work.
     async fn has_nothing_left(&self, looks_at_jobs: bool) -> Result<bool, StoreError> {
         let (store, served) = (&*self.link.store, &self.next_due.served);
         let token = self.session.next_token();
@@ -64,14 +63,14 @@ impl IdleWatch {
             return Ok(is_at_rest());
         }
         if self.has_jobs_waiting().await? {
-            // The claimer did not know: a signal is on its way, or was lost.
+            // The claimer is unaware of these jobs: a signal is on its way, or was lost.
             self.next_due.look_at_all();
             return Ok(false);
         }
         Ok(!leases::any_served(store, served).await? && is_at_rest())
     }
 
-    /// Whether a job waits in the lanes that are served that is not just the next one of a schedule.
+    /// Whether a served lane has a waiting job other than the upcoming job of a schedule.
     async fn has_work_waiting(&self) -> Result<bool, StoreError> {
         let Some(now_ms) = self.link.now_ms() else { return Ok(true) };
         let states = vec![State::Scheduled, State::Ready];

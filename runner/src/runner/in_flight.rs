@@ -1,9 +1,7 @@
-//! The jobs that this runner has: prefetched, running, or waiting for the store to take their outcome. One
-//! lock, no IO.
+//! The jobs in flight: prefetched, running, or ended and not yet settled. One lock, no IO.
 //!
-//! A job enters with its claim and leaves when the store has its outcome. A running job has a slot, which is
-//! free as soon as the guest returns. The whole job stays until then, so that it can be restored in a store
-//! that has lost it.
+//! A job enters with its claim and leaves when the store has its outcome. A running job has a slot, which is free as soon as
+//! the guest returns. The whole job is kept until it is settled, so that it can be restored in a store that has lost it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,11 +20,10 @@ use crate::sandbox::Stop;
 #[cfg(test)]
 mod tests;
 
-/// Nothing is claimed while ended jobs and their outcomes keep more than this in memory, in bytes: an outage
-/// must not fill it.
+/// Claims pause while unsettled jobs and their outcomes use this much memory, in bytes: an outage must not exhaust memory.
 const ENDING_BYTES_MAX: usize = 64 << 20;
 
-/// Where a job is.
+/// The stage of a job in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Place {
     /// Claimed a moment before it is due.
@@ -48,9 +45,9 @@ pub(super) struct InFlight {
     pub(super) changed: Notify,
     /// Notified when a job comes.
     pub(super) arrived: Notify,
-    /// Jobs came since this was read last.
+    /// Whether jobs were in flight since the last call of `has_worked`.
     was_used: AtomicBool,
-    /// How many slots are to be free before a returning guest notifies.
+    /// How many slots must be free before a returning guest notifies `changed`.
     free_wanted: AtomicUsize,
 }
 
@@ -60,11 +57,11 @@ struct Inner {
     running: usize,
     prefetched: usize,
     suspects: usize,
-    /// What ended jobs and their outcomes keep in memory.
+    /// Memory that ended jobs and their outcomes use, in bytes.
     ending_bytes: usize,
     /// Jobs of each kind that are prefetched or run. A kind without any has no entry.
     busy: HashMap<Name, u32>,
-    /// Whether any job has another record than it was claimed with.
+    /// Whether any job's record number has changed since its claim.
     renumbered: bool,
 }
 
@@ -75,13 +72,13 @@ pub(super) struct Room {
     pub(super) due: usize,
     /// Jobs that fall due in a moment.
     pub(super) ahead: usize,
-    /// Whether a *suspect* may be among them, a job with which runners crashed twice in a row. At most one is
-    /// in flight, so that a job that kills its runner convicts itself and not its neighbours. Jobs with one
-    /// crash run freely: they recover together when a runner was killed.
+    /// Whether the claim may include a *suspect*, a job with which runners crashed twice in a row. At most one is in flight, so
+    /// that the next crash makes a dead letter of only one job. Jobs with one crash are not limited: they recover together
+    /// after a runner was killed.
     pub(super) suspect: bool,
 }
 
-/// How many jobs are where.
+/// The number of jobs in each stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct InFlightCounts {
     pub(super) prefetched: usize,
@@ -159,7 +156,7 @@ impl InFlight {
         self.arrived.notify_one();
     }
 
-    /// Whether there are jobs, or were since this was asked last.
+    /// Whether jobs are in flight, or have been since the last call.
     pub(super) fn has_worked(&self) -> bool {
         let was_used = self.was_used.swap(false, SeqCst);
         let is_used = !self.is_empty();
@@ -169,7 +166,7 @@ impl InFlight {
         was_used || is_used
     }
 
-    /// A prefetched job is due: it gets a slot, or is taken out.
+    /// Gives a slot to a prefetched job that is now due. If none is free, returns the job to be released.
     pub(super) fn take_due(&self, token: u64) -> Due {
         let mut inner = self.inner.lock();
         let has_slot = inner.running < self.slots;
@@ -190,12 +187,12 @@ impl InFlight {
         tokens.into_iter().filter_map(|token| inner.take_prefetched(token)).collect()
     }
 
-    /// The guest has returned: its slot is free, its outcome of so many bytes on the way to the store.
+    /// Frees the slot of a job whose guest has returned. `bytes` is the size of its unsettled outcome.
     pub(super) fn returned(&self, token: u64, bytes: usize) {
         let mut inner = self.inner.lock();
         let entry = inner.entries.get(&token).filter(|entry| entry.place == Place::Running);
         if let Some(entry) = entry {
-            // Before it is counted as ending: it leaves with as much.
+            // Set the size first, so that `ending_bytes` grows now by as much as it shrinks when the job leaves.
             entry.job.set_outcome_bytes(bytes);
             inner.put(token, Place::Ending);
         }
@@ -206,8 +203,8 @@ impl InFlight {
         }
     }
 
-    /// Resolves when a quarter of the slots is free, or after `patience`. A runner that was full waits for
-    /// that, or it would claim one job after the other.
+    /// Resolves when a quarter of the slots is free, or after `patience`. A runner that was full waits for this, so that it
+    /// claims a batch instead of one job at a time.
     pub(super) async fn some_free(&self, patience: Duration) {
         let wanted = (self.slots / 4).max(1);
         self.free_wanted.store(wanted, SeqCst);
@@ -220,7 +217,7 @@ impl InFlight {
         self.free_wanted.store(1, SeqCst);
     }
 
-    /// The store has answered: the jobs leave.
+    /// Removes jobs whose outcomes the store has answered.
     pub(super) fn settled(&self, tokens: impl IntoIterator<Item = u64>) {
         let mut inner = self.inner.lock();
         for token in tokens {
@@ -238,14 +235,14 @@ impl InFlight {
         jobs
     }
 
-    /// A job has this record now.
+    /// Sets the record number of a job.
     pub(super) fn renumber(&self, token: u64, record: u64) {
         let mut inner = self.inner.lock();
         let has_changed = inner.entries.get(&token).is_some_and(|entry| entry.job.renumber(record));
         inner.renumbered |= has_changed;
     }
 
-    /// Puts into outcomes the records that their jobs have now.
+    /// Updates the settlements' leases to the current record numbers of their jobs.
     pub(super) fn update_records(&self, settlements: &mut [Settlement]) {
         let inner = self.inner.lock();
         for settlement in settlements.iter_mut().filter(|_| inner.renumbered) {
@@ -255,8 +252,8 @@ impl InFlight {
         }
     }
 
-    /// Another runner has this job: a prefetched one leaves, a running one is stopped. An outcome on its way
-    /// is left to the store, which rejects it.
+    /// Gives up a job that another runner now owns: removes it if prefetched, stops it if running. A pending outcome is left to
+    /// the store, which rejects it.
     pub(super) fn give_up(&self, token: u64) {
         let mut inner = self.inner.lock();
         let Some(entry) = inner.entries.get(&token) else { return };
@@ -271,7 +268,7 @@ impl InFlight {
         }
     }
 
-    /// The tokens of those that are prefetched or run.
+    /// The tokens of the prefetched and running jobs.
     pub(super) fn working(&self) -> HashSet<u64> {
         let inner = self.inner.lock();
         let working = inner.entries.iter().filter(|(_, entry)| entry.place != Place::Ending);
@@ -311,13 +308,13 @@ impl InFlight {
         self.inner.lock().entries.contains_key(&token)
     }
 
-    /// How many jobs are where.
+    /// The number of jobs in each stage.
     pub(super) fn counts(&self) -> InFlightCounts {
         let inner = self.inner.lock();
         InFlightCounts { prefetched: inner.prefetched, running: inner.running, ending: inner.ending() }
     }
 
-    /// The slots and who has them, for metrics.
+    /// Slot usage, for metrics.
     pub(super) fn use_of_slots(&self) -> Slots {
         let InFlightCounts { prefetched, running, .. } = self.counts();
         Slots { all: self.slots, running, prefetched }
@@ -346,7 +343,7 @@ impl Inner {
         }
     }
 
-    /// Moves a job.
+    /// Moves a job to another stage.
     fn put(&mut self, token: u64, place: Place) {
         let Some(entry) = self.entries.get_mut(&token) else { return };
         let (job, before) = (Arc::clone(&entry.job), std::mem::replace(&mut entry.place, place));
@@ -354,7 +351,7 @@ impl Inner {
         self.count(&job, place, true);
     }
 
-    /// Counts a job in where it comes, or out where it was.
+    /// Updates the counters for a job that enters (`comes`) or leaves a stage.
     fn count(&mut self, job: &ActiveJob, place: Place, comes: bool) {
         let change = |count: &mut usize, by: usize| if comes { *count += by } else { *count -= by };
         match place {

@@ -1,4 +1,4 @@
-//! Gives a key to claimed jobs that have none, where the manifest of their kind says where the payload has it.
+//! Assigns a key to claimed jobs that have none, if their kind's manifest names a payload field for it.
 
 use serde_json::Value;
 
@@ -8,7 +8,7 @@ use crate::queue::{ClaimedJob, GetsKey};
 
 use super::Served;
 
-/// Takes the jobs out that belong into the line of a key, with that key.
+/// Removes from `jobs` those that belong in the line of a key, and returns them with the key set.
 pub(super) fn take_unkeyed(served: &Served, jobs: &mut Vec<ClaimedJob>) -> Vec<GetsKey> {
     let mut unkeyed = Vec::new();
     jobs.retain_mut(|claimed| {
@@ -22,7 +22,7 @@ pub(super) fn take_unkeyed(served: &Served, jobs: &mut Vec<ClaimedJob>) -> Vec<G
     unkeyed
 }
 
-/// A key with a text of its own.
+/// An owned version of `Key`.
 enum Found {
     Ordering(String),
     Limit(String),
@@ -40,7 +40,7 @@ impl Found {
 }
 
 fn key_of(served: &Served, claimed: &ClaimedJob) -> Option<Found> {
-    // A program that knows no keys may have enqueued a job with one.
+    // A client that predates keys may have enqueued a job with a key into the ordinary lane.
     match claimed.job.key() {
         Some(Key::Ordering(key)) => return Some(Found::Ordering(key.to_owned())),
         Some(Key::Limit(key)) => return Some(Found::Limit(key.to_owned())),
@@ -51,7 +51,7 @@ fn key_of(served: &Served, claimed: &ClaimedJob) -> Option<Found> {
     key_at(&claimed.job.payload, handler.fleet.key_from.as_deref()?).map(Found::Limit)
 }
 
-/// The text at a place in a JSON payload; `None` if nothing, `null`, an object or a list is there. A long one is cut.
+/// The value at a JSON pointer in the payload, as text, truncated if long. `None` if it is missing, empty, `null`, an object or an array.
 fn key_at(payload: &[u8], pointer: &str) -> Option<String> {
     let payload: Value = serde_json::from_slice(payload).ok()?;
     let text = match payload.pointer(pointer)? {

@@ -1,8 +1,7 @@
-//! What this runner knows of the lanes that it serves: when the first job of each falls due, and which lane
-//! has its turn.
+//! This runner's view of the lanes that it serves: when the first job of each is due, and which lane to claim from next.
 //!
-//! A claim reports the lanes that it looked at, signals report changes, and heartbeats look for lost signals,
-//! some lanes at a time. So a lane without due jobs costs nothing, however many there are.
+//! A claim reports on the lanes that it checked, and signals report changes. Heartbeats check a few lanes at a time for lost
+//! signals. So lanes without due jobs cost nothing, however many there are.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -24,9 +23,9 @@ pub(super) struct Lanes {
     later: BTreeSet<(u64, Name, Name)>,
     /// Lanes in which suspects wait while this runner has one in flight.
     suspects: BTreeSet<Lane>,
-    /// Moves on with each window, so that another kind is first.
+    /// Advances with each window, so that the kinds take turns at being first.
     turn: usize,
-    /// All lanes, and how many of them heartbeats have looked at in this round.
+    /// All lanes. `watched` counts those that heartbeats have checked in this round.
     all: Vec<Lane>,
     watched: usize,
 }
@@ -35,15 +34,13 @@ pub(super) struct Lanes {
 struct Kind {
     terms: Terms,
     lanes: HashMap<Name, Known>,
-    /// The queues of its lanes with due jobs, in turns. An entry counts while the lane's state is
-    /// [`Known::Due`].
+    /// The queues of its lanes with due jobs, in round-robin order. An entry is valid only while the lane's state is [`Known::Due`].
     due: VecDeque<Name>,
-    /// The same of lanes that were not looked at yet.
+    /// The same for unchecked lanes.
     unseen: VecDeque<Name>,
-    /// Which of the two has its turn: neither waits for the other to be empty.
+    /// Alternates between `due` and `unseen`, so that neither starves the other.
     unseen_next: bool,
-    /// Claimed jobs divided by the weight: the kind with the least is first. Used where any kind has a
-    /// weight.
+    /// Claimed jobs divided by the weight: the kind with the lowest value goes first. Used only if some kind has a weight above 1.
     served: f64,
 }
 
@@ -56,18 +53,18 @@ struct Terms {
     fleet: Option<FleetLimits>,
 }
 
-/// What is known of a lane.
+/// The state of a lane, as far as this runner knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
-    /// Nothing: it is to be looked at.
+    /// Unknown: a claim must check the lane.
     Unseen,
     /// Jobs are due.
     Due,
-    /// The first job falls due then, and this runner looks then: see [`Turns`].
+    /// The first job is due at `due_ms`, and this runner checks at `look_ms`: see [`Turns`].
     Later { due_ms: u64, look_ms: u64 },
     /// No job waits there.
     Empty,
-    /// A claim looks at it. Signals have reported this due time meanwhile.
+    /// A claim on the lane is in progress. Holds the earliest due time signalled meanwhile.
     Claiming(Option<u64>),
     /// The store refuses outcomes of its jobs: no more of them start.
     Barred,
@@ -76,15 +73,15 @@ enum Known {
 /// Lanes for one claim.
 pub(super) struct Window {
     pub(super) lanes: Vec<LaneClaim>,
-    /// Lanes of other kinds are to be looked at, of which no more may start now.
+    /// Some kinds were skipped because they may start no more jobs now.
     pub(super) held_back: bool,
-    /// Jobs are due in some of those.
+    /// Some of the skipped kinds have due jobs.
     pub(super) late: bool,
 }
 
 impl Lanes {
-    /// Takes in the store's list. New lanes are to be looked at, and with `all` every lane. A lane that is
-    /// known from a signal alone stays, for it may be newer than the list.
+    /// Merges the store's list of lanes. Marks new lanes as unchecked, or every lane if `all` is set. A lane known only from a
+    /// signal stays, because it may be newer than the list.
     pub(super) fn learn(
         &mut self,
         listed: impl IntoIterator<Item = Lane>,
@@ -117,7 +114,7 @@ impl Lanes {
         for (name, queues) in wanted {
             let Some(terms) = terms(&name) else { continue };
             let known = before.remove(&name);
-            // What kinds had before counts on, less the least of all. A new kind begins with the least.
+            // Each kind keeps its lead over the least served kind. A new kind starts level with that one.
             let served = known.as_ref().map_or(0.0, |kind| kind.served - least);
             let mut kind = Kind {
                 terms,
@@ -150,8 +147,7 @@ impl Lanes {
         }
     }
 
-    /// A signal: a job falls due in this lane then, and none of its priority before it. False if the kind is
-    /// not known yet.
+    /// Handles a signal that the lane's first job of some priority is due at `due_ms`. False if the kind is not known yet.
     pub(super) fn signalled(&mut self, lane: &Lane, due_ms: u64) -> bool {
         let Some(kind) = self.kinds.get_mut(&lane.kind) else { return false };
         if !kind.lanes.contains_key(&lane.queue) {
@@ -164,7 +160,7 @@ impl Lanes {
             Known::Claiming(signalled) => {
                 *signalled = Some(signalled.map_or(due_ms, |before| before.min(due_ms)))
             }
-            // The job before may have been taken.
+            // The earlier job may already have been claimed.
             Known::Later { due_ms: before, look_ms: planned } if *before <= due_ms => {
                 let known = Known::Later { due_ms: *before, look_ms: look_ms.min(*planned) };
                 self.put(lane, known);
@@ -197,7 +193,7 @@ impl Lanes {
         }
     }
 
-    /// No job of this lane is claimed until [`unbar`](Self::unbar). True when that is new.
+    /// Blocks claims from this lane until [`unbar`](Self::unbar). True if the lane is newly barred.
     pub(super) fn bar(&mut self, lane: &Lane) -> bool {
         let is_new = self.known(lane).is_some_and(|known| known != Known::Barred);
         if is_new {
@@ -206,14 +202,14 @@ impl Lanes {
         is_new
     }
 
-    /// The lane is to be looked at, if it was barred.
+    /// Marks a barred lane as unchecked, so that claims resume.
     pub(super) fn unbar(&mut self, lane: &Lane) {
         if self.known(lane) == Some(Known::Barred) {
             self.put(lane, Known::Unseen);
         }
     }
 
-    /// The store tells what another runner has left in this lane: when its first job falls due, if there is one.
+    /// Handles the store's report after another runner's claim: when the lane's first remaining job is due, if there is one.
     pub(super) fn told(&mut self, lane: &Lane, next_ms: Option<u64>) {
         let known = self.known(lane);
         if known == Some(Known::Due)
@@ -270,9 +266,8 @@ impl Lanes {
         self.later.is_empty() && self.suspects.is_empty() && self.kinds.values().all(has_none)
     }
 
-    /// Takes up to `size` lanes that are to be looked at, of as many kinds as fit, so that a kind in a
-    /// thousand queues has no more of it than one in a single queue. `most` says how many jobs of a kind may
-    /// start now, where there is a bound.
+    /// Picks up to `size` lanes for a claim, round-robin by kind, so that a kind with a thousand queues can't crowd out a kind
+    /// with one. `most` returns how many jobs of a kind may start now, or `None` if there is no limit.
     pub(super) fn window(&mut self, size: usize, most: impl Fn(&Name) -> Option<u32>) -> Window {
         let open = self.kinds.iter().filter(|(_, kind)| !kind.due.is_empty() || !kind.unseen.is_empty());
         let all: Vec<(Name, Option<u32>)> = open.map(|(name, _)| (name.clone(), most(name))).collect();
@@ -310,8 +305,8 @@ impl Lanes {
         window
     }
 
-    /// Takes in what a claim has left in the lanes of its window. Without `suspect` none of those may be
-    /// claimed now. Those that it brought `jobs` of go behind the others: slots may come free one at a time.
+    /// Updates the lanes of a window from the claim's reply. Unless `suspect` is set, waiting suspects can't be claimed now.
+    /// Lanes that delivered `jobs` go to the back, for fairness when slots come free one at a time.
     pub(super) fn looked(
         &mut self,
         window: &[LaneClaim],
@@ -341,15 +336,14 @@ impl Lanes {
         }
     }
 
-    /// A claim of this window brought no answer.
+    /// Marks the lanes of a window as unchecked, because its claim failed or was not sent.
     pub(super) fn not_looked(&mut self, window: &[LaneClaim]) {
         for LaneClaim { lane, .. } in window {
             self.put(lane, Known::Unseen);
         }
     }
 
-    /// Takes in what a claim of this window brought, so that a kind has its turns by its weight over many
-    /// small claims too.
+    /// Counts the claimed jobs against their kinds, so that weights also hold across many small claims.
     pub(super) fn served(&mut self, window: &[LaneClaim], jobs: &[ClaimedJob]) {
         if jobs.is_empty() || !self.weighted() {
             return;
@@ -365,8 +359,8 @@ impl Lanes {
         }
         let served = |name: &&Name| self.kinds.get(*name).map(|kind| kind.served);
         let least = got.keys().filter_map(served).min_by(f64::total_cmp).unwrap_or(0.0);
-        // Those that had nothing: in which nothing is due, or that were asked before the last that had
-        // something. What they do not use is not saved up.
+        // Idle kinds save up no credit. A kind is idle if it has nothing due, or if it delivered nothing although a later lane
+        // of the window did.
         let last = window.iter().rposition(|claim| got.contains_key(&claim.lane.kind)).unwrap_or(0);
         let asked: BTreeSet<&Name> = window[..last].iter().map(|claim| &claim.lane.kind).collect();
         let waiting: BTreeSet<&Name> = window[last..].iter().map(|claim| &claim.lane.kind).collect();
@@ -381,7 +375,7 @@ impl Lanes {
         self.kinds.values().any(|kind| kind.terms.weight > 1)
     }
 
-    /// Lanes for a heartbeat to look at, in turns: those without due jobs, as far as is known.
+    /// The next lanes for a heartbeat to check, round-robin among those with no known due jobs.
     pub(super) fn watch_next(&mut self) -> Vec<Lane> {
         if self.watched >= self.all.len() {
             self.watched = 0;
@@ -399,10 +393,10 @@ impl Lanes {
         some
     }
 
-    /// A heartbeat has found that the first job of these lanes falls due then. Where that is not known, a
-    /// signal was lost: they are looked at.
+    /// Handles a heartbeat's finding that the first job of these lanes is due at `next_ms`. If that is earlier than known, a
+    /// signal was lost, and the lanes are marked as unchecked.
     pub(super) fn watched(&mut self, lanes: &[Lane], next_ms: u64) {
-        // What has been looked at since, or heard of, is known better.
+        // A lane that was claimed from or signalled since the heartbeat has newer information.
         let known = |lane: &Lane| match self.known(lane) {
             Some(Known::Later { due_ms, .. }) => due_ms,
             Some(Known::Unseen | Known::Due | Known::Claiming(_) | Known::Barred) => 0,

@@ -1,4 +1,4 @@
-//! All leases in the store: who holds them, and taking back those of a session that is gone.
+//! Lists the store's leases, releases orphaned ones, and reclaims those of lost sessions.
 
 use std::collections::HashSet;
 
@@ -49,7 +49,7 @@ pub(super) async fn release<'a>(
 /// has this `beat` is alive and keeps its jobs.
 ///
 /// # Errors
-/// What the store says; the next call goes on where this one ended.
+/// The store's error. The next call continues where this one stopped.
 pub(super) async fn reclaim(
     store: &dyn Store,
     session: &SessionId,

@@ -53,7 +53,7 @@ pub(super) async fn follow_handlers(
         let snapshot = registry.snapshot();
         executor.release_prefetched(|job| !snapshot.handlers.contains_key(&job.job.kind));
         for (kind, handler) in &snapshot.handlers {
-            // Of a kind whose limit was lowered, running jobs go on, and prefetched ones don't start.
+            // If a kind's limit was lowered, its running jobs continue and its prefetched jobs are released.
             if handler.concurrency.is_some_and(|most| executor.in_flight.busy(kind) > most) {
                 executor.release_prefetched(|job| job.job.kind == *kind);
             }

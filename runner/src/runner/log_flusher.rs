@@ -12,7 +12,7 @@ use crate::queue::batch::calls;
 /// How often logs of running jobs are looked at.
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
 
-/// Writes what is new since the last look, until the runner is over.
+/// Writes changed logs periodically, until shutdown is complete.
 pub(super) async fn flush_logs(
     link: Arc<StoreLink>,
     in_flight: Arc<InFlight>,
@@ -30,7 +30,7 @@ pub(super) async fn flush_logs(
         tokio::time::sleep(FLUSH_EVERY).await;
         let running = in_flight.running();
         flushed.retain(|token, _| running.iter().any(|job| job.token() == *token));
-        // Read before the logs: what comes between is written at the next look.
+        // Read the versions before the logs, so that the next flush writes any lines added in between.
         let versions: HashMap<u64, u64> =
             running.iter().map(|job| (job.token(), job.log_version())).collect();
         let is_new =

@@ -1,9 +1,9 @@
-//! Which kinds wait for memory and open files, which all guests share.
+//! Throttles kinds that were refused memory or open files, which all guests share.
 //!
-//! Jobs are claimed as if there were enough: a limit is what a job may take, and most leave nearly all of it.
-//! A job that wants more than is left is released, and its kind is *short* of memory for a while: its jobs
-//! start only where there is room for what it wanted, a few at a time. All other kinds go on. They would take
-//! each bit that comes free, so they wait for a moment now and then for a kind that has been short for long.
+//! Jobs are claimed as if there were enough, because most use only a small part of their limit. A job that needs more than is
+//! left is released, and its kind is *short* for a while. Jobs of a short kind start a few at a time, and only when there is
+//! room for what it needed. Other kinds continue, and could take all the memory that comes free. To prevent starvation, they
+//! pause now and then for a kind that has long been short.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -17,13 +17,12 @@ use crate::telemetry::Throttled;
 
 /// How long a kind is short after a refusal.
 const SHORT_FOR: Duration = Duration::from_secs(5);
-/// How long it is remembered that it was: with the next refusal it has been short all the time.
+/// How long a refusal is remembered. With another refusal in this time, the kind counts as short without a break.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
-/// Between two claims of kinds that are short: a job that has started may not have all that it wants yet.
+/// Minimum time between claims of short kinds: a job that has just started may not have allocated all its memory yet.
 const ONE_EVERY: Duration = Duration::from_millis(100);
-/// A kind that has been short for longer than this has turns, in which others wait for it: after each
-/// doubling of the time one that lasts a quarter of it. So also jobs that run for long have ended in some
-/// turn.
+/// A kind that has been short for longer than this gets turns in which other kinds wait. A turn begins at each doubling of that
+/// time, and lasts a quarter of it. So some turn eventually outlasts even long-running jobs.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -55,17 +54,17 @@ impl Short {
     }
 }
 
-/// What there is for jobs of one kind.
+/// The room that is left for jobs of one kind.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Room {
-    /// How many more find what they need.
+    /// How many more jobs fit.
     pub(super) jobs: u64,
-    /// Nothing runs: there is nothing to wait for.
+    /// No job is running, so waiting would free nothing.
     pub(super) unused: bool,
 }
 
 impl MemoryPressure {
-    /// A guest of this kind was refused what it wanted.
+    /// Records that a guest of this kind was refused memory or open files.
     pub(super) fn refused(&self, kind: &Name, why: &str) {
         let now = monotonic();
         let mut state = self.state.lock();
@@ -78,8 +77,8 @@ impl MemoryPressure {
         }
     }
 
-    /// A job of this kind had what it wanted: others need not wait for the kind. It stays short for a while,
-    /// as the next may want more.
+    /// Records that a job of this kind got what it needed, so other kinds need not wait for it. The kind stays short for a
+    /// while, because its next job may need more.
     pub(super) fn served(&self, kind: &Name) {
         if self.any.load(Relaxed)
             && let Some(short) = self.state.lock().kinds.get_mut(kind)
@@ -109,7 +108,7 @@ impl State {
     fn most(&mut self, kind: &Name, now: Monotonic, room: impl FnOnce() -> Room) -> Option<u32> {
         self.kinds.retain(|_, short| now.duration_since(short.last) < REMEMBERED_FOR);
         let short = self.kinds.get(kind).copied();
-        // Of two that are short, the one that has been for longer goes first.
+        // Of two short kinds, the one that has been short for longer goes first.
         let is_waited_for = self.kinds.iter().any(|(other, other_short)| {
             other != kind
                 && other_short.has_turn(now)

@@ -1,4 +1,4 @@
-//! When this runner has something to claim next: its lanes, and the signals that end the claimer's sleep.
+//! Wakes the claimer when there may be something to claim, and holds the lanes that it claims from.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -48,14 +48,14 @@ impl NextDue {
         self.changed.notified().await;
     }
 
-    /// Has the claimer look at all lanes, because signals may have been lost.
+    /// Makes the claimer recheck all lanes, because signals may have been lost.
     pub(super) fn look_at_all(&self) {
         self.all_wanted.store(true, Relaxed);
         self.list_wanted.store(true, Relaxed);
         self.wake();
     }
 
-    /// A signal: a job falls due in this lane then, in milliseconds since 1970.
+    /// Handles a signal that a job in this lane is due at `due_ms`, in milliseconds since 1970.
     pub(super) fn signalled(&self, lane: &Lane, due_ms: u64) {
         if !self.served.has(lane) {
             return;
@@ -66,18 +66,18 @@ impl NextDue {
         self.wake();
     }
 
-    /// The store tells what others have left in some lanes. Mostly that is no reason to wake.
+    /// Handles the store's report of the next due times after other runners' claims. Usually the claimer need not wake.
     pub(super) fn told(&self, heads: &[(Lane, Option<u64>)]) {
         let mut lanes = self.lanes();
         let before = lanes.next_ms();
         heads.iter().for_each(|(lane, next_ms)| lanes.told(lane, *next_ms));
-        // This runner may be among the first for the next job, and have its turn before the one that it waits for.
+        // This runner may be among the first to check for the new first job, which can be earlier than its planned wake-up.
         if lanes.next_ms().is_some_and(|next| before.is_none_or(|before| next < before)) {
             self.wake();
         }
     }
 
-    /// A heartbeat has looked at these lanes.
+    /// Handles the reply to a heartbeat that checked these lanes.
     pub(super) fn watched(&self, lanes: &[Lane], pulse: &Pulse) {
         if let Some(next_ms) = pulse.next_due_ms {
             self.lanes().watched(lanes, next_ms);
@@ -85,12 +85,11 @@ impl NextDue {
         if self.listed.swap(pulse.lanes, Relaxed) != pulse.lanes {
             self.list_wanted.store(true, Relaxed);
         }
-        // The store's clock may have moved on by more than ours, for one after a sleep of this machine.
+        // The store's clock may have advanced more than the monotonic one, for example after this machine slept.
         self.wake();
     }
 
-    /// Whether the store's list of lanes is to be read again, and whether all of them are to be looked at
-    /// then.
+    /// Whether the store's list of lanes must be reread, and whether all lanes must then be rechecked.
     pub(super) fn wanted(&self) -> (bool, bool) {
         (self.list_wanted.load(Relaxed), self.all_wanted.load(Relaxed))
     }
@@ -98,9 +97,9 @@ impl NextDue {
     /// Reads the store's list of lanes.
     ///
     /// # Errors
-    /// What the store says; the list stays wanted.
+    /// The store's error. The request to reread the list stays set.
     pub(super) async fn read_list(&self, store: &dyn Store) -> Result<(), StoreError> {
-        // What is wanted from now on is newer than the list.
+        // Clear the flags first: a request that arrives from now on may be newer than the list.
         self.list_wanted.store(false, Relaxed);
         let all = self.all_wanted.swap(false, Relaxed);
         let snapshot = self.served.registry.snapshot();

@@ -1,5 +1,4 @@
-//! Outcomes that wait to be written: which go in one call, and when one that the store refused is tried
-//! again.
+//! Queues unwritten outcomes: groups them into batches, and schedules retries of those that the store refused.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,24 +14,23 @@ use crate::queue::{Lane, Settlement};
 
 pub(super) struct PendingOutcome {
     pub(super) settlement: Settlement,
-    /// The job, if its log is to be written before.
+    /// The job, if its log must be written before the outcome.
     pub(super) job: Option<Arc<ActiveJob>>,
 }
 
 /// Outcomes that are written with one call.
 pub(super) struct Batch {
     pub(super) outcomes: Vec<PendingOutcome>,
-    /// It is a single one that was refused before.
+    /// The batch is a single outcome that the store refused earlier.
     pub(super) is_retry: bool,
 }
 
 #[derive(Default)]
 pub(super) struct PendingOutcomes {
     fresh: VecDeque<PendingOutcome>,
-    /// Those that the store refused, each alone. All wait for the same moment, and one of each lane is tried
-    /// then.
+    /// Outcomes that the store refused even when sent alone. They share one retry time, at which one of each lane is retried.
     refused: BTreeMap<Lane, VecDeque<PendingOutcome>>,
-    /// The lanes of which none was tried yet.
+    /// The lanes that have not had their retry in this round.
     round: Vec<Lane>,
     retry_at: Option<Monotonic>,
     delay: RetryDelay,
@@ -44,21 +42,21 @@ impl PendingOutcomes {
         self.fresh.push_back(outcome);
     }
 
-    /// The store refused this one. Its log was written before.
+    /// Queues an outcome that the store refused. Its log is already written.
     pub(super) fn refuse(&mut self, settlement: Settlement, now: Monotonic) {
         let lane = settlement.lane.clone();
         self.refused.entry(lane).or_default().push_back(PendingOutcome { settlement, job: None });
         self.retry_at = Some(now + self.delay.after_failure());
     }
 
-    /// The store took an outcome of this lane again: the refused ones are tried at once.
+    /// Requeues a lane's refused outcomes at once, because the store has accepted one of them.
     pub(super) fn accept(&mut self, lane: &Lane) {
         self.fresh.extend(self.refused.remove(lane).unwrap_or_default());
         self.delay.reset();
     }
 
-    /// No more outcomes come: releases the jobs whose outcomes the store refuses, so that they don't count as
-    /// crashed. False when there are none, or that was tried.
+    /// At shutdown, releases the jobs whose outcomes the store refuses, so that they don't count as crashed. False if there are
+    /// none, or if this was already tried.
     pub(super) fn release_refused(&mut self) -> bool {
         if !self.has_refused() || std::mem::replace(&mut self.released, true) {
             return false;
@@ -85,8 +83,7 @@ impl PendingOutcomes {
         self.retry_at.filter(|_| self.has_refused())
     }
 
-    /// What is to be written now: a refused outcome when its time has come, else as many others as one call
-    /// takes.
+    /// The next batch: one refused outcome if its retry is due, otherwise as many new outcomes as fit in one call.
     pub(super) fn next(&mut self, now: Monotonic) -> Option<Batch> {
         if self.round.is_empty() && self.retry_at().is_some_and(|at| at <= now) {
             self.retry_at = None;
@@ -103,7 +100,7 @@ impl PendingOutcomes {
     }
 }
 
-/// As many outcomes as one call takes: by what is written, and by bytes.
+/// As many outcomes as fit in one call, by number of writes and by bytes.
 fn next_batch(waiting: &mut VecDeque<PendingOutcome>) -> Vec<PendingOutcome> {
     let mut batch = Vec::new();
     let mut call = CallSize::default();

@@ -1,5 +1,5 @@
-//! Removes what retention does not keep, step by step: while jobs come and go here, and when the store
-//! expects something to remove.
+//! Prunes what retention does not keep, in bounded steps. Runs while this runner has jobs, and when the store expects something
+//! to expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,9 @@ mod dropped;
 
 use dropped::Dropped;
 
-/// A step so often while jobs come and go, or something is due to go.
+/// The interval between steps while this runner has jobs, or something has expired.
 const PRUNE_EVERY: Duration = Duration::from_secs(5);
-/// A step at least so often: other runners may have ended jobs and be gone.
+/// The longest interval between steps: other runners may have finished jobs and exited.
 const PRUNE_AT_LEAST: Duration = Duration::from_secs(300);
 
 /// Prunes until the runner is over, without a pause while there is more.

@@ -1,5 +1,4 @@
-//! How long the store keeps what has finished here: this runner's settings, with what the handler's manifest
-//! changes.
+//! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by the handler's manifest.
 
 use bytes::Bytes;
 
@@ -26,7 +25,7 @@ impl RecordPolicy {
         Self { finished: retention.finished, dead: retention.dead, id_memory: settings.store.id_memory }
     }
 
-    /// What to write of a claimed job. `handler` is the version that serves its kind, if any.
+    /// Builds the settlement of a claimed job. `handler` is the version that serves its kind, if any.
     pub(super) fn settlement(
         &self,
         claimed: &ClaimedJob,
@@ -75,9 +74,9 @@ impl RecordPolicy {
         handler.map(|handler| handler.retention_dead).unwrap_or_default().over(self.dead)
     }
 
-    /// How long a job's id is remembered. One that the sandbox made need not be: a job with it comes with its
-    /// parent's completion, which counts once. So ids that people chose have all of the memory, unless the job says
-    /// something else.
+    /// How long a finished job's id is remembered. The job's own `id_until` comes first. An id that the sandbox generated is
+    /// not remembered, because its job is enqueued with the parent's completion, which commits only once. This leaves all the
+    /// id memory to ids that users chose.
     fn id_memory_of(&self, job: &Job) -> IdMemory {
         if let Some(age_ms) = job.id_stays_ms(clock::wall_ms()) {
             return IdMemory { age_ms, ..self.id_memory };

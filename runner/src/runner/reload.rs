@@ -1,5 +1,4 @@
-//! SIGHUP: the runner scans the handlers directory and reads its settings file again, while everything goes
-//! on.
+//! Handles SIGHUP: rescans the handlers directory and rereads the settings file, while jobs keep running.
 
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
@@ -11,22 +10,22 @@ use crate::handlers::Registry;
 use crate::loop_monitor::MonitoredLoop;
 use crate::status::RunnerStatus;
 
-/// What the settings of a runner are read from, at its start and again.
+/// The sources of a runner's settings, kept for rereading.
 pub struct Reread {
     layers: Layers,
     machine: Machine,
 }
 
 impl Reread {
-    /// The same flags and variables as `layers`, and its file.
+    /// Keeps the flags and variables of `layers`, and rereads its file.
     pub fn new(layers: &Layers, machine: &Machine) -> Self {
         Self { layers: layers.clone(), machine: machine.clone() }
     }
 
-    /// What the settings say now of the spool, and which others differ from those of the start.
+    /// The current spool settings, and the keys of other settings that have changed since startup.
     ///
     /// # Errors
-    /// All that is wrong with any of them.
+    /// All problems in the settings.
     fn read(&self) -> Result<(SpoolSettings, Vec<&'static str>), Problems> {
         let now = self.layers.reread()?;
         let log = LogSettings::resolve(&now, "", LogFormat::Text);

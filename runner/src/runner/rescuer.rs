@@ -1,5 +1,5 @@
-//! Sends heartbeats, and acts on what they show: reclaims the jobs of lost sessions, releases leases whose
-//! claim reply was lost, gives up jobs that others have, and answers operators' recalls.
+//! Sends heartbeats, and acts on what they show: reclaims the jobs of lost sessions, releases leases whose claim reply was
+//! lost, gives up jobs that other runners took over, and answers operators' recalls.
 //!
 //! Each step is bounded. After a failure the next step tries again.
 
@@ -26,7 +26,7 @@ pub(super) struct Rescuer {
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
     detector: LostSessionDetector,
-    /// That the calls of jobs are stopped was logged.
+    /// Whether the loss of contact, which blocks the calls of jobs, has been logged.
     logged_lost: bool,
     /// Tokens of leases in the last walk whose jobs were not in flight.
     unknown: HashSet<u64>,
@@ -34,7 +34,7 @@ pub(super) struct Rescuer {
     gone: HashSet<u64>,
 }
 
-/// What this runner knew before it asked the store for leases.
+/// A snapshot of this runner, taken before it lists the store's leases.
 struct Before {
     /// Tokens of jobs in flight.
     working: HashSet<u64>,
@@ -70,7 +70,7 @@ impl Rescuer {
         }
     }
 
-    /// Beats until the runner is over.
+    /// Sends heartbeats until shutdown is complete.
     pub(super) async fn run(mut self) {
         while !self.shutdown.is_over() {
             self.monitored.step();
@@ -93,7 +93,7 @@ impl Rescuer {
         }
     }
 
-    /// Whether any runner has a lease.
+    /// Sends one heartbeat and acts on the reply. True if any runner has a lease.
     async fn beat(&mut self) -> Result<bool, StoreError> {
         let contact = &self.session.contact;
         let sent = boot_time();
@@ -109,12 +109,11 @@ impl Rescuer {
         if pulse.leased {
             self.walk(&pulse).await?;
         } else {
-            // What a walk at the moment of the heartbeat would have found.
+            // There are no leases, so a walk at the time of the heartbeat would have found none.
             self.look_at_leases(&pulse, before, Vec::new()).await?;
         }
         if was_expired || self.session.contact.is_doubtful() {
-            // Once more: jobs that others have are stopped before any job may make calls again, or be
-            // claimed.
+            // Walk again, so that jobs which other runners took over are stopped before calls and claims resume.
             self.walk(&pulse).await?;
             self.session.contact.set_doubtful(false);
             self.confirm_contact(sent);
@@ -122,13 +121,13 @@ impl Rescuer {
         Ok(pulse.leased)
     }
 
-    /// Every job in flight was this runner's own when a heartbeat was `sent`.
+    /// Records that this runner owned every job in flight at `sent`, and extends the time in which jobs may make calls.
     fn confirm_contact(&self, sent: BootTime) {
         self.session.contact.confirmed(sent);
         self.executor.sandbox.allow_calls_until(self.session.contact.until());
     }
 
-    /// Logs once that others may have the jobs by now.
+    /// Logs, once per loss of contact, that the lease has expired.
     fn log_lost(&mut self, lost: bool) {
         if lost && !self.logged_lost {
             tracing::warn!(
@@ -139,7 +138,7 @@ impl Rescuer {
     }
 
     fn before(&self) -> Before {
-        // In this order: what is restored or claimed while this is read counts as not known.
+        // Read the counters first, so that a concurrent restore or lost claim counts as later than the snapshot.
         let restored = self.heartbeat.rollback.times_restored();
         let lost_claims = self.session.lost_claims();
         Before { working: self.in_flight.working(), restored, lost_claims }
@@ -153,7 +152,7 @@ impl Rescuer {
         self.look_at_leases(pulse, before, leases).await
     }
 
-    /// Who holds leases, and which of this session's have no job in flight.
+    /// Acts on the list of leases: gives up jobs that were taken over, releases orphaned leases, and reclaims the jobs of lost sessions.
     async fn look_at_leases(
         &mut self,
         pulse: &Pulse,
@@ -178,9 +177,9 @@ impl Rescuer {
         Ok(())
     }
 
-    /// Gives up jobs whose lease is gone: others took them while this runner had no contact. Two walks must
-    /// agree, each begun when the job was in flight already. For jobs that were restored meanwhile the store
-    /// has answered itself.
+    /// Gives up jobs whose lease is gone: other runners reclaimed them while this runner had no contact. Two walks must agree,
+    /// and each must have begun with the job already in flight. A walk that overlaps a restore doesn't count, because the
+    /// restore got the store's answer for each job.
     fn give_up_taken(&mut self, before: Before, leases: &[LeaseSeen]) {
         let mut gone = before.working;
         for seen in leases.iter().filter(|seen| seen.lease.session == self.session.id) {
@@ -195,8 +194,9 @@ impl Rescuer {
         self.gone = gone;
     }
 
-    /// Releases leases of this session that it does not know of: the reply to their claim was lost. A claim is never repeated, for it would take twice. Two walks
-    /// must agree, for a lease may end between the walk and this look. True when two walks found none.
+    /// Releases this session's leases that have no job in flight, because their claim reply was lost. A claim is never retried,
+    /// since it would take jobs twice. Two walks must agree, because a lease may end between the walk and this check. True if
+    /// two walks in a row found none.
     async fn release_unknown(&mut self, leases: &[LeaseSeen]) -> Result<bool, StoreError> {
         let is_unknown = |seen: &&LeaseSeen| {
             let token = seen.lease.token;
@@ -213,7 +213,7 @@ impl Rescuer {
         Ok(before.is_empty() && self.unknown.is_empty())
     }
 
-    /// Does what operators ask of jobs in flight.
+    /// Cancels or releases the jobs in flight that operators have recalled.
     fn answer_recalls(&self, recalls: &[Recall]) {
         // A token is unique in its session: it names the job.
         for &Recall { token, action, .. } in recalls {

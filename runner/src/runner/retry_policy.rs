@@ -13,7 +13,7 @@ const SNOOZE_MS_MIN: u64 = 1_000;
 pub(crate) struct Attempt {
     /// Its number, from 1.
     pub(crate) number: u32,
-    /// How many there may be.
+    /// The maximum number of attempts.
     pub(crate) max: u32,
     /// How long the next one waits.
     pub(crate) backoff: Backoff,
@@ -21,7 +21,7 @@ pub(crate) struct Attempt {
     pub(crate) keep_results: bool,
 }
 
-/// The outcome of a run that ended so. `draw` gives a uniform number in 0.0..1.0 for the jitter.
+/// The outcome of a run that ended with `end`. `draw` gives a uniform number in 0.0..1.0 for the jitter.
 pub(crate) fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f64) -> Outcome {
     match end {
         RunEnd::Completed(result) => Outcome::Completed { result: kept(result, attempt.keep_results) },
@@ -48,7 +48,7 @@ pub(crate) fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f
     }
 }
 
-/// A failure on a candidate: the stable version gets another attempt, whatever the failure is and the job allows.
+/// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a permanent failure or the last attempt.
 pub(super) fn retried_on_stable(end: RunEnd, attempt: Attempt) -> (RunEnd, Attempt) {
     let (reason, message, after_ms) = match end {
         RunEnd::Failed { reason, message, after_ms } => (reason, message, after_ms),

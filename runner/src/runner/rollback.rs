@@ -1,7 +1,7 @@
-//! What follows when the store has lost data: the jobs in flight are restored in it.
+//! Restores the jobs in flight after the store has lost data.
 //!
-//! Jobs are restored alone: claims and outcomes wait for that, and it waits for those that are on their way.
-//! Else what was settled meanwhile would be made again, and what was claimed would be missed.
+//! A restore is exclusive: it waits for claims and settles in progress, and new ones wait for it. Otherwise it would recreate
+//! jobs that were settled meanwhile, and miss jobs that were claimed.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -17,7 +17,7 @@ use crate::queue::{ClaimedJob, Offered, Pulse, Store, StoreError};
 #[derive(Default)]
 pub(super) struct RollbackGuard {
     state: Mutex<State>,
-    /// Held by whoever restores jobs, shared by whoever claims or settles.
+    /// Locked for writing during a restore, and for reading during a claim or settle.
     restoring: RwLock<()>,
     /// How often jobs were restored.
     restored: AtomicU64,
@@ -30,7 +30,7 @@ struct State {
     lost: Option<&'static str>,
 }
 
-/// What became of the jobs that were to be restored.
+/// Counts the results of a restore.
 #[derive(Debug, Default)]
 struct Tally {
     kept: u64,
@@ -40,25 +40,26 @@ struct Tally {
 }
 
 impl RollbackGuard {
-    /// The beat on which a claim may rely: a store that knows a lower one gives nothing out, so that no job
-    /// starts twice. `None` when a heartbeat must come first.
+    /// The heartbeat counter that a claim relies on. A store with a lower counter returns no jobs, so that no job starts twice.
+    /// `None` when a heartbeat must come first.
     pub(super) fn claims_rely_on(&self) -> Option<u64> {
         let state = self.state.lock();
         Some(state.detector.watermark().beat).filter(|beat| *beat > 0 && state.lost.is_none())
     }
 
-    /// A claim was answered with this beat.
+    /// Records the heartbeat counter in a claim's reply.
     pub(super) fn claimed(&self, beat: u64) {
         self.state.lock().detector.claimed(beat);
     }
 
-    /// What a heartbeat that is sent now may rely on.
+    /// The state that the reply to a heartbeat sent now will be compared with.
     pub(super) fn watermark(&self) -> Watermark {
         self.state.lock().detector.watermark()
     }
 
-    /// Takes in the answer to a heartbeat that was sent when `before` was known; why the jobs in flight are to be
-    /// restored. If others took the session for lost, `forgotten` is called before any claim can rely on the new beat.
+    /// Compares a heartbeat's reply with `before`, the watermark from when it was sent. Returns the reason if the jobs in
+    /// flight must be restored. If other runners declared the session lost, calls `forgotten` before any claim can rely on the
+    /// new counter.
     pub(super) fn check(
         &self,
         before: Watermark,
@@ -75,8 +76,7 @@ impl RollbackGuard {
         state.lost
     }
 
-    /// Blocks the restoring of jobs while it is held: for whoever brings jobs in, or takes them out, together
-    /// with the store.
+    /// Blocks restores while the guard is held. Hold it across a store call that adds or removes jobs in flight.
     pub(super) async fn hold_off(&self) -> RwLockReadGuard<'_, ()> {
         self.restoring.read().await
     }
@@ -86,10 +86,10 @@ impl RollbackGuard {
         self.restored.load(SeqCst)
     }
 
-    /// Restores all jobs in flight in a store that has lost data; the store's name.
+    /// Restores all jobs in flight in a store that has lost data, and returns the store's identity.
     ///
     /// # Errors
-    /// What the store says: the next heartbeat goes on with it.
+    /// The store's error. The next heartbeat retries the restore.
     pub(super) async fn restore(
         &self,
         store: &dyn Store,

@@ -1,6 +1,6 @@
 //! Counts the runs of this runner by minute, and reports them to the store. Charts show them for all runners.
 //!
-//! The counts matter less than any job: if the store doesn't take them, they wait for the next report or are dropped.
+//! The counts matter less than any job: if a report fails, they wait for the next report or are dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,18 +21,18 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// Most counts that wait for a report. Further kinds are counted together.
 const WAITING_MAX: usize = 500;
 
-/// What ran here, until the store has it.
+/// This runner's run counts, buffered until they are reported.
 #[derive(Default)]
 pub(super) struct RunCounts {
     waiting: Mutex<Waiting>,
     arrived: Notify,
     /// Runs that count for canaries too.
     pub(super) of_canaries: CanaryRuns,
-    /// One at a time.
+    /// Allows one report at a time.
     report: tokio::sync::Mutex<Report>,
 }
 
-/// Counts that no report has yet.
+/// Counts that are not in a report yet.
 #[derive(Default)]
 struct Waiting {
     /// For each kind, its minutes and handlers.
@@ -51,7 +51,7 @@ struct Report {
 }
 
 impl RunCounts {
-    /// The store has answered for these outcomes in this minute.
+    /// Counts these settled outcomes under `minute`.
     pub(super) fn settled(&self, settlements: &[Settlement], answers: &[Settled], minute: u64) {
         let mut waiting = self.waiting.lock();
         for (settlement, answer) in settlements.iter().zip(answers) {
@@ -71,7 +71,7 @@ impl RunCounts {
         self.arrived.notify_one();
     }
 
-    /// Reports what the store does not have yet.
+    /// Sends the unreported counts to the store.
     pub(super) async fn report(&self, store: &dyn Store, session: &SessionId) {
         let mut report = self.report.lock().await;
         loop {
@@ -85,7 +85,7 @@ impl RunCounts {
             if let Err(error) = store.count_runs(session, report.number, &report.counts).await {
                 tracing::debug!(%error, "cannot report counts of runs");
                 if error.is_passing() {
-                    // Under the same number, because the store may have it.
+                    // Retry under the same number, so that the store can deduplicate the report.
                     self.arrived.notify_one();
                     return;
                 }
@@ -125,7 +125,7 @@ impl Waiting {
     }
 }
 
-/// Reports new counts until the runner is over. An idle runner makes no call.
+/// Reports new counts until shutdown is complete. An idle runner makes no call.
 pub(super) async fn report_runs(
     link: Arc<StoreLink>,
     session: Arc<Session>,

@@ -46,7 +46,7 @@ async fn run_job(executor: &Executor, job: &Arc<ActiveJob>) -> Settlement {
     // The version that serves the kind at this moment is the job's for the whole run.
     let version = executor.served.version_for(job);
     match version {
-        // The store rejects the release if another runner has the job, and gives the job out again if not.
+        // The store rejects the release if another runner has the job. Otherwise the job can be claimed again.
         _ if executor.session.contact.is_lost() => executor.policy.release(job),
         Some(version) => run_on(executor, job, version).await,
         None => executor.policy.release(job),
@@ -112,7 +112,7 @@ async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> 
     Settlement { effects: report.effects, ..settlement }
 }
 
-/// Lets a shadow do the same as the run, if that has a journal.
+/// Queues a shadow run of the same job. Without a journal, the job is counted as left out.
 fn offer(executor: &Executor, job: &Arc<ActiveJob>, of: ShadowOf, journal: Option<Journal>) {
     let limits = limits(job, &of.candidate);
     let run = journal.map(|journal| ShadowRun { journal, limits, services: Arc::<ActiveJob>::clone(job) });
@@ -155,7 +155,7 @@ fn after_panic(executor: &Executor, job: &ActiveJob) -> Settlement {
     executor.policy.settlement(job, handler.as_deref(), outcome, None)
 }
 
-/// The attempt of a handler that says nothing of retries.
+/// The job's attempt, with the default backoff and result retention.
 fn attempt(claimed: &ClaimedJob) -> Attempt {
     Attempt {
         number: claimed.attempt,
@@ -198,7 +198,7 @@ fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
     limits
 }
 
-/// Adds to a timeout whose limit it was.
+/// Adds to a timeout's message whether the job's or the handler's limit applied.
 fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd {
     let RunEnd::Failed { reason: Reason::Timeout, message, after_ms } = end else { return end };
     let whose = match claimed.job.timeout_ms {
@@ -211,8 +211,8 @@ fn whose_timeout(end: RunEnd, claimed: &ClaimedJob, handler: &Handler) -> RunEnd
     RunEnd::Failed { reason: Reason::Timeout, message: format!("{message} ({whose})"), after_ms }
 }
 
-/// When it ran, on the store's clock. `began` is the same moment as `started`, on the clock that counts
-/// sleep: a run goes on while its machine sleeps.
+/// The run's metadata, with times on the store's clock. `began` is the same moment as `started`, on the boot clock: a run's
+/// duration includes time in which the machine slept.
 fn facts(
     executor: &Executor,
     job: &ActiveJob,

@@ -1,7 +1,7 @@
-//! Looks after schedules: enqueues the jobs of their next slots, brings those of this runner's files to the store, and
-//! notes how their jobs end.
+//! Maintains schedules: enqueues the jobs of their next slots, syncs this runner's declared schedules to the store, and records
+//! how their jobs end.
 //!
-//! Every runner does this for all schedules. The store takes each change once, so it doesn't matter who comes first.
+//! Every runner does this for all schedules. Changes are compare-and-swap, so it doesn't matter which runner is first.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,9 +18,9 @@ use crate::queue::{
 };
 use crate::schedule::{CLOCK_MS, Record, unseen};
 
-/// Jobs of schedules that end together are noted together.
+/// Delay before the end of a schedule's job is recorded, so that jobs which end together share one write.
 const NOTE_AFTER: Duration = Duration::from_millis(200);
-/// When the store refuses, it is asked again after this.
+/// How long to wait before a retry after the store has refused.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 
 pub(super) struct ScheduleKeeper {
@@ -29,7 +29,7 @@ pub(super) struct ScheduleKeeper {
     declared: DeclaredSchedules,
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
-    /// How often the store had lost data, and the latest time that it has shown.
+    /// The number of restores at the last check. `latest_ms` is the latest time seen on the store's clock.
     restored: u64,
     latest_ms: u64,
     refused_until: Option<Monotonic>,
@@ -47,7 +47,7 @@ impl ScheduleKeeper {
         Self { link, heartbeat, declared, shutdown, monitored, restored, latest_ms, refused_until }
     }
 
-    /// Until the runner is over. An idle runner makes no call.
+    /// Runs until shutdown is complete. An idle runner makes no call.
     pub(super) async fn run(mut self) {
         let mut seen = self.heartbeat.schedules();
         while !self.shutdown.is_over() {
@@ -64,7 +64,7 @@ impl ScheduleKeeper {
             match self.look_after().await {
                 Ok(()) => self.link.health.succeeded("schedules"),
                 Err(error) if error.is_passing() => self.link.health.failed("schedules", &error),
-                // As for a user of Redis who may not see schedules. Jobs don't depend on it.
+                // For example, the Redis user may lack access to schedules. Jobs don't depend on this.
                 Err(error) => {
                     self.link.health.succeeded("schedules");
                     self.link.slots.looked.store(true, Relaxed);
@@ -84,14 +84,14 @@ impl ScheduleKeeper {
             return Ok(());
         }
         let restored = self.heartbeat.rollback.times_restored();
-        // After a time without the store, others may have taken this runner for gone.
+        // After a gap in contact with the store, other runners may have treated this one as gone.
         let was_away = self.latest_ms > 0 && seen.now_ms > self.latest_ms + AWAY_MS;
         if restored != self.restored || was_away || seen.now_ms + CLOCK_MS < self.latest_ms {
             (self.restored, self.latest_ms) = (restored, seen.now_ms);
             self.declared.again();
         }
         self.latest_ms = self.latest_ms.max(seen.now_ms);
-        // First, so that what has passed is decided by the schedules as they were.
+        // Before the files are synced, so that past slots are decided by the old schedules.
         if seen.wake_ms.is_some_and(|wake_ms| wake_ms <= seen.now_ms) {
             self.look_at_due(&*store, seen).await?;
         }
@@ -128,7 +128,7 @@ impl ScheduleKeeper {
     }
 }
 
-/// Makes any number of changes. One that the store refuses stops no other.
+/// Writes any number of changes in batches. An invalid change does not block the others.
 pub(super) async fn write(
     store: &dyn Store,
     changes: &[ScheduleChange],
@@ -154,7 +154,7 @@ pub(super) async fn write(
     Ok(answers)
 }
 
-/// Changes that go in one call, by the jobs that they bring. One that brings more goes alone.
+/// Splits changes into calls, by the number and payload size of their jobs. A change over these limits gets its own call.
 fn calls(changes: &[ScheduleChange]) -> impl Iterator<Item = &[ScheduleChange]> {
     let mut rest = changes;
     std::iter::from_fn(move || {

@@ -10,7 +10,7 @@ use crate::names::Name;
 use crate::outcome::capped;
 use crate::queue::{BrokenModule, Lane};
 
-/// Broken modules in a heartbeat: all runners read it, once a second.
+/// Most broken modules listed in a heartbeat: all runners read the list once a second.
 const BROKEN_MAX: usize = 10;
 /// Longest error of a module in a heartbeat, in bytes.
 const ERROR_BYTES_MAX: usize = 200;

@@ -7,7 +7,7 @@ use crate::queue::SessionId;
 
 use super::contact::Contact;
 
-/// No claim is on its way.
+/// The value of `claiming_from` while no claim is in progress.
 const NO_CLAIM: u64 = u64::MAX;
 
 pub(super) struct Session {
@@ -19,7 +19,7 @@ pub(super) struct Session {
     claiming_from: AtomicU64,
     /// Claims that may have taken jobs although no reply came.
     lost_claims: AtomicU64,
-    /// How many of those have left nothing behind.
+    /// How many of the lost claims are known to have left no lease behind.
     audited_claims: AtomicU64,
 }
 
@@ -35,7 +35,7 @@ impl Session {
         }
     }
 
-    /// A claim begins that may use so many tokens; the first of them.
+    /// Begins a claim: reserves `tokens` tokens and returns the first.
     pub(super) fn begin_claim(&self, tokens: u64) -> u64 {
         let first = self.next_token.load(SeqCst);
         self.claiming_from.store(first, SeqCst);
@@ -43,7 +43,7 @@ impl Session {
         first
     }
 
-    /// The jobs of the claim are in flight, or it brought none.
+    /// Ends the claim. Call it once the claim's jobs, if any, are in flight.
     pub(super) fn end_claim(&self) {
         self.claiming_from.store(NO_CLAIM, SeqCst);
     }
@@ -62,7 +62,7 @@ impl Session {
         token < self.claiming_from.load(SeqCst) && token < self.next_token()
     }
 
-    /// The store may hold a lease of this session for a job that is not in flight here.
+    /// Records that the store may hold a lease of this session for a job that is not in flight here.
     pub(super) fn lose_claim(&self) {
         self.lost_claims.fetch_add(1, SeqCst);
     }
@@ -71,12 +71,12 @@ impl Session {
         self.lost_claims.load(SeqCst)
     }
 
-    /// The first so many lost claims have left nothing in the store.
+    /// Records that the first `lost` lost claims have left no lease in the store.
     pub(super) fn audit_claims(&self, lost: u64) {
         self.audited_claims.store(lost, SeqCst);
     }
 
-    /// Whether the store may hold such leases.
+    /// Whether the store may still hold leases from lost claims.
     pub(super) fn has_unaudited_claims(&self) -> bool {
         self.lost_claims() != self.audited_claims.load(SeqCst)
     }

@@ -1,13 +1,12 @@
-//! How a restart on the same host knows that its predecessor is gone: each session locks a file of its own.
+//! A lock file for each session, by which a restarted runner detects that its predecessor on the same host is gone.
 //!
-//! The kernel frees the lock when the process ends, however it ends. A file whose lock can be taken belongs
-//! to a session that is gone, and its jobs may be reclaimed at once. Names and process ids are not asked: a
-//! twin in another container may have the same.
+//! The kernel frees the lock when the process ends, however it ends. A file that can be locked belongs to a dead session, whose
+//! jobs may be reclaimed at once. Names and process ids are not used: a runner in another container may have the same ones.
 //!
-//! Only one and the same kernel can tell. Where the directory is shared between machines (NFS, a cluster's
-//! volume), locks may be each machine's own, or be given up by a server that lost contact. So a file names
-//! the boot of its machine, which all of its containers share, and a lock counts only within one boot. Other
-//! files are left to the lease.
+//! A lock proves this only under the same kernel. In a directory shared between machines (NFS, a cluster's volume), locks may
+//! be local to each machine, or be dropped by a server that lost contact. So each file holds its machine's boot id, which all
+//! containers there share, and a lock counts only within one boot. Sessions of other boots are reclaimed when their lease
+//! expires.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -21,8 +20,7 @@ use crate::clock::{self, HostClock, SystemClock};
 use crate::loop_monitor::MonitoredLoop;
 use crate::queue::SessionId;
 
-/// Files of other boots are removed after so long, in milliseconds: the lease has long dealt with their
-/// sessions.
+/// Files of other boots are removed at this age, in milliseconds. The leases of their sessions have long expired by then.
 const OTHER_BOOT_KEPT_MS: u128 = 24 * 3_600 * 1_000;
 
 /// The locked file of a session. Dropping it removes the file and frees the lock.
@@ -31,7 +29,7 @@ struct LockedFile {
     _locked: File,
 }
 
-/// The lock of a runner's session, in the directory of the store's current name.
+/// The lock of a runner's session, in a directory named after the store's current identity.
 pub(super) struct SessionLock {
     state_dir: PathBuf,
     session: SessionId,
@@ -51,7 +49,7 @@ impl LockedFile {
     fn create(state_dir: &Path, store_identity: &str, session: &SessionId) -> io::Result<Self> {
         let dir = folder(state_dir, store_identity);
         make_private(&dir)?;
-        // Locked before it has its name: no other runner ever finds it free.
+        // Lock before the rename, so that no other runner ever finds the file unlocked.
         let unnamed = dir.join(format!("{session}.new"));
         let mut file = OpenOptions::new().write(true).create_new(true).open(&unnamed)?;
         file.lock()?;
@@ -63,13 +61,13 @@ impl LockedFile {
 }
 
 impl SessionLock {
-    /// No file yet.
+    /// Creates no file yet: `take` does.
     pub(super) fn new(state_dir: &Path, session: &SessionId) -> Self {
         Self { state_dir: state_dir.to_owned(), session: session.clone(), file: Mutex::new(None) }
     }
 
-    /// Makes the file for the store of this name, and removes the one before. Where none can be made (a
-    /// read-only system), that is logged, and recovery after a crash waits for the lease.
+    /// Creates the lock file for this store identity, and removes the previous one. If that fails (on a read-only system, say),
+    /// logs a warning. Recovery after a crash then waits for the lease.
     pub(super) fn take(&self, store_identity: &str) {
         let mut kept = self.file.lock();
         let dir = folder(&self.state_dir, store_identity);
@@ -86,7 +84,7 @@ impl SessionLock {
         *kept = made.ok();
     }
 
-    /// Follows the store's name, which changes when the store has lost it.
+    /// Moves the lock file whenever the store's identity changes, as it does when the store has lost it.
     pub(super) async fn follow(
         self: Arc<Self>,
         mut names: watch::Receiver<String>,
@@ -104,21 +102,21 @@ impl SessionLock {
         }
     }
 
-    /// The session has ended with no jobs in flight.
+    /// Removes the file. For a session that ends with no jobs in flight.
     pub(super) fn remove(&self) {
         self.file.lock().take();
     }
 
     /// Leaves the file to the next start on this host: this session ends with jobs in flight.
     pub(super) fn leave(&self) {
-        // The lock goes with the process.
+        // The kernel frees the lock when the process exits.
         std::mem::forget(self.file.lock().take());
     }
 }
 
 impl Drop for LockedFile {
     fn drop(&mut self) {
-        // While locked: no other runner can take it for a gone session in between.
+        // Remove the file while it is still locked, so that no other runner mistakes it for a dead session's.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -154,12 +152,12 @@ impl GoneSessions {
         Ok(Self { found })
     }
 
-    /// Which sessions.
+    /// The ids of the dead sessions.
     pub(super) fn sessions(&self) -> Vec<SessionId> {
         self.found.iter().map(|(session, _, _)| session.clone()).collect()
     }
 
-    /// Their jobs have been reclaimed: removes the files.
+    /// Removes the files. Call it once the sessions' jobs are reclaimed.
     pub(super) fn forget(self) {
         for (_, path, _locked) in self.found {
             let _ = fs::remove_file(path);
@@ -170,7 +168,7 @@ impl GoneSessions {
 /// Whether the session of a file began in this boot of this machine.
 fn is_of_boot(file: &mut File, boot: &str) -> io::Result<bool> {
     let mut written = String::new();
-    // A file that is no text names no boot.
+    // A file that is not UTF-8 has no boot id.
     match file.take(1_024).read_to_string(&mut written) {
         Ok(_) => Ok(written == boot && !boot.is_empty() && boot != clock::BOOT_UNKNOWN),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
@@ -233,7 +231,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = LockedFile::create(dir.path(), "store1", &id("theirs")).unwrap();
         let path = file.path.clone();
-        // As it looks where locks are not shared.
+        // This is how a live session's file looks where machines don't share locks.
         fs::write(&path, "another boot").unwrap();
         let bytes = fs::read(&path).unwrap();
         drop(file);

@@ -1,7 +1,7 @@
-//! Runs finished jobs again on the candidate of a canary, with every effect cut off, and compares.
+//! Replays finished jobs on the candidate of a canary, without side effects, and compares the two runs.
 //!
-//! They have slots of their own, and a thread of the lowest priority, so that no job waits for them. If there are more than
-//! that thread can do, some are left out.
+//! Shadow runs have their own slots and a thread of the lowest priority, so that no job waits for them. If that thread can't
+//! keep up, some are skipped.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +24,7 @@ use crate::sandbox::{
     BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Sandbox, Scrub, StopSignal, Tape,
 };
 
-/// How many jobs may wait for their shadows, and how many bytes they may have been given.
+/// Limits of the queue of shadow runs: their number, and the size of their journals in bytes.
 const WAITING_MAX: usize = 1_000;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
@@ -39,11 +39,11 @@ pub(super) struct ShadowOf {
 pub(super) struct ShadowRun {
     pub(super) journal: Journal,
     pub(super) limits: Limits,
-    /// Reads state that the run before did not look at.
+    /// Reads state that the original run did not read.
     pub(super) services: Arc<dyn HostServices>,
 }
 
-/// What shadows have come to, until the store has it.
+/// Shadow results that are not yet written to the store.
 type Results = Mutex<BTreeMap<Name, (Versions, Shadow)>>;
 
 pub(super) struct Shadows {
@@ -57,7 +57,7 @@ impl Shadows {
     /// Starts the thread.
     ///
     /// # Errors
-    /// When the system has none.
+    /// When the thread or its runtime cannot be created.
     pub(super) fn start(sandbox: Arc<Sandbox>) -> io::Result<Self> {
         let (runs, to_run) = channel(WAITING_MAX);
         let worker = Worker {
@@ -77,7 +77,7 @@ impl Shadows {
         Ok(Self { runs, waiting_bytes, results, arrived })
     }
 
-    /// A job has ended; its run is `None` if it cannot be done again. Never waits.
+    /// Queues a shadow run. Counts it as left out if `run` is `None` or the queue is full. Never blocks.
     pub(super) fn offer(&self, of: ShadowOf, run: Option<ShadowRun>) {
         let (size, waiting) =
             (run.as_ref().map_or(0, |run| run.journal.size()), self.waiting_bytes.load(Relaxed));
@@ -94,12 +94,12 @@ impl Shadows {
         }
     }
 
-    /// What has come since the last call.
+    /// Takes the results collected since the last call.
     pub(super) fn take(&self) -> BTreeMap<Name, (Versions, Shadow)> {
         std::mem::take(&mut *self.results.lock())
     }
 
-    /// Gives back what the store did not take.
+    /// Puts back results that could not be written to the store.
     pub(super) fn put_back(&self, results: BTreeMap<Name, (Versions, Shadow)>) {
         let mut all = self.results.lock();
         for (kind, (versions, shadow)) in results {
@@ -131,7 +131,7 @@ struct Worker {
 }
 
 impl Worker {
-    /// On the thread, until the runner is gone.
+    /// The body of the shadow thread. Ends when the runner is dropped.
     async fn work(self, mut to_run: Receiver<(ShadowOf, ShadowRun)>) {
         let slots = Arc::new(Semaphore::new(BACKGROUND_RUNS_MAX));
         while let Some((of, run)) = to_run.recv().await {
@@ -139,7 +139,7 @@ impl Worker {
             self.waiting_bytes.fetch_sub(run.journal.size(), Relaxed);
             let worker = self.clone();
             tokio::spawn(async move {
-                // Jobs come first.
+                // Real jobs have priority: skip the shadow while more than half of the memory is in use.
                 let has_room = worker.sandbox.memory_in_use() <= worker.sandbox.memory_cap() / 2;
                 let compared = if has_room { compare(&worker.sandbox, &of, &run).await } else { None };
                 let shadow = compared.unwrap_or(Shadow { left_out: 1, ..Shadow::default() });
@@ -151,7 +151,7 @@ impl Worker {
     }
 }
 
-/// `None` if there was no room for it.
+/// Replays a run on the candidate and compares. `None` if there was no room for it, it was stopped, or it left no journal.
 async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Shadow> {
     let ShadowOf { stable, candidate, .. } = of;
     let (tape, job) = (Tape::again(&run.journal, Scrub::default()), run.journal.guest_job());
@@ -170,7 +170,7 @@ async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Sh
         return None;
     }
     let again = tape.journal(&report, took).ok()?;
-    // People see examples: without secrets, like journals.
+    // Examples are shown to users, so secrets are scrubbed as in journals.
     let shown = |_| {
         let secrets: [&[SecretGrant]; 2] = [&stable.grants.secrets, &candidate.grants.secrets];
         let without: [&[String]; 2] = [&stable.recording.without, &candidate.recording.without];

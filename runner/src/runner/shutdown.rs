@@ -1,4 +1,4 @@
-//! How far the end of a runner has come, for every loop that has to know.
+//! The runner's shutdown phase, shared by its loops.
 
 use tokio::sync::watch;
 
@@ -38,9 +38,9 @@ impl Shutdown {
         *self.0.borrow() == Phase::Over
     }
 
-    /// Resolves once the runner is to stop.
+    /// Resolves once shutdown has begun.
     pub(super) async fn begun(&self) {
-        // The sender lives as long as this.
+        // Cannot fail: `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|phase| *phase >= Phase::Stopping).await;
     }
 

@@ -1,4 +1,4 @@
-//! How the jobs of schedules end here, for `cron list`: each schedule keeps its last one.
+//! Records how the last job of each schedule ended, for `cron list`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicBool;
@@ -18,16 +18,16 @@ use crate::throttled::Throttled;
 pub(super) struct SlotRuns {
     /// Slots whose jobs run, by token.
     running: Mutex<HashMap<u64, Slot>>,
-    /// The last one that has ended of each schedule, until the store has it.
+    /// The last finished run of each schedule, until it is written to the store.
     ended: Mutex<BTreeMap<Name, LastRun>>,
     pub(super) arrived: Notify,
-    /// Whether schedules were looked after since the start: jobs that were missed have been enqueued.
+    /// Whether schedules have been updated since startup, so that missed jobs are enqueued.
     pub(super) looked: AtomicBool,
     refused: Mutex<Throttled>,
 }
 
 impl SlotRuns {
-    /// A job runs, or is not to run.
+    /// Remembers the schedule of a job until the job is settled.
     pub(super) fn begun(&self, job: &ActiveJob) {
         if !job.job.meta.is_empty()
             && let Some(slot) = Slot::of(&job.job.id, &job.job.meta)
@@ -36,14 +36,14 @@ impl SlotRuns {
         }
     }
 
-    /// A schedule can't be read: a newer runner has written it.
+    /// Logs, rate-limited, a schedule that can't be read, such as one that a newer runner wrote.
     pub(super) fn log_refused(&self, error: &StoreError) {
         if let Some(left_out) = self.refused.lock().admit(monotonic()) {
             tracing::warn!(%error, left_out, "cannot look after a schedule");
         }
     }
 
-    /// The store has answered for these outcomes.
+    /// Records the last run of each schedule whose job these outcomes finish.
     pub(super) fn settled(&self, settlements: &[Settlement], answers: &[Settled], now_ms: u64) {
         let mut running = self.running.lock();
         if running.is_empty() {
@@ -68,7 +68,7 @@ impl SlotRuns {
         self.arrived.notify_one();
     }
 
-    /// Writes what the store does not have yet. What it refuses is dropped: no job depends on it.
+    /// Writes the pending last runs. Any that the store refuses are dropped: no job depends on them.
     pub(super) async fn report(&self, store: &dyn Store) -> Result<(), StoreError> {
         loop {
             let some: BTreeMap<Name, LastRun> = {
@@ -88,7 +88,7 @@ impl SlotRuns {
     }
 }
 
-/// Returns the schedules that others have changed meanwhile.
+/// Writes the last runs. Returns the schedules that need a retry because of a concurrent change.
 async fn write(store: &dyn Store, some: &BTreeMap<Name, LastRun>) -> Result<Vec<Name>, StoreError> {
     let names: Vec<Name> = some.keys().cloned().collect();
     let mut changes = Vec::with_capacity(names.len());

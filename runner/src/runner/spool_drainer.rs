@@ -12,8 +12,8 @@ use crate::clock::monotonic;
 use crate::loop_monitor::MonitoredLoop;
 use crate::queue::StoreError;
 
-/// The directory is looked at after each heartbeat, for then the store answers, and at least so often.
-/// Without a spool file that is the whole cost.
+/// Longest interval between checks of the spool directory. It is also checked after each heartbeat reply, which shows that the
+/// store is available. Without a spool file, that check is the whole cost.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How long one drain goes on before the settings are looked at again.
 const DRAIN_FOR: Duration = Duration::from_secs(1);
@@ -71,12 +71,12 @@ impl SpoolDrainer {
         }
     }
 
-    /// Sends what the store takes now. True when more jobs can be sent at once.
+    /// Sends spooled jobs for up to `DRAIN_FOR`. True if more can be sent at once.
     async fn drain(&mut self, client: &Client) -> bool {
         let (drained, refused) = match client.drain_with_refusal(Some(monotonic() + DRAIN_FOR), false).await {
             Ok(drained) => drained,
             Err(error) => {
-                // What the store refuses, and a spool that cannot be used, wait for an operator.
+                // Jobs that the store refuses, and an unusable spool, need an operator.
                 let is_final = match &error {
                     DrainError::Store(error) => !error.is_passing(),
                     DrainError::Spool(_) => true,

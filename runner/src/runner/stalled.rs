@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use crate::clock::{Monotonic, monotonic};
 
-/// No job has started for so long although some are due: that is logged.
+/// A warning is logged when jobs are due and none has started for this long.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// It is logged again after so long.
+/// Minimum time between warnings.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// Why jobs that are due cannot start.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Cause {
-    /// All of so many slots are taken.
+    /// All slots are taken. Holds their number.
     Slots(usize),
     /// Too many outcomes wait for the store.
     Outcomes,
@@ -22,7 +22,7 @@ pub(super) enum Cause {
     Suspects,
 }
 
-/// Since when no job starts.
+/// Tracks how long no due job has started.
 #[derive(Debug, Default)]
 pub(super) struct Stalled {
     since: Option<Monotonic>,
@@ -30,12 +30,12 @@ pub(super) struct Stalled {
 }
 
 impl Stalled {
-    /// A job has started, or none is due.
+    /// Resets the timer: a job has started, or none is due.
     pub(super) fn over(&mut self) {
         self.since = None;
     }
 
-    /// Jobs are due that cannot start for this cause, if there is one.
+    /// Logs `cause` if due jobs have been stalled for long enough. `None` means that nothing is stalled.
     pub(super) fn check(&mut self, cause: Option<Cause>) {
         let Some(cause) = cause else { return self.over() };
         let Some(waited) = self.waits(monotonic()) else { return };

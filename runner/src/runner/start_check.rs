@@ -1,5 +1,5 @@
-//! Whether a job still starts when its time has come: one that has expired does not, nor does the slot of a schedule
-//! that passed while no runner lived, or that overlaps the one before.
+//! Checks whether a due job should still start. An expired job does not. Nor does a schedule's job whose slot passed while no
+//! runner was alive, or which overlaps the previous one.
 
 use std::sync::Arc;
 
@@ -12,20 +12,20 @@ use crate::queue::{JobRef, ScheduleChanged, Store, StoreError};
 use crate::schedule::{Record, Slot, is_missed, slot_id, slot_text};
 use crate::wire::units::rfc3339;
 
-/// A slot's job that starts so many milliseconds after its due time may be one of a time without runners.
+/// A schedule's job that starts later than this, in milliseconds, may have fallen due while no runner was alive.
 const LATE_MS: u64 = 250;
-/// How often the schedule is read again because others have changed it meanwhile.
+/// Most tries of an update of the schedule that conflicts with other writers.
 const TRIES: usize = 100;
 
 pub(super) struct StartCheck {
     pub(super) store: Arc<dyn Store>,
-    /// Where the store's calls go on while all guest threads compute.
+    /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(super) io: Handle,
     pub(super) heartbeat: Arc<Heartbeat>,
 }
 
 impl StartCheck {
-    /// What becomes of a job that is not to start. It costs a call only if the job is late or must not overlap.
+    /// The outcome of a job that must not start, or `None` if it may. Calls the store only if the job is late or must not overlap.
     pub(super) async fn refusal(&self, job: &ActiveJob) -> Option<Outcome> {
         if job.job.meta.is_empty() || job.attempt > 1 {
             return None;
@@ -42,7 +42,7 @@ impl StartCheck {
         let checked = self.io.spawn(async move { check.refusal(expired_ms, slot).await });
         match checked.await {
             Ok(Ok(refusal)) => refusal,
-            // Without a word in its history, as it has not started.
+            // No event in its history, because it has not started.
             Ok(Err(error)) if error.is_passing() => Some(Outcome::Released { message: None }),
             Ok(Err(error)) => {
                 tracing::warn!(job = %job.job.id, %error, "cannot check the schedule of a job: it runs");
@@ -69,7 +69,7 @@ impl Check {
     ) -> Result<Option<Outcome>, StoreError> {
         let not_started = |reason, message| Ok(Some(Outcome::NotStarted { reason, message }));
         if (expired_ms.is_some() || self.is_late) && self.has_history().await? {
-            // It has started before, or somebody wants it to run.
+            // The job has started before, or an operator has requeued or rescheduled it.
             return Ok(None);
         }
         if let Some(expired_ms) = expired_ms {
@@ -101,7 +101,7 @@ impl Check {
 
     async fn has_history(&self) -> Result<bool, StoreError> {
         let found = self.store.find(Some(&self.place.queue), &self.place.id).await?;
-        // What this attempt adds is not written yet.
+        // This attempt's own events are not written yet.
         let is_past = |job: &JobView| job.history.iter().any(|event| event.event != "enqueued");
         Ok(found.iter().any(is_past))
     }

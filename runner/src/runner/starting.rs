@@ -1,5 +1,5 @@
-//! What happens before a runner claims: makes its sandbox and handlers, waits for the store, and reclaims
-//! what earlier runners of this host left.
+//! Starts a runner up to its first claim: creates the sandbox and handler registry, waits for the store, and reclaims the jobs
+//! of earlier runners on this host.
 
 use std::sync::Arc;
 
@@ -27,11 +27,11 @@ const COMPILE_BYTES: (u64, u64) = (1 << 30, 4 << 30);
 pub(super) struct Started {
     pub(super) sandbox: Arc<Sandbox>,
     pub(super) registry: Registry,
-    /// The store's name.
+    /// The store's identity.
     pub(super) identity: String,
 }
 
-/// `warns` says whether to log what is unwise about the store.
+/// Runs the startup steps. With `warns`, logs warnings about the store's configuration.
 pub(super) async fn start(
     settings: &RunSettings,
     operator: Arc<Operator>,
@@ -42,7 +42,7 @@ pub(super) async fn start(
 ) -> anyhow::Result<Started> {
     let of_sandbox = sandbox_config(settings, loops);
     let of_registry = registry_config(settings, operator, loops);
-    // On a thread of its own: the file system may take its time.
+    // On a blocking thread: the file system may be slow.
     let made = tokio::task::spawn_blocking(move || {
         let sandbox = Sandbox::new(of_sandbox)?;
         let registry = Registry::start(of_registry, Arc::clone(&sandbox))?;
@@ -86,7 +86,7 @@ fn registry_config(settings: &RunSettings, operator: Arc<Operator>, loops: &Loop
     }
 }
 
-/// Waits until the store answers; its name.
+/// Waits until the store answers, and returns its identity.
 async fn first_contact(
     store: &dyn Store,
     (manager, claims): (&ServiceManager, &ClaimHealth),
@@ -112,7 +112,7 @@ async fn first_contact(
     }
 }
 
-/// Logs what is unwise about the store. The runner starts in any case.
+/// Logs warnings about the store's configuration. The runner starts in any case.
 async fn log_warnings(store: &dyn Store) {
     match store.warnings().await {
         Ok(warnings) => warnings.iter().for_each(|warning| tracing::warn!("{warning}")),
@@ -120,8 +120,8 @@ async fn log_warnings(store: &dyn Store) {
     }
 }
 
-/// Reclaims at once what earlier runners of this host left: their locks are free, so they are gone. After a
-/// failure their lease decides.
+/// Reclaims at once the jobs of earlier runners on this host: their locks are free, so they are gone. If that fails, the jobs
+/// are reclaimed when their leases expire.
 async fn reclaim_own(store: &dyn Store, settings: &RunSettings, identity: &str, metrics: &Metrics) {
     let gone = match GoneSessions::find(&settings.state_dir, identity) {
         Ok(gone) => gone,
@@ -152,7 +152,7 @@ async fn reclaim_all(
     Ok(())
 }
 
-/// A name that no session had before.
+/// A new, random session id.
 pub(super) fn new_session() -> anyhow::Result<SessionId> {
     let mut bytes = [0u8; 12];
     getrandom::fill(&mut bytes).map_err(|e| anyhow::anyhow!("no randomness from the system: {e}"))?;

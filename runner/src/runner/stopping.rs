@@ -1,5 +1,4 @@
-//! The end of a runner: claims nothing more, lets jobs finish for the grace, releases the rest, and leaves
-//! the store.
+//! Shuts a runner down gracefully: stops claiming, lets jobs finish during the grace period, releases the rest, and ends the session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::sandbox::Stop;
 
 /// How often the jobs in flight are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How long guests that were told to end, and their outcomes, may take beyond the grace.
+/// Extra time after the grace period for stopped guests to end and for their outcomes to be written.
 const AFTER_GRACE: Duration = Duration::from_secs(2);
 /// How long the last report of counts may take.
 const LAST_REPORT_MAX: Duration = Duration::from_millis(500);
@@ -101,7 +100,7 @@ impl Stopping {
         self.executor.in_flight.stop_all(Stop::Release);
     }
 
-    /// Whether no job is in flight, or on its way here.
+    /// Whether no job is in flight and no claim is in progress.
     fn is_done(&self) -> bool {
         !self.executor.session.is_claiming() && self.executor.in_flight.is_empty()
     }
@@ -164,7 +163,7 @@ impl StopSignals {
         })
     }
 
-    /// Resolves when the process is to stop, or was before.
+    /// Resolves at the first stop signal, or at once if one has already arrived.
     pub(super) async fn first(&mut self) {
         if !self.received {
             self.next().await;

@@ -1,8 +1,8 @@
-//! How calls of the store fare: one retry delay for each loop, one log line for all of them.
+//! Tracks and logs failures of store calls: one retry delay for each loop, one log line for all of them.
 //!
-//! What is logged goes through the shared [`StoreHealth`], so that an outage costs one line in three seconds
-//! and not one for each loop and try. An outage is over when every call that failed has succeeded again: a
-//! store that refuses claims and takes heartbeats is not available.
+//! All loops log through the shared [`StoreHealth`], so that an outage costs one line in three seconds, not one for each loop
+//! and try. An outage is over when every call that failed has succeeded again: a store that refuses claims and accepts
+//! heartbeats is not available.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::clock::{Monotonic, monotonic};
 use crate::queue::StoreError;
 
-/// At most one line about the store in so long.
+/// Minimum time between log lines about the store.
 const LINE_EVERY: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -70,12 +70,12 @@ impl StoreHealth {
         state.error.clone().filter(|_| !state.failing.is_empty())
     }
 
-    /// The store rejected so many outcomes: other runners have the jobs, or they are gone.
+    /// Counts outcomes that the store rejected because other runners have the jobs, or the jobs are gone.
     pub(super) fn rejected(&self, jobs: u64) {
         self.state.lock().rejected += jobs;
     }
 
-    /// Logs what has waited for its turn. To be called every now and then.
+    /// Logs a pending line about recovery or rejected outcomes, if the rate limit allows. Call it periodically.
     pub(super) fn log_pending(&self) {
         let line = self.state.lock().pending(monotonic());
         match line {

@@ -1,4 +1,4 @@
-//! The store as this runner reaches it: its contract, its clock, how its calls fare, and what is measured of them.
+//! The runner's handle to the store, with the store's clock, the health of its calls, and metrics.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ impl StoreLink {
         Self { store, health, metrics, runs, slots, clock: Mutex::default() }
     }
 
-    /// Takes in a reading of the store's clock, in microseconds since 1970, from a call that was sent at
-    /// `asked` and has just been answered.
+    /// Records a reading of the store's clock, in microseconds since 1970, from a call that was sent at `asked` and has just
+    /// been answered.
     pub(super) fn read_clock(&self, store_us: u64, asked: Monotonic) -> StoreClock {
         self.clock.lock().observe(store_us, asked, monotonic())
     }
@@ -37,7 +37,7 @@ impl StoreLink {
         self.clock.lock().known()
     }
 
-    /// What it shows now, in milliseconds since 1970.
+    /// The current time on the store's clock, in milliseconds since 1970.
     pub(super) fn now_ms(&self) -> Option<u64> {
         Some(self.clock()?.now_us() / 1_000)
     }

@@ -1,8 +1,7 @@
-//! Tells the service manager how the runner does, as `sd_notify(3)` has it: ready, stopping, a status line,
-//! and signs of life for its watchdog.
+//! Notifies the service manager by `sd_notify(3)`: readiness, shutdown, a status line, and watchdog pings.
 //!
-//! A thread of its own writes to the socket that `NOTIFY_SOCKET` names: a manager that does not read blocks
-//! nothing else. Without the variable nothing is sent.
+//! A separate thread writes to the socket in `NOTIFY_SOCKET`, so that a manager that does not read blocks nothing else. Without
+//! the variable nothing is sent.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -15,7 +14,7 @@ use super::{InFlight, Served, Shutdown, StoreLink};
 use crate::clock::monotonic;
 use crate::loop_monitor::{LoopMonitor, Watch};
 
-/// The runner is looked at at least so often.
+/// Longest interval between checks of the runner.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How many notifications may wait; more are dropped.
 const WAITING_MAX: usize = 16;
@@ -31,13 +30,13 @@ enum Notification {
     Flush(SyncSender<()>),
 }
 
-/// The way to the service manager, if there is one.
+/// The connection to the service manager, if there is one.
 pub(super) struct ServiceManager {
     notifications: Option<SyncSender<Notification>>,
     watchdog: Option<Duration>,
 }
 
-/// What is reported of a runner.
+/// The parts of a runner that the status line and the watchdog are based on.
 pub(super) struct Reported {
     pub(super) link: Arc<StoreLink>,
     pub(super) in_flight: Arc<InFlight>,
@@ -66,12 +65,12 @@ impl ServiceManager {
         self.notify(Notification::Status(line.into()));
     }
 
-    /// The runner serves.
+    /// Reports that the runner is ready.
     pub(super) fn ready(&self, runner: &Reported) {
         self.notify(Notification::Ready(runner.status()));
     }
 
-    /// The runner stops, gracefully.
+    /// Reports that a graceful shutdown has begun.
     pub(super) fn stopping(&self, running: usize) {
         self.notify(Notification::Stopping(format!("stopping; running: {running}")));
     }
@@ -89,10 +88,10 @@ impl ServiceManager {
         self.notifications.as_ref().is_some_and(|sender| sender.try_send(notification).is_ok())
     }
 
-    /// Logs loops that stall. Once the runner is `serving`, also keeps the status up to date and gives signs
-    /// of life: one only when every loop has gone on since the one before. Never returns.
+    /// Logs stalled loops. With `serving`, also updates the status and pings the watchdog, but pings only if every loop has
+    /// made progress since the last ping. Never returns.
     pub(super) async fn watch(&self, runner: &Reported, serving: bool) {
-        // Four looks a period: a busy machine may delay some of them.
+        // Four checks per watchdog period: a busy machine may delay some of them.
         let every = self.watchdog.map_or(LOOK_EVERY, |period| (period / 4).min(LOOK_EVERY));
         let mut watch = Watch::default();
         let mut reported = String::new();
@@ -129,7 +128,7 @@ impl Reported {
     }
 }
 
-/// On the thread: sends what comes, until the runner is gone.
+/// The body of the thread: sends notifications until the runner is dropped.
 fn send_all(to_send: &Receiver<Notification>) {
     let mut complained = false;
     while let Ok(notification) = to_send.recv() {

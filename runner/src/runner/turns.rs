@@ -1,9 +1,9 @@
-//! The turns of runners at a job that falls due.
+//! Staggers the runners' claims of a job that falls due, to avoid a thundering herd.
 //!
-//! Every runner knows when the first job of a lane falls due. If all of a large fleet claimed it, one job would cost as many calls as
-//! there are runners. So a few look at once, and the others some milliseconds later, in an order that is another one for each job.
-//! By then the store has mostly told them what is left there (`Wake::Heads`), and they don't look at all. If the first ones are full
-//! or gone, the next ones are there soon.
+//! Every runner knows when the first job of a lane is due. If a whole large fleet claimed it, one job would cost one call per
+//! runner. So a few runners claim at once, and the others some milliseconds later, in a different order for each job. By then
+//! the store has usually signalled what is left in the lane (`Wake::Heads`), and they skip the claim. If the first runners are
+//! full or gone, the next ones follow soon.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,24 +13,24 @@ use crate::names::Name;
 use crate::queue::{Lane, RunnerInfo, SessionId, SessionSeen, WakeSignals};
 use crate::wire::stats_out::is_live;
 
-/// Up to so many others of a kind, all look at once.
+/// Claims are not staggered if at most this many other runners serve the kind.
 const SMALL: usize = 7;
-/// Runners that look at the same time.
+/// The size of a group of runners that claim at the same time.
 const AT_ONCE: usize = 4;
-/// After so many milliseconds the next ones look, but nobody later than after the second.
+/// The delay between groups, in milliseconds. `LAST_MS` caps the total delay.
 const APART_MS: u64 = 5;
 const LAST_MS: u64 = 250;
 
 #[derive(Default)]
 pub(super) struct Turns {
     own: u64,
-    /// The others that could start a job now, by kind: their numbers, and their queues unless they serve all.
+    /// The other runners that could start a job now, by kind: the hash of each session id, and its queues (empty for all).
     others: HashMap<Name, Vec<(u64, Vec<Name>)>>,
     signals: Option<Arc<dyn WakeSignals>>,
 }
 
 impl Turns {
-    /// Takes in what a heartbeat has shown of the fleet.
+    /// Updates the view of the fleet from a heartbeat's reply.
     pub(super) fn learn(
         &mut self,
         signals: Arc<dyn WakeSignals>,
@@ -59,7 +59,7 @@ impl Turns {
         }
         signals.tell_heads(!self.others.is_empty());
         if about.share.is_some() {
-            // It has fewer jobs than the others anyway, and never its share if it comes after them.
+            // A runner with a limited share never waits: it gets fewer jobs anyway, and would miss its share if it came after the others.
             self.others.clear();
         }
         self.signals = Some(signals);
@@ -68,7 +68,7 @@ impl Turns {
     /// How long after its due time this runner looks for a job, in milliseconds.
     pub(super) fn delay_ms(&self, lane: &Lane, due_ms: u64) -> u64 {
         let Some(others) = self.others.get(&lane.kind) else { return 0 };
-        // Who is not told what is left must look by itself.
+        // Don't wait if the store sends no `Wake::Heads` for this lane: the runner must check it itself.
         if !self.signals.as_ref().is_some_and(|signals| signals.tells_heads_of(lane)) {
             return 0;
         }
@@ -96,7 +96,7 @@ mod tests {
     use crate::queue::Wake;
     use crate::wire::stats_out::tests::{NOW, name, session};
 
-    /// Tells what is left in all lanes but those of the queue `silent`, if it is to.
+    /// A fake that, when enabled, signals the heads of all lanes except those of the queue `silent`.
     #[derive(Default)]
     struct Signals(AtomicBool);
 

@@ -25,7 +25,7 @@ pub(super) struct Known {
     /// The version of their record.
     pub(super) version: u64,
     pub(super) canaries: Canaries,
-    /// A newer version of Hourhand has written it: this one acts by none, and changes nothing.
+    /// A newer version of Hourhand wrote the record: this runner ignores all canaries and changes nothing.
     pub(super) is_foreign: bool,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Version {
     pub(super) is_trial: bool,
     /// The name under which a canary counts the run.
     pub(super) counted_as: Option<String>,
-    /// The candidate that does the same afterwards, without any effect.
+    /// The candidate that replays the run afterwards, without side effects.
     pub(super) shadow: Option<(Versions, Arc<Handler>)>,
 }
 
@@ -97,7 +97,7 @@ impl Served {
     }
 }
 
-/// The kinds that have a candidate, with their versions. A copy of the stable module is none.
+/// The kinds that have a candidate, with their versions. A copy of the stable module doesn't count as a candidate.
 pub(crate) fn versions_here(snapshot: &Snapshot) -> impl Iterator<Item = (Name, Versions)> {
     let both = |(kind, candidate): (&Name, &Arc<Handler>)| {
         Some((kind.clone(), versions_of(snapshot.handlers.get(kind)?, candidate)))
@@ -121,7 +121,7 @@ pub(super) struct CanaryRun {
 }
 
 impl CanaryRuns {
-    /// The run of the job with this token has ended.
+    /// Remembers the finished run of the job with this token.
     pub(super) fn ended(&self, token: u64, run: CanaryRun) {
         self.0.lock().insert(token, run);
     }

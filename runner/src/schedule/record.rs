@@ -1,4 +1,4 @@
-//! What a store keeps of a schedule, and the changes of it.
+//! The stored record of a schedule, and the changes that update it.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,13 +9,13 @@ use crate::queue::{Away, Lane, ScheduleChange, ScheduleText, StoreError, StoredS
 
 /// A clock that is set back by less than this changes nothing, in milliseconds.
 pub const CLOCK_MS: u64 = 60_000;
-/// So many slots that have passed are looked for when a schedule changes.
+/// How many past slots are checked for waiting jobs when a schedule changes.
 const LATE_KNOWN: usize = 100;
 
-/// A schedule with all that is known of it.
+/// A schedule's definition and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// What people say of it.
+    /// The definition.
     #[serde(flatten)]
     pub schedule: Schedule,
     /// Where it comes from.
@@ -23,9 +23,9 @@ pub struct Record {
     /// Whether it is paused.
     #[serde(default)]
     pub paused: bool,
-    /// Each slot until this time has its job, or is left out for good. In milliseconds since 1970.
+    /// Every slot up to this time has its job, or is skipped for good. In milliseconds since 1970.
     pub settled_ms: u64,
-    /// When a runner last looked after it, in milliseconds since 1970.
+    /// When a runner last planned its slots, in milliseconds since 1970.
     #[serde(default)]
     pub looked_ms: u64,
     /// The slots whose jobs may not have started yet, in order.
@@ -37,7 +37,7 @@ pub struct Record {
     /// The last slot whose job has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<LastRun>,
-    /// The copy that brought it from another store, while nothing has changed since.
+    /// Identifies the copy operation that brought it from another store. Any later change clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<String>,
 }
@@ -46,7 +46,7 @@ pub struct Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Origin {
-    /// Somebody has added it.
+    /// A user added it.
     Added {
         /// Who: `cli:ada@web-1`.
         by: String,
@@ -60,11 +60,11 @@ pub enum Origin {
 pub struct Declared {
     /// The file: `schedules.toml` or `report.wasm`.
     pub file: String,
-    /// The runner whose file counts.
+    /// The runner whose file is in effect.
     pub runner: String,
     /// The sessions whose files name it.
     pub upheld: Vec<Upheld>,
-    /// Since when none of them lives, as somebody has noticed, in milliseconds since 1970.
+    /// When a runner first noticed that none of these sessions is alive, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_ms: Option<u64>,
 }
@@ -80,12 +80,12 @@ pub struct Upheld {
     pub home: String,
     /// When its file was changed, in milliseconds since 1970.
     pub file_ms: u64,
-    /// When it started, by its own clock: files of images often have the same time.
+    /// When it started, by its own clock. This breaks ties, because files in container images often have the same time.
     pub started_ms: u64,
 }
 
 impl Upheld {
-    /// The file with the higher rank counts, where files differ.
+    /// If the runners' files differ, the one with the higher rank wins.
     pub fn rank(&self) -> (u64, u64, &str) {
         (self.file_ms, self.started_ms, &self.session)
     }
@@ -134,13 +134,13 @@ impl Record {
         waiting.or_else(|| self.schedule.slot_after(times, now_ms)).filter(|_| !self.paused)
     }
 
-    /// The change that writes this record and leaves its jobs alone. `wake_ms` as the store has it.
+    /// The change that writes this record, and leaves its jobs and its stored `wake_ms` alone.
     pub fn noted(&self, stored: &StoredSchedule) -> ScheduleChange {
         self.written(&stored.name, stored.version, stored.wake_ms)
     }
 
-    /// The change that enqueues the jobs of the next slots, and decides about those that have passed. `away` is the last
-    /// time without any runner.
+    /// The change that enqueues the jobs of the next slots, and decides about those that have passed. `away` is the last period
+    /// without any runner.
     ///
     /// # Errors
     /// When this version does not know the expression.
@@ -164,8 +164,8 @@ impl Record {
         Ok(change)
     }
 
-    /// The change to another schedule, or of its pause. Jobs that are due later go, and those of the new slots come. Slots
-    /// that pass while it is paused are left out. `away` is the last time without any runner, if it is known.
+    /// The change that replaces, pauses or resumes the schedule. It withdraws jobs that are due later, and enqueues those of
+    /// the new slots. Slots that pass during a pause are skipped. `away` is the last period without any runner, if known.
     ///
     /// # Errors
     /// When this version does not know the expression.
@@ -176,13 +176,13 @@ impl Record {
         now_ms: u64,
         away: Option<Away>,
     ) -> Result<ScheduleChange, StoreError> {
-        // What is due already goes on as it was, unless it is to pause.
+        // Jobs that are already due stay, unless the schedule is being paused.
         let stays = |slot: &u64| *slot <= now_ms && !new.paused;
         let (mut stay, go): (Vec<u64>, Vec<u64>) = self.not_started(now_ms).into_iter().partition(stays);
         if new.lane() != self.lane() {
             stay.clear();
         }
-        // So do slots that have passed and got no job, unless its times are others from now on.
+        // Past slots without a job can still get one, unless the expression, the zone or the pause changes.
         let rule = |record: &Self| (record.schedule.cron.clone(), record.schedule.tz.clone(), record.paused);
         let settled_ms = if rule(&new) == rule(self) { self.settled_ms.min(now_ms) } else { now_ms };
         // A slot that falls due before the store takes the change has its job, and must not get another one.
@@ -212,12 +212,12 @@ impl Record {
         }
     }
 
-    /// Whether it was looked after at a later time than now: then the store's clock was wrong.
+    /// Whether the record's last update is in the future, which means that the store's clock was wrong.
     pub fn is_ahead(&self, now_ms: u64) -> bool {
         self.looked_ms > now_ms + CLOCK_MS
     }
 
-    /// The slots whose jobs may wait: those that are known, and the last ones before, which may wait in a paused queue.
+    /// The slots whose jobs may still be waiting: those in `waiting`, and the latest past slots, whose jobs may be in a paused queue.
     fn not_started(&self, now_ms: u64) -> Vec<u64> {
         let mut slots = self.waiting.clone();
         let Ok(times) = self.schedule.times() else { return slots };
@@ -232,7 +232,7 @@ impl Record {
         slots
     }
 
-    /// What the target of a copy keeps of it. It is looked after at once there.
+    /// The record as a copy writes it to the target store. Unless paused, it is due for an update there at once.
     pub fn copied_text(&self) -> ScheduleText {
         let record = serde_json::to_string(self).unwrap_or_default();
         ScheduleText { wake_ms: (!self.paused).then_some(self.looked_ms), record }
@@ -244,7 +244,7 @@ impl Record {
     }
 
     fn written(&self, name: &Name, version: u64, wake_ms: Option<u64>) -> ScheduleChange {
-        // A record has only texts, numbers and names, which all have a form in JSON.
+        // Cannot fail: strings, numbers and names all serialize to JSON.
         let record = serde_json::to_string(&Self { copied: None, ..self.clone() }).unwrap_or_default();
         ScheduleChange::new(name.clone(), version, Some(ScheduleText { wake_ms, record }))
     }

@@ -1,4 +1,4 @@
-//! Which slots of a schedule get a job, and when a runner looks after it again.
+//! Plans which slots of a schedule get a job, and when a runner must update the schedule next.
 
 use super::{Record, Schedule, Times};
 use crate::queue::Away;
@@ -7,42 +7,42 @@ use crate::queue::schedules::AWAY_MS;
 #[cfg(test)]
 mod tests;
 
-/// Slots that come within so many milliseconds have their job already.
+/// Jobs are enqueued this many milliseconds ahead of their slots.
 const AHEAD_MS: u64 = 10_000;
-/// A runner looks after a schedule so many milliseconds before the jobs run out, if slots are closer than that.
+/// If slots are closer together than this, in milliseconds, a runner updates the schedule this long before its first slot without a job.
 const SPARE_MS: u64 = 5_000;
-/// Most slots that are made up if a schedule was not looked after while runners lived.
+/// Most slots to catch up on if a schedule was not updated although runners were alive.
 const LATE_MAX: usize = 100;
 
-/// Most slots whose jobs are known to wait. With a jitter there may be more.
+/// Most waiting slots that a record tracks. With jitter, more jobs than this may be waiting.
 const WAITING_MAX: usize = 1_000;
 
 /// What is to be done for a schedule now. Slots are in milliseconds since 1970.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// Slots whose jobs go, unless they have started.
+    /// Slots whose jobs are withdrawn, unless they have started.
     pub(super) withdrawn: Vec<u64>,
     /// Slots that get their job.
     pub(super) slots: Vec<u64>,
-    /// Slots whose jobs may then wait.
+    /// Slots whose jobs may be waiting afterwards.
     pub(super) waiting: Vec<u64>,
     /// See [`Record::settled_ms`].
     pub(super) settled_ms: u64,
-    /// When to look again; `None` if nothing comes.
+    /// When to update the schedule next. `None` if it is paused or has no more slots.
     pub(super) wake_ms: Option<u64>,
 }
 
-/// The time for which nobody has looked after a schedule that wanted it at `wake_ms`. `away` is the last time without any
-/// runner; there may also have been only such as don't look after schedules.
+/// The period in which no runner updated a schedule that was due for an update at `wake_ms`. It can be longer than `away`, the
+/// last period without any runner, because the live runners may not have handled schedules.
 pub fn unseen(wake_ms: Option<u64>, now_ms: u64, away: Option<Away>) -> Option<Away> {
     let Some(wake_ms) = wake_ms.filter(|wake| wake + AWAY_MS < now_ms) else { return away };
     let before = away.filter(|away| away.to_ms >= wake_ms);
-    // The slot at that time is one of them.
+    // Subtract 1 ms, so that the period includes the slot at its start.
     let from_ms = before.map_or(wake_ms, |away| away.from_ms.min(wake_ms)).saturating_sub(1);
     Some(Away { from_ms, to_ms: now_ms })
 }
 
-/// The slots of a time without runners that run all the same: the last ones, the latest first.
+/// The slots of a period without runners that are caught up on: the last ones, newest first.
 fn made_up(schedule: &Schedule, times: &Times, away: Away) -> Vec<u64> {
     let mut slots = Vec::new();
     let mut at = schedule.until_ms.map_or(away.to_ms, |until| until.min(away.to_ms));
@@ -58,12 +58,12 @@ fn passed_in(away: Away, slot: u64) -> bool {
     away.from_ms < slot && slot <= away.to_ms
 }
 
-/// Whether the job of a slot is left out, because no runner lived at its time and it is not made up.
+/// Whether a slot's job is skipped, because no runner was alive at its time and the slot is not caught up on.
 pub fn is_missed(schedule: &Schedule, times: &Times, slot: u64, away: Away) -> bool {
     is_left_out(times, slot, away, || made_up(schedule, times, away).contains(&slot))
 }
 
-/// A slot from before a change of the schedule's times is not among them, and stays.
+/// Whether a slot was missed and is not caught up on. A slot from before a change of the schedule's times is never skipped.
 fn is_left_out(times: &Times, slot: u64, away: Away, is_made_up: impl Fn() -> bool) -> bool {
     passed_in(away, slot) && times.until(slot) == Some(slot) && !is_made_up()
 }
@@ -92,7 +92,7 @@ pub(super) fn plan(record: &Record, times: &Times, now_ms: u64, away: Option<Awa
         (last, ahead) = (slot, true);
         next = schedule.slot_after(times, slot);
     }
-    // A job that has been due for a while has started, or somebody knows why not.
+    // Stop tracking jobs that have been due for a while: they have started, or wait for a reason such as a paused queue.
     waiting.retain(|slot| *slot + schedule.jitter_ms + AHEAD_MS > now_ms);
     waiting.drain(..waiting.len().saturating_sub(WAITING_MAX));
     let wake_ms = ahead.then(|| next.map_or(last, |next| last.min(next - SPARE_MS)));

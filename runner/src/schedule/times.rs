@@ -23,7 +23,7 @@ mod tests;
 const EXPRESSION_BYTES_MAX: usize = 256;
 /// The longest interval of `@every`, in milliseconds: 366 days.
 const EVERY_MS_MAX: u64 = 366 * 86_400_000;
-/// Of so many expressions the words are kept.
+/// Most expressions in the cache of descriptions.
 const WORDS_KEPT: usize = 10_000;
 /// How far ahead clock changes are looked for, in milliseconds: 366 days.
 const CHANGES_MS: u64 = 366 * 86_400_000;
@@ -57,10 +57,10 @@ impl Times {
         Ok(Self { rule, zone })
     }
 
-    /// Parses what [`parse`](Self::parse) has accepted before, which is quicker.
+    /// Parses an expression that [`parse`](Self::parse) has accepted before. Faster than `parse`.
     ///
     /// # Errors
-    /// When a newer version of Hourhand has accepted it.
+    /// When only a newer version of Hourhand accepts the expression or the zone.
     pub fn accepted(expression: &str, zone: &str) -> Result<Self, String> {
         let found = zone_named(zone)?;
         match cron_parser().parse(expression) {
@@ -81,7 +81,7 @@ impl Times {
         next.checked_mul(1_000)
     }
 
-    /// The last slot until this time.
+    /// The last slot at or before this time.
     pub fn until(&self, ms: u64) -> Option<u64> {
         let second = ms / 1_000;
         let last = match &self.rule {
@@ -128,7 +128,7 @@ impl Times {
         }
     }
 
-    /// What may surprise about its slots from this time on, until its end.
+    /// Warnings about slots that users may not expect, from `now_ms` until the schedule's end.
     pub fn surprises(&self, now_ms: u64, until_ms: Option<u64>) -> Vec<String> {
         let Rule::Cron(cron) = &self.rule else { return Vec::new() };
         let mut found = Vec::new();
@@ -208,7 +208,7 @@ impl Times {
     }
 }
 
-/// That takes longer than all else in a list, and many schedules have the same expression.
+/// Describes an expression in words. Cached, because describing is the slowest part of listing schedules, and many share an expression.
 fn words_of(cron: &Cron) -> String {
     static KNOWN: LazyLock<Mutex<HashMap<String, String>>> = LazyLock::new(Mutex::default);
     let expression = cron.pattern.as_str();
@@ -244,7 +244,7 @@ fn zone_named(name: &str) -> Result<TimeZone, String> {
     let typed = name.to_lowercase().replace(' ', "_");
     let likeness = |known: &str| {
         let known = known.to_lowercase();
-        // People know the city.
+        // Users often type only the city.
         let city = known.rsplit('/').next().unwrap_or(&known);
         strsim::jaro_winkler(&known, &typed).max(strsim::jaro_winkler(city, &typed))
     };
@@ -302,7 +302,7 @@ fn rule_of(text: &str, zone: &TimeZone) -> Result<Rule, String> {
     }
     let names = &FIELDS[FIELDS.len() - fields.len()..];
     for (n, (field, name)) in fields.iter().zip(names).enumerate() {
-        // The parser makes room for whatever number it reads.
+        // Reject long numbers first: the parser allocates memory for whatever number it reads.
         let long = field.split(|c: char| !c.is_ascii_digit()).any(|number| number.len() > 2);
         let alone: Vec<&str> = (0..fields.len()).map(|other| if other == n { *field } else { "*" }).collect();
         if long || parser(&alone.join(" ")).is_err() {

@@ -1,19 +1,19 @@
-//! What people write of a schedule: in a file, a command or a request. It is checked here, for all of them.
+//! Validates a schedule as users write it, in a file, a command or a request.
 
 use super::{JITTER_MS_MAX, Missed, Overlap, PAYLOAD_BYTES_MAX, Schedule, Times, named};
 use crate::names::Name;
 use crate::wire::units;
 
-/// The parts of a schedule as texts. `None` is for what was not said.
+/// The parts of a schedule as unparsed text. `None` for a part that was not given.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
     /// When it fires.
     pub cron: Option<String>,
-    /// The time zone of that; UTC unless somebody says otherwise.
+    /// The time zone of `cron`. Defaults to UTC.
     pub tz: Option<String>,
-    /// The kind of its jobs; the schedule's name unless somebody says otherwise.
+    /// The kind of its jobs. Defaults to the schedule's name.
     pub kind: Option<String>,
-    /// Their queue; that of the kind unless somebody says otherwise.
+    /// Their queue. Defaults to the kind's name.
     pub queue: Option<String>,
     /// Their payload.
     pub payload: Option<String>,
@@ -63,7 +63,7 @@ impl Wanted {
         })
     }
 
-    /// The schedule, if all is right. `name` is the schedule's.
+    /// Validates the parts and builds the schedule called `name`.
     ///
     /// # Errors
     /// The first part that is wrong.

@@ -1,4 +1,4 @@
-//! Problems of a text that a user wrote, reported together.
+//! Collects the problems in a user's input, so that they are reported together.
 
 use std::fmt;
 

@@ -46,7 +46,7 @@ fn head(due_ms: u64) -> LaneHead {
     LaneHead { due_ms: Some(due_ms), suspect_ms: None }
 }
 
-/// Looks at all that is to be looked at, and finds what `head` says.
+/// Checks all lanes that need it. `head` supplies the store's reply for each.
 fn look(lanes: &mut Lanes, head: impl Fn(&Lane) -> LaneHead) -> usize {
     let mut seen = 0;
     loop {

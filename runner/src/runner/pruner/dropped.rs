@@ -1,5 +1,4 @@
-//! Dead letters that limits have dropped, to be logged: the store counts them forever, this runner reports
-//! what is new.
+//! Decides when to log dead letters that retention limits dropped. The store keeps running totals, and this runner logs the increase.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,14 +7,14 @@ use crate::clock::Monotonic;
 use crate::names::Name;
 use crate::queue::Pruned;
 
-/// At most one line in so long.
+/// Minimum time between log lines.
 const LINE_EVERY: Duration = Duration::from_secs(60);
 
 /// The store's totals, and what is still to be logged.
 #[derive(Default)]
 pub(super) struct Dropped {
     totals: HashMap<Name, u64>,
-    /// The total of every queue is known: a new queue began at 0.
+    /// The totals of all queues have been seen, so a new queue's total began at 0.
     complete: bool,
     unlogged: HashMap<Name, u64>,
     logged: Option<Monotonic>,
@@ -24,18 +23,18 @@ pub(super) struct Dropped {
 /// A line that may be logged now.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Line {
-    /// How many since the last line.
+    /// Dead letters dropped since the last line.
     pub(super) dropped: u64,
     /// The queue of which the most were dropped.
     pub(super) queue: Name,
-    /// How many queues.
+    /// How many queues lost dead letters.
     pub(super) queues: usize,
-    /// How many of that queue, ever.
+    /// Dead letters ever dropped from `queue`.
     pub(super) total: u64,
 }
 
 impl Dropped {
-    /// Takes in the totals of a prune, and returns the line that is to be logged now, if any.
+    /// Records the totals of a prune, and returns the line to log now, if any.
     pub(super) fn take_in(&mut self, pruned: &Pruned, now: Monotonic) -> Option<Line> {
         for (queue, total) in &pruned.dead_dropped {
             let before = self.totals.insert(queue.clone(), *total);

@@ -1,9 +1,8 @@
-//! When is a session lost? Pure.
+//! Decides when a session is lost. Pure.
 //!
-//! Only when one observer has seen its heartbeat counter unchanged for the whole lease *of that session*,
-//! while the store answered all the time (rule 3). No wall clock is asked. A gap in the observer's own looks
-//! (an outage, a busy store, a stopped process, a machine that slept) restarts every watch: no runner could
-//! have shown a heartbeat in it.
+//! A session is lost only when one observer has seen its heartbeat counter unchanged for the whole lease *of that session*,
+//! while the store answered all the time (rule 3). No wall clock is used. A gap between the observer's own checks (an outage, a
+//! busy store, a stopped process, a machine that slept) restarts every watch: no heartbeat could have been seen in the gap.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -11,19 +10,19 @@ use std::time::Duration;
 use crate::clock::BootTime;
 use crate::queue::{LEASE_DEFAULT, SessionId, SessionSeen};
 
-/// After so many slow looks in a row the link to the store is slow, and this process did not stall.
+/// This many slow checks in a row mean a slow link to the store, not a stall of this process.
 const SLOW_LOOKS: usize = 8;
 
 /// What this runner has seen of the others' heartbeats.
 pub(super) struct LostSessionDetector {
-    /// This runner's own.
+    /// This runner's own lease.
     lease: Duration,
     /// The shortest of all leases, its own among them.
     shortest: Duration,
-    /// How soon it was to look again.
+    /// The planned interval until the next check.
     every: Duration,
     looked: Option<BootTime>,
-    /// The time between the last looks.
+    /// The intervals between the latest checks.
     gaps: VecDeque<Duration>,
     watched: HashMap<SessionId, Watch>,
 }
@@ -34,9 +33,8 @@ struct Watch {
     since: BootTime,
 }
 
-/// How often a session sends a heartbeat: a sixth of its lease and a little more, a second at most. So the
-/// sixth look of an observer with the same lease is a whole lease after the first, and a crash is noticed
-/// within a lease and a sixth.
+/// The heartbeat interval: a little over a sixth of the lease, and a second at most. So for an observer with the same lease,
+/// six intervals cover a whole lease, and a crash is noticed within a lease and a sixth.
 fn beat_every(lease: Duration) -> Duration {
     (lease / 6 + Duration::from_millis(1)).min(Duration::from_secs(1))
 }
@@ -59,8 +57,7 @@ impl LostSessionDetector {
         self.gaps.clear();
     }
 
-    /// How long a look takes over the link to the store: the shortest of the last gaps, or nothing while
-    /// there are too few of them.
+    /// How long a check takes over the link to the store: the shortest recent gap, or zero while there are too few samples.
     fn pace(&mut self, gap: Option<Duration>) -> Duration {
         self.gaps.extend(gap);
         if self.gaps.len() > SLOW_LOOKS {
@@ -77,8 +74,8 @@ impl LostSessionDetector {
         self.every
     }
 
-    /// Takes in what is seen now, and returns the sessions that are lost. `holders` are those that hold
-    /// leases, registered or not.
+    /// Records the current heartbeat counters, and returns the lost sessions. `holders` are the sessions that hold leases,
+    /// registered or not.
     pub(super) fn observe(
         &mut self,
         now: BootTime,
@@ -95,7 +92,7 @@ impl LostSessionDetector {
         let unknown = leases().fold(self.lease.max(LEASE_DEFAULT), Duration::max);
         let mut seen: HashMap<SessionId, (Option<u64>, Duration)> =
             holders.map(|session| (session, (None, unknown))).collect();
-        // A session that does not report its lease mostly has the same as this one.
+        // A session that does not report its lease probably has the same lease as this runner.
         let least = |seen: &SessionSeen| if seen.lease_ms == 0 { self.lease } else { Duration::ZERO };
         let registered = |seen: &SessionSeen| {
             Some((seen.session.clone(), (Some(seen.beat), seen.lease()?.max(least(seen)))))
@@ -129,7 +126,7 @@ mod tests {
         SessionId(name.into())
     }
 
-    /// A session with its beat and lease, in milliseconds; 0 for one that does not say.
+    /// A session with its beat and lease, in milliseconds; 0 for a lease that is not reported.
     type Shown<'a> = (&'a str, u64, u64);
 
     struct Scene {
@@ -154,7 +151,7 @@ mod tests {
             self.detector.observe(now, &id("me"), &seen, holders.iter().map(|s| id(s)))
         }
 
-        /// Looks as often as it wants to until a session is lost: when, and which.
+        /// Checks at the detector's own pace until sessions are lost. Returns the time and the sessions.
         fn until_lost(&mut self, shown: &[Shown<'_>], holders: &[&str]) -> (u64, Vec<SessionId>) {
             let mut at_ms = 0;
             loop {
