@@ -1,8 +1,8 @@
-//! The `Store` contract: a store holds the jobs, and makes every step of their lives atomic.
+//! The `Store` trait: the contract of every store. A store holds the jobs, and makes each change to them atomic.
 //!
-//! Its methods are verbs on jobs. They know no connections, transactions, keys or scripts, and no clock but the store's
-//! own. Every store keeps the rules of ARCHITECTURE.md; the conformance suite (`runner/tests/stores/conformance`)
-//! tries them on each store.
+//! Its methods are operations on jobs. They expose no connections, transactions, keys or scripts, and use only the
+//! store's own clock. Every store keeps the rules of ARCHITECTURE.md; the conformance suite
+//! (`runner/tests/stores/conformance`) tests them on each store.
 
 use std::time::Duration;
 
@@ -82,8 +82,8 @@ mod wake;
 /// Every call has a deadline and may fail with [`StoreError`]. Every call is atomic: it does all of what its method
 /// says, or nothing. With shards, that holds for the part of a call in each shard.
 ///
-/// The methods are in smaller traits, one for each file of a store. To call them, a program imports `Store` alone: a
-/// `dyn Store` has the methods of all, and both stores deref to it.
+/// The methods are split into smaller traits, one for each file of a store. A program only needs to import `Store`:
+/// `dyn Store` has the methods of all these traits, and both stores deref to it.
 #[async_trait]
 pub trait Store:
     EnqueueJobs
@@ -112,18 +112,18 @@ pub trait Store:
     + ImportJobs
     + 'static
 {
-    /// The store's name for people, without any password.
+    /// A human-readable name of the store, without any password.
     fn describe(&self) -> String;
 
-    /// The store and namespace, without any password and without a call. All processes of this machine that name the
-    /// store alike get the same text.
+    /// The address of the store and namespace, without any password. Does not contact the store. All processes on this
+    /// machine that name the store in the same way get the same text.
     fn address(&self) -> String;
 
-    /// A name of this store and namespace that is the same from every machine. It is made at its first use.
+    /// An identifier of this store and namespace that is the same from every machine. It is generated on first use.
     async fn identity(&self) -> Result<String, StoreError>;
 
-    /// Until when the store may still answer a call that is under way, if it may be silent for this long: later while
-    /// data comes in, or while what was sent may still be on a slow network. `None` where a store can't know.
+    /// The deadline for a pending call, given how long the store may be silent. The deadline moves later while data
+    /// arrives, or while sent data may still be in transit on a slow network. `None` if the store can't determine it.
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
         let _ = silence;
         None
@@ -133,23 +133,24 @@ pub trait Store:
 /// Enqueues jobs.
 #[async_trait]
 pub trait EnqueueJobs: Send + Sync {
-    /// Enqueues up to [`BATCH_MAX`] jobs, all or none, and answers for each in order. Invalid input in any job is
-    /// [`StoreError::Invalid`], which names its index. After a lost reply the store repeats the call safely by itself;
-    /// a caller may repeat it only if all jobs have ids.
+    /// Enqueues up to [`BATCH_MAX`] jobs, all or none, and returns a result for each in order. Invalid input in any job
+    /// is [`StoreError::Invalid`], which names its index. After a lost reply the store retries the call safely by
+    /// itself; a caller may retry it only if all jobs have ids.
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError>;
 }
 
 /// Claims jobs for a runner.
 #[async_trait]
 pub trait ClaimJobs: Send + Sync {
-    /// Every lane that a job was ever enqueued to. Of more than [`LISTED_MAX`], at least those in which jobs wait.
+    /// Every lane that a job was ever enqueued to. With more than [`LISTED_MAX`] lanes, those without waiting jobs may
+    /// be omitted.
     async fn lanes(&self) -> Result<Vec<Lane>, StoreError>;
 
     /// Takes due jobs under leases.
     async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError>;
 
-    /// Takes claimed jobs back that had no key, and puts them into the lines of the keys that they have now. Their attempt
-    /// does not count. A job whose lease is gone, or that is recalled, stays as it is. Returns how many were put there.
+    /// Moves claimed jobs that had no key into the lines of their newly assigned keys. The claim does not count as an
+    /// attempt. Skips a job that is recalled or whose lease is gone. Returns the number of jobs moved.
     async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError>;
 }
 
@@ -158,9 +159,9 @@ pub trait ClaimJobs: Send + Sync {
 pub trait SettleJobs: Send + Sync {
     /// Writes the outcomes of up to [`BATCH_MAX`] claimed jobs, and answers for each in order. Safe to repeat.
     ///
-    /// The effects of a completion are written in the same step as the completion, or not at all. Effects of other
-    /// outcomes are dropped. Settlements with effects may be written one after the other: if one is refused, those
-    /// before it may be written.
+    /// Effects (jobs and state written by a handler) are committed atomically with a completion, and dropped for any
+    /// other outcome. Settlements with effects may be written one by one: if one is rejected, earlier ones may already
+    /// be written.
     async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError>;
 }
 
@@ -177,18 +178,18 @@ pub trait JobLogs: Send + Sync {
         Ok(logs)
     }
 
-    /// The same. If nothing was logged since the last requeue, an empty log of attempt 0 marks that.
+    /// Like `logs`, but includes an empty log of attempt 0 as a marker if nothing was logged since the last requeue.
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError>;
 }
 
 /// Keeps the sessions of runners.
 #[async_trait]
 pub trait RunnerSessions: Send + Sync {
-    /// Shows that a session is alive, and reports what has changed. An idle runner does so every second.
+    /// Records that a session is alive, and returns what has changed. An idle runner calls it every second.
     ///
-    /// `known_beat` is the highest beat that the runner has from an answer, or 0. While the store knows a lower one it
-    /// does not count up, so that a loss of data shows until an answer has reported it. `lanes` are up to
-    /// [`CLAIM_LANES_MAX`] lanes for which the answer says when the next job is due.
+    /// `known_beat` is the highest beat (the session's counter) that the runner has received, or 0. The store does not
+    /// increment a lower stored beat, so data loss stays detectable until a reply has reported it. `lanes` are up to
+    /// [`CLAIM_LANES_MAX`] lanes for which the reply has the next due time.
     async fn heartbeat(
         &self,
         session: &SessionId,
@@ -204,20 +205,20 @@ pub trait RunnerSessions: Send + Sync {
     async fn sessions(&self) -> Result<Vec<SessionSeen>, StoreError>;
 }
 
-/// Takes jobs back from lost runners.
+/// Reclaims the jobs of lost runners.
 #[async_trait]
 pub trait ReclaimJobs: Send + Sync {
     /// A page of all leases, in no order. Each lease that exists during the whole iteration comes at least once.
     async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError>;
 
-    /// Takes up to [`BATCH_MAX`] leases from a lost session. Each job gets a crash on its record, and goes back to its
-    /// place in its lane or to the dead letters. The caller has made sure that the session is lost.
+    /// Reclaims up to [`BATCH_MAX`] leases of a lost session. Records a crash for each job, and returns the job to its
+    /// position in its lane or makes it a dead letter. The caller must have verified that the session is lost.
     async fn reclaim(&self, leases: &[LeaseSeen], dead: Retention) -> Result<Reclaimed, StoreError> {
         self.reclaim_silent(leases, None, dead).await
     }
 
-    /// Does the same if the session still has this beat (0 when it is not registered). With another beat its runner is
-    /// alive: the store takes no lease, and counts all as stale.
+    /// Like `reclaim`, but only if the session still has this beat (0 when it is not registered). A different beat
+    /// means that its runner is alive: the store then reclaims no lease, and counts all as stale.
     async fn reclaim_silent(
         &self,
         leases: &[LeaseSeen],
@@ -232,13 +233,13 @@ pub trait RestoreJobs: Send + Sync {
     /// Offers jobs that a runner has in flight, and answers for each in order. Safe to repeat. Takes up to
     /// [`BATCH_MAX`] jobs with [`BATCH_PAYLOAD_BYTES_MAX`] of payload; a larger payload travels alone.
     ///
-    /// A job that waits, without an attempt since, is leased again. A job that the store does not know is made again.
-    /// So the caller must be sure that the store has lost data: otherwise a job that ended long ago, and is forgotten,
-    /// would run again.
+    /// A waiting job with no later attempt is leased again. A job that is missing from the store is recreated. So the
+    /// caller must be sure that the store has lost data: otherwise a job that ended long ago, and was pruned, would run
+    /// again.
     async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<Offered>, StoreError>;
 }
 
-/// Removes what retention does not keep.
+/// Removes expired jobs and ids.
 #[async_trait]
 pub trait PruneJobs: Send + Sync {
     /// Removes finished jobs and remembered ids that have expired, up to a bound.
@@ -247,15 +248,15 @@ pub trait PruneJobs: Send + Sync {
 
 /// Signals to runners.
 pub trait WakeSignals: Send + Sync {
-    /// Signals of jobs that may be claimed earlier than a runner knows. [`Wake::Missed`] follows each gap. Ends when
-    /// the receiver is dropped.
+    /// Subscribes to signals about jobs that become claimable earlier than a runner expects. [`Wake::Missed`] follows
+    /// whenever signals may have been lost. The subscription ends when the receiver is dropped.
     fn wakes(&self) -> mpsc::Receiver<Wake>;
 
-    /// From now on, claims tell all runners what they leave ([`Wake::Heads`]), or no longer do. It costs one signal a
-    /// claim, and pays where many runners would look for the same job.
+    /// Turns on or off that each claim broadcasts the next due times of its lanes to all runners ([`Wake::Heads`]).
+    /// This costs one signal per claim, and pays off when many runners would poll for the same job.
     fn tell_heads(&self, _are_wanted: bool) {}
 
-    /// Whether claims from this lane tell it.
+    /// Whether claims from this lane broadcast its next due time.
     fn tells_heads_of(&self, _lane: &Lane) -> bool {
         false
     }
@@ -264,11 +265,11 @@ pub trait WakeSignals: Send + Sync {
 /// The state that handlers keep in buckets.
 #[async_trait]
 pub trait HandlerState: Send + Sync {
-    /// Up to [`STATE_ENTRIES_MAX`](crate::effects::STATE_ENTRIES_MAX) entries of a bucket, as they are at one moment.
-    /// An unknown bucket is empty.
+    /// Reads a consistent snapshot of up to [`STATE_ENTRIES_MAX`](crate::effects::STATE_ENTRIES_MAX) entries of a
+    /// bucket. An unknown bucket is empty.
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError>;
 
-    /// Says that jobs of this kind may use state. A store with shards runs them in the one that has the state.
+    /// Declares that jobs of this kind may use state. A sharded store runs them in the shard that holds the state.
     fn expect_state(&self, _kind: &Name) {}
 
     /// A page of the buckets that hold anything, in order of name.
@@ -292,31 +293,31 @@ pub trait HandlerState: Send + Sync {
 /// Finds and lists jobs.
 #[async_trait]
 pub trait FindJobs: Send + Sync {
-    /// The jobs with this id in a queue, or in all queues. When a newer job has got a job's id, the older one is called
-    /// `<id>~<record>`: here, in lists, and by the verbs of operators. Its handler sees the id that it was given.
+    /// The jobs with this id in a queue, or in all queues. When a newer job has taken over an id, the older job is
+    /// named `<id>~<record>` here, in lists, and in operator commands. Its handler still sees the original id.
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError>;
 
     /// A page of jobs.
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError>;
 }
 
-/// The ids that finished jobs still have.
+/// The ids that are still reserved by finished jobs.
 #[async_trait]
 pub trait JobIds: Send + Sync {
-    /// The finished jobs that still have this id, in a queue or in all queues. A new job with this id is kept or
-    /// refused, unless it replaces or reschedules.
+    /// The finished jobs that still reserve this id, in a queue or in all queues. Enqueueing a job with this id keeps
+    /// the old job or is a conflict, unless the new job asks to replace or reschedule.
     async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError>;
 
-    /// Frees up to [`BATCH_MAX`] ids of finished jobs whose records are gone. Answers for each whether it was such an
-    /// id.
+    /// Frees up to [`BATCH_MAX`] ids of finished jobs whose records are gone. Returns for each id whether it was still
+    /// reserved by such a job.
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError>;
 }
 
-/// An operator's verbs on jobs.
+/// Operator actions on jobs.
 #[async_trait]
 pub trait ChangeJobs: Send + Sync {
-    /// Makes a change to each job, and answers for each in order. `by` is who makes it, such as `http:shop` or
-    /// `cli:ada@web-1`: the job's history shows it. It has at most 256 bytes without control characters, and may be
+    /// Applies a change to each job, and returns a verdict for each in order. `by` names the actor for the job's
+    /// history, such as `http:shop` or `cli:ada@web-1`. It has at most 256 bytes without control characters, and may be
     /// empty.
     async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError>;
 
@@ -365,7 +366,7 @@ pub trait ApiTokens: Send + Sync {
     async fn revoke_token(&self, name: &Name) -> Result<bool, StoreError>;
 }
 
-/// Keeps schedules. `schedule` decides what they say and when they fire.
+/// Stores schedules. The module `schedule` interprets their records and decides when they fire.
 #[async_trait]
 pub trait Schedules: Send + Sync {
     /// A page of all schedules, in no order. Each one that exists during the whole iteration comes at least once.
@@ -374,25 +375,26 @@ pub trait Schedules: Send + Sync {
     /// The schedules with these names, up to [`BATCH_MAX`], in this order. Those that do not exist are left out.
     async fn schedules_named(&self, names: &[Name]) -> Result<Vec<StoredSchedule>, StoreError>;
 
-    /// Up to [`BATCH_MAX`] schedules whose time to look after them has come, the earliest first.
+    /// Up to [`BATCH_MAX`] schedules whose `wake_ms` has been reached, the earliest first.
     async fn schedules_due(&self) -> Result<Vec<StoredSchedule>, StoreError>;
 
-    /// Makes up to [`BATCH_MAX`] changes with as many jobs in all, and answers for each in order. Each change is made
-    /// whole or not at all. No two are of one schedule. More than [`SCHEDULES_MAX`](schedules::SCHEDULES_MAX) schedules
-    /// are refused, and then no change is made.
+    /// Applies up to [`BATCH_MAX`] changes, with at most as many jobs in total, and returns a result for each in order.
+    /// Each change is atomic, and must be for a different schedule. If the namespace would exceed
+    /// [`SCHEDULES_MAX`](schedules::SCHEDULES_MAX) schedules, the whole call is rejected.
     ///
     /// After a lost reply a repeat may answer [`ScheduleChanged::Stale`] for a change that was made.
     async fn change_schedules(&self, changes: &[ScheduleChange]) -> Result<Vec<ScheduleChanged>, StoreError>;
 }
 
-/// Keeps the canaries of handlers. `canary` decides what their record says.
+/// Stores the canaries of handlers. The module `canary` interprets their record.
 #[async_trait]
 pub trait Canaries: Send + Sync {
-    /// The record of all.
+    /// The single record that holds all canaries.
     async fn canaries(&self) -> Result<StoredCanaries, StoreError>;
 
-    /// Replaces the record, if it still has this version. Returns the new version; `None` if it has another one, and
-    /// nothing is written. Safe to repeat. Each runner sees the new version with its next heartbeat.
+    /// Replaces the record if it still has this version (compare-and-swap). Returns the new version, or `None` on a
+    /// version mismatch, which writes nothing. Safe to repeat. Each runner sees the new version with its next
+    /// heartbeat.
     async fn change_canaries(&self, version: u64, record: &str) -> Result<Option<u64>, StoreError>;
 }
 
@@ -410,7 +412,7 @@ pub trait Journals: Send + Sync {
     async fn journal(&self, job: &JobRef, attempt: Option<u32>) -> Result<Option<StoredJournal>, StoreError>;
 }
 
-/// An operator's verbs on whole queues.
+/// Operator actions on whole queues.
 #[async_trait]
 pub trait ManageQueues: Send + Sync {
     /// Stops claims from a queue, and recalls its prefetched jobs. The queue need not have a job yet.
@@ -425,17 +427,17 @@ pub trait ManageQueues: Send + Sync {
         Ok((step.jobs, step.more))
     }
 
-    /// Does the same for jobs that waited at the first step. Later steps pass the mark that the first one returned. So
-    /// a purge ends however many jobs come in, and leaves those alone.
+    /// Like `purge`, but only for jobs that were waiting at the first step. Later steps pass the mark that the first
+    /// step returned. So a purge ends even while new jobs arrive, and does not delete them.
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError>;
 }
 
 /// Counts runs by minute, for charts.
 #[async_trait]
 pub trait MinuteCounts: Send + Sync {
-    /// Adds counts of a runner to those that the store has. `number` counts up from 1 with each report of a session: a
-    /// repeat of the last report adds nothing. At most [`REPORT_MAX`](minutes::REPORT_MAX) counts; those of minutes
-    /// that are not kept are dropped. No job depends on this call, and a full store refuses it.
+    /// Adds a runner's counts to the stored ones. `number` counts a session's reports from 1, so repeating the last
+    /// report adds nothing. Takes at most [`REPORT_MAX`](minutes::REPORT_MAX) counts, and drops those for minutes that
+    /// the store does not keep. No job depends on this call, and a full store rejects it.
     async fn count_runs(
         &self,
         session: &SessionId,
@@ -460,26 +462,26 @@ pub trait CountJobs: Send + Sync {
     async fn counts_of(&self, queues: Counted<'_>) -> Result<Counts, StoreError>;
 }
 
-/// Looks at the server, or at the file and its disk.
+/// Checks the store's environment: the server, or the file and its disk.
 #[async_trait]
 pub trait ExamineStore: Send + Sync {
-    /// What is unwise about how the store is set up: the findings of [`examine`](Self::examine) that need no measuring.
-    /// A runner logs them when it starts.
+    /// Warnings about the store's configuration: the findings of [`examine`](Self::examine) that need no measurement. A
+    /// runner logs them when it starts.
     async fn warnings(&self) -> Result<Vec<String>, StoreError>;
 
-    /// How the store is set up and doing, how far its clock is from this machine's, and how long calls and claims take.
-    /// Takes a few dozen calls, and leaves nothing behind.
+    /// Reports the store's configuration and health, its clock offset from this machine, and the latency of calls and
+    /// claims. Takes a few dozen calls, and leaves no data behind.
     async fn examine(&self) -> Result<Examination, StoreError>;
 }
 
 /// Looks for damage inside the store.
 #[async_trait]
 pub trait RepairStore: Send + Sync {
-    /// Checks that all data is as this store keeps it, and repairs it with `repair`. Nothing is deleted: damaged data
-    /// is moved into quarantine, where no claim looks.
+    /// Checks that all data is consistent, and repairs it if `repair` is set. Nothing is deleted: damaged data is moved
+    /// into quarantine, which claims ignore.
     ///
-    /// The check goes through the whole namespace in bounded steps while jobs run; each step has a deadline of its own.
-    /// Each finding was wrong at the moment of its step, and not only on its way from one place to another.
+    /// The check scans the whole namespace in bounded steps while jobs run; each step has its own deadline. Each
+    /// finding was a real inconsistency at the time of its step, never just a job moving between states.
     async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError>;
 
     /// The latest entries of indexes that were quarantined, `most` at most.
@@ -492,29 +494,29 @@ pub trait ExportJobs: Send + Sync {
     /// This store and namespace as the source of a copy. Changes nothing.
     async fn export_source(&self) -> Result<Origin, StoreError>;
 
-    /// Notes that a copy is made from this store, under a mark that no other copy has.
+    /// Records that a copy from this store begins. `mark` is unique to this copy.
     async fn export_begin(&self, mark: &str) -> Result<(), StoreError>;
 
-    /// A page of everything in the namespace that outlives its runners; changes nothing. Each job that exists during
-    /// the whole iteration comes at least once. Jobs of runners come as if those were lost: the caller has made sure
-    /// that none works.
+    /// A page of the namespace's data, except what belongs to runner sessions; changes nothing. Each job that exists
+    /// during the whole iteration comes at least once. Leased jobs are exported as if their runners were lost: the
+    /// caller must have verified that no runner is active.
     async fn export(&self, cursor: Option<String>) -> Result<Page<Exported>, StoreError>;
 }
 
 /// The target of a copy from another store.
 #[async_trait]
 pub trait ImportJobs: Send + Sync {
-    /// Notes that a copy under this mark is made to this store. It belongs to the line of copies that one of the
-    /// source's marks `before` leads to, or begins another.
+    /// Records that a copy with this mark to this store begins. It continues the line (series) of copies that one of
+    /// the source's earlier marks in `before` belongs to, or starts a new line.
     async fn import_begin(&self, mark: &str, before: &[String]) -> Result<Line, StoreError>;
 
-    /// The line of copies to this store that one of these marks leads to. Changes nothing.
+    /// The line (series) of copies to this store that one of these marks belongs to. Changes nothing.
     async fn import_line(&self, marks: &[String]) -> Result<Option<Line>, StoreError>;
 
     /// Takes up to [`BATCH_MAX`] items of at most [`copy::IMPORT_BYTES_MAX`] bytes from another store, all or none, and
     /// answers for each in order. Safe to repeat.
     async fn import(&self, source: &Source, items: &[Exported]) -> Result<Vec<Imported>, StoreError>;
 
-    /// Notes that the source was copied completely, so that a later copy brings nothing back.
+    /// Records that the source was copied completely, so that a later copy does not restore items that were removed here since.
     async fn import_done(&self, source: &Source) -> Result<(), StoreError>;
 }

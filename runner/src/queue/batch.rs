@@ -1,10 +1,10 @@
-//! How much one call of a store may hold (rule 6). All code that cuts work into calls uses this.
+//! Size limits of one store call (rule 6). All code that splits work into calls uses them.
 
-/// Most items in one call. Callers cut larger work into calls. A store never cuts a call: it is all or nothing. This
-/// keeps a script under its 5 ms (rule 6).
+/// Most items in one call; this keeps a script under its 5 ms (rule 6). Callers split larger work into calls. A store
+/// never splits a call, because a call is atomic.
 pub const BATCH_MAX: usize = 250;
 
-/// Most payload bytes in one call with more than one job (rule 6). A larger payload travels alone.
+/// Most payload bytes in one call with more than one job (rule 6). A larger payload gets a call of its own.
 pub const BATCH_PAYLOAD_BYTES_MAX: usize = 256 << 10;
 
 /// The size of a call that is being filled.
@@ -15,7 +15,7 @@ pub(crate) struct CallSize {
 }
 
 impl CallSize {
-    /// Adds to the call if there is room. An empty call takes anything: what is larger than a call travels alone.
+    /// Adds items to the call if they fit. An empty call accepts any size, so an oversized item gets a call of its own.
     pub(crate) fn add(&mut self, items: usize, bytes: usize) -> bool {
         let fits = self.items + items <= BATCH_MAX && self.bytes + bytes <= BATCH_PAYLOAD_BYTES_MAX;
         if !fits && self.items > 0 {
@@ -27,7 +27,7 @@ impl CallSize {
     }
 }
 
-/// Cuts items into calls, in their order.
+/// Splits items into calls, keeping their order.
 pub(crate) fn calls<T>(items: impl IntoIterator<Item = T>, bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut calls: Vec<Vec<T>> = Vec::new();
     let mut size = CallSize::default();

@@ -1,4 +1,4 @@
-//! Canaries of handlers, as stores keep them: one record for all kinds. What it says is decided in `canary`.
+//! The stored form of canaries: one record for all kinds. The module `canary` interprets it.
 
 use super::StoreError;
 
@@ -10,7 +10,7 @@ pub const CANARIES_BYTES_MAX: usize = 1 << 20;
 pub struct StoredCanaries {
     /// Counts up with each change; 0 before the first.
     pub version: u64,
-    /// What is known of them, as JSON of at most [`CANARIES_BYTES_MAX`]; empty before the first change.
+    /// The state of all canaries, as JSON of at most [`CANARIES_BYTES_MAX`]; empty before the first change.
     pub record: String,
 }
 

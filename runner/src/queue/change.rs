@@ -1,9 +1,9 @@
-//! The changes that operators make to jobs, and who made them.
+//! The changes that operators make to jobs, and how the history names the actor.
 
 use super::{Retention, StoreError};
 use crate::job::{Due, State};
 
-/// Longest name of who makes a change, in bytes.
+/// Maximum length of an actor's name, in bytes.
 const BY_BYTES_MAX: usize = 256;
 
 /// The event of a running job whose runner was asked to stop it. The job is cancelled once its runner has done so.
@@ -17,17 +17,17 @@ pub enum Change {
     Cancel(Retention),
     /// Changes the due time of a scheduled or ready job.
     Reschedule(Due),
-    /// Makes a finished job new: due now, with attempts and crashes at 0, and a new place in the order. A scheduled
+    /// Restarts a finished job: due now, with attempts and crashes at 0, and a new position in the order. A scheduled
     /// retry becomes due now. Running and ready jobs are in conflict.
     Requeue,
-    /// Does the same for a dead letter alone. A job that is not dead, or died after this time (in milliseconds since
-    /// 1970), is in conflict. So a job that was listed as dead, and was requeued since, is left alone, even if it has
-    /// died again.
+    /// Like `Requeue`, but only for a dead letter. A job that is not dead, or died after this time (in milliseconds
+    /// since 1970), is in conflict. So a job that was listed as dead, and was requeued since, is left alone, even if it
+    /// has died again.
     RequeueDead(u64),
-    /// Deletes a job that is not running, with its logs and history. A finished job keeps its id for as long as it
-    /// would have ([`free_ids`](super::JobIds::free_ids) frees it). The id of any other job is free.
+    /// Deletes a job that is not running, with its logs and history. A finished job's id stays reserved for the usual
+    /// time ([`free_ids`](super::JobIds::free_ids) frees it). The id of any other job becomes free.
     Delete,
-    /// Does the same for a dead letter alone, by the rule of [`RequeueDead`](Self::RequeueDead).
+    /// Like `Delete`, but only for a dead letter, with the same condition as [`RequeueDead`](Self::RequeueDead).
     DeleteDead(u64),
 }
 

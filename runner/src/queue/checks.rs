@@ -8,7 +8,7 @@ use crate::effects::{PROGRESS_BYTES_MAX, check_keys, check_value};
 use crate::job::NewJob;
 use crate::names::{ID_BYTES_MAX, JobId};
 
-/// Largest token: a double holds it exactly, with room for a batch.
+/// Largest lease token. An `f64` represents it exactly, even after adding a batch of tokens.
 const TOKEN_MAX: u64 = (1 << 53) - 1_000;
 /// Letters and digits of the random part of a generated id.
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
@@ -98,7 +98,7 @@ pub(super) fn check_state_entry(key: &str, value: &[u8]) -> Result<(), StoreErro
     check_keys(&[key]).and_then(|()| check_value(key, value)).map_err(StoreError::Invalid)
 }
 
-/// The refusal of more than [`BATCH_MAX`] items.
+/// The error for more than [`BATCH_MAX`] items.
 pub(super) fn too_many(got: usize) -> StoreError {
     StoreError::Invalid(format!("batch of {got}: expected at most {BATCH_MAX}"))
 }
@@ -160,8 +160,8 @@ pub(crate) fn unique_id(prefix: &str) -> Result<JobId, StoreError> {
     JobId::new(&id).map_err(|error| StoreError::Refused(error.to_string()))
 }
 
-/// A name that always leads to this job, `<id>~<record>`. It is shown once a newer job has the id. The id is cut if
-/// both together would be too long. lua/includes/name.lua has the same.
+/// A permanent name for a job, `<id>~<record>`. It is shown once a newer job has taken over the id. The id is truncated
+/// if the name would be too long. Keep in sync with lua/includes/name.lua.
 pub(crate) fn lasting_name(id: &JobId, record: u64) -> JobId {
     let tail = format!("~{record}");
     let mut cut = id.as_str().len().min(ID_BYTES_MAX - tail.len());
@@ -178,7 +178,7 @@ pub(crate) fn lasting_record(name: &JobId) -> Option<u64> {
     plain.then(|| record.parse().ok()).flatten()
 }
 
-/// Whether this is the name of a job that had the id before a newer one.
+/// Whether `name` is the lasting name of a job with this id.
 pub(crate) fn is_lasting_name_of(name: &JobId, id: &JobId) -> bool {
     lasting_record(name).is_some_and(|record| lasting_name(id, record) == *name)
 }

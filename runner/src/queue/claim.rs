@@ -8,15 +8,16 @@ use crate::job::Job;
 /// Most lanes that one claim looks at.
 pub const CLAIM_LANES_MAX: usize = 64;
 
-/// What to claim from one lane, with the retry settings of its handler. A job's own settings come first. The effective
-/// values are stored in the lease, for a later reclaim.
+/// What to claim from one lane, with the retry settings of its handler. A job's own settings take precedence. The
+/// effective values are stored in the lease, for a later reclaim.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LaneClaim {
     /// The lane.
     pub lane: Lane,
     /// Attempts for jobs without a setting of their own.
     pub max_attempts: u32,
-    /// Turns of the lane's kind for each turn of a kind of weight 1; 1 or more. The same in all lanes of a kind.
+    /// The kind's weight in the round robin: its turns per turn of a kind of weight 1. At least 1; the same in all
+    /// lanes of a kind.
     pub weight: u32,
     /// Most jobs of the lane's kind in this claim; the same in all lanes of a kind. `None` is no limit.
     pub kind_max: Option<u32>,
@@ -33,18 +34,18 @@ impl LaneClaim {
     }
 }
 
-/// Limits that hold over all runners.
+/// Limits that apply across all runners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FleetLimits {
-    /// Those of the kind.
+    /// The limits of the kind as a whole.
     pub kind: Limits,
-    /// Those of each key. A job with an ordering key always runs alone.
+    /// The limits of each key. A job with an ordering key always runs alone.
     pub key: Limits,
-    /// Whether a dead letter keeps its ordering key until somebody has decided about it.
+    /// Whether a dead letter blocks its ordering key until an operator resolves it.
     pub dead_keeps_key: bool,
 }
 
-/// How many jobs run at once, and how fast they start.
+/// A concurrency limit and a rate limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limits {
     /// Most jobs at once.
@@ -53,16 +54,16 @@ pub struct Limits {
     pub rate: Option<Rate>,
 }
 
-/// A claimed job that gets a key, which its metadata has, and waits again.
+/// A claimed job that goes back to waiting under a new key. The key is in the job's metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GetsKey {
     /// The job.
     pub job: ClaimedJob,
-    /// The rate of its kind over all runners, which has counted the claim as a start.
+    /// The kind's rate limit across all runners. The claim was counted against it as a start, and is refunded.
     pub rate: Option<Rate>,
 }
 
-/// A rate of starts.
+/// A rate limit for job starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     /// The time between two starts, in microseconds.
@@ -72,13 +73,13 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// When jobs have rested from all starts, by the time that is `known`, in microseconds: from then on, a whole burst may
-    /// start. A time too far ahead is from another rate, or from before the clock was set back.
+    /// When the full burst is available again, in microseconds since 1970. `known` is the stored value of that time. It
+    /// is clamped: a value too far ahead stems from a different rate, or from before the clock was set back.
     pub(crate) fn rested_us(self, known: u64, now_us: u64) -> u64 {
         known.min(now_us + u64::from(self.burst.max(1)) * self.interval_us).max(now_us)
     }
 
-    /// From when on the next job may start.
+    /// The earliest time at which the next job may start, in microseconds since 1970.
     pub(crate) fn next_start_us(self, known: u64, now_us: u64) -> u64 {
         self.rested_us(known, now_us).saturating_sub(u64::from(self.burst.max(1) - 1) * self.interval_us)
     }
@@ -94,11 +95,11 @@ impl Rate {
 pub struct ClaimRequest {
     /// The session that claims.
     pub session: SessionId,
-    /// At most [`CLAIM_LANES_MAX`] lanes, in the order of their turns.
+    /// At most [`CLAIM_LANES_MAX`] lanes, in round-robin order.
     ///
-    /// Jobs of a higher priority come first, whatever their lane. Within a priority, kinds share by their weights, and
-    /// the lanes of a kind share equally. What one does not use goes to the others, and none begins a second turn
-    /// before each had a first.
+    /// Jobs of a higher priority come first, whatever their lane. Within a priority, kinds share the claim by weight,
+    /// and the lanes of a kind share equally. An unused share goes to the others. No kind or lane gets a second turn
+    /// before each has had its first.
     pub lanes: Vec<LaneClaim>,
     /// Most jobs that are due, up to [`BATCH_MAX`](super::BATCH_MAX). They come in the order in which they should
     /// start.
@@ -107,19 +108,19 @@ pub struct ClaimRequest {
     pub ahead_max: usize,
     /// How far to look ahead, in milliseconds.
     pub look_ahead_ms: u64,
-    /// Whether one job with two recorded crashes may be among them. More than one never is, so that a poison pill shows
-    /// as the culprit.
+    /// Whether the claim may include one suspect: a job with two recorded crashes. It never includes more than one, so
+    /// that a poison pill can be identified.
     pub suspect: bool,
     /// The first of `due_max + ahead_max` lease tokens that this session has never used.
     pub first_token: u64,
-    /// The highest beat of the session that an answer has brought; 0 before the first. If the store knows a lower one,
-    /// or none, it has lost data or forgotten the session. Then it takes nothing, because this session may have the
-    /// waiting jobs in flight already.
+    /// The highest beat (the session's counter) that the runner has received; 0 before the first reply. If the store
+    /// has a lower beat or none, it has lost data or dropped the session. Then the claim takes no jobs, because this
+    /// session may already have the waiting jobs in flight.
     pub beat: u64,
 }
 
 impl ClaimRequest {
-    /// The earliest due time of what this claim has left in the lanes, and the same runner may claim.
+    /// The earliest due time among the jobs that remain in the lanes and that the same runner may still claim.
     pub(crate) fn next_due_ms(&self, jobs: &[ClaimedJob], heads: &[LaneHead]) -> Option<u64> {
         let suspect = self.suspect && !jobs.iter().any(ClaimedJob::is_suspect);
         let is_full = |claim: &LaneClaim| {
@@ -136,10 +137,10 @@ impl ClaimRequest {
 pub struct Claimed {
     /// The jobs, each under a lease of the session. Due jobs come first.
     pub jobs: Vec<ClaimedJob>,
-    /// The store's clock during the claim, in microseconds since 1970. The claim decided by it.
+    /// The store's clock during the claim, in microseconds since 1970. The claim compared due times with this value.
     pub now_us: u64,
-    /// The store's clock, read as late as possible for this answer, in microseconds since 1970. The caller sets its own
-    /// clock by it. It is later than `now_us` if the answer waited for others or for the disk.
+    /// The store's clock, read as late as possible before replying, in microseconds since 1970. The caller synchronises
+    /// its own clock with it. It is later than `now_us` if the reply waited for other calls or for the disk.
     pub answered_us: u64,
     /// The earliest due time of the jobs that are left and may be claimed, in milliseconds since 1970. It lies in the
     /// past when more jobs are ready than were asked for. A kind that has reached its limit does not count.
@@ -149,8 +150,8 @@ pub struct Claimed {
     /// Damaged entries that the claim passed over: entries without a record, entries with a due time of 0 or below, and
     /// indexes with foreign data. The entries are in quarantine now.
     pub damaged: u64,
-    /// The session's beat; 0 when it is not registered. A claim that takes jobs counts it up, as a heartbeat does. If
-    /// it is lower than the request's, nothing was taken, and the next heartbeat shows why.
+    /// The session's beat; 0 when it is not registered. A claim that takes jobs increments it, as a heartbeat does. If
+    /// it is lower than the request's beat, the claim took no jobs, and the next heartbeat shows why.
     pub beat: u64,
 }
 
@@ -164,7 +165,7 @@ pub struct LaneHead {
 }
 
 impl LaneHead {
-    /// The earlier of both, in each part.
+    /// Merges two heads, taking the earlier time for each field.
     pub(crate) fn or_earlier(self, other: Self) -> Self {
         let earlier = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
         Self {
@@ -191,8 +192,7 @@ pub struct ClaimedJob {
     pub crashes: u32,
     /// When it is due, in milliseconds since 1970.
     pub due_ms: u64,
-    /// Data for the store itself, to be passed back with the outcome. It may be empty. It makes settling faster, and
-    /// changes nothing else.
+    /// Opaque store data, to be passed back with the outcome. It may be empty. It only makes settling faster.
     pub receipt: Bytes,
 }
 
@@ -206,7 +206,7 @@ impl ClaimedJob {
 /// The right to settle a claimed job.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Lease {
-    /// How the store finds the job. Its meaning is the store's own.
+    /// The store's internal reference to the job; opaque to callers.
     pub record: u64,
     /// The session that has the lease.
     pub session: SessionId,

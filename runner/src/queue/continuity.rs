@@ -1,12 +1,12 @@
-//! Whether the store has lost data: a restart with a log that was cut off, a fail-over to a replica that was
-//! behind, a backup or an empty store in its place. Pure.
+//! Detects that the store has lost data: by a restart with a truncated log, a failover to a lagging replica, or
+//! replacement with a backup or an empty store. No IO.
 //!
-//! Three numbers prove it, and no clock. Only a session's own heartbeats and claims count up its *beat*: if
-//! any of them is lost, the beat is lower than the store reported before. If the session itself is lost, the
-//! store has another name, or its sequence, of which each heartbeat takes a number, is not higher. A loss
-//! that shows in none of them is not acted on: the jobs in flight would be made again although they may have
-//! ended. That leaves one case: a backup of the same store from before this runner's start, of which others
-//! have since taken more numbers than it lacks.
+//! Detection uses three values, and no clock. Only a session's own heartbeats and claims increment its *beat*: if one
+//! of them is lost, the beat is lower than the store reported before. If the session itself is lost, the store's
+//! identity differs, or its sequence (which each heartbeat increments) has not advanced. Without such proof the runner
+//! does nothing, because it would recreate in-flight jobs that may have ended. One case stays undetected: a backup of
+//! the same store from before this runner's start, whose sequence other clients have since advanced past the last value
+//! seen.
 
 use crate::queue::Pulse;
 
@@ -29,30 +29,29 @@ pub(crate) struct Watermark {
 pub(crate) enum Continuity {
     /// Nothing that the store reported is lost.
     Intact,
-    /// The session is not registered any more: others took it for lost, or its entry was deleted. The store
-    /// has lost nothing.
+    /// The session is no longer registered: other runners declared it lost, or its entry was deleted. The store has lost no data.
     Forgotten,
-    /// The store has lost data; the proof.
+    /// The store has lost data. The text names the evidence.
     RolledBack(&'static str),
 }
 
 impl RollbackDetector {
-    /// What a call that is sent now may rely on.
+    /// The values reported so far, to compare with the reply to a call that is sent now.
     pub(crate) fn watermark(&self) -> Watermark {
         self.seen
     }
 
-    /// A claim has reported the session's beat.
+    /// Records the beat that a claim has returned.
     pub(crate) fn claimed(&mut self, beat: u64) {
         self.seen.beat = self.seen.beat.max(beat);
     }
 
-    /// The store has this name from now on.
+    /// Sets the identity that the store is expected to have from now on.
     pub(crate) fn set_identity(&mut self, identity: &str) {
         identity.clone_into(&mut self.identity);
     }
 
-    /// Takes in the answer to a heartbeat that was sent when `before` was known.
+    /// Checks the reply to a heartbeat. `before` is the watermark from when the heartbeat was sent.
     pub(crate) fn check(&mut self, before: Watermark, pulse: &Pulse) -> Continuity {
         let continuity = self.judge(before, pulse);
         if continuity == Continuity::Intact {
@@ -107,7 +106,7 @@ mod tests {
         }
     }
 
-    /// A detector that has seen beat 1,000, and a claim after it, at the number 50 of store `a`.
+    /// A detector that has seen store `a` at sequence 50, with beat 1,000 and one later claim.
     fn detector() -> RollbackDetector {
         let mut detector = RollbackDetector::default();
         assert_eq!(
@@ -126,7 +125,7 @@ mod tests {
             let seen = detector.watermark();
             assert_eq!(detector.check(seen, &pulse(Some(seen.beat), mark, "a")), Continuity::Intact);
         }
-        // A call of which the reply was lost has counted, and one that was answered in between.
+        // Two other calls incremented the beat: one whose reply was lost, and one that was answered in between.
         let seen = detector.watermark();
         detector.claimed(seen.beat + 1);
         assert_eq!(detector.check(seen, &pulse(Some(seen.beat + 3), 5_001, "a")), Continuity::Intact);

@@ -1,13 +1,13 @@
-//! What `store copy` moves between any two stores: everything of a namespace that outlives its runners.
+//! The items that `store copy` moves between any two stores: all data of a namespace, except runner sessions.
 //!
-//! Records and places are numbers of the source's sequence. The target adds one distance to all of them, and remembers
-//! it (see [`Line`]). So the order stays, in whatever order the pages come, and an interrupted copy can continue.
+//! Record numbers and places (positions in the order) come from the source's sequence. The target adds an offset to all
+//! of them, and stores it (see [`Line`]). So jobs keep their order however the pages arrive, and an interrupted copy
+//! can resume.
 //!
-//! A job is the same in both stores if its queue, kind, id and time of enqueue are. Its history shows which store has
-//! the newer state.
+//! Two jobs are the same if their queue, kind, id and enqueue time match. The history shows which store has the newer state.
 //!
-//! A copied id always counts as chosen, even if the source had generated it. So the target remembers it after the job's
-//! end, and never generates it again.
+//! A copied id always counts as chosen by the caller, even if the source generated it. So the target keeps it reserved
+//! after the job's end, and never generates it again.
 
 use bytes::Bytes;
 
@@ -23,8 +23,7 @@ use crate::names::{JobId, Name};
 
 mod line;
 
-/// Most bytes in one call of [`import`](super::ImportJobs::import) with more than one item. A larger item travels
-/// alone.
+/// Most bytes in one call of [`import`](super::ImportJobs::import) with more than one item. A larger item gets a call of its own.
 pub const IMPORT_BYTES_MAX: usize = 1 << 20;
 
 /// The store that a copy is made from.
@@ -40,7 +39,7 @@ pub struct Source {
     pub back: Option<Line>,
 }
 
-/// What a store knows of itself as a source.
+/// What a store reports about itself as the source of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Origin {
     /// Its name, if it has one (see [`Store::identity`]).
@@ -56,7 +55,7 @@ pub struct Origin {
 /// # Errors
 /// When a store is unavailable, or the target refuses.
 pub async fn begin(from: &dyn Store, to: &dyn Store) -> Result<Option<(Source, Line)>, StoreError> {
-    // Nothing is noted in the source before the target answers.
+    // Contact the target first, so that the source stays unchanged if the target is unavailable.
     let target = to.identity().await?;
     let Origin { name, last, marks } = from.export_source().await?;
     let backup = name.as_ref() == Some(&target);
@@ -78,10 +77,10 @@ pub async fn begin(from: &dyn Store, to: &dyn Store) -> Result<Option<(Source, L
     Ok(Some((Source { name: line.name.clone(), last, backup, back }, line)))
 }
 
-/// Copies the tokens of the HTTP API. Returns how many, and the names of those that it has left out.
+/// Copies the tokens of the HTTP API. Returns the number copied, and the names of the skipped tokens.
 ///
-/// Only the first complete copy between two stores adds tokens: a later one could bring back a revoked token. A token
-/// is also left out if another one has its name in the target.
+/// Only the first complete copy between two stores adds tokens: a later one could restore a revoked token. A token is
+/// also skipped if the target has a different token of that name.
 ///
 /// # Errors
 /// When a store is unavailable, or refuses.
@@ -127,7 +126,7 @@ pub struct ExportedState {
     pub entry: StateEntry,
 }
 
-/// A job with its history, logs and progress. The job of a runner comes as if that runner were lost.
+/// A job with its history, logs and progress. A leased job is exported as if its runner were lost.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ExportedJob {
     /// Its record in the source; unique there.
@@ -156,19 +155,18 @@ pub struct ExportedJob {
     pub logs: Vec<AttemptLog>,
     /// The progress of its last attempt, if that reported any.
     pub progress: Option<ProgressSeen>,
-    /// Whether a runner had it.
+    /// Whether the job was leased, and was reclaimed for the export.
     pub taken_back: bool,
-    /// Whether its id leads to it, or to a newer job.
+    /// Whether the job still owns its id; false if a newer job has taken it over.
     pub has_id: bool,
     /// Whether it is a dead letter that keeps its ordering key.
     pub holds_key: bool,
-    /// The events at the end of its history that no store has: they were added when it was taken back.
+    /// The number of events at the end of `history` that the copy has added, and that the source does not have.
     pub(super) noted: usize,
 }
 
 impl ExportedJob {
-    /// Writes how many jobs of a batch have completed, are dead letters, or were cancelled, into the payload of the job
-    /// that comes after it.
+    /// Sets the payload of a batch's follow-up job to the batch's counts of completed, dead and cancelled jobs.
     pub(super) fn tell_ended(&mut self, batch: &str, ended: [u64; 3]) {
         let ([completed, dead, cancelled], jobs) = (ended, ended.iter().sum::<u64>());
         if jobs > 0 {
@@ -203,8 +201,7 @@ impl ExportedJob {
         }
     }
 
-    /// Adds the progress that would be shown. `owner` is the lease of the job in the source, or the last one that was
-    /// settled.
+    /// Adds the progress that a view of the job would show. `owner` is the job's lease in the source, or its last settled lease.
     pub(super) fn add_progress(&mut self, reported: Option<ReportedProgress>, owner: Option<&Owner>) {
         self.progress = reported.and_then(|reported| reported.shown(self.attempt, owner, None));
     }
@@ -219,7 +216,7 @@ pub struct JobEnd {
     pub at_ms: u64,
     /// When its record expires, in milliseconds since 1970; `None` is never.
     pub expires_ms: Option<u64>,
-    /// When its id is forgotten, in milliseconds since 1970.
+    /// When its id becomes free, in milliseconds since 1970.
     pub forget_ms: u64,
 }
 
@@ -234,7 +231,7 @@ pub struct RememberedId {
     pub state: State,
     /// When the job was due, in milliseconds since 1970.
     pub due_ms: u64,
-    /// When the id is forgotten, in milliseconds since 1970.
+    /// When the id becomes free, in milliseconds since 1970.
     pub forget_ms: u64,
 }
 
@@ -258,7 +255,7 @@ pub enum Imported {
     Copied,
     /// The target has an item of that queue and id: nothing changed.
     There,
-    /// An earlier complete copy brought the item, and the target has removed it since: nothing changed.
+    /// An earlier complete copy imported the item, and the target has removed it since: nothing changed.
     Before,
     /// The target had the item from an earlier copy, and has its newer state now.
     Renewed,
@@ -292,7 +289,7 @@ impl ExportedJob {
             && self.due_ms >= self.job.enqueued_ms
     }
 
-    /// Takes the job back from a lost runner, as a reclaim does. `id_memory` applies if this ends the job.
+    /// Reclaims the job as if its runner were lost. `id_memory` applies if this ends the job.
     pub(super) fn take_back(&mut self, lease: &LostLease<'_>, id_memory: IdMemory, now_us: u64) {
         self.taken_back = true;
         (self.max_attempts, self.due_ms, self.place) = (lease.max_attempts, lease.due_ms, lease.place);
@@ -326,9 +323,10 @@ impl ExportedJob {
         self.own_events().last().map_or(Vec::new(), |event| as_netstring(event))
     }
 
-    /// Whether this state of the job is newer than the target's, which has this history, and waits or has ended. Events
-    /// have their times, so no two are alike. If each store has events that the other lacks, an end in the target wins,
-    /// then an end in the source, then the latest event. lua/import.lua has the same rule.
+    /// Whether this state of the job is newer than the target's. `history` is the target's history, and `waits` whether
+    /// the job still waits there. Events have timestamps, so no two are equal. If the histories have diverged, a job
+    /// that ended in the target wins, then one that ended in the source, then the latest event. Keep in sync with
+    /// lua/import.lua.
     pub(super) fn is_newer(&self, history: &[u8], waits: bool) -> bool {
         let (own, target) = (self.own_events(), events(history));
         match (own.last(), target.last()) {
@@ -340,7 +338,7 @@ impl ExportedJob {
         }
     }
 
-    /// Its events, as the source has them.
+    /// The events that are stored in the source, without those that the copy has added.
     fn own_events(&self) -> Vec<&[u8]> {
         let mut events = events(&self.history);
         events.truncate(events.len() - self.noted.min(events.len()));
@@ -368,7 +366,7 @@ impl ExportedJob {
     }
 }
 
-/// The time of an event, which stands after its attempt.
+/// The timestamp of an event: the field after the attempt.
 fn time_of(event: &[u8]) -> Option<u64> {
     std::str::from_utf8(event.split(|byte| *byte == 0x1f).nth(1)?).ok()?.parse().ok()
 }
@@ -381,7 +379,7 @@ fn events(mut history: &[u8]) -> Vec<&[u8]> {
     std::iter::from_fn(|| netstring(&mut history)).collect()
 }
 
-/// Refuses more than one call takes.
+/// Rejects an import that exceeds the limits of one call.
 pub(super) fn check_import(items: &[Exported]) -> Result<(), StoreError> {
     if items.len() > BATCH_MAX {
         return Err(super::checks::too_many(items.len()));
@@ -395,7 +393,7 @@ pub(super) fn check_import(items: &[Exported]) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The highest number of the source that these items need.
+/// The highest sequence number of the source that the target must reserve for these items.
 pub(super) fn last_number(source: &Source, items: &[Exported]) -> u64 {
     let numbers = items.iter().filter_map(|item| match item {
         Exported::Job(job) => Some(job.record.max(job.place)),

@@ -6,10 +6,10 @@ use crate::names::Name;
 /// With more lanes than this, calls that look for busy lanes leave idle ones out.
 pub const LISTED_MAX: u64 = 1_000;
 
-/// A job that has been due for so long, and has not started, is overdue, in milliseconds. lua/counts.lua has the same.
+/// How long a job may be due without starting before it is overdue, in milliseconds. Keep in sync with lua/counts.lua.
 pub(crate) const OVERDUE_MS: u64 = 1_000;
 
-/// Counts of one queue. Totals never go down; the others count what is there now.
+/// Counts of one queue. The totals never decrease; the other counts are current values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueCounts {
     /// The queue.
@@ -22,7 +22,7 @@ pub struct QueueCounts {
     pub ready: u64,
     /// Jobs that are due and wait for their key.
     pub blocked: u64,
-    /// Those of them that have been due for a second or longer.
+    /// Ready jobs that have been due for a second or longer.
     pub overdue: u64,
     /// Jobs that run.
     pub running: u64,
@@ -69,7 +69,7 @@ impl QueueCounts {
         }
     }
 
-    /// Adds the kind of a lane, which may be there from another lane of it.
+    /// Adds the kind of a lane, unless another lane has already added it.
     pub(crate) fn add_kind(&mut self, kind: &Name) {
         let kind = served_kind(kind);
         if !self.kinds.contains(&kind) {
@@ -129,6 +129,6 @@ pub struct Counts {
     pub orphans: u64,
     /// Index entries with an impossible due time, in quarantine.
     pub quarantined: u64,
-    /// Whether there may be other queues.
+    /// Whether queues may have been omitted.
     pub left_out: bool,
 }

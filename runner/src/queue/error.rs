@@ -1,15 +1,15 @@
 //! Why a call of a store failed.
 
-/// Stands in the message if the store has the jobs although the call failed.
+/// Part of the error message if the store has the jobs although the call failed.
 pub(crate) const HAS_TAKEN: &str = " has taken it, but ";
 
-/// Stands in the refusal of a login without a password.
+/// Part of the error message for a login without a password.
 pub(crate) const WANTS_PASSWORD: &str = " wants a password";
 
-/// Stands in the refusal of a login with a wrong password.
+/// Part of the error message for a login with a wrong password.
 pub(crate) const WRONG_PASSWORD: &str = " does not accept the user name or password";
 
-/// Stands before the reason why a TLS connection failed.
+/// Precedes the reason in the error message for a failed TLS connection.
 pub(crate) const NO_TLS: &str = ": TLS failed: ";
 
 /// Why a call of a store failed.
@@ -37,17 +37,17 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// This error of a repeat whose first reply was lost: it doesn't say whether the first call was done.
+    /// Converts the error of a retry after a lost reply to `Unreachable`: the first call may or may not have taken effect.
     pub(crate) fn after_lost_reply(&self) -> Self {
         let why = match self {
-            // The new error has their words already.
+            // The new error has the same prefix, "store unavailable".
             Self::Unreachable(text) | Self::NotReady(text) => text.clone(),
             _ => self.to_string(),
         };
         Self::Unreachable(format!("an answer was lost, and now: {why}"))
     }
 
-    /// The message, without the words for its kind.
+    /// The message, without the variant's prefix.
     pub fn text(&self) -> &str {
         match self {
             Self::Invalid(text)

@@ -1,5 +1,5 @@
-//! The answer of [`Store::examine`](super::ExamineStore::examine): how the server, or the file and its disk, is set up
-//! and doing.
+//! The result of [`Store::examine`](super::ExamineStore::examine): the configuration and health of the server, or of
+//! the file and its disk.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::names::Name;
 const CLOCK_DIFFERENCE_MS: f64 = 1_000.0;
 /// A claim that takes longer than this beyond the round trip is a finding, in milliseconds (rule 6).
 const CLAIM_MS_MAX: f64 = 5.0;
-/// How often calls are timed.
+/// The number of calls that are timed.
 pub(super) const CALLS_TIMED: usize = 20;
-/// How often a claim is timed.
+/// The number of claims that are timed.
 const CLAIMS_TIMED: usize = 10;
 
 /// Measured values, and findings about them.
@@ -25,7 +25,7 @@ const CLAIMS_TIMED: usize = 10;
 pub struct Examination {
     /// The values, in the order in which people should read them.
     pub facts: Facts,
-    /// Problems and unwise settings.
+    /// Problems and risky settings.
     pub findings: Vec<Finding>,
 }
 
@@ -46,10 +46,11 @@ pub enum Value {
 }
 
 impl Examination {
-    /// Notes that the store does not do `what`, if a finding so far explains it.
+    /// Adds a failed operation as a finding, if the store refused it or an earlier finding explains it. `what`
+    /// describes the failure.
     ///
     /// # Errors
-    /// The error, when nothing explains it: the store is unavailable, or may work later.
+    /// Returns `error` if no finding explains it: the store is unavailable, or may work later.
     pub fn explain(&mut self, error: StoreError, what: &str, place: &str) -> Result<(), StoreError> {
         let explained = match &error {
             StoreError::Unreachable(_) => false,
@@ -142,7 +143,7 @@ impl Spread {
 pub(super) struct ClockSeen {
     /// How far the store is ahead; negative when it is behind.
     pub(super) ahead_ms: f64,
-    /// How far the true value may be from it.
+    /// The largest possible error of `ahead_ms`.
     pub(super) uncertainty_ms: f64,
 }
 
@@ -167,7 +168,7 @@ impl Measures {
         facts.add("claim_max_ms", self.claim.max_ms);
     }
 
-    /// The findings about the measurements. `round_trip_ms_max` is the target; `slow` is what to do when it is missed.
+    /// The findings about the measurements. `round_trip_ms_max` is the target; `slow` is the advice when it is missed.
     pub(super) fn judge(&self, place: &str, round_trip_ms_max: f64, slow: &str) -> Vec<Finding> {
         let warning = |check, message: String, fix: &str| {
             Finding::around(check, Severity::Warning, place, message, fix)
@@ -210,8 +211,7 @@ impl Measures {
     }
 }
 
-/// Times real claims, from a lane that cannot exist and for a session that does not. They take nothing, and leave
-/// nothing behind.
+/// Times real claims, using a lane and a session that do not exist. The claims take no jobs, and leave no data behind.
 pub(super) async fn time_claims(store: &dyn Store) -> Result<Spread, StoreError> {
     let mark = random_text(20)?;
     let name = |text: &str| Name::new(text).map_err(|error| StoreError::Invalid(error.to_string()));

@@ -1,4 +1,4 @@
-//! Findings: damage inside a store ([`Store::doctor`](super::Store::doctor)), or an unwise set-up around it
+//! Findings: damage inside a store ([`Store::doctor`](super::Store::doctor)), or a problem of its environment
 //! ([`Store::examine`](super::Store::examine)).
 
 use serde::Serialize;
@@ -15,14 +15,14 @@ pub enum Severity {
     Error,
 }
 
-/// One problem inside a store, or around it.
+/// One problem inside a store, or of its environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The name of the check: one of [`CHECKS`] or [`SERVER_CHECKS`]. Programs can rely on it.
     pub check: &'static str,
     /// How bad it is.
     pub severity: Severity,
-    /// The place, for people: a job, an index entry, a counter, a server.
+    /// Where the problem is, in human-readable form: a job, an index entry, a counter, a server.
     pub place: String,
     /// The problem.
     pub message: String,
@@ -35,55 +35,55 @@ pub struct Finding {
 /// The checks inside a store.
 pub const CHECKS: [&str; 26] = [
     "bad-lane",        // a lane that cannot be read
-    "bad-lease",       // a lease that cannot be read, or that is of another lane than its job
+    "bad-lease",       // a lease that cannot be read, or whose lane differs from its job's
     "bad-past",        // a history that cannot be read
     "bad-record",      // a job that cannot be read
     "bad-schedule",    // a schedule that cannot be read, or is missing from the index of times
     "bad-state",       // an entry of state that cannot be read
-    "count",           // the jobs in all states together are not the jobs
-    "counter",         // a counter that is not what it counts
+    "count",           // the counts of all states do not add up to the number of jobs
+    "counter",         // a counter with a wrong value
     "double-id",       // two jobs with one id, and neither has ended
     "integrity",       // the file is damaged
-    "lost-id",         // the id of a job that has not ended does not lead to it
-    "lost-job",        // a job that neither waits, nor is in a hand, nor has ended
+    "lost-id",         // the id of an unfinished job does not resolve to that job
+    "lost-job",        // a job that is neither waiting, nor leased, nor finished
     "old-sqlite",      // the file was written by an SQLite with a known fault
     "orphan-entry",    // an entry of an index without a job
     "orphan-lease",    // a lease without a job
     "orphan-log",      // a log without a job, or that its job does not list
     "orphan-past",     // a history without a job
     "orphan-progress", // progress without a job
-    "orphan-recall",   // an operator's wish for a lease that is gone
-    "sequence",        // numbers that were given may be given again
-    "unknown-name",    // something under our names that is nothing of ours
-    "unlisted-id",     // an id that nothing will ever forget, or that a new one may collide with
-    "unlisted-lane",   // jobs where no runner looks
-    "wrong-entry",     // an entry of an index that is not its job's place
-    "wrong-id",        // an id that leads nowhere, or to another job
+    "orphan-recall",   // an operator's recall of a lease that is gone
+    "sequence",        // sequence numbers may be issued twice
+    "unknown-name",    // an unknown name in Hourhand's namespace
+    "unlisted-id",     // an id that never expires, or that a generated id may collide with
+    "unlisted-lane",   // jobs in a lane that runners don't find
+    "wrong-entry",     // an index entry that does not match its job
+    "wrong-id",        // an id that resolves to no job, or to another job
     "wrong-type",      // foreign data under one of our names
 ];
 
 /// The checks of the server, or of the file and its disk.
 pub const SERVER_CHECKS: [&str; 20] = [
-    "access",        // what this user may not do
+    "access",        // an operation that the store denies to this user
     "aof-rewrite",   // the append-only file is never rewritten, or all the time
     "claim-latency", // claims take long
-    "clients",       // hardly a connection is left
-    "clock",         // the store's clock is not this machine's
+    "clients",       // the server is near its connection limit
+    "clock",         // the store's clock differs from this machine's
     "disk",          // the disk failed, or is nearly full
     "eviction",      // the server deletes jobs when its memory is full
     "file-mode",     // others may read or write the file
     "file-system",   // SQLite is not safe there
-    "lateness",      // a job that was to show it came late
-    "log-size",      // the log of the embedded store does not get shorter
+    "lateness",      // a test job started late
+    "log-size",      // the write-ahead log of the embedded store is not being truncated
     "memory",        // hardly any memory is left
-    "not-looked-at", // what would have taken too long to look at
-    "persistence",   // what a fault of the server or of the power takes with it
-    "replica",       // it is a copy of another server
-    "replication",   // its own copies are not what it waits for
+    "not-looked-at", // a check was skipped because it would take too long
+    "persistence",   // a server crash or power failure can lose data
+    "replica",       // the server is a replica
+    "replication",   // too few replicas, or a replica lags
     "round-trip",    // calls take long
-    "shards",        // what is wrong between the shards of a cluster
-    "smoke",         // a job that was to show that jobs run did not
-    "unserved",      // jobs are due, and nothing starts them
+    "shards",        // an inconsistency between the shards of a cluster
+    "smoke",         // a test job did not run
+    "unserved",      // jobs are due, and no runner starts them
 ];
 
 /// The command that repairs most damage inside a store.
@@ -91,7 +91,7 @@ pub const REPAIR: &str = "hourhand doctor --repair";
 /// What to do about a file that SQLite finds damaged.
 pub const DAMAGED_FILE: &str = "keep a copy of the damaged file, and restore a backup, or recover what can be read as docs/backup.md explains";
 
-/// What to do about a number of jobs that no other finding explains.
+/// The advice for a wrong job count that no other finding explains.
 const COUNT: &str =
     "run the doctor again; if this stays, keep a copy of the store and report a fault of Hourhand";
 
@@ -144,7 +144,7 @@ impl Finding {
 pub struct SetAside {
     /// When it was quarantined, in milliseconds since 1970.
     pub at_ms: u64,
-    /// Its place before: a queue and a kind, or the doctor's name for the index.
+    /// Its former location: a queue and a kind, or the doctor's name for the index.
     pub place: String,
     /// The entry.
     pub entry: String,
@@ -155,8 +155,8 @@ pub struct SetAside {
 }
 
 impl SetAside {
-    /// The entry names no job that waits there.
+    /// The entry refers to no job that waits in this index.
     pub(crate) const ORPHAN: &'static str = "no job that it could be waits there";
-    /// The entry is not one of ours.
+    /// The entry is malformed: Hourhand never writes such an entry.
     pub(crate) const DIRT: &'static str = "no job has such a name or due time";
 }

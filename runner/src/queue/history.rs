@@ -1,6 +1,6 @@
-//! The history of a job, as every store keeps it, and the view that follows from it.
+//! The stored history of a job, and the `JobView` that is derived from it.
 //!
-//! Events are stored as text. Reading never fails on damaged text: what cannot be read is left out.
+//! Events are stored as text. Parsing never fails: it skips damaged events.
 
 use std::borrow::Cow;
 
@@ -27,7 +27,7 @@ pub(super) enum Event {
         lateness_us: u64,
         runner: String,
         handler: String,
-        /// The outcome's name; empty if the run left no trace.
+        /// The outcome's name; empty for a release without a message, which shows no end event.
         outcome: String,
         reason: Option<Reason>,
         message: Option<String>,
@@ -83,7 +83,7 @@ pub(super) struct LeaseFacts {
     pub(super) due_ms: u64,
 }
 
-/// What a store has of one job.
+/// The stored data of one job.
 #[derive(Debug)]
 pub(super) struct StoredJob<'a> {
     pub(super) job: Job,
@@ -97,8 +97,9 @@ pub(super) struct StoredJob<'a> {
 }
 
 impl ReportedProgress {
-    /// The progress to show: that of the running attempt, or of the last one. Two attempts may have the same number, so
-    /// the lease tells them apart. After a reclaim, which forgets the lease, the number does.
+    /// The progress to show: that of the running attempt, or else of the last one. Two attempts may have the same
+    /// number, so the lease identifies the attempt. A reclaim clears the lease; then only the attempt numbers are
+    /// compared.
     pub(super) fn shown(
         self,
         attempt: u32,
@@ -176,7 +177,7 @@ pub(super) fn finished_state(letter: &str) -> Option<State> {
     [State::Completed, State::Cancelled, State::Dead].into_iter().find(|state| letter_of(*state) == letter)
 }
 
-/// Adds an event to a history. If there are more than the first 10 and the last 40, the eleventh is dropped.
+/// Appends an event to a history. A full history keeps the first 10 and the last 40 events, so the eleventh is dropped.
 pub(super) fn add_event(history: &mut Vec<u8>, events: &mut u32, event: &str) {
     if *events as usize >= EVENTS_KEPT {
         let mut rest = &history[..];
@@ -262,7 +263,7 @@ fn enqueued_event(job: &Job) -> HistoryEvent {
     }
 }
 
-/// Adds the history, and the facts of the last attempt.
+/// Adds the history, and the details of the last attempt.
 fn add_history(view: &mut JobView, past: &History) {
     for event in &past.events {
         match event {
@@ -297,7 +298,7 @@ fn add_run(view: &mut JobView, event: &Event) {
         reason,
         message,
     };
-    // A request to cancel the job was written while it ran, and the run only after it.
+    // A cancel request during the run is stored before the run's own event. Show the start before that request.
     let asked = |event: &&HistoryEvent| event.event == CANCELLING && event.at_us >= *started_us;
     let later = view.history.iter().rev().take_while(asked).count();
     view.history.insert(view.history.len() - later, entry(*started_us, "started", None, None));
@@ -355,8 +356,8 @@ fn failure(reason: Reason, message: &Option<String>, attempt: u32, at_us: u64) -
     Failure { reason, message: message.clone().unwrap_or_default(), attempt, at_us }
 }
 
-/// The event of a settlement: `R` or `E`, and what follows the attempt (and, for `E`, its time), which the store adds.
-/// Empty if it leaves no trace.
+/// The event text of a settlement: `R` or `E`, then the fields after the attempt. The store inserts the attempt and,
+/// for `E`, the timestamp. Empty if the settlement adds no event.
 pub(super) fn event_text(run: Option<&RunFacts>, outcome: &Outcome) -> String {
     let (reason, message) = match outcome {
         Outcome::Retry { reason, message, .. }
@@ -381,7 +382,7 @@ pub(super) fn event_text(run: Option<&RunFacts>, outcome: &Outcome) -> String {
     }
 }
 
-/// A name without the characters that separate parts.
+/// Replaces control characters in a name with `?`, because they separate fields.
 pub(super) fn plain(text: &str) -> Cow<'_, str> {
     match text.contains(char::is_control) {
         true => text.replace(char::is_control, "?").into(),

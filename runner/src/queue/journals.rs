@@ -1,12 +1,11 @@
-//! Journals of attempts, as stores keep them: what a run was given and what it did, for replays. Only the sandbox reads
-//! them.
+//! The stored form of journals: the inputs and actions of an attempt, for replays. Only the sandbox parses them.
 
 use bytes::Bytes;
 
 use super::{Lease, StoreError};
 use crate::effects::JOURNAL_BYTES_MAX;
 
-/// How long a journal is kept at most, in milliseconds: 7 days. It goes earlier with its job.
+/// How long a journal is kept at most, in milliseconds: 7 days. It is deleted earlier if its job is.
 pub const JOURNAL_MS_MAX: u64 = 7 * 86_400_000;
 
 /// The journal of an attempt that has ended, and is not settled yet.
@@ -23,7 +22,7 @@ pub struct JournalWrite {
 /// A journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredJournal {
-    /// The attempt. After a requeue, attempts count from 1 again, and replace the journals of those before.
+    /// The attempt. After a requeue, attempts count from 1 again, and overwrite earlier journals with the same number.
     pub attempt: u32,
     /// When it was written, in milliseconds since 1970.
     pub at_ms: u64,

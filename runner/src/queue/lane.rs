@@ -7,8 +7,8 @@ use crate::names::{KEYED, Name, is_for_keys};
 
 /// A queue and kind: the unit of a claim. Its jobs wait by priority, in three parts.
 ///
-/// Jobs with a key wait in a lane of their own, beside that of their kind. A store claims from both at once. Its answers
-/// about queues and kinds have the kind alone.
+/// Jobs with a key wait in a second lane of the same queue and kind. A store claims from both lanes at once. When it
+/// reports queues and kinds, it omits the second lane's suffix.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Lane {
     /// The queue of its jobs.
@@ -23,7 +23,7 @@ impl Lane {
         if key.is_some() { lane.for_keys() } else { lane }
     }
 
-    /// The lane for jobs with a key, beside this one.
+    /// The corresponding lane for jobs with a key.
     pub(crate) fn for_keys(&self) -> Self {
         // Jobs with a key have a kind that is short enough: see `NewJob::validate`.
         let kind = Name::new(&format!("{}{KEYED}", self.kind)).unwrap_or_else(|_| self.kind.clone());
@@ -40,7 +40,7 @@ impl Lane {
         served_kind(&self.kind)
     }
 
-    /// The lane for which a runner asks to get its jobs.
+    /// The lane that a runner requests in order to get this lane's jobs: the lane without the suffix for keys.
     pub fn served(self) -> Self {
         if self.is_for_keys() {
             return Self { kind: self.served_kind().into_owned(), queue: self.queue };

@@ -18,7 +18,7 @@ pub struct ListQuery {
     pub kind: Option<Name>,
     /// Only jobs in these states; empty for all.
     pub states: Vec<State>,
-    /// Of ready jobs, only those that are blocked, or only the others.
+    /// Filters ready jobs: `true` for blocked ones only, `false` for unblocked ones only.
     pub blocked: Option<bool>,
     /// Only jobs whose last failure has this text in its reason or message.
     pub error: Option<String>,
@@ -32,10 +32,10 @@ pub struct ListQuery {
 }
 
 impl ListQuery {
-    /// The same for jobs in these states, as people call them: `blocked` is one of its own.
+    /// Restricts the query to these state names. `blocked` is accepted as a state of its own.
     ///
     /// # Errors
-    /// Which word is no state.
+    /// If a word is not the name of a state.
     pub fn in_states<'a>(mut self, words: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         let (mut ready, mut blocked) = (false, false);
         for word in words {
@@ -64,7 +64,7 @@ pub struct Page<T> {
     pub cursor: Option<String>,
 }
 
-/// Entries that a page reads if their jobs must be read to know which are wanted.
+/// How many index entries a page scans when the filter needs each job's record.
 pub(super) const STEP_ENTRIES: usize = 1_000;
 /// Most items of a page.
 const LIMIT_MAX: usize = 1_000;
@@ -104,8 +104,8 @@ type Start<T> = (Phase, Option<(u64, T)>);
 
 /// Where a page begins. `None` if the list ends here.
 ///
-/// A cursor is `<phase>:<number>:<rest>`. It is a position by value, not by rank, so a list misses no job that stays
-/// where it is, whatever is added or removed meanwhile. `read` parses the rest in the way of the store.
+/// A cursor is `<phase>:<number>:<rest>`. It holds a sort key, not an offset, so concurrent inserts and deletes never
+/// make a list skip an unchanged job. `read` parses the store-specific `<rest>`.
 pub(super) fn begin<T>(
     query: &ListQuery,
     read: impl Fn(&str) -> Option<T>,
@@ -186,7 +186,7 @@ pub(super) fn lane_wanted(queue: &Name, kind: &Name, query: &ListQuery) -> bool 
         && query.kind.as_ref().is_none_or(|wanted| *wanted == *served_kind(kind))
 }
 
-/// How many entries a page reads. That is its limit, unless jobs must be read to know which are wanted.
+/// How many index entries a page scans: the query's limit, or more if the filter needs each job's record.
 pub(super) fn entries_of(phase: Phase, query: &ListQuery) -> usize {
     let in_index = match phase {
         Phase::Waiting => query.blocked.is_none(),

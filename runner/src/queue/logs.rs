@@ -27,11 +27,11 @@ pub struct AttemptLog {
     pub attempt: u32,
     /// Its stdout, stderr and log lines, in order.
     pub text: String,
-    /// Tells attempts with the same number apart: 1 at first, and one more after each requeue.
+    /// Distinguishes attempts with the same number: starts at 1, and increases with each requeue.
     pub life: u32,
 }
 
-/// More than a job has attempts.
+/// Larger than any attempt number.
 const LIFE: u64 = 1_000_000;
 
 impl AttemptLog {
@@ -54,7 +54,7 @@ impl AttemptLog {
 /// The number for an attempt's log. `latest` is the highest number of the job's logs, or 0.
 pub(super) fn number_for(latest: u64, attempt: u32) -> u64 {
     let (last, attempt) = (latest % LIFE, u64::from(attempt));
-    // An earlier attempt than the last: a program of the first versions requeued the job, and set no mark.
+    // A lower attempt than the last one means that an early Hourhand version requeued the job without writing a marker.
     let life = if attempt < last { LIFE } else { 0 };
     latest - last + life + attempt
 }

@@ -1,7 +1,7 @@
 //! Counts of runs by minute, kind and handler: they feed charts of the last hour.
 //!
-//! Runners report what is new every few seconds, and a store adds it up. A store keeps one text for each minute
-//! ([`Minute`]): its size has a limit, and it goes by itself when it is old. Nothing else depends on these counts.
+//! Runners report new counts every few seconds, and the store sums them. A store keeps one text for each minute
+//! ([`Minute`]), which is limited in size and expires automatically. Nothing else depends on these counts.
 
 use std::fmt::Write as _;
 
@@ -9,14 +9,14 @@ use super::checks::check_session;
 use super::{SessionId, Settled, Settlement, StoreError};
 use crate::names::Name;
 
-/// A run whose jobs and state did not fit what others had changed meanwhile: it runs again.
+/// The outcome of a run whose writes conflict with a concurrent change of state. The job runs again.
 const CONFLICT: &str = "conflict";
 
 /// The words of [`Outcome::as_str`](crate::outcome::Outcome::as_str), and `conflict`: metrics and charts count these.
 pub const OUTCOMES: [&str; 7] = ["completed", "retry", "dead", "snoozed", "released", "cancelled", CONFLICT];
 
-/// Upper limits of durations, in microseconds. One list for everything: from a claim beside the store to a job of half
-/// an hour.
+/// Upper bounds of the histogram buckets, in microseconds. All durations use this list, from a claim on a local store
+/// to a job of half an hour.
 pub const LIMITS_US: [u64; 17] = [
     1_000,
     2_500,
@@ -47,10 +47,10 @@ const FINE_US: u64 = 1_000;
 /// The end of the first fine bucket of memory, in bytes.
 const FINE_BYTES: u64 = 4 << 20;
 
-/// The name of all kinds or queues that are not counted by themselves. No name has parentheses.
+/// The label for all kinds or queues that are not counted individually. It can't collide, because no name has parentheses.
 pub const OTHERS: &str = "(other)";
 
-/// A store keeps the counts of so many minutes, with the current one.
+/// How many minutes of counts a store keeps, including the current one.
 pub const MINUTES_KEPT: u64 = 70;
 
 /// Most pairs of kind and handler that a store counts in a minute. It adds the others up as [`OTHERS`].
@@ -59,7 +59,7 @@ pub const MINUTE_KINDS_MAX: usize = 300;
 /// Most counts in one report.
 pub const REPORT_MAX: usize = 1_000;
 
-/// Most sessions of which a minute has the last report. A repeated report of another session would count twice.
+/// Most sessions whose last report number a minute records. A repeated report of any further session would count twice.
 pub(super) const REPORTERS_MAX: usize = 1_000;
 
 /// Digits of a hash that name a handler.
@@ -67,23 +67,23 @@ const HANDLER_DIGITS: usize = 12;
 /// Stands for no handler in the text of a minute.
 const NO_HANDLER: &str = "-";
 
-/// What ran of one kind, with one version of its handler, in one minute.
+/// The counts of one kind and handler version in one minute.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KindMinute {
     /// The minute in which the outcomes were written, since 1970 by the store's clock.
     pub minute: u64,
     /// The kind, or [`OTHERS`].
     pub kind: String,
-    /// First 12 hex digits of the sha256 of the module. Empty for jobs that ended without a run, and for [`OTHERS`]. Of
-    /// runs that were counted for a canary, the name of the count: see [`is_of_canary`](Self::is_of_canary).
+    /// First 12 hex digits of the sha256 of the module. Empty for jobs that ended without a run, and for [`OTHERS`].
+    /// For canary counts it is a shorter label instead: see [`is_of_canary`](Self::is_of_canary).
     pub handler: String,
     /// Numbers of outcomes, in the order of [`OUTCOMES`].
     pub outcomes: [u64; OUTCOMES.len()],
-    /// Times from when jobs were due to when they started, by bucket.
+    /// Histogram of start delays.
     pub start_delay: [u64; BUCKETS],
-    /// Times that runs took, by bucket.
+    /// Histogram of run durations.
     pub run: [u64; BUCKETS],
-    /// Of runs that were counted for a canary: times that they took, and the most memory that they used.
+    /// Only for canary counts: histograms of run durations and of peak memory.
     pub fine: Option<Box<FineCounts>>,
 }
 
@@ -93,7 +93,7 @@ pub type FineCounts = [[u64; FINE_BUCKETS]; 2];
 const NO_FINE_COUNTS: FineCounts = [[0; FINE_BUCKETS]; 2];
 
 impl KindMinute {
-    /// Counts nothing yet.
+    /// An entry with all counts at 0.
     pub fn new(minute: u64, kind: &str, handler: &str) -> Self {
         Self { minute, kind: kind.to_owned(), handler: handler.to_owned(), ..Self::default() }
     }
@@ -117,7 +117,7 @@ impl KindMinute {
         }
     }
 
-    /// How many attempts failed, for now or for good.
+    /// How many attempts failed, with a retry or as a dead letter.
     pub fn failed(&self) -> u64 {
         let failed = OUTCOMES.iter().zip(self.outcomes).filter(|(word, _)| ["retry", "dead"].contains(word));
         failed.map(|(_, count)| count).sum()
@@ -159,7 +159,7 @@ impl KindMinute {
     }
 }
 
-/// The place of a settlement's outcome in [`OUTCOMES`]; `None` if the store has not written it.
+/// The index of a settlement's outcome in [`OUTCOMES`]; `None` if the store has not written it.
 pub(crate) fn outcome_place(settlement: &Settlement, answer: Settled) -> Option<usize> {
     let outcome = match answer {
         Settled::Done => settlement.outcome.as_str(),
@@ -221,9 +221,9 @@ pub(super) fn is_kept(minute: u64, now: u64) -> bool {
     minute > now.saturating_sub(MINUTES_KEPT) && minute <= now + 1
 }
 
-/// The counts of one minute, as text: `session number` for the last report of each session, in one line, then a line
-/// for each kind and handler: `kind handler place:count …`. Places are those of [`KindMinute::counts`]; zeros are left
-/// out. lua/count_runs.lua adds reports to the same text.
+/// The counts of one minute, as text. The first line has `session number` for the last report of each session. Then
+/// follows a line for each kind and handler: `kind handler place:count …`. `place` is an index into
+/// [`KindMinute::counts`]; zeros are left out. lua/count_runs.lua adds reports to the same text.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Minute {
     reports: Vec<(String, u64)>,
@@ -231,7 +231,7 @@ pub(super) struct Minute {
 }
 
 impl Minute {
-    /// Parses the text of a minute. Skips what it does not understand.
+    /// Parses the text of a minute. Skips malformed parts.
     pub(super) fn read(minute: u64, text: &str) -> Self {
         let (reports, lines) = text.split_once('\n').unwrap_or_default();
         let words: Vec<&str> = reports.split(' ').collect();
@@ -242,7 +242,7 @@ impl Minute {
         }
     }
 
-    /// Adds a report, unless it or a later one of the session is there. Returns whether it did.
+    /// Adds a report, unless this or a later report of the session was already added. Returns whether it added the report.
     pub(super) fn add<'a>(
         &mut self,
         (session, number): (&SessionId, u64),

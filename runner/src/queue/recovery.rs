@@ -1,13 +1,13 @@
-//! Leases of lost runners, and jobs that a store has lost.
+//! Recovery of jobs after a lost runner, or after the store has lost data.
 //!
 //! A job that loses its runner gets a crash on its record, and becomes a dead letter (`lost`) after three in a row.
-//! Only crashes in a row count: any run that comes to its end resets them, and the attempts of those crashes do not
-//! count then. So a job that runs for months survives three unrelated kills, but a poison pill, which never comes to
-//! its end, does not. A release keeps the crashes, because it says nothing about a run.
+//! Only consecutive crashes count: any run that finishes resets them, and their attempts then no longer count. So a job
+//! that runs for months survives three unrelated kills, but a poison pill, which never finishes, does not. A release
+//! keeps the crashes, because it does not show that the job can finish.
 //!
-//! Jobs with two crashes run one at a time (suspects). Of the jobs that were beside a pill twice, only the pill then
-//! takes its runner down a third time. After one crash jobs still run together: otherwise all jobs of a killed runner
-//! would recover one after the other.
+//! Jobs with two crashes (suspects) run one at a time. So of the jobs that crashed twice together with a poison pill,
+//! only the pill crashes a third time. After one crash, jobs still run concurrently: otherwise all jobs of a killed
+//! runner would recover one after the other.
 
 use super::{Lane, Lease};
 use crate::job::{CRASHES_MAX, State};
@@ -36,7 +36,7 @@ pub struct Reclaimed {
     pub stale: u64,
 }
 
-/// The store's answer to a job that a runner offers from those in flight.
+/// The store's answer when a runner offers one of its in-flight jobs for restoring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Offered {
     /// The store has the lease: nothing changed.
@@ -67,12 +67,12 @@ pub(super) struct LostLease<'a> {
     pub(super) cancel: bool,
 }
 
-/// What becomes of a job whose runner is lost.
+/// What a reclaim does with the job of a lost runner.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Fate<'a> {
-    /// The job's attempts from now on. `None` if it was prefetched and had not started: then they stay.
+    /// The job's new attempt count. `None` if the job was prefetched and had not started: then the count is unchanged.
     pub(super) attempt: Option<u32>,
-    /// The job's crashes in a row from now on. The lease knows them, also if the store went back since.
+    /// The job's new count of consecutive crashes. It is based on the lease, so it is correct even after a rollback of the store.
     pub(super) crashes: u32,
     /// The events for its history: word, runner, reason and message of each.
     pub(super) events: Vec<(&'static str, &'a str, &'static str, String)>,
@@ -81,8 +81,8 @@ pub(super) struct Fate<'a> {
 }
 
 impl<'a> LostLease<'a> {
-    /// Decides about the job. lua/reclaim.lua has the same rule, because it runs within Redis.
-    /// The messages are stored, and `dead retry --error` finds jobs by them: they stay as they are.
+    /// Decides what happens to the job. lua/reclaim.lua duplicates this rule, because it has to run inside Redis. Don't
+    /// change the messages: they are stored, and `dead retry --error` finds jobs by them.
     pub(super) fn fate(&self, now_ms: u64) -> Fate<'a> {
         let started = self.due_ms <= now_ms;
         let crashes = self.crashes + u32::from(started);

@@ -3,7 +3,7 @@
 use crate::job::State;
 use crate::names::Name;
 
-/// How long a command may take to read the end of its job, with an outage of the store, in milliseconds.
+/// How long a waiting command may take to read its job's outcome, allowing for a store outage, in milliseconds.
 const AWAITED_MS: u64 = 120_000;
 
 /// How long finished jobs are kept (rule 14). `None` is no limit; an age of 0 keeps nothing.
@@ -24,7 +24,8 @@ impl Retention {
     /// Dead letters: 30 days.
     pub const DEAD: Self = Self { age_ms: Some(30 * 86_400_000), count: None, bytes: None };
 
-    /// The same for a job that a command waits for: the command reads its record within two minutes.
+    /// The retention for a job that a command waits for: the record stays for at least two minutes, so that the command
+    /// can read it.
     #[must_use]
     pub(crate) fn for_awaited(self) -> Self {
         if [self.age_ms, self.count, self.bytes].contains(&Some(0)) {
@@ -52,14 +53,14 @@ impl Default for IdMemory {
 }
 
 impl IdMemory {
-    /// The same without a limit in bytes. An operator's command uses it: only a runner, which has the deployment's
-    /// settings, forgets ids.
+    /// This setting without the limit in bytes. Operator commands use it, so that only a runner, which has the
+    /// deployment's settings, evicts ids.
     pub(crate) fn untrimmed(self) -> Self {
         Self { bytes: u64::MAX, ..self }
     }
 }
 
-/// An id that a finished job still has.
+/// An id that is still reserved by a finished job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptId {
     /// The queue of the job.
@@ -68,7 +69,7 @@ pub struct KeptId {
     pub state: State,
     /// When it was due, in milliseconds since 1970.
     pub due_ms: u64,
-    /// Until when it has the id, in milliseconds since 1970.
+    /// Until when the id is reserved, in milliseconds since 1970.
     pub until_ms: u64,
     /// Whether the job's record still exists.
     pub has_record: bool,
@@ -86,10 +87,9 @@ pub struct Pruned {
     /// Milliseconds until more can be removed, unless a job ends before. 0 if there may be something now; `None` if
     /// nothing expires.
     pub again_ms: Option<u64>,
-    /// For each queue that this call looked at, its [`dead_dropped_total`](super::QueueCounts::dead_dropped_total). A
-    /// runner reports what was added since its last call, so a lost answer hides nothing.
+    /// For each queue that this call visited, its [`dead_dropped_total`](super::QueueCounts::dead_dropped_total). A
+    /// runner reports the increase since its last call, so a lost reply loses no count.
     pub dead_dropped: Vec<(Name, u64)>,
-    /// Whether every queue has been looked at since a call last returned true. With many queues, each call looks at
-    /// some.
+    /// Whether this call completed a pass over all queues. With many queues, each call visits only some.
     pub round: bool,
 }

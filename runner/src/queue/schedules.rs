@@ -1,5 +1,5 @@
-//! Schedules, as stores keep them. What a schedule says, and when it fires, is decided in `schedule`: a store keeps its
-//! record, and changes it together with the jobs of its slots.
+//! The stored form of schedules. A store keeps each schedule's record, and changes it atomically with the jobs of its
+//! slots (firing times). The module `schedule` interprets the record and decides when it fires.
 
 use super::{Lane, StoreError};
 use crate::job::NewJob;
@@ -9,9 +9,9 @@ use crate::names::{JobId, Name};
 pub const SCHEDULES_MAX: usize = 20_000;
 /// Longest record of a schedule, in bytes.
 pub const SCHEDULE_BYTES_MAX: usize = 128 << 10;
-/// When no runner was heard for longer than this, slots of that time count as missed, in milliseconds.
+/// If no runner sends a heartbeat for longer than this, the slots in that gap count as missed. In milliseconds.
 pub const AWAY_MS: u64 = 5_000;
-/// Two times without a runner count as one if there was less than this between them, in milliseconds.
+/// Two gaps without a runner are merged if they are less than this far apart, in milliseconds.
 pub const BACK_MS: u64 = 60_000;
 
 /// A schedule as a store keeps it.
@@ -19,11 +19,11 @@ pub const BACK_MS: u64 = 60_000;
 pub struct StoredSchedule {
     /// Its name.
     pub name: Name,
-    /// A number of the store's sequence, another one after each change. Never 0.
+    /// A number from the store's sequence; each change assigns a new one. Never 0.
     pub version: u64,
-    /// When a runner is to look after it next, in milliseconds since 1970; `None` for never.
+    /// When a runner must process the schedule next, in milliseconds since 1970; `None` for never.
     pub wake_ms: Option<u64>,
-    /// What else is known of it, as JSON of at most [`SCHEDULE_BYTES_MAX`].
+    /// The rest of its data, as JSON of at most [`SCHEDULE_BYTES_MAX`].
     pub record: String,
 }
 
@@ -34,14 +34,13 @@ pub struct ScheduleChange {
     pub name: Name,
     /// The version that the change was made from; 0 if there was no such schedule.
     pub version: u64,
-    /// From this time on it is too late for the change, in milliseconds since 1970: then it is [`ScheduleChanged::Stale`].
+    /// The deadline for the change, in milliseconds since 1970. From then on the result is [`ScheduleChanged::Stale`].
     pub before_ms: Option<u64>,
-    /// What it becomes; `None` deletes it.
+    /// The new content; `None` deletes the schedule.
     pub becomes: Option<ScheduleText>,
     /// Jobs that are deleted if they have not started yet. All others stay as they are.
     pub withdrawn: Vec<(Lane, JobId)>,
-    /// Jobs to enqueue. All have ids. One is left out if a job that has not ended has its id; a job that has ended
-    /// leaves its id to the new one.
+    /// Jobs to enqueue. All have ids. A job is skipped if an unfinished job has its id, but takes over the id of a finished job.
     pub jobs: Vec<NewJob>,
 }
 
@@ -51,14 +50,14 @@ impl ScheduleChange {
         Self { name, version, before_ms: None, becomes, withdrawn: Vec::new(), jobs: Vec::new() }
     }
 
-    /// How many bytes it brings.
+    /// The size of its payloads and record, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let jobs: usize = self.jobs.iter().map(|job| job.payload.len()).sum();
         jobs + self.becomes.as_ref().map_or(0, |text| text.record.len())
     }
 }
 
-/// What a store keeps of a schedule.
+/// The stored content of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduleText {
     /// See [`StoredSchedule::wake_ms`].
@@ -79,7 +78,7 @@ pub enum ScheduleChanged {
     Held,
 }
 
-/// The last time without any runner, in milliseconds since 1970. It begins with 0 if there was none before.
+/// The latest gap without any runner, in milliseconds since 1970. `from_ms` is 0 for the time before the first runner ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Away {
     /// The last heartbeat before it.
@@ -88,8 +87,8 @@ pub struct Away {
     pub to_ms: u64,
 }
 
-/// The last time without a runner after a heartbeat at `now_ms`. `before` is what was known, `lived_ms` the time of the
-/// heartbeat before, of any runner.
+/// The latest gap without a runner, updated for a heartbeat at `now_ms`. `before` is the stored gap, and `lived_ms` the
+/// time of the previous heartbeat of any runner.
 pub(super) fn away_after(before: Option<Away>, lived_ms: Option<u64>, now_ms: u64) -> Option<Away> {
     match (before, lived_ms) {
         (None, None) => Some(Away { from_ms: 0, to_ms: now_ms }),
@@ -101,7 +100,7 @@ pub(super) fn away_after(before: Option<Away>, lived_ms: Option<u64>, now_ms: u6
     }
 }
 
-/// Checks changes before a store takes any.
+/// Validates all changes before a store applies any.
 pub(super) fn check_changes(changes: &[ScheduleChange]) -> Result<(), StoreError> {
     for change in changes {
         let bytes = change.becomes.as_ref().map_or(0, |text| text.record.len());
@@ -121,7 +120,7 @@ pub(super) fn check_changes(changes: &[ScheduleChange]) -> Result<(), StoreError
     Ok(())
 }
 
-/// The refusal of a schedule beyond [`SCHEDULES_MAX`].
+/// The error for exceeding [`SCHEDULES_MAX`].
 pub(super) fn too_many_schedules() -> StoreError {
     StoreError::Invalid(format!(
         "there are {SCHEDULES_MAX} schedules, which is the most: remove those that are not in use"

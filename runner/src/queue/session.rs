@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::{Away, StoreError};
 use crate::names::Name;
 
-/// The usual lease: how long a runner may be silent before others take its jobs.
+/// The default lease: how long a runner may miss heartbeats before other runners reclaim its jobs.
 pub(crate) const LEASE_DEFAULT: Duration = Duration::from_secs(5);
 
 /// The shortest lease that can be set.
 pub(crate) const LEASE_MIN: Duration = Duration::from_secs(1);
 
-/// The lease of a runner that does not send one, as the first versions did not. Most of them have the default, but some
-/// had a longer one, to survive a break of their network. Waiting too long costs the jobs of a dead runner one minute,
-/// once. Waiting too little would run jobs twice.
+/// The lease assumed for a runner that sends none, as the first versions did. Most of those use the default, but some
+/// use a longer lease to survive network outages. Too long a lease delays a dead runner's jobs once, by one minute. Too
+/// short a lease would run jobs twice.
 const LEASE_UNSAID: Duration = Duration::from_secs(60);
 
 /// One run of a runner, from start to end. Leases belong to it. Random, never reused.
@@ -30,7 +30,7 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// What a runner tells of itself with each heartbeat.
+/// What a runner reports about itself with each heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunnerInfo {
     /// Its name: `host:pid`, or the configured one.
@@ -62,24 +62,24 @@ pub struct RunnerInfo {
     /// The candidates that it has loaded. Earlier versions do not send them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<CandidateSeen>,
-    /// Whether it can report what is wrong with the store by a webhook; `None` if it does not watch the store. Earlier
+    /// Whether it can send alerts about the store to a webhook; `None` if it does not monitor the store. Earlier
     /// versions do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reports: Option<bool>,
     /// The share of the fleet's work that it takes at most, in percent; `None` without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<u8>,
-    /// Whether it still loads the modules of its start. Earlier versions do not send it.
+    /// Whether it is still loading modules at start-up. Earlier versions do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub loading: bool,
 }
 
-/// A candidate that a runner has, by the first 12 hex digits of the hashes.
+/// A candidate that a runner has loaded. Versions are named by the first 12 hex digits of their hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CandidateSeen {
     /// The kind.
     pub kind: Name,
-    /// The version that serves it there.
+    /// The stable version of the kind on this runner.
     pub stable: String,
     /// The candidate.
     pub candidate: String,
@@ -97,16 +97,16 @@ pub struct BrokenModule {
 /// A registered session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionSeen {
-    /// Whose.
+    /// The session's id.
     pub session: SessionId,
     /// Counts up with each heartbeat, and with each claim that takes jobs.
     pub beat: u64,
     /// When the store received the last heartbeat, in milliseconds since 1970. It is for people only: no decision about
     /// a lease uses it.
     pub beat_ms: u64,
-    /// What the runner tells of itself; `None` when it cannot be read.
+    /// What the runner reports about itself; `None` if that cannot be parsed.
     pub info: Option<RunnerInfo>,
-    /// How long it may be silent before others take its jobs, in milliseconds. 0 if it does not say.
+    /// How long it may miss heartbeats before other runners reclaim its jobs, in milliseconds. 0 if the runner sends no value.
     pub lease_ms: u64,
 }
 
@@ -138,9 +138,9 @@ pub struct Pulse {
     pub leased: bool,
     /// A number that changes when there are new lanes ([`lanes`](super::ClaimJobs::lanes)).
     pub lanes: u64,
-    /// The earliest time at which a schedule wants to be looked after, in milliseconds since 1970.
+    /// The earliest `wake_ms` of all schedules, in milliseconds since 1970.
     pub schedules_ms: Option<u64>,
-    /// The last time without any runner, if there was one.
+    /// The latest gap without any runner, if there was one.
     pub away: Option<Away>,
     /// The version of the canaries' record.
     pub canaries: u64,
@@ -181,7 +181,7 @@ struct Heard {
     lease_ms: u64,
 }
 
-/// The text of a heartbeat. `lease` is that of the store's options.
+/// Serialises a heartbeat to JSON. `lease` comes from the store's options.
 pub(super) fn said(info: &RunnerInfo, lease: Option<Duration>) -> Result<String, StoreError> {
     let lease_ms = lease.map_or(0, |lease| lease.as_millis() as u64);
     serde_json::to_string(&Said { info, lease_ms })
@@ -189,15 +189,15 @@ pub(super) fn said(info: &RunnerInfo, lease: Option<Duration>) -> Result<String,
 }
 
 impl SessionSeen {
-    /// A session with the text of its last heartbeat; empty if it is known by its leases alone.
+    /// Parses a session from the JSON of its last heartbeat. `said` is empty for an unregistered session that only has leases.
     pub(super) fn heard(session: SessionId, beat: u64, beat_ms: u64, said: &str) -> Self {
         let heard: Option<Heard> = serde_json::from_str(said).ok();
         let lease_ms = heard.as_ref().map_or(0, |heard| heard.lease_ms);
         Self { session, beat, beat_ms, info: heard.map(|heard| heard.info), lease_ms }
     }
 
-    /// How long it may be silent before others may take its jobs: its own runner's lease, whichever runner asks. `None`
-    /// if it is known by its leases alone.
+    /// How long it may miss heartbeats before other runners may reclaim its jobs. This is its own runner's setting, not
+    /// the caller's. `None` for an unregistered session that only has leases.
     pub fn lease(&self) -> Option<Duration> {
         match self.lease_ms {
             0 if self.beat == 0 => None,

@@ -35,7 +35,7 @@ impl Settlement {
     }
 }
 
-/// Facts of one run, on the store's clock.
+/// The details of one run. Times are by the store's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunFacts {
     /// When it started, in microseconds since 1970.
@@ -48,19 +48,19 @@ pub struct RunFacts {
     pub runner: String,
     /// First 12 hex digits of the sha256 of the module.
     pub handler: String,
-    /// What the history has about a completion besides, for people.
+    /// An optional human-readable note for the history event of a completion.
     pub note: Option<String>,
 }
 
 /// The answer to one settlement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Settled {
-    /// The outcome is written. The same after a repeat, when an earlier call whose reply was lost has written it.
+    /// The outcome is written. A retry of a call whose reply was lost also gets this answer.
     Done,
     /// The lease is no longer held: nothing changed.
     Stale,
-    /// State that the run had read has changed since, or its change or its bucket's limits do not fit any more. No
-    /// effect is written. The job is back in its place, and the attempt does not count; if an operator has cancelled it
-    /// meanwhile, it is cancelled. A repeat gets the same answer.
+    /// State that the run read has changed since, or the run's change no longer applies or exceeds the bucket's limits.
+    /// None of the handler's jobs and state are written. The job is back in its position, and the attempt does not
+    /// count; if an operator has cancelled it meanwhile, it is cancelled. A repeat gets the same answer.
     Conflict,
 }

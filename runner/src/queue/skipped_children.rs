@@ -1,4 +1,4 @@
-//! Jobs that a completion does not enqueue because other jobs have their ids: their text in the history and the log.
+//! Reports child jobs that a completion skipped because their ids are taken, in the history and in the log.
 
 use parking_lot::Mutex;
 
@@ -8,13 +8,13 @@ use crate::effects::META_PARENT;
 use crate::job::State;
 use crate::throttled::Throttled;
 
-/// How many of them are named. lua/commit.lua has the same.
+/// How many skipped jobs a message names. Keep in sync with lua/commit.lua.
 const NAMED: usize = 5;
 
 /// Limits the log lines: a handler may enqueue existing ids thousands of times, on purpose.
 static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
 
-/// Their text in the history of the completed job; empty without any. lua/commit.lua has the same.
+/// The message for the history of the completed job; empty if no job was skipped. Keep in sync with lua/commit.lua.
 pub(super) fn text(skipped: &[(JobRef, State)]) -> String {
     if skipped.is_empty() {
         return String::new();

@@ -1,11 +1,11 @@
-//! The embedded store: an SQLite file that several processes share. Every verb of [`Store`] is one transaction, so it
+//! The embedded store: an SQLite file that several processes share. Every method of [`Store`] is one transaction, so it
 //! is atomic.
 //!
 //! Only this module and those below it have SQL. `database` opens the file and runs calls, `writer` is the one thread
 //! that writes, `tx` is a call's view of its transaction, `rows` has the rows of a job (schema.sql).
 //!
-//! Commands that add something (`run`, `enqueue`, `queue pause`, `state set`) create the file. Commands that only read
-//! refuse a missing file: an empty store would look as if all was well.
+//! Commands that add something (`run`, `enqueue`, `queue pause`, `state set`) create the file. Read-only commands
+//! reject a missing file: an empty store would look healthy.
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -67,13 +67,13 @@ mod tx;
 mod view;
 mod writer;
 
-/// What an acknowledged enqueue or settle survives.
+/// Which failures an acknowledged enqueue or settle survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Durability {
-    /// A loss of power: the answer waits for the disk.
+    /// Survives a power failure: the call returns only after the disk has the data.
     #[default]
     Full,
-    /// The end of any program, `kill -9` included. A loss of power may take the last moments.
+    /// Survives the crash of any program, `kill -9` included. A power failure may lose the latest writes.
     Normal,
 }
 
@@ -109,14 +109,14 @@ pub struct SqlEdit {
 /// Settings of a [`SqliteStore`].
 #[derive(Clone)]
 pub struct SqliteOptions {
-    /// Longest time of a call, with the wait for other programs' locks.
+    /// The timeout of a call, including the wait for other programs' locks.
     pub call_timeout: Duration,
     /// What an acknowledged call survives.
     pub durability: Durability,
-    /// How long jobs that this program ends keep their ids, and how many bytes of ids are remembered in all.
+    /// How long the ids of jobs that this program ends stay reserved, and the size limit of all remembered ids.
     pub id_memory: IdMemory,
-    /// How long a runner on this store may be silent before others take its jobs. It is sent with each heartbeat.
-    /// Without it, the others wait for a minute.
+    /// How long a runner on this store may miss heartbeats before other runners reclaim its jobs. It is sent with each
+    /// heartbeat. With `None`, other runners wait for a minute.
     pub lease: Option<Duration>,
     /// The machine's clocks.
     #[doc(hidden)]
@@ -127,7 +127,7 @@ pub struct SqliteOptions {
 }
 
 impl Default for SqliteOptions {
-    /// 10 s a call, acknowledgements wait for the disk, the default memory of ids.
+    /// A 10 s timeout, full durability, and the default `IdMemory`.
     fn default() -> Self {
         Self {
             call_timeout: Duration::from_secs(10),
@@ -144,7 +144,7 @@ impl Default for SqliteOptions {
 #[derive(Clone)]
 pub struct SqliteStore {
     database: Arc<Database>,
-    /// How far the current round of pruning is.
+    /// The progress of the current pruning pass over all lanes.
     prune_round: Arc<parking_lot::Mutex<prune::Round>>,
 }
 
@@ -168,7 +168,7 @@ impl SqliteStore {
     /// A store in this file. It is opened at its first use, and created if it does not exist.
     ///
     /// # Errors
-    /// When the path is a directory, or is in none. Other problems of the file show at the first call.
+    /// If the path is a directory, or its parent directory does not exist. Other problems of the file show at the first call.
     pub fn open(path: &Path, namespace: &Name, options: SqliteOptions) -> Result<Self, StoreError> {
         errors::check_place(path)?;
         let database = Database::new(path.to_owned(), namespace.clone(), options);

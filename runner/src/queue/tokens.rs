@@ -29,7 +29,7 @@ pub(super) fn check_token(token: &StoredToken) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The refusal of a token beyond [`TOKENS_MAX`].
+/// The error for exceeding [`TOKENS_MAX`].
 pub(super) fn too_many_tokens() -> StoreError {
     StoreError::Refused(format!(
         "there are {TOKENS_MAX} tokens, which is the most: revoke those that are not in use"

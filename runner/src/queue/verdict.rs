@@ -1,4 +1,4 @@
-//! The jobs that an operator names, and the answers to the operator's verbs.
+//! References to jobs, and the results of operator actions on them.
 
 use crate::job::State;
 use crate::names::{JobId, Name};
@@ -12,12 +12,12 @@ pub struct JobRef {
     pub id: JobId,
 }
 
-/// The answer to an operator's verb on one job.
+/// The result of an operator action on one job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The verb is done.
+    /// The action was applied.
     Done,
-    /// A runner has the job, and was asked. The state changes when it answers.
+    /// A runner holds the job, and was asked to cancel or release it. The state changes when the runner settles the job.
     Asked,
     /// The job does not exist.
     NotFound,

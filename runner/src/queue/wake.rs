@@ -12,11 +12,11 @@ pub enum Wake {
         /// The due time, in milliseconds since 1970.
         due_ms: u64,
     },
-    /// A claim has left these lanes so: when the first job of each falls due, if there is one. Only told where that is
-    /// wanted ([`WakeSignals::tell_heads`](super::WakeSignals::tell_heads)), and never of a lane in which jobs are due.
+    /// The next due time of each of these lanes after a claim; `None` if a lane has no next job. Sent only if enabled
+    /// ([`WakeSignals::tell_heads`](super::WakeSignals::tell_heads)), and never for a lane that still has due jobs.
     Heads(Vec<(Lane, Option<u64>)>),
-    /// A recall for this session waits: a heartbeat brings it.
+    /// A recall is pending for this session. The reply to its next heartbeat contains it.
     Recall(SessionId),
-    /// Signals may be lost: look at all lanes.
+    /// Signals may have been lost: check all lanes.
     Missed,
 }

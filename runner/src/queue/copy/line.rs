@@ -1,18 +1,18 @@
-//! A line of copies: all copies from one source to one target, and what the target remembers of them.
+//! A line of copies: the series of all copies from one source to one target, and the target's record of them.
 //!
-//! A store can be cloned, replaced under the same path, or restored from a backup. So neither its path nor a name in it
-//! shows whether it was copied before. Instead, each copy has a random mark that both stores note. The next copy looks
-//! for a mark that both know: then it belongs to the same line, and replaces the mark.
+//! A store can be cloned, replaced under the same path, or restored from a backup. So neither its path nor its identity
+//! shows whether it was copied before. Instead, each copy has a random mark that both stores record. If the next copy
+//! finds a mark in both stores, it continues that line and replaces the mark.
 //!
-//! Two stores without a common mark begin a new line: the second of two clones does, and so does a source that was
-//! restored from a time before the copy. Then each job is recognised by its queue, kind, id and time of enqueue.
+//! Two stores without a common mark start a new line. This happens for the second of two clones, and for a source that
+//! was restored to a time before the copy. Then jobs are matched by queue, kind, id and enqueue time.
 
 use std::fmt::Write as _;
 
-/// Marks of its own copies that a source remembers: it may be copied to several targets, one after the other.
+/// How many marks a source keeps. It needs several, because it may be copied to several targets in turn.
 pub(in crate::queue) const MARKS_KEPT: usize = 100;
 
-/// A line of copies, as the target knows it before the next copy.
+/// A line of copies, as the target has recorded it before the next copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     /// The target's name for it.
@@ -21,12 +21,12 @@ pub struct Line {
 }
 
 impl Line {
-    /// The source's record of one of the target's jobs, if an earlier complete copy brought that.
+    /// Maps a record number of the target to the source's, if an earlier complete copy imported that job.
     pub fn record_in_source(&self, record: u64) -> Option<u64> {
         self.stretches.number_in_source(record).filter(|number| *number <= self.stretches.complete)
     }
 
-    /// The target's record of one of the source's jobs, if an earlier complete copy brought that.
+    /// Maps a record number of the source to the target's, if an earlier complete copy imported that job.
     pub fn record_in_target(&self, record: u64) -> Option<u64> {
         (record <= self.stretches.complete).then(|| self.stretches.place(record))
     }
@@ -42,8 +42,9 @@ pub(in crate::queue) fn marks_of(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// What a target remembers of a source: the number up to which it was copied completely, and stretches of its numbers.
-/// Each stretch has its last number, and the distance that the target adds. lua/import.lua has the same text.
+/// The mapping from a source's sequence numbers to the target's, and the number up to which the source was copied
+/// completely. A stretch is a range of source numbers, stored as its last number and the offset that the target adds.
+/// lua/import.lua uses the same text format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::queue) struct Stretches {
     complete: u64,
@@ -70,7 +71,7 @@ impl Stretches {
         text
     }
 
-    /// Makes room for the source's numbers up to `last` after the target's `sequence`. Returns the sequence after that.
+    /// Reserves target numbers after `sequence` for the source's numbers up to `last`. Returns the target's new sequence.
     pub(in crate::queue) fn reach(&mut self, last: u64, sequence: u64) -> u64 {
         let reached = self.stretches.last().map_or(0, |(upto, _)| *upto);
         if last <= reached {
@@ -99,12 +100,12 @@ impl Stretches {
         None
     }
 
-    /// Notes that everything up to here was copied.
+    /// Records that the source was copied completely up to number `last`.
     pub(in crate::queue) fn end(&mut self, last: u64) {
         self.complete = self.complete.max(last);
     }
 
-    /// Whether a job with these numbers existed when everything was copied.
+    /// Whether a job with these numbers already existed at the last complete copy.
     pub(in crate::queue) fn is_complete(&self, record: u64, place: u64) -> bool {
         record.max(place) <= self.complete
     }

@@ -1,4 +1,4 @@
-//! The canaries of handlers: a record in the row of the namespace.
+//! Stores the canaries of handlers, as one record in the namespace's row.
 
 use async_trait::async_trait;
 

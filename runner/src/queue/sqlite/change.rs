@@ -1,4 +1,4 @@
-//! An operator's verbs on jobs: cancel, reschedule, requeue, delete.
+//! Operator actions on jobs: cancel, reschedule, requeue, delete.
 
 use std::collections::{HashMap, HashSet};
 
@@ -48,7 +48,7 @@ pub(super) fn ask(tx: &Tx<'_>, lease: &LeaseRow, action: &str) -> Result<(), Sto
     .map(drop)
 }
 
-/// One call of a change.
+/// The state of one call that applies a change to jobs.
 struct Acting<'a> {
     tx: &'a Tx<'a>,
     /// The message of its events.
@@ -118,7 +118,7 @@ impl<'a> Acting<'a> {
         Ok(Verdict::Asked)
     }
 
-    /// The verdict on a leased job, for verbs that can recall prefetched jobs.
+    /// Recalls a prefetched job; a running job is a conflict.
     fn give_back(&mut self, lease: &LeaseRow) -> Result<Verdict, StoreError> {
         if lease.is_held(self.tx) { self.recall(lease, "r") } else { Ok(Verdict::Conflict(State::Running)) }
     }
@@ -142,7 +142,8 @@ impl<'a> Acting<'a> {
         Ok(Verdict::Done)
     }
 
-    /// Adds to the history of a leased job who cancels it. Its past keeps the attempts before this one.
+    /// Adds the cancel request, with its actor, to the history of a leased job. The event has the running attempt's
+    /// number, but the stored attempt count is unchanged.
     fn note_request(&self, job: &JobRow, lease: &LeaseRow) -> Result<(), StoreError> {
         let mut past = job.past_or_fresh();
         let before = std::mem::replace(&mut past.attempt, lease.attempt);

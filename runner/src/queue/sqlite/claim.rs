@@ -1,7 +1,7 @@
 //! Claiming: leases the due jobs of some lanes to a session.
 //!
-//! A claim is never repeated after a lost reply: it would take jobs twice. The runner finds the lost leases in its
-//! list, and releases them; those attempts do not count.
+//! A claim is never retried after a lost reply: it would take a second set of jobs. The runner finds the lost leases in
+//! the list of leases, and releases them; those attempts do not count.
 
 use std::collections::{HashMap, HashSet};
 
@@ -34,7 +34,7 @@ impl ClaimJobs for SqliteStore {
     async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
         check_claim(request)?;
         let request = request.clone();
-        // After a loss of power, a job without its lease is still in its lane.
+        // No need to wait for the disk: if a power failure loses the lease, the job is still in its lane.
         let claimed = self.database.write(Durable::No, move |tx| claim(tx, &request)).await?;
         Ok(Claimed { answered_us: self.database.shared.time.latest_us(), ..claimed })
     }
@@ -47,13 +47,13 @@ impl ClaimJobs for SqliteStore {
 
 /// A lane that this claim may take from.
 struct Open {
-    /// Its place in the request.
+    /// Its index in the request's lanes.
     place: usize,
     lane: i64,
     name: Lane,
     max_attempts: u32,
     attempts_cap: Option<u32>,
-    /// Its kind, by number.
+    /// The index of its kind in `kinds`.
     kind: usize,
     /// The first due time of each part.
     heads: [Option<u64>; 4],
@@ -72,11 +72,11 @@ struct Kind {
 /// An entry of a lane. It may be damaged.
 #[derive(Debug, Clone)]
 struct Entry {
-    /// Its lane, by number.
+    /// The index of its lane in `open`.
     of: usize,
     part: u8,
     due_ms: i64,
-    /// When it may start: later than it is due if a rate says so.
+    /// When it may start: the due time, or later if a rate limit delays it.
     at_ms: i64,
     place: u64,
     anchor: i64,
@@ -148,7 +148,7 @@ pub(super) fn beat_of(tx: &Tx<'_>, session: &SessionId) -> Result<u64, StoreErro
     tx.number("SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2", (tx.ns, &*session.0))
 }
 
-/// Counts the session's beat up, so that a lost claim shows, and returns it.
+/// Increments and returns the session's beat, so that a runner can detect that the store has lost this claim.
 fn show_life(tx: &Tx<'_>, request: &ClaimRequest) -> Result<u64, StoreError> {
     tx.number(
         "UPDATE sessions SET beat = beat + 1 WHERE ns = ?1 AND session = ?2 RETURNING beat",
@@ -207,8 +207,8 @@ struct Reading {
     taken: Vec<Entry>,
 }
 
-/// Adds up to `want` entries from one part of all lanes, shared fairly. They are due after the first time, and by the
-/// second. Returns their number.
+/// Adds up to `want` entries from one part of all lanes, shared fairly. They are due later than `after`, and no later
+/// than `to`. Returns their number.
 fn fair(
     tx: &Tx<'_>,
     open: &[Open],
@@ -218,11 +218,11 @@ fn fair(
     want: usize,
     entries: &mut Vec<Entry>,
 ) -> Result<usize, StoreError> {
-    // The kinds in the order of the request, with their lanes that have such entries.
+    // The kinds in the order of the request, each with its lanes that may have entries in this time range.
     let mut busy: Vec<Busy> = Vec::new();
     for (of, lane) in open.iter().enumerate() {
         let kind = &kinds[lane.kind];
-        // With a rate, jobs start when they are claimed.
+        // Rate-limited jobs are not prefetched: the claim counts as their start.
         let has_rate = |gate: &KindGate| {
             gate.limits.kind.rate.is_some() || lane.lane < 0 && gate.limits.key.rate.is_some()
         };
@@ -254,7 +254,7 @@ fn fair(
     Ok(got)
 }
 
-/// A kind with lanes that have such entries.
+/// A kind with its lanes that may have entries in the wanted time range.
 #[derive(Clone)]
 struct Busy {
     kind: usize,
@@ -308,8 +308,8 @@ impl Reading {
     }
 }
 
-/// Moves jobs from their lanes into leases, up to a limit in bytes. A larger payload travels alone. Returns also the
-/// number of damaged entries.
+/// Moves jobs from their lanes into leases, up to a limit in bytes. A larger payload gets a claim of its own. Also
+/// returns the number of damaged entries.
 fn take(
     tx: &Tx<'_>,
     request: &ClaimRequest,

@@ -1,11 +1,11 @@
-//! Moves the ends of durations after the clock was corrected.
+//! Shifts stored deadlines after the store's clock was corrected.
 //!
-//! A delay, a retention age and the memory of an id end at a time by the old clock. They are moved by the size of the
-//! correction, so ten minutes stay ten minutes. This begins in the transaction that corrects the clock, and continues
-//! in later ones. Times of day stay, and so does everything from before the last boot, when the clock may have been
-//! right.
+//! Delays, retention ages and id reservations are stored as end times by the old clock. They are shifted by the size of
+//! the correction, so ten minutes stay ten minutes. This begins in the transaction that corrects the clock, and
+//! continues in later ones. Absolute due times are not shifted. Nor is anything from before the last boot, when the
+//! clock may have been right.
 //!
-//! Meanwhile nothing is claimed or pruned, because times that were not moved yet may seem to have come.
+//! Meanwhile nothing is claimed or pruned, because deadlines that are not yet shifted may seem to have passed.
 
 use super::rows::part_of_number;
 use super::tx::Tx;
@@ -19,10 +19,10 @@ struct Correction {
     /// The anchor whose times are moved. They belong to the next anchor then.
     anchor: i64,
     by_ms: i64,
-    /// When the anchor was set, and its last time.
+    /// When the old anchor was set, and when it was replaced, both by the old clock.
     since_ms: i64,
     until_ms: i64,
-    /// The last record that was looked at.
+    /// The last record that was processed.
     record: i64,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn go_on(tx: &Tx<'_>) -> Result<bool, StoreError> {
 }
 
 impl Correction {
-    /// Their number is limited by the slots of all runners and by the memory of ids, so one step is enough.
+    /// Shifts all leases and remembered ids in one step. The runners' slots and the size limit for ids bound their number.
     fn move_leases_and_ids(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         tx.exec(
             "UPDATE leases SET claimed_ms = max(claimed_ms + ?2, 1), due_ms = iif(anchor = ?1, max(due_ms + ?2, 1), due_ms), \
@@ -94,7 +94,7 @@ impl Correction {
         .map(drop)
     }
 
-    /// Moves the delays of jobs up to a record.
+    /// Shifts the due times of delayed jobs, up to record `last`.
     fn move_waiting(&self, tx: &Tx<'_>, last: u64) -> Result<(), StoreError> {
         let places = tx.rows(
             "SELECT jobs.record, jobs.lane, priority, ifnull(crashes, 0), ifnull(past.due_ms, jobs.due_ms), ifnull(place, jobs.record) \
@@ -126,8 +126,9 @@ impl Correction {
         Ok(())
     }
 
-    /// Moves the ends and expiry times of finished jobs up to a record. After a clock was set back, some times come
-    /// again. A job that has ended since then already has the new time.
+    /// Shifts the end and expiry times of finished jobs, up to record `last`. After the clock was set back, some
+    /// timestamps occur twice. Jobs with those are skipped: a job that ended since the correction already has the new
+    /// time.
     fn move_finished(&self, tx: &Tx<'_>, last: u64) -> Result<(), StoreError> {
         tx.exec(
             "UPDATE past SET ended_ms = max(ended_ms + ?3, 1), expire_ms = max(expire_ms + ?3, 1), forget_ms = max(forget_ms + ?3, 1) \

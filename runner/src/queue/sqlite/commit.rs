@@ -1,4 +1,4 @@
-//! Writes the effects of a completion: new jobs, and changes of state.
+//! Commits the jobs and state that a handler wrote, together with its completion.
 
 use super::enqueue::enqueue_children;
 use super::state::{Held, entry};
@@ -16,7 +16,7 @@ enum Judged {
 
 /// What became of the effects.
 pub(super) enum Committed {
-    /// They are written, without the jobs whose ids other jobs have.
+    /// The effects are written, except for the `skipped` jobs, whose ids are taken.
     Done { skipped: Vec<(JobRef, State)> },
     /// Nothing is written, because of this conflict.
     Conflict(String),

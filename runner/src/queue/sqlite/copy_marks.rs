@@ -1,7 +1,7 @@
-//! The marks of copies from this store and to it: see queue/copy/line.rs.
+//! Stores the marks of copies from and to this store: see queue/copy/line.rs.
 //!
-//! The table `copies` has the marks of copies from this store under an empty source. For each copy to this store, it
-//! has a row [`MARK`] with the name of the line. Under that name it keeps what the line has brought.
+//! The table `copies` has the marks of copies from this store under an empty `source`. For each copy to this store, it
+//! has a row [`MARK`] with the name of the line. Rows with that name as `source` record what the line has imported.
 
 use super::tx::Tx;
 use crate::queue::StoreError;
@@ -15,17 +15,17 @@ pub(super) fn marks(tx: &Tx<'_>) -> Result<Vec<String>, StoreError> {
     Ok(marks_of(&known(tx, "", "")?.unwrap_or_default()))
 }
 
-/// What the store remembers of a line of copies.
+/// Loads a line of copies by name.
 pub(super) fn line(tx: &Tx<'_>, name: String) -> Result<Line, StoreError> {
     let stretches = Stretches::read(&known(tx, &name, "")?.unwrap_or_default());
     Ok(Line { name, stretches })
 }
 
-/// The line of a mark. The mark is used up by this.
+/// The name of the line that a mark belongs to. This consumes the mark.
 pub(super) fn line_of(tx: &Tx<'_>, mark: &str) -> Result<Option<String>, StoreError> {
     let line = match known(tx, mark, MARK)? {
         Some(line) => Some(line).filter(|line| !line.is_empty()),
-        // The first programs named the line after the source.
+        // Early versions named the line after the source.
         None => known(tx, mark, "")?.map(|_| mark.to_owned()),
     };
     if line.is_some() {
@@ -34,7 +34,7 @@ pub(super) fn line_of(tx: &Tx<'_>, mark: &str) -> Result<Option<String>, StoreEr
     Ok(line)
 }
 
-/// What is remembered of a line, or of one of its queues.
+/// The stored text for a line (`what` is empty), or for one of its queues.
 pub(super) fn known(tx: &Tx<'_>, source: &str, what: &str) -> Result<Option<String>, StoreError> {
     tx.row(
         "SELECT numbers FROM copies WHERE ns = ?1 AND source = ?2 AND what = ?3",

@@ -31,7 +31,7 @@ enum Wanted {
     One(Name),
 }
 
-/// Counts queues; with `None` only what belongs to the whole namespace.
+/// Counts the wanted queues. With `None`, returns only the namespace-wide counts.
 fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<Counts, StoreError> {
     let aside =
         |what: &str| tx.number("SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2", (tx.ns, what));
@@ -98,7 +98,7 @@ fn queues(tx: &Tx<'_>, one: Option<&Name>) -> Result<BTreeMap<Name, QueueCounts>
 /// Adds the waiting jobs of a lane.
 fn count_lane(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(), StoreError> {
     let mut due = 0;
-    // Of jobs with a key, those that it keeps from starting are blocked.
+    // A job with a key is ready only if it is in `openings`. The other due jobs of such a lane are blocked.
     let (table, time) = if lane < 0 { ("openings", "at_ms") } else { ("waiting", "due_ms") };
     for part in 1..=4 {
         // Only jobs that are due are counted one by one.

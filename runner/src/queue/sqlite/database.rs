@@ -1,11 +1,11 @@
-//! Opens the file, passes calls to the thread that writes, and runs reads.
+//! Manages the connections to the file: passes writes to the writer thread, and runs reads.
 //!
 //! A call is a closure over a [`Tx`]. The writer puts all waiting calls into one transaction (see `writer`). A read has
 //! its own connection and snapshot, and waits for nothing.
 //!
-//! The path may lead to another file later. So each transaction first compares the inodes of the file, its `-wal` and
-//! its `-shm`. After a change, the path is opened again, and runners offer their jobs as to any store that has lost
-//! data. Only SQLite opens the file: a process would lose all its locks by closing it once.
+//! The file may be replaced or deleted while it is open. So each transaction first checks the inodes of the file, its
+//! `-wal` and its `-shm`. After a change, the path is reopened, and runners offer their jobs as they do after any data
+//! loss. Only SQLite may open the file: closing any other descriptor for it would release all locks of this process.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,13 +35,13 @@ use crate::queue::StoreError;
 const READERS_KEPT: usize = 4;
 /// How long to wait for the connections to a replaced file to close.
 const CLOSING_MAX: Duration = Duration::from_secs(2);
-/// How long one attempt to save a deleted log waits for readers.
+/// How long one attempt to checkpoint a deleted write-ahead log waits for readers.
 const PARTING_PATIENCE: Duration = Duration::from_millis(20);
-/// The pause between two checks.
+/// The pause between two checks whether the old connections are closed.
 const CLOSING_NAP: Duration = Duration::from_millis(1);
 
-/// Whether the answer to a call promises that its work survives a loss of power. Enqueues, settles, reclaims and
-/// operators' verbs promise it. Claims, heartbeats, logs and pruning do not.
+/// Whether a successful call must survive a power failure. Enqueues, settles, reclaims and operator actions must.
+/// Claims, heartbeats, logs and pruning need not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Durable {
     /// Yes, if the store's durability is `full`.
@@ -56,24 +56,24 @@ pub(super) struct Shared {
     pub(super) namespace: Name,
     pub(super) options: SqliteOptions,
     pub(super) time: StoreTime,
-    /// Readers hold it, and so does the writer while it truncates the log. SQLite can do that only without readers.
+    /// Shared by readers; the writer holds it exclusively while it truncates the log, which SQLite can do only without readers.
     pub(super) reading: RwLock<()>,
     /// Idle connections, for reads and for the next transaction that writes.
     readers: Mutex<Vec<Opened>>,
     writer: Mutex<Option<Opened>>,
     /// The files that are in use.
     current: Mutex<Option<Current>>,
-    /// Channels to the subscribers. A message says that there may be signals.
+    /// Channels to the subscribers. A message means that there may be new signals.
     listeners: Mutex<Vec<mpsc::SyncSender<()>>>,
 }
 
-/// The way to the file.
+/// The handle through which all reads and writes reach the file.
 pub(super) struct Database {
     pub(super) shared: Arc<Shared>,
     calls: Mutex<Option<mpsc::Sender<Call>>>,
 }
 
-/// A connection with its files. The path may lead to other files later.
+/// A connection, with the identities of the files that it opened. The paths may point to other files later.
 pub(super) struct Opened {
     pub(super) connection: Connection,
     pub(super) cache: RefCell<RowCache>,
@@ -158,7 +158,7 @@ impl Database {
             None => call,
             Some(sender) => match sender.send(call) {
                 Ok(()) => return Ok(()),
-                // The writer has ended, which never should happen. Another takes its place.
+                // The writer thread has ended, which should never happen. Start a new one.
                 Err(mpsc::SendError(call)) => call,
             },
         };
@@ -175,12 +175,12 @@ impl Database {
 }
 
 impl Opened {
-    /// Whether its paths lead to other files now. Others may not see what it writes.
+    /// Whether one of its files was replaced or deleted. Other connections may then not see its writes.
     pub(super) fn is_left(&self) -> bool {
         self.paths.look() != self.files
     }
 
-    /// Saves a deleted log to the file. False while a reader still needs the log.
+    /// Checkpoints a deleted write-ahead log into the file. Returns false while a reader still needs the log.
     fn bring_in(&mut self) -> rusqlite::Result<bool> {
         if !self.paths.miss_the_log(&self.files) {
             return Ok(true);
@@ -192,7 +192,7 @@ impl Opened {
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        // Other programs may have written to the log with a new index. SQLite would delete those writes on close.
+        // Other programs may have written to the log using a new `-shm` index. SQLite would delete those writes on close.
         if self.is_left() {
             let kept = self.connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true);
             if let Err(error) = kept {
@@ -202,7 +202,7 @@ impl Drop for Opened {
     }
 }
 
-/// A panic fails its own call, and nothing else.
+/// Runs a call, and turns a panic into an error of that call alone.
 fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(StoreError::Refused(
@@ -212,7 +212,7 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreEr
 }
 
 impl Shared {
-    /// Subscribes: a message in the returned channel says that there may be signals.
+    /// Subscribes to notifications: a message in the returned channel means that there may be new signals.
     pub(super) fn listen(&self) -> (mpsc::SyncSender<()>, mpsc::Receiver<()>) {
         let (poke, poked) = mpsc::sync_channel(1);
         self.listeners.lock().push(poke.clone());
@@ -225,13 +225,13 @@ impl Shared {
             .retain(|listener| !matches!(listener.try_send(()), Err(mpsc::TrySendError::Disconnected(()))));
     }
 
-    /// How long a connection waits for other programs. It is shorter than a call may take, so that the caller learns
-    /// that nothing was done.
+    /// How long a connection waits for other programs' locks. It is shorter than the call timeout, so that the caller
+    /// gets an error that guarantees that nothing was done.
     pub(super) fn patience(&self) -> Duration {
         self.options.call_timeout * 9 / 10
     }
 
-    /// The idle connection of the last transaction.
+    /// Takes the idle connection of the last write transaction.
     pub(super) fn take_writer(&self) -> Option<Opened> {
         self.writer.lock().take()
     }
@@ -246,7 +246,7 @@ impl Shared {
         if let Some(old) = current.as_ref().filter(|old| old.paths.look() != old.files) {
             self.leave(old)?;
         }
-        // The call has not begun, whatever the reason is.
+        // Whatever made the open fail, the call has not begun. So report `NotReady`: nothing was done.
         let connection = open::open(&self.path, self.patience()).map_err(|error| match error {
             StoreError::Unreachable(why) => StoreError::NotReady(why),
             error => error,
@@ -262,7 +262,7 @@ impl Shared {
         Ok(Opened { connection, cache: RefCell::default(), paths, full: false, files, _user: user })
     }
 
-    /// Closes all connections to files of which one was replaced or deleted.
+    /// Closes all connections after the file, its `-wal` or its `-shm` was replaced or deleted.
     ///
     /// They must be closed before the next one is opened. A process holds its locks by file, not by connection, and
     /// both connections may share a file. So closing the old one would free the locks of the new one.
@@ -278,7 +278,7 @@ impl Shared {
             )));
         }
         let until = monotonic() + CLOSING_MAX;
-        // The last connection saves a deleted log, after the others have closed.
+        // The last connection checkpoints a deleted log, after the others have closed.
         let mut last: Option<Opened> = None;
         loop {
             let mut kept = std::mem::take(&mut *self.readers.lock());
@@ -324,7 +324,7 @@ impl Shared {
         let opened = match kept {
             Some(opened) if !opened.is_left() => opened,
             left => {
-                // `leave` needs it to save a deleted log.
+                // Put the outdated connection back: `leave` needs it to checkpoint a deleted log.
                 self.readers.lock().extend(left);
                 self.open()?
             }

@@ -1,7 +1,6 @@
-//! The disk: its free space and its file system.
+//! Checks the disk's free space and file system.
 //!
-//! A disk fills up for enqueues first. They leave some space, so that existing jobs can still be claimed and settled
-//! (rule 7).
+//! Enqueues fail before the disk is full. They leave a reserve, so that existing jobs can still be claimed and settled (rule 7).
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
@@ -11,11 +10,11 @@ use super::files::bytes_of;
 use super::tx::Tx;
 use crate::queue::StoreError;
 
-/// Bytes that enqueues leave free: enough for the log of the settles and releases of all runners.
+/// Bytes that enqueues leave free: enough write-ahead log for the settles and releases of all runners.
 const RESERVE_BYTES: u64 = 16 << 20;
 
-/// Refuses new jobs of this many bytes if they would use the reserve. They are written twice, to the log and to the
-/// file. So is what the log has already.
+/// Rejects new jobs of this many bytes if they would use the reserve. They count twice: for the write-ahead log and for
+/// the file. The log's current content counts too, because it is still to be copied to the file.
 pub(super) fn check_room(tx: &Tx<'_>, bytes: u64) -> Result<(), StoreError> {
     let (path, needed) = (tx.path(), needed_bytes(tx.log(), bytes));
     match room(path).map(|room| room.free_bytes) {
@@ -29,7 +28,7 @@ pub(super) fn check_room(tx: &Tx<'_>, bytes: u64) -> Result<(), StoreError> {
     }
 }
 
-/// The free space that new jobs of this many bytes need, beside this log.
+/// The free space that new jobs of this many bytes need, given the current size of the write-ahead log.
 pub(super) fn needed_bytes(log: &Path, bytes: u64) -> u64 {
     RESERVE_BYTES + 2 * bytes + bytes_of(log)
 }
@@ -43,7 +42,7 @@ pub(super) struct Room {
     pub(super) all_bytes: u64,
 }
 
-/// The space on the disk of a file; `None` if the system does not say.
+/// The space on the disk of a file; `None` if `statvfs` fails.
 pub(super) fn room(path: &Path) -> Option<Room> {
     let room = statvfs(path)?;
     Some(Room { free_bytes: room.f_bavail * room.f_frsize, all_bytes: room.f_blocks * room.f_frsize })
@@ -56,7 +55,7 @@ pub(super) fn is_read_only(path: &Path) -> bool {
 
 fn statvfs(path: &Path) -> Option<libc::statvfs> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: all of a statvfs may be zero, and the call fills it; the path is a terminated string of ours.
+    // SAFETY: an all-zero statvfs is valid, and the call fills it; the path is a NUL-terminated string that we own.
     let mut seen: libc::statvfs = unsafe { std::mem::zeroed() };
     // SAFETY: as above.
     (unsafe { libc::statvfs(path.as_ptr(), &raw mut seen) } == 0).then_some(seen)
@@ -69,7 +68,7 @@ pub(super) enum Trust {
     Local,
     /// It is in memory, and lost at the next boot.
     Memory,
-    /// The files belong to another machine or to the host. Locks and shared memory do not reach that far.
+    /// A network file system or a VM's shared directory. Locks and shared memory do not work across machines.
     Shared,
     /// It depends on the file system behind it, which is unknown.
     Unknown,
@@ -100,10 +99,10 @@ const FILE_SYSTEMS: [(i64, &str, Trust); 21] = [
     (0x6573_5546, "fuse", Trust::Unknown),
 ];
 
-/// The file system of a file. An unknown one counts as local. `None` if the system does not say.
+/// The file system of a file. An unknown one counts as local. `None` if `statfs` fails.
 pub(super) fn file_system(path: &Path) -> Option<(String, Trust)> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: all of a statfs may be zero, and the call fills it; the path is a terminated string of ours.
+    // SAFETY: an all-zero statfs is valid, and the call fills it; the path is a NUL-terminated string that we own.
     let mut seen: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: as above.
     if unsafe { libc::statfs(path.as_ptr(), &raw mut seen) } != 0 {

@@ -1,9 +1,9 @@
 //! The doctor of the SQLite store. It checks the file, its tables, every job, and what belongs to jobs, in bounded
 //! steps.
 //!
-//! Each step is a transaction: a snapshot if the doctor only looks, one that writes if it repairs. So it never reports
-//! a job that only moves. Repairs have an order: entries in the wrong place go first, then missing jobs come back, and
-//! counters are counted last.
+//! Each step is a transaction: a read snapshot when checking, a write transaction when repairing. So the doctor never
+//! reports a job that is merely changing state. Repairs have an order: remove misplaced entries, then put back missing
+//! jobs, then recompute counters.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl SqliteStore {
         let (next, found, number_max) = if repair {
             self.database.write(Durable::Yes, look).await?
         } else {
-            // This may take longer than a call, and delays no other.
+            // Bypass the call timeout: this read may take longer, and blocks no other call.
             let shared = Arc::clone(&self.database.shared);
             tokio::task::spawn_blocking(move || shared.read(look)).await.map_err(ended)??
         };
@@ -133,7 +133,7 @@ fn ended(error: tokio::task::JoinError) -> StoreError {
     StoreError::Unreachable(format!("the check was cancelled: {error}"))
 }
 
-/// The findings, each once.
+/// The findings, without duplicates.
 #[derive(Default)]
 struct Findings {
     list: Vec<Finding>,
@@ -162,7 +162,7 @@ struct Sight {
 }
 
 impl Sight {
-    /// Adds a finding. `mended` says what the repair does; the caller does it.
+    /// Adds a finding. `mended` describes the repair, which the caller performs.
     fn found(
         &mut self,
         check: &str,
@@ -193,7 +193,7 @@ fn set_aside(tx: &Tx<'_>, table: &str, which: &str, params: impl Params + Clone)
     tx.exec(&format!("DELETE FROM {table} WHERE {which}"), params).map(drop)
 }
 
-/// A row as JSON, whatever it has.
+/// A row as JSON, whatever its columns and their types.
 fn row_json(row: &Row<'_>) -> rusqlite::Result<Value> {
     let mut all = serde_json::Map::new();
     for (at, name) in row.as_ref().column_names().enumerate() {

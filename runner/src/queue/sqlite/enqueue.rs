@@ -66,7 +66,7 @@ pub(super) fn enqueue_children(
     Ok(skipped)
 }
 
-/// Enqueues jobs of schedules, which have ids. One is left out if a job that has not ended has its id.
+/// Enqueues jobs of schedules, which all have ids. Skips a job if an unfinished job has its id.
 pub(super) fn enqueue_slots(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreError> {
     if jobs.is_empty() {
         return Ok(());
@@ -94,7 +94,7 @@ struct Batch<'a> {
     heads: Heads,
     /// The records of new jobs.
     made: HashSet<u64>,
-    /// Records that the batch has moved or replaced. A second change is no event of its own.
+    /// Records that this batch has rescheduled or replaced. A second change adds no history event.
     told: HashSet<u64>,
     /// The number of new jobs in each queue.
     counts: HashMap<i64, u64>,
@@ -158,7 +158,8 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// A batch may have the name of one that is over. So the job after it may have the id of the one after that.
+    /// Whether `job` is a batch's follow-up job that may take over the id of `owner`. A new batch may reuse the name of
+    /// a finished one, so its follow-up job may reuse the id of the earlier follow-up job.
     fn is_next(&self, job: &NewJob, owner: &Owner) -> Result<bool, StoreError> {
         let Some(Key::AfterBatch(batch)) = job.key() else { return Ok(false) };
         let is_over = match owner {
@@ -170,8 +171,9 @@ impl<'a> Batch<'a> {
         Ok(is_over && self.tx.number(is_open, [format!("b{}/{batch}", self.tx.ns)])? > 0)
     }
 
-    /// Whether a new job may take the id of this one. It may some time after that has ended, or at once if it replaces
-    /// or reschedules. A chain of jobs may also reuse the id of the completed job, or of the one that enqueued that.
+    /// Whether a new job may take over the id of `owner`. It may once the owner has ended and its reservation has
+    /// expired. It need not wait for the expiry if it replaces or reschedules. A child job may also reuse the id of the
+    /// job that is completing, or of that job's parent.
     fn may_have_id(&self, job: &NewJob, id: &JobId, owner: &Owner) -> Result<bool, StoreError> {
         if matches!(owner, Owner::Job { job, lasting: false } if Some(job.record) == self.completes) {
             return Ok(true);
@@ -229,7 +231,7 @@ impl<'a> Batch<'a> {
         Ok(self.answer(id, Disposition::Created, due_ms))
     }
 
-    /// Whether no job has this id by choice.
+    /// Whether a generated id is free: no caller has chosen the same id.
     fn is_free(&self, lane: LaneNumbers, id: &str) -> Result<bool, StoreError> {
         if !self.lookalikes {
             return Ok(true);
@@ -240,7 +242,7 @@ impl<'a> Batch<'a> {
             .is_none())
     }
 
-    /// Makes a chosen id lead to a record.
+    /// Maps a chosen id to a record.
     fn bind(&mut self, lane: LaneNumbers, id: &JobId, record: u64) -> Result<(), StoreError> {
         self.lookalikes |= bind_id(self.tx, lane, id, record)?;
         Ok(())
@@ -272,7 +274,7 @@ impl<'a> Batch<'a> {
                 Ok(self.answer(id.clone(), Disposition::Replaced, due_ms))
             }
             OnConflict::Reschedule if free => {
-                // An earlier acceptance shortens the delay, but never below 0.
+                // The job's age (such as time in the spool) shortens its delay, but never below 0.
                 let due_ms = due_ms.max(self.tx.now_ms);
                 self.reschedule(old, due_ms, self.tx.anchor_of(job.due))?;
                 Ok(self.answer(id.clone(), Disposition::Rescheduled, due_ms))
@@ -291,7 +293,7 @@ impl<'a> Batch<'a> {
         let (tx, record, lane) = (self.tx, old.record, old.lane);
         old.waiting().delete(tx)?;
         if tx.uses_gates()? {
-            // The old job has not ended for its batch.
+            // Leave the batch first, so that the batch does not count the replaced job as ended.
             tx.exec("DELETE FROM members WHERE record = ?1", [record])?;
         }
         tx.forget_jobs(record, record)?;
@@ -332,7 +334,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Whether another job may have this one's id by now, by what this one says of it.
+/// Whether the job's `id_until` has freed its id.
 fn frees_id(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
     let known = tx.row("SELECT meta, enqueued_ms FROM jobs WHERE record = ?1", [job.record], |row| {
         Ok((row.get::<_, Option<String>>(0)?, row.get::<_, u64>(1)?))
@@ -354,7 +356,7 @@ fn has_started(tx: &Tx<'_>, job: &JobRow) -> bool {
     runs || has_ended || job.past.as_ref().is_some_and(PastRow::has_run)
 }
 
-/// Whether a job was enqueued by the one with this `queue/id`, by its metadata.
+/// Whether the job's metadata names `place` (`queue/id`) as its parent.
 fn was_enqueued_by(tx: &Tx<'_>, record: u64, place: &str) -> Result<bool, StoreError> {
     let meta =
         tx.row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| row.get::<_, Option<String>>(0))?;
@@ -362,7 +364,7 @@ fn was_enqueued_by(tx: &Tx<'_>, record: u64, place: &str) -> Result<bool, StoreE
     Ok(pairs.is_some_and(|pairs| pairs.iter().any(|(key, value)| key == META_PARENT && value == place)))
 }
 
-/// Makes a chosen id lead to a record. Returns whether it looks like a generated one.
+/// Maps a chosen id to a record. Returns whether the id looks like a generated one.
 pub(super) fn bind_id(tx: &Tx<'_>, lane: LaneNumbers, id: &JobId, record: u64) -> Result<bool, StoreError> {
     let forgotten = tx
         .exec("DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record IS NULL", (lane.queue, id.as_str()))?;

@@ -1,4 +1,4 @@
-//! The meaning of an error from SQLite for the caller.
+//! Converts SQLite errors to `StoreError`s with advice for the user.
 
 use std::io::ErrorKind::PermissionDenied;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +10,7 @@ use super::disk::is_read_only;
 use super::files::beside;
 use crate::queue::StoreError;
 
-/// The error for the caller.
+/// Converts an SQLite error on the file at `path`.
 pub(super) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
     let place = path.display();
     let code = error.sqlite_error_code();
@@ -32,7 +32,7 @@ pub(super) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
         Some(ErrorCode::DatabaseCorrupt) => StoreError::Refused(format!(
             "{place} is damaged ({error}): keep a copy, and run `hourhand doctor`"
         )),
-        // The shared memory of programs is a file too.
+        // The `-shm` file could not grow, which also means a full disk.
         Some(ErrorCode::SystemIoFailure) if extended == ffi::SQLITE_IOERR_SHMSIZE => full(path),
         Some(ErrorCode::SystemIoFailure | ErrorCode::FileLockingProtocolFailed) => {
             StoreError::Unreachable(format!(
@@ -48,7 +48,7 @@ pub(super) fn is_broken(error: &StoreError) -> bool {
     matches!(error, StoreError::Unreachable(_) | StoreError::Refused(_))
 }
 
-/// The error for a file of another kind.
+/// The error for a file that is not an SQLite database.
 pub(super) fn not_a_database(path: &Path) -> StoreError {
     StoreError::Refused(format!(
         "{} is not an SQLite database: name another file, or move it away",
@@ -60,7 +60,7 @@ fn full(path: &Path) -> StoreError {
     StoreError::Full(format!("{}: the disk is full; free some space, and jobs continue", path.display()))
 }
 
-/// Refuses paths that can never be a file, so that no call has to wait for them.
+/// Rejects a path that can't be a file right away, instead of at the first call.
 ///
 /// # Errors
 /// What is wrong with the path.
@@ -76,7 +76,7 @@ fn misplaced(path: &Path) -> Option<String> {
         ));
     }
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty())?;
-    // Without permission to look, it may be there.
+    // If permission is denied, the directory may still exist.
     let is_missing = folder.metadata().map_or_else(|e| e.kind() != PermissionDenied, |found| !found.is_dir());
     is_missing.then(|| {
         format!("{place} cannot be opened: there is no directory {}; create it first", folder.display())
@@ -103,7 +103,7 @@ fn not_permitted(path: &Path) -> String {
         }
     }
     let needs = format!("this user needs read and write permission for the file and its directory ({seen})");
-    // Root was the first to use the store, or one of the files beside it.
+    // Suggest `chown` if root created the store's file, its `-wal` or its `-shm` in another user's directory.
     let file = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let directory = file.parent().unwrap_or(Path::new("/"));
     let is_of_root = |path: &Path| path.metadata().is_ok_and(|metadata| metadata.uid() == 0);

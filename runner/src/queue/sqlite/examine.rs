@@ -1,4 +1,4 @@
-//! How the file is set up and doing: what SQLite and the disk say, the clock, and the time that calls and claims take.
+//! Examines the store's environment: the file, its disk, the clock, and the latency of calls and claims.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use crate::queue::{Examination, ExamineStore, Finding, StoreError};
 
 mod judge;
 
-/// The target for a transaction that writes, in milliseconds. With `full` durability it waits for the disk.
+/// The latency targets for a write transaction, in milliseconds: for durability `full`, which waits for the disk, and `normal`.
 const WRITE_MS_MAX: (f64, f64) = (50.0, 10.0);
-/// What to do when it is missed.
+/// The advice when the latency target is missed.
 const SLOW_DISK: &str = "put the file on a faster local disk, or choose --durability normal, which survives a crash but not a power cut";
 
 #[async_trait]
@@ -57,7 +57,7 @@ impl ExamineStore for SqliteStore {
 }
 
 impl SqliteStore {
-    /// What can be read without writing.
+    /// Collects the values that need no write.
     async fn look_at_file(&self) -> Result<(FileSeen, Inside), StoreError> {
         let clock = Arc::clone(&self.database.shared.options.clock);
         let inside = self.database.read({
@@ -73,7 +73,7 @@ impl SqliteStore {
         Ok((look(&self.database.shared), Inside { clock: seen, ..inside }))
     }
 
-    /// The round trip is a transaction that writes, and changes nothing.
+    /// Measures latencies. The round trip is a write transaction that changes no value.
     async fn measure(&self, clock: ClockSeen) -> Result<Measures, StoreError> {
         let mut took = Vec::with_capacity(CALLS_TIMED);
         for _ in 0..CALLS_TIMED {
@@ -86,7 +86,7 @@ impl SqliteStore {
     }
 }
 
-/// What SQLite says of the file.
+/// What SQLite reports about the file.
 struct Inside {
     version: String,
     schema: u64,
@@ -129,7 +129,7 @@ fn pragma<T: rusqlite::types::FromSql>(connection: &Connection, name: &str) -> r
     connection.pragma_query_value(None, name, |row| row.get(0))
 }
 
-/// What the file system says of the file.
+/// What the file system reports about the file.
 fn look(shared: &Shared) -> FileSeen {
     let path = &shared.path;
     let (room, log) = (room(path), beside(path, "-wal"));

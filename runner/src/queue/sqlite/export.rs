@@ -1,4 +1,4 @@
-//! Copies a namespace to another store, a page at a time.
+//! Exports a namespace for a copy to another store, a page at a time.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ use crate::queue::history::{Owner, finished_state};
 use crate::queue::listing::invalid_cursor;
 use crate::queue::{AttemptLog, ExportJobs, Exported, Page, StoreError, served_kind};
 
-/// Most jobs of a page, and about how many bytes end it.
+/// A page ends at this many jobs, or at about `PAGE_BYTES` bytes.
 const PAGE_JOBS: u64 = 250;
 const PAGE_BYTES: usize = 4 << 20;
 /// Ids of a page.

@@ -2,12 +2,12 @@
 
 use crate::queue::StoreError;
 
-/// Takes up to this many from one of them. Returns how many it got.
+/// Takes up to the given number of jobs from one kind or lane. Returns how many it took.
 type Take<'a, T> = &'a mut dyn FnMut(&mut T, usize) -> Result<usize, StoreError>;
 
-/// Shares `want` among `open`. Each takes as many in its turn as its `weight`. What one does not use goes to the
-/// others, and none begins a second turn before each had a first. Returns how many were taken. `open` keeps those that
-/// may have more; those that were not asked in the last round come first.
+/// Takes up to `want` jobs from the sources in `open` by weighted round robin. An unused share goes to the other
+/// sources, and no source gets a second turn before each has had its first. Returns the number taken. `open` keeps the
+/// sources that may have more, starting with those that had no turn in the last round.
 pub(super) fn share_out<T>(
     open: &mut Vec<T>,
     want: usize,
@@ -17,7 +17,7 @@ pub(super) fn share_out<T>(
     let mut got = 0;
     while got < want && !open.is_empty() {
         let turns: usize = open.iter().map(weight).sum();
-        // Rounded down, so that the rest goes round again.
+        // Rounded down: the next round distributes the remainder.
         let share = ((want - got) / turns).max(1);
         let (mut unasked, mut asked) = (Vec::new(), Vec::new());
         for mut one in open.drain(..) {
@@ -38,7 +38,7 @@ pub(super) fn share_out<T>(
     Ok(got)
 }
 
-/// Interleaves lists: as many items of each in a turn as its weight.
+/// Interleaves lists by weighted round robin: each turn takes as many items as the list's weight.
 pub(super) fn in_turns<T>(lists: Vec<(usize, Vec<T>)>) -> Vec<T> {
     let mut all = Vec::with_capacity(lists.iter().map(|(_, list)| list.len()).sum());
     let mut lists: Vec<_> = lists.into_iter().map(|(weight, list)| (weight, list.into_iter())).collect();

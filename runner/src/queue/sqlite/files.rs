@@ -1,6 +1,6 @@
 //! The file and its companions `-wal` and `-shm`, as the file system sees them.
 //!
-//! Nothing here opens the file. When a program closes a file, it loses all its locks on it, with those of SQLite.
+//! Nothing here opens the file: closing a descriptor releases all locks that the process has on the file, including SQLite's.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -50,20 +50,20 @@ impl Paths {
         file.is_some() && log.is_some() && index.is_some()
     }
 
-    /// Whether the log of `ours` is deleted, but not the file, and nobody has written to another log since. Then jobs
-    /// that are only in the deleted log would be lost.
+    /// Whether the write-ahead log of `ours` was deleted while the file remains, and no new log has been written since.
+    /// Then jobs that are only in the deleted log would be lost without a checkpoint.
     pub(super) fn miss_the_log(&self, ours: &Files) -> bool {
         let now = self.look();
         now.file == ours.file && now.log != ours.log && bytes_of(&self.log) == 0
     }
 }
 
-/// Gives a new, empty file to all who share its directory: to the directory's owner if root creates it, and to the group
-/// if the directory lets its group write (mode 2770).
+/// Lets a new, empty file follow the permissions of its directory. If root created the file, the directory's owner
+/// becomes its owner. If the directory is setgid and group-writable (mode 2770), the group may write the file.
 pub(super) fn share(new: &Path) -> io::Result<()> {
     const GROUP_SHARES: u32 = 0o2020;
     let directory = new.parent().unwrap_or(Path::new("/")).metadata()?;
-    // This does not open the file. A link that another user has put in its place is not followed.
+    // `O_PATH` does not really open the file, so it affects no locks. `O_NOFOLLOW` guards against another user's symlink.
     let file = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(new)?;
     let metadata = file.metadata()?;
     let is_ours = metadata.is_file() && metadata.nlink() == 1 && metadata.len() == 0;
@@ -77,8 +77,8 @@ pub(super) fn share(new: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Why a new file or directory is not to be made here: one with the same name and white space behind it exists. Early
-/// versions took a line end in a setting for a part of the name.
+/// An error message if `new` must not be created, because its name with trailing white space already exists. Early
+/// versions treated a newline at the end of a setting as part of the name.
 pub(super) fn has_longer_name(new: &Path) -> Option<String> {
     let name = new.file_name()?.as_encoded_bytes();
     let directory = new.parent().filter(|directory| !directory.as_os_str().is_empty());

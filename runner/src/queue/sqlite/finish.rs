@@ -1,4 +1,4 @@
-//! The end of a job: its place among the finished, retention (rule 14), and removing a record with what belongs to it.
+//! Finishes jobs: records their end, applies retention (rule 14), and removes records with their dependent rows.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -9,14 +9,14 @@ use crate::job::State;
 use crate::queue::history::letter_of;
 use crate::queue::{IdMemory, Retention, StoreError};
 
-/// Bytes of a remembered id beyond its text.
+/// The overhead counted for a remembered id in addition to its text, in bytes.
 pub(super) const ID_COST: u64 = 200;
-/// Bytes of a past beyond its events and its result.
+/// The overhead counted for a row of `past` in addition to its events and result, in bytes.
 pub(super) const PAST_COST: usize = 128;
 /// A longer time counts as forever, in milliseconds.
 const FOR_EVER_MS: u64 = 1 << 52;
 
-/// What is kept of a job, and for how long.
+/// How long a finished job's record and id are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) retention: Retention,
@@ -42,7 +42,7 @@ pub(super) struct Ending<'a> {
 }
 
 impl JobRow {
-    /// The job, for its end.
+    /// The data that is needed to finish this job.
     pub(super) fn ending(&self) -> Ending<'_> {
         Ending {
             record: self.record,
@@ -144,8 +144,8 @@ pub(super) fn count_kept(
     .map(drop)
 }
 
-/// Removes the oldest finished jobs of a lane over its limits. It removes at most twice what was added and a few more,
-/// so that a settle stays cheap; prune does the rest. Returns how many ids are remembered by it.
+/// Removes the oldest finished jobs of a lane over its limits. It removes at most twice the number added plus a few, so
+/// that a settle stays cheap; prune does the rest. Returns the number of newly remembered ids.
 fn trim_kept(tx: &Tx<'_>, lane: LaneNumbers, letter: &str, batch: &Batch) -> Result<u64, StoreError> {
     let retention = batch.policy.retention;
     let kept = tx.row(
@@ -221,7 +221,7 @@ fn oldest(tx: &Tx<'_>, lane: LaneNumbers, letter: &str, limit: u64) -> Result<Ve
     )
 }
 
-/// Finished jobs that have expired, in lanes after the first number and up to the second.
+/// Finished jobs that have expired, in lanes with numbers above `after` and up to `last`.
 pub(super) fn expired(tx: &Tx<'_>, (after, last): (i64, i64), limit: u64) -> Result<Vec<Old>, StoreError> {
     let of_lanes = "FROM lanes CROSS JOIN queues USING (queue) CROSS JOIN past USING (lane) \
                     WHERE lane > ?1 AND lane <= ?2 AND ns = ?3 AND expire_ms <= ?4 LIMIT ?5";
@@ -229,7 +229,7 @@ pub(super) fn expired(tx: &Tx<'_>, (after, last): (i64, i64), limit: u64) -> Res
 }
 
 impl Old {
-    /// A finished job, for its removal.
+    /// The data that is needed to remove a job; `None` if the job is not finished.
     pub(super) fn of(job: &JobRow) -> Option<Self> {
         let past = job.past.as_ref()?;
         let end = past.end.as_ref()?;
@@ -254,7 +254,7 @@ pub(super) struct Gone {
 }
 
 impl Gone {
-    /// Removes jobs with everything that belongs to them. Records that follow each other go in one statement.
+    /// Removes jobs with all their dependent rows. Consecutive records are deleted in one statement.
     pub(super) fn drop(&mut self, tx: &Tx<'_>, mut jobs: Vec<Old>) -> Result<(), StoreError> {
         jobs.sort_unstable_by_key(|old| old.record);
         for run in jobs.chunk_by(|old, next| old.record + 1 == next.record) {
@@ -269,7 +269,7 @@ impl Gone {
         Ok(())
     }
 
-    /// Updates the counts. Returns how many ids are remembered by it.
+    /// Updates the counts. Returns the number of newly remembered ids.
     pub(super) fn count(self, tx: &Tx<'_>) -> Result<u64, StoreError> {
         for ((lane, letter), (jobs, bytes)) in self.kept {
             count_kept(tx, lane, &letter, jobs, bytes)?;
@@ -286,7 +286,7 @@ pub(super) struct Memory<'a> {
     forget_ms: u64,
 }
 
-/// Removes a record with what belongs to it. Its id is remembered or freed. Returns how many ids are remembered by it.
+/// Removes a record with its dependent rows. Its id is remembered or freed. Returns the number of newly remembered ids.
 pub(super) fn drop_record(
     tx: &Tx<'_>,
     record: u64,
@@ -309,7 +309,7 @@ fn drop_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError> {
     with_logs.into_iter().try_for_each(|record| drop_logs(tx, record))
 }
 
-/// Remembers or frees the id of a record that is gone. Returns how many ids are remembered by it.
+/// Remembers or frees the id of a removed record. Returns the number of newly remembered ids.
 fn drop_id(
     tx: &Tx<'_>,
     record: u64,
@@ -356,8 +356,7 @@ pub(super) fn count_remembered(tx: &Tx<'_>, sign: i64, id: &str) -> Result<(), S
     tx.exec("UPDATE namespaces SET id_bytes = id_bytes + ?2 WHERE ns = ?1", (tx.ns, bytes)).map(drop)
 }
 
-/// Forgets remembered ids over the limit in bytes: first those that clients have generated, then chosen ones, each time
-/// the oldest first.
+/// Evicts remembered ids over the limit in bytes: first client-generated ids, then chosen ones, the oldest first in both groups.
 pub(super) fn trim_memory(tx: &Tx<'_>, bytes_max: u64, added: u64) -> Result<(), StoreError> {
     let mut bytes = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])?;
     let made = || {

@@ -1,5 +1,5 @@
-//! Limits over all runners, as claims see them. schema_8.sql has the tables, and the triggers that keep the lines of keys
-//! up to date.
+//! Enforces concurrency and rate limits across all runners. schema_8.sql has the tables, and the triggers that keep
+//! each key's line of waiting jobs up to date.
 
 use super::lane_heads::Heads;
 use super::rows::{JobRow, LeaseRow, Waiting};
@@ -7,7 +7,8 @@ use super::tx::Tx;
 use crate::names::Name;
 use crate::queue::{ClaimedJob, FleetLimits, GetsKey, Rate, StoreError};
 
-/// A free place is signalled, so a look each second is enough, in milliseconds.
+/// The polling interval for a kind at its concurrency limit, in milliseconds. It can be long, because a freed place
+/// sends a signal.
 const LOOK_MS: u64 = 1_000;
 
 /// A kind with limits over all runners, during a claim.
@@ -22,7 +23,7 @@ impl KindGate {
         Self { limits, gate: format!("k{}/{kind}", tx.ns) }
     }
 
-    /// The gate, if places in it are limited.
+    /// The gate's name, if the kind has a concurrency limit.
     pub(super) fn with_places(&self) -> Option<&str> {
         self.limits.kind.concurrency.map(|_| &*self.gate)
     }
@@ -43,7 +44,7 @@ impl KindGate {
         Ok(room)
     }
 
-    /// Counts jobs that start now for the rate.
+    /// Counts jobs that start now against the rate limit.
     pub(super) fn started(&self, tx: &Tx<'_>, jobs: usize) -> Result<(), StoreError> {
         match self.limits.kind.rate.filter(|_| jobs > 0) {
             Some(rate) => rest(tx, &self.gate, rate, jobs),
@@ -51,7 +52,7 @@ impl KindGate {
         }
     }
 
-    /// When a runner is to look at a lane of this kind again, in milliseconds since 1970; 0 if no limit is reached.
+    /// When a runner should try a lane of this kind again, in milliseconds since 1970; not in the future if no limit is reached.
     pub(super) fn held_back_ms(&self, tx: &Tx<'_>, lane: i64) -> Result<u64, StoreError> {
         let mut until_ms = 0;
         if let Some(most) = self.limits.kind.concurrency
@@ -67,7 +68,7 @@ impl KindGate {
     }
 }
 
-/// Takes claimed jobs back, and puts them into the lines of the keys that they have now.
+/// Moves claimed jobs back to waiting, into the lines of their newly assigned keys.
 pub(super) fn give_keys(tx: &Tx<'_>, jobs: &[GetsKey]) -> Result<u64, StoreError> {
     let (mut heads, mut given) = (Heads::default(), 0);
     for GetsKey { job: ClaimedJob { job, lane, lease, .. }, rate } in jobs {
@@ -86,11 +87,11 @@ pub(super) fn give_keys(tx: &Tx<'_>, jobs: &[GetsKey]) -> Result<u64, StoreError
             [lease.record],
         )?;
         let Some(row) = JobRow::load_unleased(tx, lease.record, target)? else { continue };
-        // An attempt without a past has not counted anything.
+        // The claim is recorded only in the lease, so the attempt does not count.
         let entry = Waiting { due_ms: held.due_ms, place: held.place, anchor: held.anchor, ..row.waiting() };
         heads.put(tx, &entry)?;
         if let Some(rate) = rate {
-            // It has not started.
+            // Refund the start to the rate limit: the job has not run.
             let back = "UPDATE rests SET rested_us = rested_us - ?2 WHERE gate = ?1";
             tx.exec(back, (format!("k{}/{}", tx.ns, job.kind), rate.interval_us))?;
         }
@@ -100,8 +101,8 @@ pub(super) fn give_keys(tx: &Tx<'_>, jobs: &[GetsKey]) -> Result<u64, StoreError
     Ok(given)
 }
 
-/// Brings the gates up to date where a program that does not know them has ended a lease or a job, or the doctor has moved
-/// one. A heartbeat looks at some.
+/// Repairs gates after a version without gates has ended a lease or a job, or the doctor has moved one. Each heartbeat
+/// checks up to `most` places and `most` batch members.
 pub(super) fn mend(tx: &Tx<'_>, most: u64) -> Result<(), StoreError> {
     if !tx.uses_gates()? {
         return Ok(());
@@ -133,7 +134,7 @@ pub(super) fn mend(tx: &Tx<'_>, most: u64) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// How many jobs of the batch before this job have completed, are dead letters, or were cancelled.
+/// The counts of completed, dead and cancelled jobs in the batch that this job follows.
 pub(super) fn ended_of_batch(tx: &Tx<'_>, record: u64) -> Result<[u64; 3], StoreError> {
     let numbers = "SELECT completed, dead, cancelled FROM keyed JOIN batches USING (gate) WHERE record = ?1";
     let found = tx.row(numbers, [record], |row| Ok([row.get(0)?, row.get(1)?, row.get(2)?]))?;
@@ -146,8 +147,8 @@ pub(super) fn hold_key(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     tx.exec("INSERT INTO changed_gates SELECT gate FROM keyed WHERE record = ?1", [record]).map(drop)
 }
 
-/// Before a job from another store waits here: if it has run, it keeps its ordering key, and if it comes after a batch,
-/// its payload has the numbers of the jobs that have ended.
+/// Restores the gate of an imported job before it is put into its lane. A job with an ordering key gets a place in its
+/// gate. For the follow-up job of a batch, the batch's counts of ended jobs are read from the payload.
 pub(super) fn move_in(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     tx.exec(
         "INSERT OR IGNORE INTO places SELECT gate, record FROM keyed WHERE record = ?1 AND gate LIKE 'o%'",
@@ -162,7 +163,7 @@ pub(super) fn move_in(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     .map(drop)
 }
 
-/// Notes the limits of each key for the triggers.
+/// Stores a lane's per-key limits, which the triggers read.
 pub(super) fn note_limits(tx: &Tx<'_>, lane: i64, limits: Option<FleetLimits>) -> Result<(), StoreError> {
     let FleetLimits { key, dead_keeps_key, .. } = limits.unwrap_or_default();
     let interval_us = key.rate.map(|rate| rate.interval_us);
@@ -174,7 +175,7 @@ pub(super) fn note_limits(tx: &Tx<'_>, lane: i64, limits: Option<FleetLimits>) -
     if known.unwrap_or((None, None, 1, false)) != wanted {
         let save = "INSERT OR REPLACE INTO limits (lane, most, interval_us, burst, dead_keeps) VALUES (?1, ?2, ?3, ?4, ?5)";
         tx.exec(save, (lane, wanted.0, wanted.1, wanted.2, wanted.3))?;
-        // Keys with a lease may have too many now, or room for one more. Others wait for a rate that has changed.
+        // Re-evaluate the keys that have leases or rate-limit state: the new limits may block or unblock their next job.
         let keys = (format!("l{lane}/"), format!("l{lane}0"));
         if let Some(rate) = key.rate {
             let rested = "UPDATE rests SET rested_us = min(rested_us, ?3) WHERE gate >= ?1 AND gate < ?2";
@@ -187,7 +188,7 @@ pub(super) fn note_limits(tx: &Tx<'_>, lane: i64, limits: Option<FleetLimits>) -
     Ok(())
 }
 
-/// From when on a rate allows the next start of a gate, in microseconds.
+/// The earliest time at which a gate's rate limit allows the next start, in microseconds.
 fn next_start(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<u64, StoreError> {
     Ok(rate.next_start_us(rested_us(tx, gate)?, tx.now_us))
 }
@@ -196,7 +197,7 @@ fn rested_us(tx: &Tx<'_>, gate: &str) -> Result<u64, StoreError> {
     tx.number("SELECT rested_us FROM rests WHERE gate = ?1", [gate])
 }
 
-/// Counts starts of a gate for its rate.
+/// Counts starts against a gate's rate limit, and deletes a few expired rows of `rests`.
 pub(super) fn rest(tx: &Tx<'_>, gate: &str, rate: Rate, starts: usize) -> Result<(), StoreError> {
     let rested_us = rate.rested_us(rested_us(tx, gate)?, tx.now_us) + starts as u64 * rate.interval_us;
     tx.exec("INSERT OR REPLACE INTO rests (gate, rested_us) VALUES (?1, ?2)", (gate, rested_us))?;

@@ -20,7 +20,7 @@ use crate::queue::{
     StoreError,
 };
 
-/// Places in gates that one heartbeat looks at.
+/// How many places in gates one heartbeat checks.
 const PLACES_STEP: u64 = 200;
 /// Most recalls in one heartbeat.
 const RECALLS_STEP: u64 = 5_000;
@@ -46,9 +46,9 @@ impl RunnerSessions for SqliteStore {
                     (tx.ns, &*session.0),
                     |row| row.get::<_, u64>(0),
                 )?;
-                // A first beat is the time, so a session that was deleted by hand never returns to an earlier beat. A
-                // beat that is behind the runner's stays, so that the loss of data shows until an answer has reported
-                // it.
+                // The first beat is the current time, so a session that was deleted by hand never repeats an earlier
+                // beat. A beat lower than the runner's is not incremented, so that the data loss stays detectable until
+                // a reply has reported it.
                 let beat = beat_before.map_or(tx.now_ms, |beat| if beat < known_beat { beat } else { beat + 1 });
                 tx.exec(
                     "INSERT INTO sessions (ns, session, beat, beat_ms, runner, info) VALUES (?1, ?2, ?6, ?3, ?4, ?5) \
@@ -96,7 +96,7 @@ impl RunnerSessions for SqliteStore {
     }
 }
 
-/// Notes that a runner lives. Returns the last time without any.
+/// Records the time of this heartbeat for the namespace. Returns the latest gap without any runner.
 fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
     let known =
         tx.row("SELECT lived_ms, away_from_ms, away_to_ms FROM namespaces WHERE ns = ?1", [tx.ns], |row| {
@@ -112,7 +112,7 @@ fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
     Ok(away)
 }
 
-/// A number that changes with each new lane: the number of lanes, or with many lanes the last row.
+/// A number that changes with each new lane: the number of lanes, or with many lanes a value based on the range of lane ids.
 fn lanes_so_far(tx: &Tx<'_>) -> Result<u64, StoreError> {
     if has_many_lanes(tx)? {
         return Ok(LISTED_MAX + tx.number("SELECT max(max(lane), 0) - min(min(lane), 0) FROM lanes", [])?);
@@ -120,7 +120,7 @@ fn lanes_so_far(tx: &Tx<'_>) -> Result<u64, StoreError> {
     tx.number("SELECT count(*) FROM queues JOIN lanes USING (queue) WHERE ns = ?1", [tx.ns])
 }
 
-/// The store's name; empty until it is first asked for.
+/// The store's identity; empty if none has been generated yet.
 fn identity(tx: &Tx<'_>) -> Result<String, StoreError> {
     let name = tx.row("SELECT identity FROM namespaces WHERE ns = ?1", [tx.ns], |row| {
         row.get::<_, Option<String>>(0)

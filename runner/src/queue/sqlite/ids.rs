@@ -1,7 +1,7 @@
-//! Which job has an id.
+//! Resolves an id to the job that owns it.
 //!
-//! A job has its id while it waits or runs, and for some time after its end, whether or not its record is kept (rule
-//! 13). This is decided whenever a new job wants the id, so nothing has to be removed in time.
+//! Rule 13: a job owns its id while it waits or runs, and for some time after its end, whether or not its record is
+//! kept. Expiry is checked when a new job wants the id, so it does not depend on timely pruning.
 
 use async_trait::async_trait;
 
@@ -54,7 +54,7 @@ impl JobIds for SqliteStore {
     }
 }
 
-/// How long the id of a job that ends without a runner is remembered: as it says itself, or as usual.
+/// How long to remember the id of a job that ends without a runner: by the job's `id_until`, or else `usual`.
 pub(super) fn memory_of(tx: &Tx<'_>, record: u64, usual: IdMemory) -> Result<IdMemory, StoreError> {
     let said = "SELECT meta, enqueued_ms FROM jobs WHERE record = ?1 AND meta LIKE '%hourhand.id_until%'";
     let known = tx.row(said, [record], |row| Ok((row.get::<_, String>(0)?, row.get::<_, u64>(1)?)))?;
@@ -64,15 +64,15 @@ pub(super) fn memory_of(tx: &Tx<'_>, record: u64, usual: IdMemory) -> Result<IdM
     Ok(IdMemory { age_ms: age_ms.unwrap_or(usual.age_ms), ..usual })
 }
 
-/// What an id leads to.
+/// What an id resolves to.
 pub(super) enum Lead {
-    /// A record. `lasting` is true for the name that a job has as long as it is kept.
+    /// A record. `lasting` is true if the id is the job's lasting name, `<id>~<record>`.
     Record { record: u64, lasting: bool },
     /// A finished job whose record is gone.
     Remembered { state: State, due_ms: u64, until_ms: u64 },
 }
 
-/// What an id leads to, if anything.
+/// Resolves an id in a queue.
 pub(super) fn lead(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Lead>, StoreError> {
     let found = tx.row(
         "SELECT record, state, due_ms, forget_ms FROM ids WHERE queue = ?1 AND id = ?2",
@@ -126,7 +126,7 @@ pub(super) fn owner(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Owner>
 }
 
 impl Owner {
-    /// Until when a finished job has the id.
+    /// Until when a finished job reserves the id. `None` for an unfinished job, and for a lasting name.
     pub(super) fn until_ms(&self) -> Option<u64> {
         match self {
             Self::Job { lasting: true, .. } => None,

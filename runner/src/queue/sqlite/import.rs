@@ -1,5 +1,4 @@
-//! Copies items from another store, all or none. What this store already has stays, unless the source has a newer state
-//! of it.
+//! Imports items from another store, all or none. An existing item is kept, unless the source has a newer state of it.
 
 use async_trait::async_trait;
 
@@ -85,7 +84,7 @@ impl ImportJobs for SqliteStore {
     }
 }
 
-/// Follows the totals of a queue that was paused at the copy.
+/// The suffix after the stored totals of a queue that was paused when it was copied.
 const PAUSED: &str = " paused";
 
 /// One call's import.
@@ -97,7 +96,7 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    /// Makes room for the source's numbers up to `last`.
+    /// Begins an import, and reserves sequence numbers for the source's numbers up to `last`.
     fn begin(tx: &'a Tx<'a>, source: &'a Source, last: u64) -> Result<Self, StoreError> {
         let mut stretches = Stretches::read(&known(tx, &source.name, "")?.unwrap_or_default());
         let sequence = tx.number("SELECT last FROM sequence", [])?;
@@ -122,7 +121,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Replaces an entry that the target has not changed since an earlier copy.
+    /// Imports an entry of state. An existing entry is replaced only if the target has not changed it since an earlier copy.
     fn state(&self, exported: &ExportedState) -> Result<Imported, StoreError> {
         let (tx, StateEntry { key, found }) = (self.tx, &exported.entry);
         let there = entry(tx, &exported.bucket, key)?;
@@ -166,8 +165,8 @@ impl<'a> Import<'a> {
             _ if self.source.backup && is_same(tx, exported.record, lane, job)? => Some(exported.record),
             _ => None,
         };
-        // A job that ended before this one was enqueued no longer has the id, as at an enqueue. A job from the same
-        // source lost the id to this one there.
+        // As at an enqueue, the id is free if its owner ended before this job was enqueued. It is also free if its
+        // owner came from the same source, where it lost the id to this job.
         let free = match &owner {
             None => true,
             Some(Owner::Job { job: found, .. })
@@ -189,7 +188,7 @@ impl<'a> Import<'a> {
         };
         insert_job(tx, record, lane.lane, job, exported.due_ms, true)?;
         if job.batch().is_some() && exported.end.is_some() {
-            // The job after the batch has counted it.
+            // The batch's follow-up job has already counted this finished job.
             tx.exec("DELETE FROM members WHERE record = ?1", [record])?;
         }
         if exported.has_id && free {
@@ -199,7 +198,7 @@ impl<'a> Import<'a> {
             tx.exec("INSERT OR REPLACE INTO logs VALUES (?1, ?2, ?3)", (record, log.number(), &log.text))?;
         }
         if let Some(seen) = &exported.progress {
-            // No lease has this progress any more. Its number tells it from that of a later attempt.
+            // The progress belongs to no lease here. Its attempt number distinguishes it from that of a later attempt.
             let by = OwnerOfLease { session: "-".to_owned(), token: 0 };
             save_progress(tx, record, &ReportedProgress { by, seen: seen.clone() })?;
         }
@@ -300,7 +299,7 @@ impl<'a> Import<'a> {
         Ok(Imported::Copied)
     }
 
-    /// Totals are added once: a later copy adds only the difference.
+    /// Imports a queue. Its totals are added once: a later copy adds only the difference.
     fn queue(&self, exported: &ExportedQueue) -> Result<Imported, StoreError> {
         let (tx, name) = (self.tx, exported.queue.as_str());
         let is_new = tx.find_queue(&exported.queue)?.is_none();
@@ -325,7 +324,7 @@ impl<'a> Import<'a> {
         let totals: Vec<String> = (0..4).map(|i| (added[i] + more[i]).to_string()).collect();
         let paused = if exported.paused { PAUSED } else { "" };
         remember(tx, &self.source.name, name, &(totals.join(" ") + paused))?;
-        // The target's setting stays until the source's changes.
+        // Pause or resume the target's queue only if the source's setting has changed since the last copy.
         if exported.paused != was_paused {
             tx.exec("UPDATE queues SET paused = ?2 WHERE queue = ?1", (queue, exported.paused))?;
         }

@@ -1,4 +1,4 @@
-//! Journals of attempts. They are written under the lease, and go with the record of their job.
+//! Stores journals of attempts. Writing one requires the job's lease, and they are deleted with the job's record.
 
 use async_trait::async_trait;
 use bytes::Bytes;

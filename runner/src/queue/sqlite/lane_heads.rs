@@ -6,7 +6,7 @@ use super::rows::Waiting;
 use super::tx::Tx;
 use crate::queue::StoreError;
 
-/// The first due times of lanes that a call has added to, by lane and part: before the call, and among its jobs.
+/// For each lane and part that a call adds jobs to: the earliest due time before the call, and the earliest among the added jobs.
 #[derive(Debug, Default)]
 pub(super) struct Heads(HashMap<(i64, u8), (Option<u64>, u64)>);
 

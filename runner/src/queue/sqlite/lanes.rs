@@ -16,7 +16,7 @@ pub(super) fn listed_lanes(tx: &Tx<'_>) -> Result<Vec<Lane>, StoreError> {
     Ok(served.into_iter().collect())
 }
 
-/// A lane's row, queue and kind.
+/// A lane's row id, queue and kind.
 pub(super) type NamedLane = (i64, String, String);
 
 pub(super) fn read_lane(row: &rusqlite::Row<'_>) -> rusqlite::Result<NamedLane> {
@@ -66,7 +66,7 @@ pub(super) fn busy_lanes(tx: &Tx<'_>) -> Result<BTreeSet<i64>, StoreError> {
     Ok(lanes)
 }
 
-/// Those of these lanes that belong to this namespace, with their names, in order.
+/// Looks up the names of these lanes, sorted by queue and kind. Omits lanes of other namespaces.
 pub(super) fn named(tx: &Tx<'_>, lanes: &BTreeSet<i64>) -> Result<Vec<NamedLane>, StoreError> {
     let mut named = Vec::with_capacity(lanes.len());
     for lane in lanes {

@@ -19,7 +19,7 @@ use crate::queue::{FindJobs, JobRef, ListQuery, Page, StoreError};
 /// Most entries that are read from one source at a time.
 const CHUNK_MAX: usize = 256;
 
-/// A position in a phase: a time, and a number that tells entries of the same time apart.
+/// A position in a phase: a timestamp, and a number as a tie-breaker.
 type Position = (u64, u64);
 
 /// An entry of a listing.
@@ -144,7 +144,7 @@ fn finished_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Res
     merged(&sources, from, entries_of(Phase::Finished, query), |entry| entry, read)
 }
 
-/// There are only as many leases as all runners have slots. They are listed by record.
+/// Lists leased jobs by record. It can read all leases at once, because the runners' slots bound their number.
 fn running_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Result<Step, StoreError> {
     let lanes = lanes(tx, query)?;
     let limit = entries_of(Phase::Running, query);
@@ -172,8 +172,9 @@ struct Reading<S> {
     at_end: bool,
 }
 
-/// Up to `limit` entries after a position from all sources, merged. `rank` makes the next entry the largest. It reads
-/// little more than it returns: a few of each source first, and twice as many each time that one runs out.
+/// Merges up to `limit` entries after a position from all sources (a k-way merge). `rank` must map the next entry to
+/// the largest key. To read little more than it returns, it starts with a small chunk of each source, and doubles a
+/// source's chunk on each refill.
 fn merged<S: Copy, K: Ord>(
     sources: &[S],
     from: Position,

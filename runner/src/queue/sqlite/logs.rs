@@ -1,4 +1,5 @@
-//! Logs of jobs. They are written under the lease. The column `attempt` has their numbers: see `queue/logs.rs`.
+//! Stores logs and progress of jobs. Writing them requires the job's lease. The column `attempt` holds the log number:
+//! see `queue/logs.rs`.
 
 use async_trait::async_trait;
 
@@ -41,7 +42,7 @@ impl JobLogs for SqliteStore {
     }
 }
 
-/// A late log is refused, but not counted. The settlement that follows is counted.
+/// Writes one log. A write without the lease is rejected, but not counted as stale: the settlement that follows is counted.
 fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
     let lease = &log.lease;
     if !tx.has_lease(lease)? {
@@ -112,7 +113,7 @@ pub(super) fn save_progress(tx: &Tx<'_>, record: u64, reported: &ReportedProgres
 }
 
 /// Removes the progress of earlier runs when a job is reclaimed. They may have had the same attempt number, and nothing
-/// else would tell them apart.
+/// else distinguishes them after the reclaim.
 pub(super) fn drop_progress_of_others(
     tx: &Tx<'_>,
     record: u64,

@@ -39,7 +39,7 @@ fn this_minute(tx: &Tx<'_>) -> u64 {
 
 fn count(tx: &Tx<'_>, report: (&SessionId, u64), counts: &[KindMinute]) -> Result<(), StoreError> {
     let now = this_minute(tx);
-    // Those ahead of the clock are from before it was set back.
+    // Delete expired minutes, and future ones, which are from before the clock was set back.
     tx.exec(
         "DELETE FROM minutes WHERE ns = ?1 AND (minute <= ?2 OR minute > ?3)",
         (tx.ns, now.saturating_sub(MINUTES_KEPT), now + 1),

@@ -1,4 +1,4 @@
-//! Restores jobs to a store that has lost data. A waiting job is leased again; an unknown job is made again.
+//! Restores jobs to a store that has lost data. A waiting job is leased again; a missing job is recreated.
 
 use async_trait::async_trait;
 
@@ -34,7 +34,7 @@ struct Offering<'a> {
     tx: &'a Tx<'a>,
 }
 
-/// What the store has of an offered job.
+/// The result of looking up an offered job.
 enum Found {
     /// The job.
     Job(Box<JobRow>),
@@ -67,11 +67,11 @@ impl Offering<'_> {
         }
         let entry = job.waiting();
         entry.delete(tx)?;
-        // An operator may have moved it since the claim.
+        // Use the stored due time and place: an operator may have changed them since the claim.
         put_lease(tx, record, job.lane, (entry.due_ms, entry.place), claimed)
     }
 
-    /// Makes an unknown job again, with its old number if that is free. The sequence continues after it.
+    /// Recreates a missing job, with its old record number if that is free. The sequence is advanced to that number if needed.
     fn make(&mut self, lane: LaneNumbers, claimed: &ClaimedJob) -> Result<Offered, StoreError> {
         let (tx, job) = (self.tx, &claimed.job);
         let wanted = claimed.lease.record;
@@ -104,8 +104,8 @@ fn is_of(found: &LeaseRow, claimed: &ClaimedJob) -> bool {
     found.session == *claimed.lease.session.0 && found.token == claimed.lease.token
 }
 
-/// Finds the offered job by its queue, kind, id and time of enqueue. Its number is not enough: a store that has gone
-/// back gives numbers out again.
+/// Finds the offered job by its queue, kind, id and enqueue time. Its record number is not enough: after a rollback,
+/// the store issues numbers again.
 fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<Found, StoreError> {
     let (job, offered) = (&claimed.job, claimed.lease.record);
     let is_same = |record| match lane {
@@ -123,7 +123,7 @@ fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<
     }
 }
 
-/// Whether the job with this id had ended before the other one was enqueued.
+/// Whether the id's owner is a finished job that is older than `later`, or whose remembered id has expired.
 pub(super) fn came_before(tx: &Tx<'_>, owner: &Owner, later: &Job) -> Result<bool, StoreError> {
     Ok(match owner {
         Owner::Job { job, .. } if owner.until_ms().is_some() => {

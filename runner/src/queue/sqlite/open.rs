@@ -30,9 +30,9 @@ pub(super) const MIGRATIONS: [&str; 10] = [
 ];
 /// Prepared statements that a connection keeps.
 const STATEMENTS_KEPT: usize = 160;
-/// The size of the log after a checkpoint, in bytes, so that it does not stay at its largest.
+/// The size that the write-ahead log shrinks to after a checkpoint, in bytes, so that it does not stay at its peak size.
 const LOG_BYTES_KEPT: u32 = 16 << 20;
-/// The pauses of a wait for another program's lock, at first and later.
+/// The sleeps between retries while another program holds a lock: short at first, then long.
 const NAP_SHORT: Duration = Duration::from_micros(300);
 const NAP_LONG: Duration = Duration::from_millis(2);
 /// How many short pauses come first.
@@ -47,7 +47,7 @@ pub(super) fn open(path: &Path, patience: Duration) -> Result<Connection, StoreE
     let until = monotonic() + patience;
     loop {
         match attempt(path, until) {
-            // SQLite does not wait where two programs could block each other. Another program is creating the file.
+            // Another program is creating the file. SQLite fails at once where waiting could deadlock, so retry here.
             Err(StoreError::NotReady(_)) if monotonic() < until => std::thread::sleep(NAP_LONG),
             Ok(mut connection) => {
                 wait_for_locks(&mut connection, patience).map_err(|error| store_error(&error, path))?;
@@ -60,7 +60,7 @@ pub(super) fn open(path: &Path, patience: Duration) -> Result<Connection, StoreE
 
 fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
     let fail = |error: rusqlite::Error| cannot_read(&error, path);
-    // SQLite treats a file of one byte as empty, and some relative names as no files at all.
+    // SQLite treats a one-byte file as empty, and some relative names as special names instead of files.
     if bytes_of(path) == 1 {
         return Err(not_a_database(path));
     }
@@ -80,9 +80,9 @@ fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
     let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
     wait_for_locks(&mut connection, until.saturating_duration_since(monotonic())).map_err(fail)?;
     connection.set_prepared_statement_cache_capacity(STATEMENTS_KEPT);
-    // Without this, SQLite prepares some statements again for each call, in case that other values want another plan.
+    // Without this, SQLite prepares some statements again on each call, in case other parameter values need another query plan.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true).map_err(fail)?;
-    // The log of another program stays as it is.
+    // Don't checkpoint an existing log on close until the file is known to be ours: it may belong to another program.
     let set_aside = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
     connection.set_db_config(set_aside, foreign_log).map_err(fail)?;
     // In one snapshot, because another program may be creating the tables.
@@ -91,13 +91,13 @@ fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
     drop(snapshot);
     connection.set_db_config(set_aside, false).map_err(fail)?;
     prepare(&mut connection, path, version)?;
-    // SQLite creates the companions with the first read. They belong to this connection.
+    // Read once, so that SQLite creates `-wal` and `-shm` now, and they are recorded as this connection's files.
     connection.pragma_query_value(None, "user_version", |_| Ok(())).map_err(fail)?;
     Ok(connection)
 }
 
-/// The error of a read while the store is opened. SQLite reports a short read for the log alone: that was deleted or
-/// truncated. Nothing has been written yet, so the caller may retry.
+/// Converts the error of a read while the store is opened. SQLite reports a short read only if the write-ahead log was
+/// deleted or truncated. Nothing has been written yet, so the caller may retry.
 fn cannot_read(error: &rusqlite::Error, path: &Path) -> StoreError {
     match error.sqlite_extended_error_code() {
         Some(ffi::SQLITE_IOERR_SHORT_READ) => deleted(path),
@@ -114,8 +114,8 @@ fn deleted(path: &Path) -> StoreError {
 }
 
 /// Whether other programs still use a deleted `-wal` or `-shm`. They would not see what this program writes to new
-/// ones. They save the deleted log with their next call (see `Shared::leave`), and this program waits until then. If
-/// one of the two files is missing, SQLite gets an exclusive lock only when no other program has the store open.
+/// ones. They checkpoint the deleted log with their next call (see `Shared::leave`), and this program waits until then.
+/// If one of the two files is missing, SQLite gets an exclusive lock only when no other program has the store open.
 fn others_use_deleted(path: &Path, file: &Path) -> rusqlite::Result<bool> {
     if bytes_of(path) == 0 || Paths::of(path).are_whole() {
         return Ok(false);
@@ -131,20 +131,20 @@ fn others_use_deleted(path: &Path, file: &Path) -> rusqlite::Result<bool> {
     Ok(looked.is_err_and(busy))
 }
 
-/// Creates an empty file if there is none, without opening it (see `files`). SQLite would let only the owner write it,
-/// and its companions copy its permissions. So the umask decides whether the group may share the store, unless its
-/// directory does (see [`share`]). Others may not read payloads.
+/// Creates an empty file with mode 0660 if there is none, without opening it (see `files`). SQLite would make it
+/// writable only for the owner, and `-wal` and `-shm` copy its permissions. With 0660 the umask decides whether the
+/// group may share the store, unless the directory grants that (see [`share`]). Other users may not read payloads.
 pub(super) fn make(path: &Path) {
     let Ok(name) = CString::new(path.as_os_str().as_bytes()) else { return };
     // SAFETY: a terminated string that outlives the call. If it fails, opening the file fails too, and reports the
     // error.
     if unsafe { libc::mknod(name.as_ptr(), libc::S_IFREG | 0o660, 0) } == 0 {
-        // If this fails, the file is as its first user made it.
+        // If this fails, the file keeps its creator's ownership and mode.
         let _ = share(path);
     }
 }
 
-/// Waits for other programs in short pauses, so that a free lock is found soon.
+/// Installs a busy handler that retries after short sleeps for up to `patience`, so that it notices a released lock quickly.
 pub(super) fn wait_for_locks(connection: &mut Connection, patience: Duration) -> rusqlite::Result<()> {
     let mut until = monotonic();
     connection.busy_handler(Some(move |times: i32| {
@@ -159,7 +159,7 @@ pub(super) fn wait_for_locks(connection: &mut Connection, patience: Duration) ->
 fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(), StoreError> {
     let fail = |error: rusqlite::Error| store_error(&error, path);
     if version == 0 {
-        // Both take effect only in an empty file, outside a transaction.
+        // This takes effect only in an empty file, outside a transaction.
         connection.pragma_update(None, "auto_vacuum", "INCREMENTAL").map_err(fail)?;
     }
     let mode: String =
@@ -175,17 +175,18 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
         connection.pragma_update(None, name, value).map_err(fail)?;
     }
     connection.pragma_update(None, "temp_store", "MEMORY").map_err(fail)?;
-    // Each transaction sets what it needs.
+    // Only the initial level: the writer sets the level that each transaction needs.
     connection.pragma_update(None, "synchronous", "NORMAL").map_err(fail)?;
     if version == MIGRATIONS.len() {
         return Ok(());
     }
     migrate(connection, path)?;
-    // The file bears our mark from the start, even if its log is deleted.
+    // Write the application id to the main file now, so that the file is recognised even if its log is deleted.
     connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(())).map_err(fail)
 }
 
-/// The version of a database with this mark, up to the `known` one; 0 if it is empty. Must run in a transaction.
+/// The schema version of a database with the application id `mark`; 0 if it is empty. A version above `known` is an
+/// error. Must run in a transaction.
 pub(super) fn version_of(
     connection: &Connection,
     path: &Path,

@@ -1,5 +1,4 @@
-//! Pruning: removes what retention does not keep, and returns free pages to the disk. With many lanes, each call looks
-//! at some.
+//! Pruning: removes expired jobs and ids, and returns free pages to the disk. With many lanes, each call visits only some.
 
 use async_trait::async_trait;
 
@@ -21,12 +20,12 @@ const PAGES_GIVEN_BACK: u32 = 500;
 /// Free pages that the file keeps for later use.
 const PAGES_KEPT: u64 = 2_000;
 
-/// How far the current round through all lanes is.
+/// The progress of the current pass over all lanes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
     /// The last lane that was looked at.
     after: i64,
-    /// When something expires in the lanes that this round has looked at, in milliseconds since 1970.
+    /// The earliest expiry found so far in this pass, in milliseconds since 1970.
     next_end: Option<u64>,
 }
 
@@ -37,7 +36,7 @@ impl Default for Round {
     }
 }
 
-/// Lanes by their rows: after the first number, up to the second.
+/// A range of lane ids: the first is exclusive, the second inclusive.
 type Slice = (i64, i64);
 
 #[async_trait]

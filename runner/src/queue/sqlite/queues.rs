@@ -1,4 +1,4 @@
-//! An operator's verbs on whole queues: pause, resume, purge.
+//! Operator actions on whole queues: pause, resume, purge.
 
 use async_trait::async_trait;
 

@@ -61,7 +61,7 @@ impl ReclaimJobs for SqliteStore {
     }
 }
 
-/// The leases after a record id, in its order.
+/// A page of the leases after a record id, in order of record id.
 fn lease_step(tx: &Tx<'_>, after: u64) -> Result<Page<LeaseSeen>, StoreError> {
     let rows = tx.rows(
         "SELECT record, session, token, claimed_ms, queues.name, kind \

@@ -1,4 +1,4 @@
-//! The rows of a job: its record, its entry in a lane, its lease, its past.
+//! Reads and writes the rows of a job: its record, its entry in a lane, its lease, and its history (`past`).
 
 use bytes::Bytes;
 use rusqlite::Row;
@@ -10,24 +10,24 @@ use crate::queue::history::{add_event, finished_state};
 use crate::queue::recovery::LostLease;
 use crate::queue::{Lane, StoreError};
 
-/// Bytes of a record beyond its texts and its payload.
+/// The overhead counted for a record in addition to its texts and payload, in bytes.
 const RECORD_COST: usize = 64;
 /// The part of a lane for suspects.
 pub(super) const SUSPECTS: u8 = 4;
 /// A job is a suspect after this many crashes.
 const SUSPECT_CRASHES: u32 = 2;
 
-/// The part of its lane in which a job waits.
+/// The part of its lane in which a job waits: 1 to 3 by priority, or 4 for suspects.
 pub(super) fn part_of(priority: Priority, crashes: u32) -> u8 {
     part_of_number(priority_number(priority), crashes)
 }
 
-/// The same, for a priority in the form of the tables.
+/// Like `part_of`, for a priority as it is stored.
 pub(super) fn part_of_number(priority: u8, crashes: u32) -> u8 {
     if crashes >= SUSPECT_CRASHES { SUSPECTS } else { priority }
 }
 
-/// A priority in the form of the tables.
+/// A priority as it is stored.
 pub(super) fn priority_number(priority: Priority) -> u8 {
     match priority {
         Priority::High => 1,
@@ -46,7 +46,7 @@ pub(super) struct Waiting {
     pub(super) record: u64,
     pub(super) attempt: u32,
     pub(super) crashes: u32,
-    /// The clock's anchor if the due time ends a delay; 0 for a time of day.
+    /// The clock's anchor if the due time comes from a delay; 0 for an absolute due time.
     pub(super) anchor: i64,
 }
 
@@ -56,7 +56,7 @@ impl Waiting {
     }
 }
 
-/// Removes an entry from its lane. It may be damaged.
+/// Removes an entry from its lane. The entry may be damaged.
 pub(super) fn delete_waiting(
     tx: &Tx<'_>,
     lane: i64,
@@ -122,7 +122,7 @@ fn parse_job(row: &Row<'_>, lane: Lane) -> rusqlite::Result<Option<(Job, u64)>> 
     Ok(Some((job, row.get(9)?)))
 }
 
-/// Writes the row of a job. `given` is false when its id follows from its record.
+/// Writes the row of a job. `given` is false if the store generated the id from the record number.
 pub(super) fn insert_job(
     tx: &Tx<'_>,
     record: u64,
@@ -232,7 +232,7 @@ impl LeaseRow {
         self.recall.as_deref() == Some("c")
     }
 
-    /// The lease as one of a lost runner with this name.
+    /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
     pub(super) fn lost<'a>(&self, runner: &'a str) -> LostLease<'a> {
         let Self { attempt, max_attempts, crashes, due_ms, place, .. } = *self;
         LostLease { attempt, max_attempts, crashes, due_ms, place, runner, cancel: self.wants_cancel() }
@@ -248,7 +248,7 @@ pub(super) struct PastRow {
     pub(super) crashes: u32,
     pub(super) due_ms: u64,
     pub(super) place: u64,
-    /// The session and token of the last settled lease. Marks of conflicts stand before the session: see settle.rs.
+    /// The session and token of the last settled lease. The session is prefixed with one marker per conflict: see settle.rs.
     pub(super) settled: Option<(String, u64)>,
     pub(super) end: Option<End>,
     pub(super) result: Option<Vec<u8>>,
@@ -319,13 +319,13 @@ impl PastRow {
         )
     }
 
-    /// Writes it in the place of the one before, if there is one.
+    /// Writes the row, replacing any existing one.
     pub(super) fn save(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
         tx.exec("DELETE FROM past WHERE record = ?1", [record])?;
         self.insert(tx, record)
     }
 
-    /// Writes the first past of a job. SQLite keeps copies of pages while a statement replaces rows, but not for this.
+    /// Writes a job's first row in `past`. A plain insert is cheaper: SQLite copies pages for a statement that replaces rows.
     pub(super) fn insert(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
         let (session, token) = self.settled.as_ref().map(|(session, token)| (session, token)).unzip();
         let end = self.end.as_ref();
@@ -372,7 +372,7 @@ impl PastRow {
         add_event(&mut self.history, &mut self.events, event);
     }
 
-    /// Adds an event that is no run.
+    /// Adds an event other than a run.
     pub(super) fn note(&mut self, tx: &Tx<'_>, word: &str, runner: &str, reason: &str, message: &str) {
         let (attempt, now_us) = (self.attempt, tx.now_us);
         self.add(&format!("E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"));
@@ -450,7 +450,7 @@ impl JobRow {
         }
     }
 
-    /// The rows of its lane and queue.
+    /// The row ids of its lane and queue.
     pub(super) fn numbers(&self) -> LaneNumbers {
         LaneNumbers { lane: self.lane, queue: self.queue }
     }

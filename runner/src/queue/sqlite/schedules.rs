@@ -1,4 +1,4 @@
-//! Schedules.
+//! Stores schedules, and changes each one atomically with its jobs.
 
 use async_trait::async_trait;
 use rusqlite::Row;
@@ -82,7 +82,7 @@ impl Schedules for SqliteStore {
         self.database
             .write(Durable::Yes, move |tx| {
                 let bytes: usize = changes.iter().map(ScheduleChange::bytes).sum();
-                // A full store still takes what brings no jobs.
+                // A full store still accepts changes that enqueue no jobs.
                 if changes.iter().any(|change| !change.jobs.is_empty()) {
                     check_room(tx, bytes as u64)?;
                 }
@@ -101,7 +101,7 @@ impl Schedules for SqliteStore {
     }
 }
 
-/// Reads a row. `None` if a program has written an invalid name by hand: nobody could name that schedule.
+/// Reads a row. `None` if its name is invalid after a manual edit: no command could refer to that schedule.
 fn read(row: &Row<'_>) -> rusqlite::Result<Option<StoredSchedule>> {
     let name = Name::new(&row.get::<_, String>(0)?).ok();
     let (version, wake_ms, record) = (row.get(1)?, row.get(2)?, row.get(3)?);
@@ -142,8 +142,8 @@ fn make(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChanged, StoreEr
     Ok(ScheduleChanged::Done)
 }
 
-/// A job that no runner has started yet. It may be prefetched. One that was released or snoozed has started, although
-/// that counts as no attempt.
+/// The job with this id, if no runner has started it yet. It may be prefetched. A job that was released or snoozed has
+/// started, although that does not count as an attempt.
 fn not_started(tx: &Tx<'_>, lane: &Lane, id: &JobId) -> Result<Option<JobRow>, StoreError> {
     let Some(numbers) = tx.find_lane(lane)? else { return Ok(None) };
     let Some(Lead::Record { record, lasting: false }) = lead(tx, numbers.queue, id)? else { return Ok(None) };

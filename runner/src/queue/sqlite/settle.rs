@@ -1,7 +1,6 @@
 //! Settling: writes the outcomes of claimed jobs.
 //!
-//! A settlement counts only with the lease's own session and token (rule 2). If the same lease has settled already, the
-//! answer is the same again.
+//! A settlement is valid only with the lease's own session and token (rule 2). Repeating a settlement returns the same answer.
 
 use std::collections::HashMap;
 
@@ -32,17 +31,17 @@ impl SettleJobs for SqliteStore {
     }
 }
 
-/// What a settlement is worth, before any is written.
+/// The validity of a settlement, determined before any is written.
 enum Worth {
     /// Its lease is held.
     Valid(LeaseRow, LaneNumbers),
-    /// The same lease has settled already: in an earlier call, with this answer, or earlier in this call.
+    /// A repeat: an earlier call settled this lease, with this answer. `AsBefore` is a repeat within this call, by index.
     Again(Settled),
     AsBefore(usize),
     Stale,
 }
 
-/// Marks a session whose effects were in conflict, once for each conflict in a row. No session begins with it.
+/// The prefix of the stored session, repeated once for each consecutive conflict. No session id begins with it.
 const CONFLICTED: char = '\u{1e}';
 /// The wait doubles for this many conflicts after the first: see [`conflict_wait_ms`].
 const CONFLICTS_COUNTED: usize = 10;
@@ -129,7 +128,7 @@ impl Writing<'_> {
         lane: LaneNumbers,
     ) -> Result<Settled, StoreError> {
         let tx = self.tx;
-        // Before the job ends, because its record may be removed then.
+        // Commit the effects before the job ends, because its record may be removed then.
         let committed = settlement.commits().map(|effects| commit(tx, lease.record, effects)).transpose()?;
         let (conflict, skipped) = match committed {
             Some(Committed::Conflict(why)) => (Some(why), String::new()),
@@ -141,7 +140,7 @@ impl Writing<'_> {
         }
         let answer = if conflict.is_some() { Settled::Conflict } else { Settled::Done };
         lease.delete(tx)?;
-        // The job's record is lost. Its lease goes all the same.
+        // If the job's record is lost, deleting the lease is all there is to do.
         let Some(job) = JobRow::load_unleased(tx, lease.record, lane)? else { return Ok(answer) };
         let released = conflict.map(|why| Outcome::Released { message: Some(why) });
         let outcome = released.as_ref().unwrap_or(&settlement.outcome);
@@ -175,8 +174,7 @@ impl Writing<'_> {
                 State::Cancelled
             }
             _ => {
-                // Only crashes in a row count (rule 11). Any run that came to its end resets them, even one in
-                // conflict.
+                // Only consecutive crashes count (rule 11). Any run that finished resets them, even one in conflict.
                 if !matches!(settlement.outcome, Outcome::Released { .. }) {
                     past.crashes = 0;
                 }
@@ -200,7 +198,7 @@ impl Writing<'_> {
     ) -> Result<(), StoreError> {
         let tx = self.tx;
         let mut anchor = tx.anchor;
-        // This attempt does not count, nor do those of the crashes that it has reset.
+        // The attempt count without this attempt, and without the attempts of the crashes that this run has reset.
         let spared = lease.attempt.saturating_sub(1 + lease.crashes - past.crashes);
         match outcome {
             Outcome::Retry { delay_ms, .. } => past.due_ms = tx.now_ms + delay_ms.min(&DELAY_MS_MAX),
@@ -240,14 +238,14 @@ fn conflicts_of(session: &str) -> usize {
     session.chars().take_while(|c| *c == CONFLICTED).count()
 }
 
-/// How long a job waits after a repeated conflict, in milliseconds: 20 ms doubling to 10 s, and up to the same again,
-/// so that the jobs do not meet again. lua/commit.lua has the same.
+/// The backoff after a repeated conflict, in milliseconds: 20 ms, doubling up to 10 s. Jitter adds up to 100 %, so that
+/// the jobs don't collide again. Keep in sync with lua/commit.lua.
 fn conflict_wait_ms(conflicts: usize, token: u64) -> u64 {
     let ms = 10 << conflicts.min(CONFLICTS_COUNTED);
     ms + token % ms * 7_919 % ms
 }
 
-/// Adds the event of the settlement, with the store's own text `more`.
+/// Adds the settlement's event to the history, and appends `more` to its message.
 fn add_event(tx: &Tx<'_>, past: &mut PastRow, settlement: &Settlement, outcome: &Outcome, more: &str) {
     let mut event = event_text(settlement.run.as_ref(), outcome);
     let has_note = settlement.run.as_ref().is_some_and(|run| run.note.is_some());

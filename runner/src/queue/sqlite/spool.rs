@@ -1,7 +1,8 @@
 //! The spool: a bounded file of jobs that wait until their store is available.
 //!
-//! Every process of the machine may add jobs. One at a time sends those for a store ([`Drainer`]). A job leaves the
-//! file only after the store has answered for it, so a crash at any moment repeats it under the same id.
+//! Every process on the machine may add jobs. Only one process at a time sends the jobs for a store ([`Drainer`]). A
+//! job leaves the file only after the store has answered for it. So after a crash at any moment, it is resent with the
+//! same id.
 //!
 //! The file is used in outages only, and may be replaced at any time. So it is opened for each step, and has a rollback
 //! journal.
@@ -33,9 +34,9 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
-/// After this many failures in a row, a store is not called for a while.
+/// The circuit breaker: after this many consecutive failures, calls to a store are suspended.
 const FAILURES_MAX: u64 = 5;
-/// How long it is not called.
+/// How long calls are suspended.
 const REST: Duration = Duration::from_secs(30);
 
 /// The limits of a [`Spool`].
@@ -43,7 +44,7 @@ const REST: Duration = Duration::from_secs(30);
 pub struct SpoolOptions {
     /// Most jobs in the file, with quarantined ones.
     pub jobs: u64,
-    /// Most bytes of jobs: payload and texts of each, and 256 for the rest.
+    /// Most bytes of jobs. Each job counts with its payload, its texts, and 256 bytes of overhead.
     pub bytes: u64,
     /// The machine's clocks.
     #[doc(hidden)]
@@ -71,11 +72,11 @@ pub(crate) struct Outlook {
     pub(crate) waiting: bool,
     /// Its failures in a row.
     pub(crate) failures: u64,
-    /// Whether it must not be called now.
+    /// Whether calls to it are suspended after repeated failures.
     pub(crate) resting: bool,
 }
 
-/// The right to send the jobs for some stores. One process has it, until it drops this or ends.
+/// The exclusive right to send the jobs for some stores. A process holds it until it drops this value or exits.
 #[derive(Debug)]
 pub(crate) struct Drainer {
     stores: Vec<String>,
@@ -94,14 +95,14 @@ impl Spool {
         self.dir.join("spool.db")
     }
 
-    /// Whether there is a file. This costs one look at the directory.
+    /// Whether the spool's file exists. This costs one `stat` call.
     pub fn exists(&self) -> bool {
         // If the directory can't be read, the file counts as there: opening it will report why.
         self.path().try_exists().unwrap_or(true)
     }
 
-    /// Adds jobs with ids after all others, all or none. `unsure` means that the store may have them; `failed`, that a
-    /// call has failed. Returns how many jobs for this store wait then.
+    /// Appends jobs with ids, all or none. `unsure` means that the store may already have them. `failed` counts a
+    /// failed call to the store. Returns how many jobs now wait for this store.
     pub(crate) fn append(
         &self,
         store: &str,
@@ -162,7 +163,7 @@ impl Spool {
         found.map(Option::unwrap_or_default)
     }
 
-    /// Notes that a store has answered.
+    /// Resets a store's failure count after it has answered.
     pub(crate) fn answered(&self, store: &str) -> Result<(), SpoolError> {
         let forget = |tx: &Transaction<'_>| {
             tx.execute("DELETE FROM failures WHERE store = ?1", [store]).map_err(sql(self)).map(drop)
@@ -185,7 +186,7 @@ impl Spool {
         self.drainer_of(vec![store.to_owned()])
     }
 
-    /// The right for this store and all others with waiting jobs; `None` while another process has it for one of them.
+    /// Like `drainer`, for this store and all others with waiting jobs; `None` while another process drains one of them.
     pub(crate) fn drainer_of_all(&self, store: &str) -> Result<Option<Drainer>, SpoolError> {
         let mut stores: BTreeSet<String> = self.rest(store)?.others.into_iter().map(|(of, _)| of).collect();
         stores.insert(store.to_owned());
@@ -226,7 +227,7 @@ impl Spool {
         }
     }
 
-    /// The next jobs after a place, in order: `most` at most, and no more than one call of a store takes.
+    /// The next jobs after a position, in order: at most `most`, and no more than fit into one store call.
     pub(crate) fn next(
         &self,
         drainer: &Drainer,
@@ -238,7 +239,7 @@ impl Spool {
         found.map(Option::unwrap_or_default)
     }
 
-    /// Notes that a store may have these jobs from now on, or, without `unsure`, that it has not.
+    /// Sets or clears these jobs' `unsure` flag: whether the store may already have them.
     pub(crate) fn unsure(&self, _: &Drainer, keys: &[RowKey], unsure: bool) -> Result<(), SpoolError> {
         let note = |tx: &Transaction<'_>| {
             for key in keys {
@@ -288,7 +289,7 @@ impl Spool {
         ))
     }
 
-    /// Reads one state of the file. `None` if there is no file.
+    /// Runs `work` in a read transaction. `None` if there is no file.
     fn read<T>(
         &self,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, SpoolError>,
@@ -296,8 +297,8 @@ impl Spool {
         self.step(false, TransactionBehavior::Deferred, work)
     }
 
-    /// Changes the file in one transaction. Its answer is on the disk. `None` if there is no file, unless it is to be
-    /// created.
+    /// Runs `work` in a write transaction, and returns once the commit is on the disk. `None` if there is no file and
+    /// `make` is false.
     fn write<T>(
         &self,
         make: bool,

@@ -201,7 +201,7 @@ impl Held {
         Ok(old.is_some())
     }
 
-    /// Writes an entry whose size was counted.
+    /// Writes or deletes an entry. The caller has already updated the size with `count`.
     pub(super) fn write(
         &self,
         tx: &Tx<'_>,
@@ -222,7 +222,8 @@ impl Held {
         .map(drop)
     }
 
-    /// Why the bucket may not grow from its size `before`. A bucket over its limits may shrink or stay as it is.
+    /// An error message if the bucket has grown from `before` to over its limits. A bucket over its limits may shrink
+    /// or stay as it is.
     pub(super) fn outgrown(&self, before: (u64, u64), max: (u64, u64)) -> Option<String> {
         let over = |what: &str, before: u64, now: u64, max: u64| {
             (now > before && now > max).then(|| {

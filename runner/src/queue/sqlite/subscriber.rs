@@ -1,11 +1,11 @@
-//! Wake-ups: signals are rows that a call writes with its work. A subscriber reads the new ones.
+//! Delivers wake-up signals. A call inserts signals as rows in its own transaction, and a subscriber reads the new rows.
 //!
-//! It looks when this process has signalled, and when the system reports a change of the log file. Not every file
-//! system reports that, so it also looks every [`LOOK_EVERY`], or less often once the system has reported anything. A
-//! look reads a counter in shared memory. Only a change of that leads to a query.
+//! The subscriber checks when this process has signalled, and when inotify reports a change of the write-ahead log. Not
+//! every file system supports that, so it also polls every [`LOOK_EVERY`], or less often once inotify has reported an
+//! event. A check reads a counter in shared memory, and queries the table only if the counter has changed.
 //!
-//! After committing a signal, a program updates the log's timestamp. The write itself is no use as a sign: it is
-//! reported before the signal can be read, and for each heartbeat too.
+//! After committing a signal, a program updates the log's timestamp. Watching writes would not work: inotify reports a
+//! write before the signal can be read, and also for every heartbeat.
 
 use std::ffi::CString;
 use std::io;
@@ -27,11 +27,11 @@ use super::errors::store_error;
 use crate::names::Name;
 use crate::queue::{Lane, SessionId, StoreError, Wake, WakeSignals};
 
-/// Signals that may wait for the receiver. With more, it looks at all lanes anyway.
+/// The capacity of the channel to the receiver. On overflow, the receiver gets `Wake::Missed` and checks all lanes.
 const WAITING_MAX: usize = 1_024;
-/// How long a signal of another process may wait if the file system reports no changes.
+/// The polling interval for signals of other processes, if the file system reports no changes.
 const LOOK_EVERY: Duration = Duration::from_millis(40);
-/// The same if it does. Heartbeats look for lost signals as often.
+/// The polling interval if the file system does report changes. Heartbeats check for lost signals equally often.
 const LOOK_EVERY_HEARD: Duration = Duration::from_secs(1);
 /// Signals that are kept for slow subscribers.
 const SIGNALS_KEPT: u64 = 4_096;
@@ -75,17 +75,17 @@ impl Listener {
         let opened = self.shared.open()?;
         let heard = Arc::new(AtomicBool::new(false));
         let _ear = Ear::open(&opened.paths.log, poke.clone(), Arc::clone(&heard));
-        // Does the system report this?
+        // Test whether inotify reports a touch on this file system.
         touch(&opened.paths.log);
         let connection = &opened.connection;
         let fail = |error: rusqlite::Error| store_error(&error, &self.shared.path);
         let mut last = last_signal(connection).map_err(fail)?;
         let mut version = None;
-        // Until the receiver has this, other signals don't matter.
+        // Send `Missed` first, even if that blocks: until the receiver has it, other signals don't matter.
         if self.sender.blocking_send(Wake::Missed).is_err() {
             return Ok(());
         }
-        // The path may lead to another file later. Then nobody writes to this one any more.
+        // Stop when the file is replaced or deleted: the old file gets no more writes.
         while !self.sender.is_closed() && !opened.is_left() {
             let now = data_version(connection).map_err(fail)?;
             if version != Some(now) {
@@ -104,13 +104,13 @@ impl Listener {
         Ok(())
     }
 
-    /// Passes new signals on. Returns true if some were missed: the channel was full, or they are removed already.
+    /// Forwards new signals. Returns true if some were missed, because the channel was full or they were already deleted.
     fn hand_on(&self, connection: &Connection, last: &mut i64) -> rusqlite::Result<bool> {
-        // Most writes are no signals.
+        // Most writes add no signal.
         if last_signal(connection)? == *last {
             return Ok(false);
         }
-        // In one snapshot: a signal between the two queries would count as read.
+        // Use one snapshot: otherwise a signal written between the two queries would be skipped.
         let _snapshot = connection.unchecked_transaction()?;
         let mut statement = connection.prepare_cached(
             "SELECT wake, queues.name, kind, due_ms, session FROM wakes \
@@ -127,7 +127,7 @@ impl Listener {
             missed |= matches!(self.sender.try_send(wake), Err(TrySendError::Full(_)));
         }
         drop(rows);
-        // Signals of other namespaces count too: everything after the last one is new.
+        // Advance past the signals of other namespaces too, so that only later signals count as new.
         let (first, newest): (Option<i64>, Option<i64>) = connection
             .prepare_cached("SELECT min(wake), max(wake) FROM wakes")?
             .query_row([], |row| Ok((row.get(0)?, row.get(1)?)))?;
@@ -156,15 +156,15 @@ fn last_signal(connection: &Connection) -> rusqlite::Result<i64> {
     connection.prepare_cached("SELECT ifnull(max(wake), 0) FROM wakes")?.query_row([], |row| row.get(0))
 }
 
-/// Hears touches of the log until it is dropped.
+/// An inotify watch on the timestamp of the write-ahead log. Dropping it ends the watch.
 struct Ear {
     watches: Watches,
     log: WatchDescriptor,
 }
 
 impl Ear {
-    /// Sends a message for each touch, and notes that the system reports them. It asks for nothing else, because reports of
-    /// every write to the log would slow the writer.
+    /// Starts the watch. Each touch of the log sends to `poke` and sets `heard`. It watches only attribute changes,
+    /// because an event for every write to the log would slow the writer.
     fn open(log: &Path, poke: SyncSender<()>, heard: Arc<AtomicBool>) -> io::Result<Self> {
         let mut inotify = Inotify::init()?;
         let mut watches = inotify.watches();
@@ -192,11 +192,10 @@ impl Drop for Ear {
     }
 }
 
-/// Updates the log's timestamp, which tells subscribers that a signal can be read. If that fails, they look a little
-/// later.
+/// Updates the log's timestamp to notify subscribers of a new signal. If that fails, they find it at their next poll.
 pub(super) fn touch(log: &Path) {
     let Ok(path) = CString::new(log.as_os_str().as_bytes()) else { return };
-    // SAFETY: the path lives during the call, and no times are read where there is no pointer to them.
+    // SAFETY: the path outlives the call, and a null pointer for the times is allowed: it means now.
     unsafe { libc::utimensat(libc::AT_FDCWD, path.as_ptr(), std::ptr::null(), 0) };
 }
 

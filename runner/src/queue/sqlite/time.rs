@@ -1,7 +1,7 @@
-//! The store's clock: the time since the boot, plus an anchor that all programs on the file share (rule 3).
+//! The store's clock: the monotonic time since boot, plus an offset (the anchor) that all programs on the file share (rule 3).
 //!
-//! A jump of the wall clock changes nothing. The clock is corrected only after the two have differed by over a second
-//! for a minute, and after a boot. Durations keep their length: see `clock_correction`.
+//! A jump of the wall clock has no immediate effect. The store's clock is set to the wall clock only after a boot, or
+//! after the two have differed by over a second for a minute. Durations keep their length: see `clock_correction`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -11,11 +11,11 @@ use rusqlite::{Connection, OptionalExtension};
 
 use crate::clock::HostClock;
 
-/// A smaller difference does not count, in microseconds.
+/// The largest difference from the wall clock that is ignored, in microseconds.
 const TOLERANCE_US: u64 = 1_000_000;
-/// A difference counts after this time, in microseconds.
+/// How long a larger difference must last before the clock is corrected, in microseconds.
 const BELIEVED_AFTER_US: u64 = 60_000_000;
-/// Two readings this close count as one, in microseconds; and the number of attempts.
+/// Readings of the two clocks at most this far apart count as simultaneous, in microseconds. `READINGS` limits the tries.
 const APART_US: u64 = 50;
 const READINGS: usize = 8;
 
@@ -24,7 +24,7 @@ pub(super) struct StoreTime {
     clock: Arc<dyn HostClock>,
     /// Since when the wall clock differs, in microseconds since the boot.
     disagrees_since: Mutex<Option<u64>>,
-    /// What the last transaction added to the time since the boot.
+    /// The offset from the time since boot that the last transaction used.
     offset_us: AtomicI64,
 }
 
@@ -33,9 +33,9 @@ pub(super) struct StoreTime {
 pub(super) struct Reading {
     /// Now, in microseconds since 1970.
     pub(super) now_us: u64,
-    /// Its anchor; 0 before the first write to the store.
+    /// The number of the current anchor, which increases whenever the offset is set; 0 before the first write to the store.
     pub(super) anchor: i64,
-    /// Whether times of an earlier anchor are still to be moved.
+    /// Whether a correction is still shifting the times of an earlier anchor.
     pub(super) moving: bool,
 }
 
@@ -52,8 +52,8 @@ impl StoreTime {
         Self { clock, disagrees_since: Mutex::new(None), offset_us: AtomicI64::new(0) }
     }
 
-    /// Now, in microseconds since 1970, by the anchor of the last transaction. A caller gets it at the end of a call,
-    /// after the commit has waited for the disk.
+    /// The current time in microseconds since 1970, using the offset of the last transaction. Callers read it at the
+    /// end of a call, after the commit has waited for the disk.
     pub(super) fn latest_us(&self) -> u64 {
         self.clock.boot_us().saturating_add_signed(self.offset_us.load(Relaxed))
     }
@@ -81,7 +81,8 @@ impl StoreTime {
         Ok(reading)
     }
 
-    /// Reads both clocks at one moment. A pause between the two readings would stay in the anchor.
+    /// Reads the boot clock and the wall clock as close together as possible. A pause between them would skew the
+    /// anchor for good.
     fn both(&self) -> (u64, u64) {
         let reading = || {
             let (before, wall_us, after) = (self.clock.boot_us(), self.clock.wall_us(), self.clock.boot_us());
@@ -125,8 +126,8 @@ fn known(connection: &Connection) -> rusqlite::Result<Option<Known>> {
         .optional()
 }
 
-/// Sets the next anchor and returns it. `corrected_us` is the wrong time until now, if the clock was wrong: durations
-/// are moved by the difference.
+/// Starts the next anchor and returns its number. For a correction, `corrected_us` is the current time by the old,
+/// wrong clock: deadlines are then shifted by the difference.
 fn take_anchor(connection: &Connection, now_us: u64, corrected_us: Option<u64>) -> rusqlite::Result<i64> {
     let Some(until_us) = corrected_us else {
         let next = "INSERT INTO anchors (one, anchor, since_ms) VALUES (1, 1, ?1) \
@@ -145,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    /// A machine whose clocks are set by hand: wall clock and time since the boot, in microseconds.
+    /// A fake clock that tests set: wall clock and time since boot, in microseconds.
     #[derive(Default)]
     struct Hands(AtomicU64, AtomicU64);
 

@@ -38,7 +38,7 @@ fn all(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
     let rows = tx.rows("SELECT name, record FROM tokens WHERE ns = ?1 ORDER BY name", [tx.ns], |row| {
         Ok((row.get::<_, String>(0)?, row.get(1)?))
     })?;
-    // The API could not name a token with an invalid name, so it does not accept it either.
+    // Skip tokens with an invalid name: the API could not refer to such a token, so it must not accept it either.
     let token = |(name, record): (String, String)| Some(StoredToken { name: Name::new(&name).ok()?, record });
     Ok(rows.into_iter().filter_map(token).collect())
 }

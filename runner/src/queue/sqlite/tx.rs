@@ -1,4 +1,4 @@
-//! A call's view of its transaction: the store's time, and SQL with errors for the caller.
+//! The transaction handle of a call: the store's time, and SQL helpers that return `StoreError`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -14,17 +14,17 @@ use crate::names::Name;
 use crate::queue::checks::random_text;
 use crate::queue::{IdMemory, Lane, Lease, SessionId, StoreError};
 
-/// Length of the name of a store and namespace.
+/// The length of the random identity of a store and namespace.
 pub(super) const IDENTITY_LENGTH: usize = 20;
 
-/// Numbers of rows that are never deleted. A connection caches them until a transaction fails.
+/// Cached ids of rows that are never deleted. A connection keeps them until a transaction fails.
 #[derive(Debug, Default)]
 pub(super) struct RowCache {
     namespaces: HashMap<Name, i64>,
     lanes: HashMap<(i64, Lane), LaneNumbers>,
 }
 
-/// The rows of a lane and its queue.
+/// The row ids of a lane and its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct LaneNumbers {
     pub(super) lane: i64,
@@ -38,25 +38,25 @@ pub(super) struct Tx<'a> {
     log: &'a Path,
     edits: &'a [SqlEdit],
     cache: &'a RefCell<RowCache>,
-    /// How long jobs that this process ends keep their ids, and how many bytes of ids are remembered in all.
+    /// How long the ids of jobs that this process ends stay reserved, and the size limit of all remembered ids.
     pub(super) id_memory: IdMemory,
-    /// The namespace; 0, which none has, before the first write.
+    /// The namespace's row id; 0, which matches no row, before the first write.
     pub(super) ns: i64,
     pub(super) now_us: u64,
     pub(super) now_ms: u64,
-    /// The clock's anchor, which delays belong to.
+    /// The clock's current anchor. It is stored with delays, so that a clock correction can shift them.
     pub(super) anchor: i64,
-    /// Whether the clock was corrected and times are still being moved. Some of them may seem to have come.
+    /// Whether a clock correction is still shifting times. Those not yet shifted may seem to have passed.
     pub(super) correcting: bool,
     signalled: Cell<bool>,
-    /// Whether any job has a key or a batch, once somebody has asked.
+    /// Whether any job has a key or a batch; cached on first use.
     uses_gates: Cell<Option<bool>>,
-    /// How many jobs more wait in each lane since the beginning of the call.
+    /// The change in each lane's number of waiting jobs since the call began.
     waiting: RefCell<HashMap<i64, i64>>,
 }
 
 impl<'a> Tx<'a> {
-    /// The context of a transaction without a namespace yet, on a file with this log.
+    /// Creates the context of a transaction. `enter` selects the namespace afterwards.
     pub(super) fn new(
         connection: &'a Connection,
         (path, log): (&'a Path, &'a Path),
@@ -90,7 +90,7 @@ impl<'a> Tx<'a> {
         (self.now_us, self.now_ms) = (now_us, now_us / 1_000);
     }
 
-    /// The anchor of a due time: the clock's for a delay, 0 for a time of day in the future.
+    /// The anchor to store with a due time: 0 for an absolute time that has not passed, otherwise the clock's anchor.
     pub(super) fn anchor_of(&self, due: Due) -> i64 {
         match due {
             Due::At(ms) if ms >= self.now_ms => 0,
@@ -207,7 +207,7 @@ impl<'a> Tx<'a> {
         Ok(found)
     }
 
-    /// The rows of these lanes that exist, and of those for jobs with keys beside them, each with its place in the list.
+    /// The row ids of those lanes that exist, and of their lanes for jobs with keys. Each comes with its index in `lanes`.
     pub(super) fn with_keys<'l>(
         &self,
         lanes: impl Iterator<Item = &'l Lane> + Clone,
@@ -260,7 +260,7 @@ impl<'a> Tx<'a> {
         self.number("UPDATE sequence SET last = last + 1 WHERE one = 1 RETURNING last", [])
     }
 
-    /// So many jobs more wait in a lane, or fewer.
+    /// Adds `more`, which may be negative, to a lane's count of waiting jobs.
     pub(super) fn count_waiting(&self, lane: i64, more: i64) {
         if lane < 0 {
             self.note_gates();
@@ -268,12 +268,13 @@ impl<'a> Tx<'a> {
         *self.waiting.borrow_mut().entry(lane).or_default() += more;
     }
 
-    /// What this call has counted, for the end of the transaction. If the call has failed, it is dropped.
+    /// Takes this call's changes to the counts of waiting jobs. The writer applies them before the commit, or drops
+    /// them if the call failed.
     pub(super) fn take_waiting(&self) -> HashMap<i64, i64> {
         self.waiting.take()
     }
 
-    /// A gate changes: see schema_8.sql. Its triggers signal what may start then.
+    /// Records that this call changes a gate. The triggers in schema_8.sql then write signals for the jobs that may start.
     pub(super) fn note_gates(&self) {
         self.uses_gates.set(Some(true));
         self.signalled.set(true);

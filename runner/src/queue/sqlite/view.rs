@@ -1,4 +1,4 @@
-//! Where jobs are, and everything about them.
+//! Looks up jobs by id, and builds their `JobView`.
 
 use super::heartbeat::runner_of;
 use super::ids::{Lead, lead};
@@ -33,8 +33,8 @@ pub(super) fn locate(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, StoreErro
     })
 }
 
-/// A job and its first due time. `None` if it does not exist or is damaged. If a newer job has its id, it has its
-/// lasting name.
+/// Loads a job and its first due time. `None` if it does not exist or is damaged. If a newer job has taken over its id,
+/// the job is returned under its lasting name, `<id>~<record>`.
 fn load_job(tx: &Tx<'_>, record: u64) -> Result<Option<(Job, u64)>, StoreError> {
     Ok(load_own(tx, record)?.map(|(mut job, due_ms, has_id)| {
         if !has_id {
@@ -44,7 +44,7 @@ fn load_job(tx: &Tx<'_>, record: u64) -> Result<Option<(Job, u64)>, StoreError> 
     }))
 }
 
-/// The same with the job's first id, and whether that still leads to it.
+/// Like `load_job`, but keeps the original id, and also returns whether the job still owns that id.
 pub(super) fn load_own(tx: &Tx<'_>, record: u64) -> Result<Option<(Job, u64, bool)>, StoreError> {
     let sql = format!(
         "SELECT {JOB_COLUMNS}, name, kind, iif(given, (SELECT ids.record FROM ids WHERE ids.queue = lanes.queue AND ids.id = jobs.id) \
@@ -98,7 +98,7 @@ pub(super) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, Stor
     Ok(Some(view))
 }
 
-/// Whether its key keeps a job that is due from starting.
+/// Whether a due job is blocked by its key, and by which job.
 fn blocked(tx: &Tx<'_>, record: u64) -> Result<Option<Blocked>, StoreError> {
     let gate = tx.row("SELECT gate FROM keyed WHERE record = ?1", [record], |row| row.get::<_, String>(0))?;
     let Some(gate) = gate else { return Ok(None) };

@@ -1,8 +1,9 @@
 //! The one thread that writes: one transaction for all waiting calls (group commit).
 //!
-//! The writer takes the file's write lock once for all of them. Each call after the first has a savepoint, so one that
-//! fails undoes only its own work. If the first fails, the transaction ends. After the commit, all are answered. Calls
-//! whose callers have given up are skipped. The writer survives any fault of a call: without it, the runner would stop.
+//! The writer takes the file's write lock once for all of them. Each call after the first has a savepoint, so a failed
+//! call rolls back only its own work. If the first fails, the transaction ends. After the commit, all calls are
+//! answered. Calls whose callers have given up are skipped. The writer survives any error or panic of a call: without
+//! the writer, the runner would stop.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,16 +25,16 @@ use crate::queue::StoreError;
 
 /// Most calls in one transaction.
 const CALLS_MAX: usize = 128;
-/// After this time a transaction takes no further call: other programs wait for the lock, and the log has to hold all
-/// of it.
+/// After this time a transaction takes no further call: other programs wait for the lock, and the write-ahead log has
+/// to hold the whole transaction.
 const TAKING_CALLS: Duration = Duration::from_millis(10);
-/// A longer log is truncated, in bytes. SQLite does that by itself only at a moment without any reader.
+/// The writer truncates a write-ahead log over this many bytes. SQLite does so by itself only at a moment without any reader.
 const LOG_BYTES_MAX: u64 = 32 << 20;
-/// How long that waits for readers. All programs that write have to wait with it.
+/// How long a truncation waits for readers. It blocks all writing programs meanwhile.
 const LOG_PATIENCE: Duration = Duration::from_millis(20);
-/// The pause before the next attempt.
+/// The pause before the next attempt to truncate.
 const LOG_PAUSE: Duration = Duration::from_secs(1);
-/// From this size on, a longer wait is worth it each time that the log has grown by a quarter.
+/// From this log size on, a truncation waits longer for readers, once each time that the log has grown by a quarter.
 const LOG_BYTES_URGENT: u64 = 44 << 20;
 const LOG_PATIENCE_URGENT: Duration = Duration::from_millis(500);
 
@@ -71,7 +72,7 @@ impl Call {
 struct Batch<'a> {
     first: Option<Call>,
     calls: &'a mpsc::Receiver<Call>,
-    /// False if the commit does not wait for the disk. Then a call that needs that waits for the next transaction.
+    /// False if this commit skips a wait for the disk that durable calls need. Such a call is then left for the next transaction.
     takes_all: bool,
     taken: usize,
     until: Monotonic,
@@ -101,7 +102,7 @@ impl Iterator for Batch<'_> {
 /// The one thread that writes.
 pub(super) struct Writer {
     shared: Arc<Shared>,
-    /// When the log may be truncated, unless it grows to `log_grown` before.
+    /// The earliest time for the next truncation of the log, unless the log reaches `log_grown` bytes first.
     log_after: Monotonic,
     log_grown: u64,
 }
@@ -115,7 +116,7 @@ impl Writer {
     pub(super) fn serve(mut self, calls: &mpsc::Receiver<Call>) {
         let mut next = calls.recv().ok();
         while let Some(first) = next.take() {
-            // A panic here drops the connection, which undoes the transaction. The callers get an error.
+            // A panic here drops the connection, which rolls back the transaction. The callers get an error.
             let transacted = catch_unwind(AssertUnwindSafe(|| self.transact(first, calls)));
             next = transacted.unwrap_or(None).or_else(|| calls.recv().ok());
         }
@@ -143,7 +144,7 @@ impl Writer {
         });
         let mut whole = true;
         if let Err(error) = &committed {
-            // The cached rows may have been undone.
+            // The cached rows may have been rolled back.
             opened.cache.take();
             whole = !is_broken(error)
                 && (opened.connection.is_autocommit() || run(&opened, &self.shared.path, "ROLLBACK").is_ok());
@@ -169,7 +170,7 @@ impl Writer {
         let mut opened = match shared.take_writer() {
             Some(opened) if !opened.is_left() => opened,
             left => {
-                // `Shared::leave` needs it to save a deleted log.
+                // Put the outdated connection back: `Shared::leave` needs it to checkpoint a deleted log.
                 left.into_iter().for_each(|left| shared.keep_writer(left));
                 shared.open()?
             }
@@ -204,7 +205,7 @@ impl Writer {
         }
         let connection = &mut opened.connection;
         let patience = if urgent { LOG_PATIENCE_URGENT } else { LOG_PATIENCE };
-        // It goes on even if this process's readers don't end in time.
+        // Try the checkpoint even if this process's readers don't finish in time.
         let _alone = self.shared.reading.try_write_for(patience);
         let cut = wait_for_locks(connection, patience).and_then(|()| {
             connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0))
@@ -236,8 +237,8 @@ enum Worked {
     Undone,
 }
 
-/// Runs the calls in the open transaction, and adds the answers for after the commit. After an error, nothing of the
-/// transaction can be kept.
+/// Runs the calls in the open transaction, and collects their replies in `deliveries` for after the commit. After an
+/// error, the whole transaction must be rolled back.
 fn work(
     shared: &Shared,
     opened: &Opened,
@@ -274,7 +275,7 @@ fn work(
                 read.map_err(|e| store_error(&e, &shared.path))
             }
         };
-        // Most transactions have one call. It needs no savepoint, for which SQLite copies each page before it changes.
+        // Most transactions have one call. It needs no savepoint, which would make SQLite copy each page before changing it.
         let is_first = place == 0 && opened.connection.total_changes() == changes;
         let begun = read.map(|now_us| tx.tell_time(now_us));
         let saved =
@@ -292,7 +293,7 @@ fn work(
             }
             Ran::Failed(error, deliver) => {
                 tx.take_waiting();
-                // The cached rows may have been undone.
+                // The cached rows may have been rolled back.
                 opened.cache.take();
                 // Some errors, such as a full disk, end the whole transaction.
                 let undone = match opened.connection.is_autocommit() {
@@ -350,7 +351,7 @@ mod tests {
             .expect("read")
     }
 
-    /// Another program takes the write lock, so that the next calls wait for it together.
+    /// Takes the write lock as another program would, so that the next calls queue up and share a transaction.
     fn hold(database: &Database) -> Connection {
         let client = Connection::open(&database.shared.path).expect("opened");
         client.execute_batch("BEGIN IMMEDIATE").expect("held");

@@ -1,4 +1,4 @@
-//! Checks that each counter is what it counts. A wrong one is counted again in the transaction that repairs it.
+//! Checks each counter against the rows that it counts. A repair recomputes a wrong counter within its own transaction.
 
 use super::{Findings, Sight};
 use crate::queue::StoreError;
@@ -10,7 +10,7 @@ impl SqliteStore {
     pub(super) async fn look_at_counters(&self, repair: bool, all: &mut Findings) -> Result<(), StoreError> {
         // Entries that were found wrong make the number of waiting jobs wrong too.
         let follows = !all.list.is_empty();
-        // First a look at all of them. Only wrong ones are counted again while other calls wait.
+        // Check on a snapshot first. The recount blocks other calls, so it runs only if something is wrong.
         let mut seen = Findings { number_max: all.number_max, ..Findings::default() };
         self.step(false, &mut seen, move |tx, sight| look(tx, sight, follows).map(|()| None::<()>)).await?;
         if !repair || seen.list.is_empty() && !follows {
@@ -30,7 +30,7 @@ fn look(tx: &Tx<'_>, sight: &mut Sight, follows: bool) -> Result<(), StoreError>
     sequence(tx, sight)
 }
 
-/// The number of jobs that wait in each lane. It is no finding of its own if it follows from others.
+/// Checks the number of waiting jobs in each lane. With `follows`, other findings explain a mismatch, so it is not reported.
 fn waiting(tx: &Tx<'_>, sight: &mut Sight, follows: bool) -> Result<(), StoreError> {
     let wrong = tx.rows(
         "SELECT lane, jobs, (SELECT count(*) FROM waiting WHERE waiting.lane = lanes.lane) AS there \
@@ -134,7 +134,7 @@ fn remembered(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Totals cannot be counted again. They only must not be below 0.
+/// Totals cannot be recomputed, so this only checks that they are not negative.
 fn totals(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     let wrong = tx.rows(
         "SELECT name FROM queues WHERE ns = ?1 AND (enqueued < 0 OR completed < 0 OR failed < 0 OR dropped < 0) \
@@ -156,7 +156,7 @@ fn totals(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Record ids and places come from the sequence. If it were behind, some would be given twice.
+/// Checks that the sequence is not behind the record ids and places in use. Otherwise it would issue some twice.
 fn sequence(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     let last = tx.row("SELECT last FROM sequence", [], |row| row.get::<_, i64>(0))?;
     let largest = sight.number_max as i64;
@@ -170,7 +170,7 @@ fn sequence(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Without other findings, there must be one place for each record.
+/// Checks that there are as many waiting, leased and finished jobs as records. Runs only if no other error was found.
 pub(super) fn take_census(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     let of_ns = "IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?1)";
     let records = tx.number(&format!("SELECT count(*) FROM jobs WHERE lane {of_ns}"), [tx.ns])?;

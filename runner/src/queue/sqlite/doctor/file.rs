@@ -13,11 +13,11 @@ use crate::queue::sqlite::errors::store_error;
 use crate::queue::sqlite::open::MIGRATIONS;
 use crate::queue::{Finding, Severity, StoreError};
 
-/// Older versions have a fault with a write-ahead log that several processes share.
+/// The oldest safe SQLite version. Older ones have a bug with a write-ahead log that several processes share.
 const SQLITE_MIN: u32 = 3_051_003;
-/// Where the header has the version of the SQLite that wrote the file, 4 bytes.
+/// The header offset of the version of SQLite that wrote the file, a 4-byte number.
 const WRITTEN_BY_AT: i64 = 96;
-/// How long SQLite may check a file. It reads all of it.
+/// The timeout of SQLite's integrity check, which reads the whole file.
 const LOOK_MAX: Duration = Duration::from_secs(120);
 /// Most faults of a file that are reported.
 const FAULTS_MAX: u32 = 100;
@@ -61,7 +61,7 @@ fn examine(
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(path, flags)?;
     connection.busy_timeout(patience)?;
-    // Before this version of SQLite writes anything.
+    // Read this first: a write by this SQLite would overwrite the version.
     let written_by = written_by(&connection);
     let faults = within(LOOK_MAX, &connection, |connection| {
         connection
@@ -123,9 +123,9 @@ fn within<T>(
     }
 }
 
-/// The version of the SQLite that wrote the file last, as far as that has left the log.
+/// The version of SQLite that last wrote the file. Writes that are still only in the write-ahead log don't count.
 ///
-/// It is read by the connection's own handle: closing another one on the same file would free this process's locks.
+/// Reads through the connection's own handle: closing another handle on the same file would release this process's locks.
 fn written_by(connection: &Connection) -> Option<u32> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     let mut bytes = [0u8; 4];
@@ -150,7 +150,7 @@ fn written_by(connection: &Connection) -> Option<u32> {
     (read == ffi::SQLITE_OK && version > 0).then_some(version)
 }
 
-/// Lets this SQLite write the header. Returns what was done, if it reached the file.
+/// Rewrites the header with this SQLite's version. Returns a description of the repair, if the change reached the file.
 fn write_anew(connection: &Connection) -> rusqlite::Result<Option<String>> {
     let version: i32 = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     connection.pragma_update(None, "user_version", version)?;
@@ -182,7 +182,7 @@ fn look_at_tables(
 ) -> rusqlite::Result<bool> {
     let version: usize = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     if version != MIGRATIONS.len() {
-        // An empty file or another version: opening it reports that.
+        // An empty file, or another schema version: opening the store handles both.
         return Ok(true);
     }
     let ours = Connection::open_in_memory()?;
@@ -252,11 +252,11 @@ fn aside(
         .prepare("SELECT lower(name) FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL AND lower(tbl_name) = ?1")?
         .query_map([name], |row| row.get(0))?
         .collect::<rusqlite::Result<_>>()?;
-    // The new table needs their names. Indexes of other programs go with the old table.
+    // Drop our indexes, because the new table needs their names. Indexes of other programs stay with the old table.
     for index in indexes.into_iter().filter(|index| ours.contains_key(&("index".to_owned(), index.clone()))) {
         connection.execute_batch(&format!("DROP INDEX \"{index}\""))?;
     }
-    // Objects of other programs that mention this table keep their text.
+    // Keep the rename from rewriting the SQL of other programs' objects that refer to this table.
     connection.pragma_update(None, "legacy_alter_table", true)?;
     let mut again = 0;
     loop {

@@ -1,5 +1,5 @@
-//! Checks jobs and their places: every entry of a lane is its job's place, every lease has a job, and every job has a
-//! place.
+//! Checks jobs against their indexes: every lane entry matches its job, every lease has a job, and every job is
+//! waiting, leased or finished.
 
 use super::{STEP, Sight, set_aside};
 use crate::names::{JobId, Name};
@@ -153,7 +153,7 @@ fn is_there(tx: &Tx<'_>, job: &Waiting) -> Result<bool, StoreError> {
     Ok(found == Some(job.record as i64))
 }
 
-/// Puts a job into its lane. If another job has its place, which should never happen, it gets a new one.
+/// Puts a job into its lane. If another job has its position, which should never happen, the job gets a new position.
 fn put_back(tx: &Tx<'_>, sight: &mut Sight, job: &Waiting) -> Result<(), StoreError> {
     if is_there(tx, job)? {
         return Ok(());
@@ -286,7 +286,7 @@ fn look_at_job(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<(), Store
     Ok(())
 }
 
-/// A job is listed as finished, but is not.
+/// Reports a job that is wrongly listed as finished, and repairs that if asked to.
 fn not_finished(
     tx: &Tx<'_>,
     sight: &mut Sight,
@@ -306,7 +306,7 @@ fn not_finished(
     Ok(())
 }
 
-/// Whether a past can be read, with all of its history.
+/// Whether a row of `past` is valid, including every event of its history.
 fn is_sound(past: &PastRow) -> bool {
     let mut rest = &past.history[..];
     let mut events = 0;
@@ -336,8 +336,8 @@ fn job_aside(
     Ok(())
 }
 
-/// Whether a newer job may have this job's id (see `ids`). It may if the job has ended, even if it came back since. A
-/// full history may have lost that event.
+/// Whether a newer job may have taken over this job's id (see `ids`). That is possible once the job has ended, even if
+/// it was requeued since. A full history may have dropped the requeue event, so it counts too.
 fn may_have_lost_id(job: &JobRow) -> bool {
     let Some(past) = &job.past else { return false };
     let requeued = b"\x1frequeued\x1f";
@@ -346,14 +346,14 @@ fn may_have_lost_id(job: &JobRow) -> bool {
         || past.history.windows(requeued.len()).any(|text| text == requeued)
 }
 
-/// Whether others may have the id of this job once it has started.
+/// Whether the job frees its id when it starts: its `id_until` is `started`, or it is the follow-up job of a batch.
 fn leaves_id_at_start(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
     let said = r#"SELECT 1 FROM jobs WHERE record = ?1
         AND (instr(meta, '"hourhand.id_until","started"') > 0 OR instr(meta, '"hourhand.after_batch"') > 0)"#;
     Ok(tx.row(said, [job.record], |_| Ok(()))?.is_some())
 }
 
-/// Checks that a chosen id leads to its job until that has ended. Returns true if the job needs no further check.
+/// Checks that the chosen id of an unfinished job resolves to that job. Returns true if the job needs no further check.
 fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, job: &JobRow) -> Result<bool, StoreError> {
     let found = tx.row(
         "SELECT record, EXISTS (SELECT 1 FROM jobs JOIN lanes USING (lane) WHERE jobs.record = ids.record AND jobs.id = ids.id \

@@ -1,4 +1,4 @@
-//! Checks what else belongs to jobs: pasts, logs, progress and ids; and state.
+//! Checks the remaining tables: histories (`past`), logs, progress, ids and handler state.
 
 use super::{STEP, Sight, set_aside};
 use crate::names::Name;
@@ -58,7 +58,7 @@ pub(super) fn look_at_logs(
     Ok(logs.last().map(|(record, attempt, _)| Some((*record, *attempt))))
 }
 
-/// Versions come from the sequence, as records do.
+/// Checks entries of handler state. Also tracks their versions, which come from the same sequence as record ids.
 pub(super) fn look_at_state(
     tx: &Tx<'_>,
     sight: &mut Sight,

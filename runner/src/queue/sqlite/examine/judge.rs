@@ -1,15 +1,15 @@
-//! Findings about a file and its disk. Pure: it reads only what was measured.
+//! Derives findings from the measurements of a file and its disk. No IO.
 
 use crate::queue::examination::Facts;
 use crate::queue::sqlite::disk::Trust;
 use crate::queue::{Finding, Severity};
 
-/// A log over this many bytes does not get shorter: it is truncated at a quarter of it.
+/// A write-ahead log over this many bytes is a finding: the writer normally truncates it at a quarter of this size.
 const LOG_BYTES_MAX: u64 = 128 << 20;
 /// A disk is nearly full with less than a tenth free, unless that is more than this, in bytes.
 const FREE_BYTES_PLENTY: u64 = 8 << 30;
 
-/// What the file system says of the file.
+/// What the file system reports about the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FileSeen {
     /// The path of the file.

@@ -27,7 +27,7 @@ pub(super) fn sql(spool: &Spool) -> impl Fn(rusqlite::Error) -> SpoolError + '_ 
     |error| of(&error, &spool.path())
 }
 
-/// The meaning of an error from SQLite.
+/// Converts an SQLite error on the spool's file.
 pub(super) fn of(error: &rusqlite::Error, path: &Path) -> SpoolError {
     let place = path.display();
     match error.sqlite_error_code() {

@@ -33,14 +33,14 @@ pub(super) fn open(path: &Path) -> Result<Connection, SpoolError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
     wait_for_locks(&mut connection, PATIENCE).map_err(fail)?;
-    // With EXTRA, the end of the journal is on the disk too, so acknowledged jobs survive a loss of power.
+    // EXTRA also syncs the deletion of the rollback journal, so acknowledged jobs survive a power failure.
     connection.pragma_update(None, "synchronous", "EXTRA").map_err(fail)?;
     // In one snapshot, because another program may be creating the tables.
     let snapshot = connection.unchecked_transaction().map_err(fail)?;
     let version = version_of(&snapshot, path, APPLICATION_ID, VERSION)?;
     drop(snapshot);
     if version == 0 {
-        // It takes effect only in an empty file: free pages return to the disk.
+        // Return free pages to the disk. This setting takes effect only in an empty file.
         connection.pragma_update(None, "auto_vacuum", "FULL").map_err(fail)?;
         let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(fail)?;
         // Another program may have created them meanwhile.

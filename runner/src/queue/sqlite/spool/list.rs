@@ -1,4 +1,4 @@
-//! Lists the spool for people, and deletes from it.
+//! Lists and deletes spooled jobs, for operator commands.
 
 use super::errors::sql;
 use super::{Spool, SpoolError};
@@ -26,7 +26,7 @@ pub struct SpoolEntry {
     pub aside: Option<String>,
 }
 
-/// What a spool has besides the jobs for one store.
+/// Counts of spooled jobs: for one store, in quarantine, and for other stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SpoolRest {
     /// Jobs that wait for this store.
@@ -82,7 +82,7 @@ impl Spool {
         found.map(Option::unwrap_or_default)
     }
 
-    /// What the spool has for a store, and besides it.
+    /// Counts the spooled jobs for this store, in quarantine, and for other stores.
     ///
     /// # Errors
     /// When the file cannot be read.

@@ -10,7 +10,7 @@ use crate::names::{JobId, Name};
 use crate::queue::BATCH_MAX;
 use crate::queue::batch::CallSize;
 
-/// Bytes of a job beyond its payload and texts.
+/// The overhead counted for a job in addition to its payload and texts, in bytes.
 const ROW_COST: usize = 256;
 
 /// Identifies a row. Its place alone is not enough: the file may be replaced, and another job may have the place there.
@@ -47,8 +47,8 @@ pub(crate) struct Waiting {
     pub(crate) job: Result<NewJob, String>,
     /// Whether the store may have it already.
     pub(crate) unsure: bool,
-    /// The sources of later jobs with its queue and id that replace or reschedule, and that the store may have. One of
-    /// them may have replaced this job there.
+    /// The `source` of each later job with the same queue and id that replaces or reschedules, and that the store may
+    /// already have. One of those jobs may have replaced this job in the store.
     pub(crate) later: Vec<String>,
 }
 
@@ -106,7 +106,7 @@ pub(super) fn insert(
     .map(drop)
 }
 
-/// The next jobs for these stores after a place: `most` at most, and no more than one call of a store takes.
+/// The next jobs for these stores after a position: at most `most`, and no more than fit into one store call.
 pub(super) fn next(
     tx: &Transaction<'_>,
     stores: &[String],
@@ -114,7 +114,7 @@ pub(super) fn next(
     most: usize,
     clock: &dyn HostClock,
 ) -> rusqlite::Result<Vec<Waiting>> {
-    // For one store, an index has the order. For several, the whole order is read.
+    // For one store, an index provides the order. For several, `+` disables that index, and SQLite scans the table in order.
     let mut of = if stores.len() == 1 { "store IN (?" } else { "+store IN (?" }.to_owned();
     for _ in 1..stores.len() {
         of.push_str(", ?");
@@ -146,7 +146,7 @@ pub(super) fn next(
     Ok(batch)
 }
 
-/// As [`Waiting::later`]. One call adds a batch at most.
+/// Finds [`Waiting::later`]. One batch of rows is enough, because one call sends no more.
 fn later(tx: &Transaction<'_>, key: &RowKey) -> rusqlite::Result<Vec<String>> {
     let mut statement = tx.prepare_cached(
         "SELECT source FROM jobs WHERE id = ?1 AND queue = ?2 AND place > ?3 AND unsure AND aside IS NULL \
@@ -156,7 +156,7 @@ fn later(tx: &Transaction<'_>, key: &RowKey) -> rusqlite::Result<Vec<String>> {
     rows.collect()
 }
 
-/// Reads the job of a row, or says what was changed by hand.
+/// Reads the job of a row. The inner error describes an invalid row, such as after a manual edit.
 fn job_of(row: &Row<'_>, clock: &dyn HostClock) -> rusqlite::Result<Result<NewJob, String>> {
     let text = |name: &str| row.get::<_, String>(name);
     let (delay_ms, at_ms): (Option<u64>, Option<u64>) = (row.get("delay_ms")?, row.get("at_ms")?);
@@ -198,7 +198,7 @@ fn job_of(row: &Row<'_>, clock: &dyn HostClock) -> rusqlite::Result<Result<NewJo
     Ok(facts.validate().map(|()| facts))
 }
 
-/// The time since a job was accepted, by the time since the boot. After a reboot the wall clock counts, which may have
+/// A job's age, measured with the monotonic boot clock. After a reboot it falls back to the wall clock, which may have
 /// been set back.
 fn age_ms(row: &Row<'_>, clock: &dyn HostClock) -> rusqlite::Result<u64> {
     let (boot, before): (String, u64) = (row.get("boot")?, row.get("age_ms")?);

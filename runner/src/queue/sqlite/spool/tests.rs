@@ -8,7 +8,7 @@ use crate::job::{AGE_MS_MAX, Due, OnConflict, Priority};
 use crate::names::{JobId, Name};
 use crate::queue::BATCH_MAX;
 
-/// A machine that is booted and set by hand: wall clock and time since the boot in milliseconds.
+/// A fake clock that tests set and reboot: wall clock and time since boot, in milliseconds.
 struct Hands {
     wall: AtomicU64,
     boot: AtomicU64,
