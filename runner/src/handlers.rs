@@ -1,7 +1,7 @@
-//! What serves each kind: modules, their manifests, and the versions before them.
+//! Tracks which handler serves each kind: modules, their manifests, and their earlier versions.
 //!
-//! The handlers directory is the truth: a scan finds what is in it. What does not load leaves the version before
-//! serving, and jobs keep the [`Handler`] that they started with.
+//! The handlers directory is the source of truth, and scans find its contents. If a new version fails to load, the
+//! previous version keeps serving. Running jobs keep the [`Handler`] that they started with.
 //!
 //! | question | file |
 //! |---|---|

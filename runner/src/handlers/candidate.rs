@@ -1,19 +1,19 @@
-//! Candidates: `charge.next.wasm` is a new version of `charge.wasm`, and runs no job before a canary lets it (see
-//! `canary`). Without a manifest of its own it has that of the stable version.
+//! Names the files of candidates. `charge.next.wasm` is a new version of `charge.wasm`, and runs only the jobs that a
+//! canary routes to it (see `canary`). A candidate without its own manifest uses that of the stable version.
 
 use std::path::{Path, PathBuf};
 
 use crate::names::Name;
 
-/// What the names of candidates end in.
+/// The suffix of a candidate's file stem.
 const SUFFIX: &str = ".next";
 
-/// The name of the stable version; `None` for a module that is no candidate.
+/// The file stem of the stable version; `None` if the module is not a candidate.
 pub fn stable_stem(stem: &str) -> Option<&str> {
     stem.strip_suffix(SUFFIX).filter(|stable| !stable.is_empty())
 }
 
-/// The module file of the stable version; `None` for a module that is no candidate.
+/// The module file of the stable version; `None` if the module is not a candidate.
 pub(super) fn stable_of(path: &Path) -> Option<PathBuf> {
     let stem = path.file_stem()?.to_string_lossy();
     Some(path.with_file_name(format!("{}.wasm", stable_stem(&stem)?)))
@@ -34,7 +34,7 @@ pub(super) fn manifest_of(path: &Path) -> PathBuf {
     }
 }
 
-/// Why the candidate at `path` does not serve a kind.
+/// The message for a candidate whose stable version is missing or doesn't serve `kind`.
 pub(super) fn without_stable(path: &Path, kind: &Name) -> String {
     let stable = stable_of(path).unwrap_or_default();
     let name = stable.file_name().unwrap_or_default().to_string_lossy();

@@ -1,5 +1,5 @@
-//! All names of the handlers directory: takes in scans and loads, and says what is to be loaded next. No IO, no clock
-//! of its own.
+//! The state of all entries of the handlers directory. It applies the results of scans and loads, and decides what to
+//! load next. It does no IO and reads no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,16 +13,16 @@ use super::loader::LoadOrder;
 use super::restore::RestoreOrder;
 use super::scan::{FileId, ScannedName};
 
-/// The names, by the path of their module file.
+/// The entries of the directory, keyed by the path of their module file.
 #[derive(Debug)]
 pub(super) struct Directory {
     bytes_max: u64,
-    /// How long a manifest may take after its module, or the other way round.
+    /// How long to wait for the second file when only the module or only its manifest has changed.
     pub(super) follow: Duration,
-    /// Whether the version that served last serves while a new one is compiled for the first time.
+    /// Whether the last served version keeps serving while a new one is compiled for the first time.
     stands_in: bool,
     by_path: BTreeMap<PathBuf, Entry>,
-    /// The names of the first scan are those that [`Registry::settled`](super::Registry::settled) waits for.
+    /// Whether the first scan has happened. [`Registry::settled`](super::Registry::settled) waits only for the entries of that scan.
     is_scanned: bool,
 }
 
@@ -39,19 +39,19 @@ impl Directory {
         self.by_path.iter_mut()
     }
 
-    /// Whether a candidate stays although its files have changed: it may take the place of the stable version, and does not
-    /// serve there yet.
+    /// Whether a candidate is kept although its files have changed. It may be being promoted: the stable version's files
+    /// are being replaced, and the new ones don't serve yet.
     pub(super) fn stays(&self, path: &Path) -> bool {
         let stable = stable_of(path).and_then(|stable| self.by_path.get(&stable));
         stable.is_some_and(Entry::is_being_replaced)
     }
 
-    /// The name whose module file has this path.
+    /// The entry whose module file has this path.
     pub(super) fn get(&self, path: &Path) -> Option<&Entry> {
         self.by_path.get(path)
     }
 
-    /// The same, to change it.
+    /// Like `get`, but mutable.
     pub(super) fn get_mut(&mut self, path: &Path) -> Option<&mut Entry> {
         self.by_path.get_mut(path)
     }
@@ -61,12 +61,12 @@ impl Directory {
         self.by_path.contains_key(path)
     }
 
-    /// Every name of the first scan serves, is broken or gone, or keeps changing.
+    /// Whether every entry of the first scan serves, is broken or gone, or keeps changing.
     pub(super) fn is_settled(&self, now: Monotonic) -> bool {
         !self.by_path.values().any(|entry| entry.keeps_the_start_waiting(now))
     }
 
-    /// Takes in a scan. Returns the modules that are to be loaded.
+    /// Applies the result of a scan. Returns the modules to load.
     pub(super) fn take_in(&mut self, scan: Vec<ScannedName>, now: Monotonic, wall_ms: u64) -> Vec<LoadOrder> {
         let mut there = BTreeSet::new();
         for seen in scan {
@@ -96,7 +96,7 @@ impl Directory {
             .collect()
     }
 
-    /// Loads again what does not serve, whether it has changed or not.
+    /// Retries all files that failed to load, whether or not they have changed.
     pub(super) fn try_again(&mut self) {
         self.by_path.values_mut().for_each(Entry::try_again);
     }
@@ -109,7 +109,7 @@ impl Directory {
             .collect()
     }
 
-    /// The time until a name needs another look that no event causes.
+    /// The time until an entry needs a rescan that no file system event will trigger.
     pub(super) fn next_check(&self, now: Monotonic) -> Option<Duration> {
         self.by_path.values().filter_map(|entry| entry.next_check(self.follow, now)).min()
     }

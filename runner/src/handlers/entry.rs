@@ -1,5 +1,5 @@
-//! All that is known of one name in the handlers directory: of `charge.wasm`, `charge.toml` and `charge.pin`. No IO, no
-//! clock of its own.
+//! The state of one entry of the handlers directory, such as `charge.wasm` with `charge.toml` and `charge.pin`. It does
+//! no IO and reads no clock.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,14 +26,14 @@ pub(super) struct Entry {
     pub(super) stem: String,
     pub(super) module: ModuleFile,
     pub(super) manifest: ManifestFile,
-    /// The version that the two files make.
+    /// Combines the module and the manifest into a version.
     pub(super) pairing: Pairing,
     pub(super) pinned: Option<PinnedVersion>,
     /// The version that served last.
     pub(super) last: Option<LoadedVersion>,
-    /// The version that served before this runner started. It is restored once, where nothing else can serve.
+    /// The version that served before this runner started. It is restored once, and only if nothing else can serve.
     restore: Restore,
-    /// The kinds that the module serves, as far as that is known before it is loaded.
+    /// The kinds that the module is expected to serve, as far as they are known before it is loaded.
     expected: Vec<Name>,
     at_start: bool,
 }
@@ -53,13 +53,13 @@ impl Entry {
         }
     }
 
-    /// Takes in what a scan saw. `at_start` holds for the first scan of a runner.
+    /// Applies the result of a scan. `at_start` is true for the runner's first scan.
     pub(super) fn take_in(&mut self, seen: &ScannedName, at_start: bool, now: Monotonic, wall_ms: u64) {
         self.take_in_pin(seen);
         self.at_start |= at_start;
         self.manifest.take_in(&seen.path, &seen.manifest, now, wall_ms);
         if self.module.take_in(&seen.path, &seen.module, at_start, now, wall_ms) {
-            // The pin stays, with all that belongs to it.
+            // The module was deleted. Reset the entry, but keep the pin and the state that it needs.
             let fresh = Self::new(self.stem.clone(), now);
             let Self { manifest, pinned, last, restore, .. } = std::mem::replace(self, fresh);
             (self.manifest, self.pinned, self.last, self.restore) = (manifest, pinned, last, restore);
@@ -82,7 +82,7 @@ impl Entry {
         }
     }
 
-    /// Makes versions of what is loaded. `agree` makes the handlers of a version, or returns what prevents them.
+    /// Pairs the loaded modules with their manifests. `agree` builds the handlers of a version, or returns why it can't.
     pub(super) fn pair_up(
         &mut self,
         path: &Path,
@@ -110,21 +110,21 @@ impl Entry {
         }
     }
 
-    /// Kinds that no other module may serve yet: this one was there at the start, and most probably serves them.
+    /// The kinds reserved for this module while it loads: it was present at startup and most likely serves them.
     pub(super) fn awaited(&self) -> &[Name] {
         let pin_is_open = self.pinned.as_ref().is_some_and(PinnedVersion::is_open);
         let is_awaited = self.module.awaited || self.at_start && pin_is_open;
         if is_awaited && self.last.is_none() { &self.expected } else { &[] }
     }
 
-    /// It was there at the start, and not even its kinds are known. A file that keeps changing does not count.
+    /// Whether the module was present at startup and its kinds are still unknown. False for a file that keeps changing.
     pub(super) fn is_unread(&self, now: Monotonic) -> bool {
         let is_new = self.at_start && self.last.is_none() && self.pairing.usable().is_none();
         is_new && !self.module.is_held() && !self.module.is_compiling() && self.keeps_the_start_waiting(now)
     }
 
-    /// Nothing can serve but a version from before this runner started. `stands_in`: also while the new version is
-    /// compiled.
+    /// Whether only a version from before this runner started can serve. With `stands_in`, that includes the time in
+    /// which the new version compiles.
     fn needs_restore(&self, stands_in: bool, now: Monotonic) -> bool {
         let cannot_serve = match &self.pinned {
             Some(pinned) => pinned.problem.is_some(),
@@ -139,7 +139,7 @@ impl Entry {
         self.last.is_none() && cannot_serve
     }
 
-    /// The stored version that is to be loaded: for a pin, or because nothing else can serve.
+    /// The stored version to load now, if any: for a pin, or because nothing else can serve.
     pub(super) fn restore_order(
         &mut self,
         path: &Path,
@@ -150,7 +150,7 @@ impl Entry {
         if which.is_none() && self.needs_restore(stands_in, now) && self.restore.order(now) {
             which = Some(Which::Last);
         }
-        // Two compilations take longer than one.
+        // A stand-in is only useful if its code is cached: compiling it too would only add to the wait.
         let compiled_only = which == Some(Which::Last) && !self.needs_restore(false, now);
         let last = self.last.as_ref().map(|last| &last.module);
         Some(RestoreOrder {
@@ -181,7 +181,7 @@ impl Entry {
         }
     }
 
-    /// Forgets what is known of contents that do not serve, so that they are loaded again.
+    /// Clears all recorded failures, so that the files are loaded again.
     pub(super) fn try_again(&mut self) {
         self.module.try_again();
         self.manifest.try_again();
@@ -192,7 +192,8 @@ impl Entry {
         }
     }
 
-    /// It was there at the start, and it is not known yet what it serves. A file that keeps changing is given up.
+    /// Whether startup must wait for this entry: it was present at startup, and what it serves is not yet known. The
+    /// wait for a file that keeps changing times out.
     pub(super) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
         let manifest_waits = self.manifest.keeps_the_start_waiting(now);
         // With a manifest that keeps changing, the pinned version may never be known.
@@ -203,12 +204,12 @@ impl Entry {
             || self.at_start && self.needs_restore(false, now) && self.restore.is_open()
     }
 
-    /// Whether the files have other contents, which do not serve yet, or cannot.
+    /// Whether the current files form no usable version, because they are still loading or are broken.
     pub(super) fn is_being_replaced(&self) -> bool {
         self.pairing.usable().is_none()
     }
 
-    /// Whether a name that the scan did not see is to be forgotten.
+    /// Records that a scan missed this entry. Returns whether the entry now counts as deleted.
     pub(super) fn is_gone(&mut self, path: &Path, now: Monotonic) -> bool {
         let gone = self.module.timing.is_deleted(now);
         if gone && self.last.is_some() {
@@ -232,7 +233,7 @@ impl Entry {
         order
     }
 
-    /// The module is to be compiled, which may take minutes. It declares these handlers.
+    /// Records that the module needs compiling, which may take minutes. `declared` lists its handlers.
     pub(super) fn compiles(&mut self, order: &LoadOrder, declared: &[HandlerMetadata], now: Monotonic) {
         if self.module.compiles(order)
             && let FileState::Ready(parsed, _) = self.manifest.state(now)
@@ -254,7 +255,7 @@ impl Entry {
         }
     }
 
-    /// The time until this name needs another look that no event causes.
+    /// The time until this entry needs a rescan that no file system event will trigger.
     pub(super) fn next_check(&self, follow: Duration, now: Monotonic) -> Option<Duration> {
         if let Some(wait) = self.module.timing.next_look_if_missing() {
             return Some(wait);

@@ -1,5 +1,5 @@
-//! Whether a runner serves a file: by its name, its length, its module and its manifest. Holds for the directory that a
-//! runner watches and for `handler check`.
+//! Checks whether a runner would serve a module file, by its name, size, contents and manifest. Used both for the
+//! watched directory and for `handler check`.
 
 use std::path::Path;
 
@@ -11,14 +11,14 @@ use super::candidate::{served_stem, stable_of, stable_stem, without_stable};
 use super::manifest::{self, Effective, Manifest, Operator};
 use super::manifest_file::manifest_beside;
 
-/// What a runner would make of a module file.
+/// The result of checking a module file as a runner would.
 #[derive(Debug)]
 pub struct FileCheck {
-    /// What the module is.
+    /// The description of the module.
     pub inspection: Inspection,
     /// The kinds that it serves, or would serve without the refusal.
     pub kinds: Vec<Name>,
-    /// The limits and grants of each kind. Empty where module, manifest and operator do not agree.
+    /// The limits and grants of each kind. Empty if module, manifest and operator settings conflict.
     pub effective: Vec<(Name, Effective)>,
     /// Why a runner does not serve it.
     pub refusal: Option<String>,
@@ -61,12 +61,12 @@ fn kinds_of_file(path: &Path) -> Option<Vec<Name>> {
     kinds_of(&stem_of(path), &bytes, manifest.as_ref()).ok()
 }
 
-/// The name of a module file without `.wasm`; `None` for a file that a runner does not look at.
+/// The name of a module file without `.wasm`; `None` for a file that runners ignore.
 pub(super) fn stem(name: &str) -> Option<&str> {
     name.strip_suffix(".wasm").filter(|_| !name.starts_with('.'))
 }
 
-/// The same for any path: of a file that a runner does not look at, the whole name.
+/// Like `stem`, for any path. For a file that runners ignore, returns the whole file name.
 pub(super) fn stem_of(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     stem(&name).unwrap_or(&name).to_owned()
@@ -77,7 +77,7 @@ fn is_reserved(stem: &str) -> bool {
     stem == "schedules" || of_stable.is_some_and(|stable| stable_stem(stable).is_some())
 }
 
-/// What is wrong with a file, as far as its name and length show.
+/// Why a file is refused by its name or size alone, without reading it.
 pub(super) fn refused_unread(stem: &str, len: u64, bytes_max: u64) -> Option<String> {
     if is_reserved(stem) {
         Some(format!("the name {stem:?} is reserved"))
@@ -90,8 +90,8 @@ pub(super) fn refused_unread(stem: &str, len: u64, bytes_max: u64) -> Option<Str
     }
 }
 
-/// The kinds that a module would serve, by its declarations, its manifest and its name. It is not compiled, so that it
-/// may still fail to load.
+/// The kinds that a module would serve, by its metadata, its manifest and its name. The module is not compiled here, so
+/// it may still fail to load.
 ///
 /// # Errors
 /// Why it serves none.

@@ -1,14 +1,14 @@
-//! Which versions have served under one name, in the order of their deployment: `handler rollback` goes to the one
-//! before. No IO, no clock.
+//! The deployment history of one module name: the versions that have served, in order. `handler rollback` goes to the
+//! previous one. No IO, no clock.
 //!
-//! Each version is there once, at its last deployment. A rollback marks the newer versions: they stay in the list, and
-//! no later rollback goes to them.
+//! Each version appears once, at its latest deployment. A rollback marks the newer versions as rolled back. They stay in
+//! the list, but later rollbacks skip them.
 
 use super::version::{ManifestKey, VersionKey, is_sha256};
 
-/// Versions in the list. The same number of versions that were rolled back comes on top.
+/// The maximum number of versions in the list. Up to as many rolled-back versions are kept in addition.
 const LENGTH_MAX: usize = super::VERSIONS_KEPT;
-/// The line of a module that was removed from the handlers directory.
+/// The line in the history file that marks the module as removed from the handlers directory.
 const REMOVED: &str = "removed";
 /// The last word in the line of a version that was rolled back.
 const LEFT: &str = "left";
@@ -16,9 +16,9 @@ const LEFT: &str = "left";
 /// A version that has served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServedVersion {
-    /// Its name.
+    /// The hashes that identify the version.
     pub version: VersionKey,
-    /// Since when, in milliseconds since 1970.
+    /// When it began to serve, in milliseconds since 1970.
     pub since_ms: u64,
     /// Whether a rollback has replaced it by an older one.
     pub rolled_back: bool,
@@ -32,7 +32,7 @@ pub struct History {
 }
 
 impl History {
-    /// The history of versions of which only the order is known.
+    /// Builds a history from versions of which only the order is known.
     pub(super) fn of(served: Vec<ServedVersion>) -> Self {
         Self { served, removed: false }
     }
@@ -98,13 +98,13 @@ impl History {
         self.newest().filter(|_| !self.removed)
     }
 
-    /// A version in the handlers directory begins to serve.
+    /// Records that a version from the handlers directory has begun to serve.
     pub(super) fn deployed(&mut self, version: VersionKey, since_ms: u64) {
         self.removed = false;
         if self.newest().is_some_and(|newest| newest.version == version) {
             return;
         }
-        // A version whose manifest is not known counts as the same.
+        // An entry with the same module and an unknown manifest counts as the same version.
         let same = |served: &ServedVersion| served.version == version || served.version.is_half_of(&version);
         self.served.retain(|served| !same(served));
         self.served.push(ServedVersion { version, since_ms, rolled_back: false });
@@ -119,7 +119,7 @@ impl History {
         }
     }
 
-    /// A pinned version begins to serve: newer versions were rolled back.
+    /// Records that a pinned version has begun to serve, and marks newer versions as rolled back.
     pub(super) fn pinned(&mut self, version: VersionKey, since_ms: u64) {
         let Some(place) = self.place(&version) else { return self.deployed(version, since_ms) };
         self.removed = false;
@@ -135,12 +135,12 @@ impl History {
         self.removed = !self.served.is_empty();
     }
 
-    /// The version before the one that serves.
+    /// The rollback target for `version`: the newest earlier version that was not rolled back.
     pub fn before(&self, version: &VersionKey) -> Option<&ServedVersion> {
         self.served[..self.place(version)?].iter().rfind(|served| !served.rolled_back)
     }
 
-    /// The version before the one in the handlers directory, which may not have served yet.
+    /// The rollback target for the version in the handlers directory, which may not have served yet.
     pub fn before_folder(&self, version: Option<&VersionKey>) -> Option<&ServedVersion> {
         let newest = self.newest()?;
         match version {
@@ -149,7 +149,7 @@ impl History {
         }
     }
 
-    /// The place in the list. A module may have been pinned with another manifest than it had.
+    /// The index of `version` in the list. Falls back to the module hash alone, because a pin may pair a module with another manifest.
     fn place(&self, version: &VersionKey) -> Option<usize> {
         let exact = self.served.iter().rposition(|served| served.version == *version);
         exact.or_else(|| self.served.iter().rposition(|served| served.version.sha256 == version.sha256))
@@ -176,7 +176,7 @@ mod tests {
         served.map(|served| u8::from_str_radix(&served.version.sha256[62..], 16).unwrap())
     }
 
-    /// The whole list; versions that were rolled back count from 100.
+    /// The whole list as numbers. Rolled-back versions have 100 added.
     fn all(history: &History) -> Vec<u8> {
         history
             .served
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(number(history.before_folder(Some(&version(2)))), Some(1));
         history.pinned(version(1), 3);
         assert_eq!(number(history.before(&version(1))), None, "nothing served before, and 2 was rolled back");
-        // Versions deployed since then have not served. The one that serves after the pin follows on 1.
+        // Versions copied in during the pin never served. So the version that serves after the pin directly follows 1.
         history.deployed(version(7), 7);
         assert_eq!(all(&history), [1, 102, 7]);
         assert_eq!(number(history.before_folder(Some(&version(7)))), Some(1));
@@ -207,7 +207,7 @@ mod tests {
         history.pinned(version(2), 4);
         history.pinned(version(1), 5);
         assert_eq!(all(&history), [1, 102, 103]);
-        // Unpinned, then pinned to the one between.
+        // Unpinned, then pinned to the middle version.
         history.deployed(version(3), 6);
         history.pinned(version(2), 7);
         assert_eq!((all(&history), number(history.before(&version(2)))), (vec![1, 2, 103], Some(1)));

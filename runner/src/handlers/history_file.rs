@@ -1,5 +1,5 @@
-//! What a runner remembers over a restart: the [`History`] of each module and the manifests of its versions, beside the
-//! modules that `kept_versions` keeps.
+//! Persists the [`History`] of each module and the manifests of its versions across restarts. The files are beside the
+//! modules that `kept_versions` stores.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,7 +15,7 @@ use super::{MODULE_BYTES_MAX, VERSIONS_KEPT, Version, Versions, sha256_of};
 
 const HISTORY: &str = "served";
 
-/// A change that the next runner has to know.
+/// A change to write into a module's history file.
 #[derive(Debug, Clone)]
 pub(super) struct HistoryUpdate {
     pub(super) path: PathBuf,
@@ -56,7 +56,7 @@ impl Versions {
         }
     }
 
-    /// Begins the history of a module. Without one, every version that is kept counts as one that has served.
+    /// Creates the history file of a module if it is missing. Without the file, every kept version would count as having served.
     pub(super) fn begin_history(&self, stem: &str, dir: &Path) -> io::Result<()> {
         let path = dir.join(HISTORY);
         if path.exists() { Ok(()) } else { put(&path, self.history(stem)?.text().as_bytes()) }
@@ -90,7 +90,7 @@ impl Versions {
         last.map_err(|error| format!("{} cannot be read: {error}", self.dir().join(stem).display()))
     }
 
-    /// Writes down what serves now, for the next runner and for `handler rollback`. Failures are logged.
+    /// Writes a change into the history, for the next runner and for `handler rollback`. Failures are logged.
     pub(super) fn remember(&self, update: &HistoryUpdate) {
         if !self.writes() {
             return;
@@ -136,7 +136,7 @@ impl Versions {
         Ok(())
     }
 
-    /// Writes down which modules were removed while no runner watched the directory. `is_there` answers for each name.
+    /// Records which modules were removed while no runner watched the directory. `is_there` returns whether a name still exists.
     pub(super) fn note_removed(&self, is_there: impl Fn(&str) -> bool) {
         for stem in self.stems().unwrap_or_default() {
             if !is_there(&stem) && self.history(&stem).is_ok_and(|history| history.last().is_some()) {
@@ -150,7 +150,7 @@ impl Versions {
     }
 }
 
-/// The hash of the module that served last, by the directory of its versions.
+/// The hash of the module that served last, read from the history file in `dir`.
 pub(super) fn last_served_in(dir: &Path) -> Option<String> {
     let history = History::parse(&fs::read_to_string(dir.join(HISTORY)).ok()?);
     history.newest().map(|newest| newest.version.sha256.clone())
@@ -160,7 +160,7 @@ fn manifest_in(dir: &Path, hash: &str) -> PathBuf {
     dir.join(format!("{hash}.toml"))
 }
 
-/// Keeps the manifest of a version, and its module if that is no longer kept. `path` is the module file.
+/// Stores the manifest of a version, and its module too if that is missing from `dir`. `path` is the module file.
 fn kept(dir: &Path, path: &Path, version: &LoadedVersion) -> io::Result<VersionKey> {
     let key = version.key();
     if let (ManifestKey::Hash(hash), Some(parsed)) = (&key.manifest, &version.manifest) {

@@ -1,8 +1,8 @@
-//! The modules of the last versions, kept for rollbacks and restarts: `versions/HANDLERS-DIRECTORY/NAME/HASH.wasm` in
-//! the cache directory, which no other user may write.
+//! Stores the modules of recent versions for rollbacks and restarts. They are at
+//! `versions/HANDLERS-DIRECTORY/NAME/HASH.wasm` in the cache directory, which no other user may write.
 //!
-//! A file counts only while its bytes have the hash in its name. Its modification time is when the module last replaced
-//! another one. Which versions have served is in `history_file`.
+//! A file is valid only if its contents match the hash in its name. Its modification time is when the module last
+//! replaced another one. `history_file` records which versions have served.
 
 use std::fs;
 use std::io;
@@ -14,19 +14,19 @@ use crate::{clock, own_dir};
 use super::version::is_sha256;
 use super::{history_file, sha256_of};
 
-/// Versions of one module that are kept: this many that have served, and this many that were loaded last.
+/// How many versions of one module are kept: this many that have served, plus this many that were loaded most recently.
 pub const VERSIONS_KEPT: usize = 5;
 /// Limits of all versions in the cache directory, in bytes and in number. The oldest are removed first.
 const BYTES_MAX: u64 = 1 << 30;
 const FILES_MAX: usize = 5_000;
 const EXTENSION: &str = "wasm";
 
-/// The versions that are kept of one handlers directory.
+/// The kept versions of one handlers directory.
 #[derive(Debug, Clone)]
 pub struct Versions {
-    /// The versions of all handlers directories.
+    /// The directory with the versions of all handlers directories.
     root: PathBuf,
-    /// The versions of this one.
+    /// The subdirectory for this handlers directory.
     dir: PathBuf,
     writes: bool,
 }
@@ -60,7 +60,7 @@ impl Versions {
         Self { dir: root.join(&key[..16]), root, writes: true }
     }
 
-    /// The same without the right to keep more.
+    /// Disables writing: no versions are added or removed.
     pub fn read_only(self) -> Self {
         Self { writes: false, ..self }
     }
@@ -74,7 +74,7 @@ impl Versions {
         &self.dir
     }
 
-    /// The kept versions of a module, the last one first.
+    /// The kept versions of a module, newest first.
     ///
     /// # Errors
     /// When the directory cannot be read, or other users may write it.
@@ -138,14 +138,14 @@ impl Versions {
         }
     }
 
-    /// Removes old versions. It reads all directories: call it when nothing more is to be kept for the moment.
+    /// Removes old versions. It reads all directories, so call it only when no more loads are pending.
     pub(super) fn trim(&self) {
         if self.writes {
             trim(&self.root, BYTES_MAX, FILES_MAX);
         }
     }
 
-    /// Keeps a version that another machine has loaded. If it is there already, the order stays.
+    /// Keeps a version that another machine may have loaded. A version that is already kept stays at its position in the order.
     pub(super) fn keep_if_new(&self, stem: &str, sha256: &str, bytes: &[u8]) {
         let is_here = |all: Vec<Version>| all.iter().any(|version| version.sha256 == sha256);
         if !self.list(stem).is_ok_and(is_here) {
@@ -216,7 +216,7 @@ fn trim(root: &Path, bytes_max: u64, files_max: usize) {
             total -= size;
             number -= 1;
         }
-        // The last version of its module, and perhaps of its handlers directory.
+        // Remove the module's directory with its last version, and the parent directory if that is then empty.
         if let Some(module) =
             path.parent().filter(|module| serves || of_module(&module.to_path_buf()).is_empty())
         {
@@ -296,7 +296,7 @@ mod tests {
             let bytes = vec![byte; 100];
             versions.keep(stem, &sha256_of(&bytes), &bytes);
         }
-        // The oldest one serves, and outlives another's old versions.
+        // The oldest version serves, so it outlives the old versions of another module.
         let served = format!("{} - 1\n", sha256_of(&[1; 100]));
         fs::write(versions.dir().join("a").join("served"), served).unwrap();
         trim(&versions.root, 250, 10);

@@ -1,6 +1,6 @@
-//! The threads that load. One reads and hashes the modules of the directory. It passes on what is to be compiled to a
-//! second one, because that may take minutes. A third one loads stored versions and writes the history: a rollback
-//! waits for no compilation.
+//! The three loader threads. The first reads and hashes the modules of the directory. It passes modules that need
+//! compiling to the second, because that may take minutes. The third loads stored versions and writes the history, so a
+//! rollback doesn't queue behind the directory's compilations.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -23,19 +23,19 @@ use super::{Versions, manifest_file, pins, read, sha256_of};
 pub(super) struct LoadOrder {
     pub(super) path: PathBuf,
     pub(super) stem: String,
-    /// The state that the scan saw.
+    /// The file state that the scan saw.
     pub(super) id: FileId,
-    /// Hashes whose result is known: of the last module that loaded, and of the last failures.
+    /// Hashes that needn't be loaded again: those of the last module that loaded, and of the latest failures.
     pub(super) known: Vec<String>,
-    /// The contents count only if their hash is `read`, the one of the last time.
+    /// If set, the contents are accepted only when their hash equals `read`, the hash from the previous read.
     pub(super) twice: bool,
     pub(super) read: Option<String>,
 }
 
-/// What came of it.
+/// The result of a load.
 #[derive(Debug)]
 pub(super) enum Loaded {
-    /// It has one of the known hashes.
+    /// The file has one of the `known` hashes.
     Known(String),
     Version(Arc<Module>),
     Failed {
@@ -43,21 +43,21 @@ pub(super) enum Loaded {
         error: LoadError,
     },
     Unreadable(String),
-    /// It could not be compiled now, for this machine's sake.
+    /// The machine lacked the resources to compile it now.
     NotNow(String),
-    /// It has changed since the scan.
+    /// The file has changed since the scan.
     Changed,
-    /// It has this hash, and may be incomplete.
+    /// The first of two reads gave this hash. The file may be incomplete.
     ReadOnce(String),
 }
 
-/// It is to be compiled, which the first thread does not do. It declares these handlers.
+/// The module needs compiling, which the first thread doesn't do. Holds the module's declared handlers.
 struct NeedsCompiler(Vec<HandlerMetadata>);
 
-/// While there is more to load, what has been loaded is published this often.
+/// How often a new snapshot is published while more loads are queued.
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 
-/// Loads what is ordered, until the sender is gone. With `compiler`, what is not compiled yet goes there.
+/// Processes load orders until the sender is dropped. If `compiler` is set, modules that need compiling are forwarded to it.
 pub(super) fn run(
     shared: &Shared,
     monitored: &MonitoredLoop,
@@ -68,7 +68,7 @@ pub(super) fn run(
     let mut published = clock::monotonic();
     let at_rest = || {
         shared.publish();
-        // The scan thread computes when its next scan is due. A full channel wakes it too.
+        // Wake the scan thread, so that it recomputes when its next scan is due. A full channel wakes it too.
         let _ = done.try_send(());
         shared.sandbox.trim_cache();
         shared.config.versions.iter().for_each(Versions::trim);
@@ -78,7 +78,7 @@ pub(super) fn run(
             return;
         }
         let blocked = monitored.blocked_on_os();
-        // An order without an answer would keep its file waiting forever.
+        // Catch panics: an order without a result would leave its file pending forever.
         let loaded = catch_unwind(AssertUnwindSafe(|| load(shared, &order, compiler.is_none())))
             .unwrap_or_else(|_| Ok(Loaded::Unreadable("loading it panicked".to_owned())));
         drop(blocked);
@@ -107,7 +107,7 @@ pub(super) enum Task {
     Remember(HistoryUpdate),
 }
 
-/// Does what is asked for, until the sender is gone.
+/// Processes restores and history updates until the sender is dropped.
 pub(super) fn run_versions(
     shared: &Shared,
     monitored: &MonitoredLoop,
@@ -142,7 +142,7 @@ pub(super) fn run_versions(
     }
 }
 
-/// The next order; `None` when the sender is gone.
+/// The next order; `None` when the sender is dropped. Calls `before_rest` before it blocks on an empty queue.
 fn next<T>(monitored: &MonitoredLoop, ordered: &Receiver<T>, before_rest: impl FnOnce()) -> Option<T> {
     if let Ok(order) = ordered.try_recv() {
         return Some(order);
@@ -227,7 +227,7 @@ fn load(shared: &Shared, order: &LoadOrder, may_compile: bool) -> Result<Loaded,
             }
             Loaded::Version(Arc::new(module))
         }
-        // The contents do not cause it: they do not count as known.
+        // The contents didn't cause this failure, so their hash is not recorded as known.
         Err(error @ LoadError::NotNow(_)) => Loaded::NotNow(error.to_string()),
         Err(error) => Loaded::Failed { sha256, error },
     })

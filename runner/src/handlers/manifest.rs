@@ -1,7 +1,7 @@
 //! The manifest of a module: the file `NAME.toml` beside `NAME.wasm`. Pure, no IO.
 //!
-//! Three sources decide what a handler gets, and the smallest value applies: what its module asks for, what the
-//! manifest grants, and the operator's limits in `hourhand.toml` ([`operator`]). [`parse`] reads a manifest, and
+//! Three sources decide a handler's limits and grants: what its module requests, what the manifest grants, and the
+//! operator's limits in `hourhand.toml` ([`operator`]). The smallest value applies. [`parse`] reads a manifest, and
 //! [`effective`] combines the three.
 
 mod allow;
@@ -37,9 +37,9 @@ pub const MANIFEST_BYTES_MAX: u64 = 256 << 10;
 pub const CONCURRENCY_MAX: u32 = 4_096;
 /// The highest value of `weight`.
 pub const WEIGHT_MAX: u32 = 100;
-/// Limits of a result, in bytes.
+/// The allowed range of the result size limit, in bytes.
 pub const OUTPUT_BYTES: (u64, u64) = (1, 16 << 20);
-/// Limits of an attempt's log, in bytes.
+/// The allowed range of an attempt's log size limit, in bytes.
 pub const LOG_BYTES: (u64, u64) = (1 << 10, 1 << 20);
 /// The longest wait of a backoff, in milliseconds: 366 days.
 const BACKOFF_MS_MAX: u64 = 366 * 86_400_000;
@@ -49,15 +49,15 @@ const BACKOFF_MS_MAX: u64 = 366 * 86_400_000;
 pub struct Manifest {
     /// The name of the file in messages.
     pub file: String,
-    /// The kinds that the module serves, and the place of the key for messages.
+    /// The kinds that the module serves, and the location of the key for messages.
     pub kinds: Option<(Vec<Name>, String)>,
     /// Wall time of an attempt, in milliseconds.
     pub timeout_ms: Option<u64>,
-    /// Memory of a job, in bytes.
+    /// The memory limit of a job, in bytes.
     pub memory_bytes: Option<u64>,
-    /// The result of a job, in bytes.
+    /// The size limit of a job's result, in bytes.
     pub output_bytes: Option<u64>,
-    /// The log of an attempt, in bytes.
+    /// The size limit of an attempt's log, in bytes.
     pub log_bytes: Option<u64>,
     /// Jobs of each kind that one runner runs at once.
     pub concurrency: Option<u32>,
@@ -71,29 +71,29 @@ pub struct Manifest {
     pub retention_dead: Keep,
     /// When and how often failed attempts are retried.
     pub retry: Retry,
-    /// Limits over all runners.
+    /// Limits across all runners.
     pub fleet: Fleet,
-    /// How a candidate takes over by itself.
+    /// The steps by which a candidate is promoted automatically.
     pub ramp: Option<Ramp>,
-    /// What is kept of attempts for replays.
+    /// Which attempts are recorded for replay, and what is redacted.
     pub recording: Recording,
     /// What the handlers may reach.
     pub allow: Allow,
 }
 
-/// Changes to a [`Retention`]. `None` keeps the value of the runner's settings.
+/// Overrides of a [`Retention`]. `None` keeps the value of the runner's settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Keep {
     /// The age in milliseconds since the end of the job; `Some(None)` for no limit.
     pub age_ms: Option<Option<u64>>,
-    /// Jobs of a queue and state.
+    /// The maximum number of jobs per queue and state.
     pub count: Option<Option<u64>>,
-    /// Bytes of the records of a queue and state.
+    /// The maximum size of the records per queue and state, in bytes.
     pub bytes: Option<Option<u64>>,
 }
 
 impl Keep {
-    /// `settings` with these changes.
+    /// Applies these overrides to `settings`.
     pub fn over(self, settings: Retention) -> Retention {
         Retention {
             age_ms: self.age_ms.unwrap_or(settings.age_ms),
@@ -106,7 +106,7 @@ impl Keep {
 /// A retry policy. `None` keeps the value of the module.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Retry {
-    /// Attempts of jobs that name no number.
+    /// The maximum attempts of jobs that don't set their own.
     pub attempts: Option<u32>,
     /// The wait before the first retry, in milliseconds.
     pub base_ms: Option<u64>,
@@ -150,7 +150,7 @@ pub struct HttpLimits {
     pub timeout_ms: Option<u64>,
 }
 
-/// An environment variable for the guest.
+/// An environment variable that the manifest requests for the guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EnvAsk {
     /// Its name for the guest.
@@ -168,7 +168,7 @@ pub enum EnvValue {
     Runner(String),
 }
 
-/// A secret for the handler.
+/// A secret that the manifest requests.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SecretAsk {
     /// Its name in the operator's settings.
@@ -177,27 +177,27 @@ pub struct SecretAsk {
     pub readable: bool,
     /// Headers in which the runner sends it.
     pub injections: Vec<Injection>,
-    /// The place of the key, for messages.
+    /// The location of the key (file and line), for messages.
     pub origin: String,
 }
 
-/// State for the handler.
+/// The state bucket that the manifest requests.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StateAsk {
-    /// The bucket; `None` for the one that is named like the kind.
+    /// The bucket; `None` for the bucket named after the kind.
     pub bucket: Option<Name>,
-    /// Entries that the bucket may have.
+    /// The maximum number of entries in the bucket.
     pub entries: Option<u64>,
-    /// Bytes of keys and values that it may have.
+    /// The maximum size of the bucket's keys and values, in bytes.
     pub bytes: Option<u64>,
 }
 
 /// Jobs that the handler may enqueue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EnqueueAsk {
-    /// Their kinds: names, or `prefix*`.
+    /// The allowed kinds: names, or `prefix*`.
     pub kinds: Vec<String>,
-    /// Jobs of one attempt.
+    /// The maximum number of jobs that one attempt may enqueue.
     pub jobs: Option<u32>,
     /// The longest chain of jobs that enqueue jobs.
     pub depth: Option<u32>,
@@ -206,7 +206,7 @@ pub struct EnqueueAsk {
 /// Parses a manifest; `shown` is the name of the file in messages.
 ///
 /// # Errors
-/// All that is wrong with it, each with file, line and key. Values of variables are not quoted.
+/// All errors in the manifest, each with file, line and key. Values of variables are not quoted.
 pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
     let table = Document::table(text, shown)?;
     let document = Document::new(shown, text);

@@ -1,7 +1,6 @@
-//! The manifest file of one name: when it is read, and what is known of it. No IO but in [`read`] and
-//! [`manifest_beside`].
+//! Tracks the manifest file of one entry: when to read it, and the result. Only [`read`] and [`manifest_beside`] do IO.
 //!
-//! A manifest is small: the thread that scans the directory reads it at once, and a change waits for no compiler.
+//! A manifest is small, so the scan thread reads it directly. A change never waits for the compiler.
 
 use std::fs;
 use std::path::Path;
@@ -20,24 +19,24 @@ use super::scan::{FileId, PathState};
 use super::version::ParsedManifest;
 use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY};
 
-/// What is known of one manifest file.
+/// The state of one manifest file.
 #[derive(Debug)]
 pub(super) struct ManifestFile {
     timing: LoadTiming,
     /// The last manifest that was valid.
     good: Option<Arc<ParsedManifest>>,
     problem: Option<Problem>,
-    /// It is not valid, and may still be being written.
+    /// The file is invalid but may still be being written, so the error is not reported yet.
     is_held: bool,
     unreadable: Option<UnreadablePath>,
 }
 
-/// What came of reading a manifest.
+/// The result of reading a manifest.
 #[derive(Debug)]
 pub(super) enum ManifestRead {
     /// It is valid.
     Good(Arc<ParsedManifest>),
-    /// It is not, for these reasons.
+    /// The manifest is invalid, for these reasons.
     Broken(String),
     Unreadable(String),
     /// It has changed since the scan.
@@ -49,7 +48,7 @@ impl ManifestFile {
         Self { timing: LoadTiming::new(now), good: None, problem: None, is_held: false, unreadable: None }
     }
 
-    /// The manifest in the directory; `None` inside where there is no file.
+    /// The state of the manifest in the directory. It is `Ready` with `None` if there is no file.
     pub(super) fn state(&self, now: Monotonic) -> FileState<Option<Arc<ParsedManifest>>> {
         let is_pending = self.unreadable.is_some() || self.timing.is_missing() || self.is_held;
         match self.timing.id {
@@ -70,7 +69,7 @@ impl ManifestFile {
         matches!(self.state(now), FileState::Pending) && self.timing.unread_for(now) < RESTLESS
     }
 
-    /// Takes in what a scan saw beside the module at `path`.
+    /// Applies what a scan saw of the manifest of the module at `path`.
     pub(super) fn take_in(&mut self, path: &Path, seen: &PathState, now: Monotonic, wall_ms: u64) {
         if let PathState::Unreadable(why) = seen {
             let path = manifest_of(path);
@@ -93,20 +92,20 @@ impl ManifestFile {
         }
     }
 
-    /// Forgets what is wrong, so that the same contents are read again.
+    /// Clears the error, so that the same contents are read again.
     pub(super) fn try_again(&mut self) {
         if self.problem.take().is_some() {
             self.timing.forget();
         }
     }
 
-    /// The state that is to be read now.
+    /// The file state to read now, if a read is due.
     pub(super) fn due(&self, now: Monotonic) -> Option<FileId> {
         let id = self.timing.id.filter(|id| self.timing.read != Some(*id) && !self.timing.is_missing())?;
         self.timing.is_due(RETRY, true, true, now).then_some(id)
     }
 
-    /// Takes in what came of reading it.
+    /// Applies the result of a read.
     pub(super) fn read(&mut self, id: FileId, read: ManifestRead, now: Monotonic, wall_ms: u64) {
         self.timing.tried(now);
         self.is_held = false;
@@ -126,8 +125,8 @@ impl ManifestFile {
         }
     }
 
-    /// By its modification time, by the time since we saw the change, and by how long it has kept changing: the first
-    /// may be in the future.
+    /// Whether the file may still be being written. The modification time may be in the future, so this also checks when
+    /// the change was seen and how long the file has kept changing.
     fn is_young(&self, id: &FileId, now: Monotonic, wall_ms: u64) -> bool {
         Duration::from_millis(id.age_ms(wall_ms)) < HOLD_BACK
             && now.duration_since(self.timing.changed_at) < HOLD_BACK
@@ -140,7 +139,7 @@ impl ManifestFile {
         }
     }
 
-    /// The time until this file needs another look that no event causes.
+    /// The time until this file needs a rescan that no file system event will trigger.
     pub(super) fn next_check(&self, now: Monotonic) -> Option<Duration> {
         let missing = self.timing.next_look_if_missing();
         missing.or_else(|| match &self.unreadable {
@@ -174,7 +173,7 @@ pub(super) fn read(path: &Path, id: &FileId) -> ManifestRead {
 /// The manifest of the module at `path` as it is now, for commands that do not watch the directory. Blocking.
 ///
 /// # Errors
-/// All that is wrong with it.
+/// All errors in the manifest, or why it can't be read.
 pub(super) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, Problems> {
     let toml = manifest_of(path);
     let id = match PathState::at(&toml) {
@@ -196,12 +195,11 @@ pub(super) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, Problems>
 /// Parses a manifest; `shown` is the name of its file in messages.
 ///
 /// # Errors
-/// All that is wrong with it.
+/// All errors in the manifest.
 pub(super) fn parsed(shown: &str, text: String) -> Result<ParsedManifest, Problems> {
     let mut manifest = manifest::parse(shown, &text)?;
     for dir in &mut manifest.allow.dirs {
-        // Links are resolved as in the operator's limits: none may lead out of them. A directory that is missing stays
-        // as it is.
+        // Resolve symlinks, as for the operator's directories, so that no link leads outside those. A missing directory is left unchanged.
         if let Ok(real) = fs::canonicalize(&dir.host) {
             dir.host = real;
         }

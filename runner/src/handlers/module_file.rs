@@ -1,7 +1,7 @@
-//! The module file of one name: when it is loaded, and what came of that. No IO, no clock of its own.
+//! Tracks the module file of one entry: when to load it, and the result. It does no IO and reads no clock.
 //!
-//! A failure is reported once the file is no longer young, because a copy may still be under way. The last module that
-//! loaded is kept.
+//! The failure of a recently written file is reported only after a delay, because a copy may still be in progress. The
+//! last module that loaded is kept.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,36 +18,36 @@ use super::retries::Retries;
 use super::scan::{FileId, PathState};
 use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY};
 
-/// The same as [`HOLD_BACK`] for a file that ends too early.
+/// Like [`HOLD_BACK`], for a truncated file.
 const HOLD_BACK_INCOMPLETE: Duration = Duration::from_secs(10);
 
-/// What is known of one module file.
+/// The state of one module file.
 #[derive(Debug)]
 pub(super) struct ModuleFile {
     pub(super) timing: LoadTiming,
     length_changed_at: Monotonic,
-    /// It was written in place since the last scan: its modification time need not be of this machine's clock.
+    /// The file was written in place since the last scan. Its modification time may come from another machine's clock.
     in_place: bool,
-    /// Since when it has kept changing. The time that its loads took is not counted.
+    /// When the file began to change repeatedly. Time spent loading it is not counted.
     changing_since: Option<Monotonic>,
-    /// The state that is being loaded, and since when.
+    /// The file state that is being loaded, and when the load began.
     loading: Option<(FileId, Monotonic)>,
     /// It is being compiled, which may take minutes.
     compiling: bool,
-    /// Compilations that failed for this machine's sake.
+    /// The backoff for compilations that failed because the machine lacked resources.
     compilations: Retries,
     /// The hash that was read last while the file kept changing.
     read_hash: Option<String>,
-    /// Only its times have changed since it was loaded.
+    /// Only the file's timestamps have changed since it was loaded.
     touched: bool,
     /// The last module that loaded.
     pub(super) module: Option<Arc<Module>>,
-    /// A failure that is not reported yet, and when it is.
+    /// A failure that is held back, and when to report it.
     held: Option<(Problem, Monotonic)>,
     problem: Option<Problem>,
     is_logged: bool,
     unreadable: Option<UnreadablePath>,
-    /// It was there at the start, and nothing is known of it yet.
+    /// The file was present at startup, and its first load has no result yet.
     pub(super) awaited: bool,
 }
 
@@ -72,7 +72,7 @@ impl ModuleFile {
         }
     }
 
-    /// Takes in what a scan saw under its path. True once a file that was there counts as deleted.
+    /// Applies what a scan saw at the module's path. Returns true once a file that existed counts as deleted.
     pub(super) fn take_in(
         &mut self,
         path: &Path,
@@ -104,7 +104,7 @@ impl ModuleFile {
     fn changed(&mut self, id: FileId, now: Monotonic, wall_ms: u64) {
         let before = self.timing.id;
         if !before.is_some_and(|before| before.same_length(&id)) {
-            // Other contents: what was wrong with the old ones no longer matters.
+            // The contents are new, so failures of the old contents no longer matter.
             self.length_changed_at = now;
             self.held = None;
             self.compilations = Retries::default();
@@ -121,7 +121,7 @@ impl ModuleFile {
         self.touched = false;
     }
 
-    /// Whether there is something under its path.
+    /// Whether anything exists at the module's path.
     pub(super) fn is_there(&self) -> bool {
         self.timing.id.is_some() || self.unreadable.is_some()
     }
@@ -141,12 +141,12 @@ impl ModuleFile {
         new
     }
 
-    /// The module in the directory.
+    /// The state of the module in the directory.
     pub(super) fn state(&self, now: Monotonic) -> FileState<Arc<Module>> {
         if self.problem(now).is_some() {
             return FileState::Broken;
         }
-        // A file whose times keep changing is known as soon as it was read.
+        // A file of which only the timestamps keep changing counts as known once it has been read.
         let is_known = self.timing.id == self.timing.read || self.touched;
         let is_pending = self.loading.is_some() || self.held.is_some() || self.unreadable.is_some();
         match &self.module {
@@ -155,13 +155,13 @@ impl ModuleFile {
         }
     }
 
-    /// The hash of the contents, as far as they were read.
+    /// The hash of the latest contents that were read, if any.
     pub(super) fn sha256(&self) -> Option<String> {
         let of_problem = self.problem.as_ref().and_then(|problem| problem.sha256.clone());
         of_problem.or_else(|| self.module.as_ref().map(|module| module.sha256().to_owned()))
     }
 
-    /// It failed to load, and that is not reported yet.
+    /// Whether a load failure is being held back.
     pub(super) fn is_held(&self) -> bool {
         self.held.is_some()
     }
@@ -170,8 +170,8 @@ impl ModuleFile {
         self.compiling
     }
 
-    /// It was there at the start and is not known yet. One that keeps changing is given up after [`RESTLESS`], one that
-    /// waits for the load thread is not.
+    /// Whether startup must wait for this file's first load. The wait for a file that keeps changing ends after
+    /// [`RESTLESS`]. The wait for a queued or running load has no limit.
     pub(super) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
         let restless = self.changing_since.is_some_and(|since| now.duration_since(since) >= RESTLESS);
         self.awaited && (self.loading.is_some() || !restless)
@@ -179,13 +179,13 @@ impl ModuleFile {
 
     /// Forgets a failure, so that the same contents are loaded again.
     pub(super) fn try_again(&mut self) {
-        // What is being loaded now is tried already.
+        // A load in progress already counts as the retry.
         if self.loading.is_none() && self.problem.take().is_some() {
             self.timing.forget();
         }
     }
 
-    /// What is to be loaded now.
+    /// The load to start now, if one is due.
     pub(super) fn order(
         &mut self,
         path: &Path,
@@ -218,19 +218,19 @@ impl ModuleFile {
             stem: stem.to_owned(),
             id,
             known: of_module.into_iter().chain(of_problems).collect(),
-            // Of a file that keeps changing, only two reads with one result prove that it is whole.
+            // For a file that keeps changing, only two reads with the same hash prove that it is complete.
             twice: !self.timing.is_quiet(now),
             read: self.read_hash.clone(),
         })
     }
 
     fn is_due(&self, now: Monotonic) -> bool {
-        // Where the length stands, the contents most probably do too.
+        // If the length is stable, the contents most likely are too.
         let length_stands = now.duration_since(self.length_changed_at) >= RETRY;
         self.timing.is_due(self.compilations.pause(), self.held.is_none(), length_stands, now)
     }
 
-    /// The load needs a compilation. False when the order is an old one.
+    /// Records that the load needs a compilation. Returns false if the order is stale.
     pub(super) fn compiles(&mut self, order: &LoadOrder) -> bool {
         let is_current = self.loading.is_some_and(|(id, _)| id == order.id);
         self.compiling |= is_current;
@@ -242,7 +242,7 @@ impl ModuleFile {
         if let Some(changing) = &mut self.changing_since {
             *changing += now.duration_since(since.max(*changing));
         }
-        // The result is another file's, or of contents that are gone.
+        // The result is stale: the file was replaced or its length has changed.
         let is_past = self.timing.id.is_none_or(|id| !id.same_length(&order.id));
         let changed = is_past || matches!(loaded, Loaded::Changed | Loaded::ReadOnce(_));
         self.read_hash = None;
@@ -298,7 +298,7 @@ impl ModuleFile {
         }
     }
 
-    /// Keeps the problem, unless it is the one that is known: the same contents fail once.
+    /// Records the problem unless it is already known, so that the same contents are reported only once.
     fn report(&mut self, problem: Problem) {
         let same = |before: &Problem| {
             before.sha256 == problem.sha256 && (before.sha256.is_some() || before.message == problem.message)
@@ -309,7 +309,7 @@ impl ModuleFile {
         }
     }
 
-    /// The time until this file needs another look that no event causes.
+    /// The time until this file needs a rescan that no file system event will trigger.
     pub(super) fn next_check(&self, now: Monotonic) -> Option<Duration> {
         let held = self.held.as_ref().map(|(_, report_at)| report_at.saturating_duration_since(now));
         let is_free = self.loading.is_none() && self.unreadable.is_none();

@@ -1,8 +1,8 @@
-//! Puts a module and its manifest together: they begin to serve at the same time. No IO, no clock of its own.
+//! Pairs a module with its manifest, so that both begin to serve at the same time. It does no IO and reads no clock.
 //!
-//! Deployments write one file after the other. When only one of the two has changed, the other has some time to follow.
-//! Until then the version before serves on, as it does while a file is written, does not load, or does not agree with
-//! the other.
+//! Deployments write one file after the other. When only one of the two has changed, the runner waits a while for the
+//! other. The previous version keeps serving during that wait. It also does while a file is being written, fails to
+//! load, or conflicts with the other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,29 +14,28 @@ use super::problem::Problem;
 use super::scan::FileId;
 use super::version::{LoadedVersion, ParsedManifest};
 
-/// A module file or a manifest file.
+/// The state of a module file or a manifest file.
 #[derive(Debug, Clone)]
 pub(super) enum FileState<T> {
     /// It is being written, read or compiled.
     Pending,
     Broken,
-    /// Its contents, and the state of the file that has them; `None` where there is no file.
+    /// The contents, and the `FileId` of the file that they came from; `None` if there is no file.
     Ready(T, Option<FileId>),
 }
 
 /// The states of a module file and of its manifest file.
 type FileIds = (Option<FileId>, Option<FileId>);
 
-/// The version that the two files of one name make.
+/// The version formed by the module and the manifest of one entry.
 #[derive(Debug, Default)]
 pub(super) struct Pairing {
     usable: Option<LoadedVersion>,
     last_usable: Option<(LoadedVersion, FileIds)>,
-    /// Files that do not agree. `problem` says why.
+    /// The last pair of files that conflicted. `problem` has the reason.
     refused: Option<FileIds>,
     pub(super) problem: Option<Problem>,
-    /// The version of which one file may still follow, and since when. Writing the same contents again does not restart
-    /// the wait.
+    /// The version that is waiting for its second file, and when the wait began. Writing the same contents again does not restart the wait.
     incomplete: Option<(LoadedVersion, Monotonic)>,
     is_waiting: bool,
 }
@@ -47,8 +46,8 @@ impl Pairing {
         self.usable.as_ref()
     }
 
-    /// Takes in the state of both files. `agree` makes the handlers of a version, or returns what prevents them;
-    /// `follow` is how long one file may take after the other. True when there is a new problem.
+    /// Applies the state of both files. `agree` builds the handlers of a version, or returns why it can't. `follow` is
+    /// how long to wait for the second file. Returns true if there is a new problem.
     pub(super) fn update(
         &mut self,
         module: FileState<Arc<Module>>,
@@ -104,8 +103,8 @@ impl Pairing {
         is_new
     }
 
-    /// Only one file has changed, and the other may follow. A manifest is not waited for where there was none and is
-    /// none.
+    /// Whether to keep waiting for the second file after only one has changed. There is no wait if neither the old nor
+    /// the new version has a manifest.
     fn may_follow(
         &mut self,
         files: &FileIds,
@@ -123,12 +122,12 @@ impl Pairing {
         now.duration_since(*since) < follow
     }
 
-    /// Forgets a problem, so that the same files are put together again.
+    /// Clears the problem, so that the same files are paired again.
     pub(super) fn try_again(&mut self) {
         (self.refused, self.problem) = (None, None);
     }
 
-    /// The time until the other file need no longer follow.
+    /// The time until the wait for the second file ends.
     pub(super) fn next_check(&self, follow: Duration, now: Monotonic) -> Option<Duration> {
         let (_, since) = self.incomplete.as_ref().filter(|_| self.is_waiting)?;
         Some((*since + follow).saturating_duration_since(now))
@@ -213,7 +212,7 @@ mod tests {
                 FileState::Ready(Some(Arc::new(written)), Some(FileId::fake(seconds + 100, 1, 1)));
         }
 
-        /// The module and the timeout that serve after so many milliseconds.
+        /// The module and the timeout that serve at `ms` milliseconds after the start.
         fn at(&mut self, ms: u64) -> Option<(usize, Option<u64>)> {
             let now = self.start + Duration::from_millis(ms);
             let agree =
@@ -303,7 +302,7 @@ mod tests {
         assert_eq!((problem.message.as_str(), problem.since_ms), ("13 is no good", 75_000));
         names.at(76_000);
         assert_eq!(names.pairing.problem, Some(problem));
-        // Back to what was there before: at once.
+        // Reverting to the last usable version takes effect at once.
         names.put_manifest(2);
         assert_eq!((names.at(77_000), &names.pairing.problem), (Some((1, Some(2_000))), &None));
     }

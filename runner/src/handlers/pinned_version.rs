@@ -1,7 +1,7 @@
-//! The version that a pin names, and which one serves while it cannot. No IO, no clock of its own.
+//! Tracks the loading of a pinned version. It does no IO and reads no clock.
 //!
-//! While there is a pin, no other version begins to serve. Until the pinned version is loaded, and when it cannot
-//! serve, the version that served last goes on.
+//! While there is a pin, no other version begins to serve. The last served version keeps serving until the pinned
+//! version is loaded, or if that can't serve.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::pins::Pin;
 use super::restore::{Restore, RestoreError, Restored, Which};
 use super::version::{LoadedVersion, ParsedManifest};
 
-/// A pin, and what came of it.
+/// A pin, and the result of loading its version.
 #[derive(Debug)]
 pub(super) struct PinnedVersion {
     pub(super) pin: Pin,
@@ -40,12 +40,12 @@ impl PinnedVersion {
         pinned
     }
 
-    /// Nothing is known of it yet.
+    /// Whether the pinned version has neither loaded nor failed yet.
     pub(super) fn is_open(&self) -> bool {
         self.usable.is_none() && self.problem.is_none()
     }
 
-    /// What is to be loaded for it.
+    /// The load to start now for this pin, if one is due.
     pub(super) fn order(&mut self, now: Monotonic) -> Option<Which> {
         (self.pin.wanted.is_ok() && self.restore.order(now)).then(|| Which::Pinned(self.pin.clone()))
     }
@@ -58,7 +58,7 @@ impl PinnedVersion {
         }
     }
 
-    /// Puts the module together with its manifest, which may be the one in the directory.
+    /// Pairs the pinned module with its manifest, which may be the one in the directory.
     pub(super) fn pair_up(
         &mut self,
         path: &Path,
@@ -95,7 +95,7 @@ impl PinnedVersion {
         }
     }
 
-    /// Looks again at once for a version that was not found.
+    /// Retries at once if the pinned version was not found.
     pub(super) fn try_again(&mut self) {
         if self.pin.wanted.is_ok() && self.restore.found.is_none() {
             self.problem = None;

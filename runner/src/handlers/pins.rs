@@ -1,9 +1,9 @@
-//! Pins: the file `NAME.pin` beside `NAME.wasm` holds the hash of the version that is to serve. It counts for every
-//! runner of the handlers directory, over restarts, until it is removed.
+//! Reads and writes pins. The file `NAME.pin` beside `NAME.wasm` holds the hash of the version that must serve. A pin
+//! applies to every runner of the handlers directory, across restarts, until it is removed.
 //!
-//! Module and manifest of that version are copied beside it, under names that no scan looks at: each runner keeps its
-//! own versions, and may not have this one. A pin that was written by hand has no such copies. Then the manifest in the
-//! directory counts.
+//! The pinned module and manifest are copied beside the pin, under names that scans ignore. The copies are needed
+//! because each runner keeps its own versions, and may lack this one. A pin that was written by hand has no copies, and
+//! uses the manifest in the directory.
 
 use std::fs;
 use std::io::{self, Read};
@@ -17,10 +17,10 @@ use crate::text::{self, TextReader};
 use super::manifest::MANIFEST_BYTES_MAX;
 use super::{MODULE_BYTES_MAX, Versions, file_check, read, sha256_of};
 
-/// Hex digits of a hash that name a version. Records of runs hold twelve.
+/// The minimum and maximum number of hex digits that identify a version. Records of runs hold twelve.
 const DIGITS_MIN: usize = 12;
 const DIGITS_MAX: usize = 64;
-/// The first words of the manifest's copy. The hash of its module follows.
+/// The prefix of the first line of the manifest's copy. The hash of its module follows.
 const FIRST_WORDS: &str = "# manifest of ";
 /// The longest pin, in bytes.
 const FILE_BYTES_MAX: u64 = 4_096;
@@ -28,11 +28,11 @@ const FILE_BYTES_MAX: u64 = 4_096;
 /// The contents of a pin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
-    /// The hash of the version that is to serve, or the beginning of one; or what is wrong with the file.
+    /// The hash or hash prefix of the pinned version, or the error in the pin file.
     pub wanted: Result<String, String>,
-    /// Since when, in milliseconds since 1970.
+    /// When the pin was written, in milliseconds since 1970.
     pub since_ms: u64,
-    /// When the copy of the manifest was written: a new one makes another version.
+    /// When the copy of the manifest was written. A new copy means a new version.
     manifest_ms: Option<u64>,
 }
 
@@ -76,7 +76,7 @@ pub enum StoredManifest {
     None,
     /// It has this text.
     Text(String),
-    /// Not known: the one in the handlers directory counts.
+    /// Unknown: the manifest in the handlers directory applies.
     Unknown,
 }
 
@@ -98,15 +98,15 @@ pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
     match read {
         Ok(since_ms) => Some(Pin { wanted: wanted(&text), since_ms, manifest_ms }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        // There is a pin, though it cannot be read: no other version may begin to serve.
+        // An unreadable pin is still a pin, so no other version may begin to serve.
         Err(error) => Some(Pin { wanted: Err(format!("cannot be read: {error}")), since_ms: 0, manifest_ms }),
     }
 }
 
-/// The hash that `text` names, in lower case.
+/// Parses the hash or hash prefix in `text`, and returns it in lower case.
 ///
 /// # Errors
-/// What is expected, and what came.
+/// A message with the expected form and a description of the input.
 pub fn wanted(text: &str) -> Result<String, String> {
     let text = text.trim();
     let digits = text.bytes().all(|b| b.is_ascii_hexdigit());
@@ -169,8 +169,8 @@ fn put(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     })
 }
 
-/// The version whose hash begins with `wanted`, with the manifest that was pinned with it. The module is in the kept
-/// versions, in the copy beside the pin, or in the module file.
+/// Finds the version whose hash begins with `wanted`, and the manifest that was pinned with it. Searches the kept
+/// versions, the copy beside the pin, and the module file.
 ///
 /// # Errors
 /// The places that were searched.
@@ -293,7 +293,7 @@ mod tests {
         assert!(read(dir.path(), "k").unwrap().wanted.unwrap_err().contains("cannot be read"));
         fs::create_dir(dir.path().join("d.pin")).unwrap();
         assert!(read(dir.path(), "d").unwrap().wanted.is_err());
-        // Nothing writes into it: a read that waited would wait forever.
+        // A FIFO without a writer: a blocking read would wait forever.
         let pipe = dir.path().join("p.pin");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         let refusal = read(dir.path(), "p").unwrap().wanted.unwrap_err();

@@ -1,4 +1,4 @@
-//! Why a file of the handlers directory is not used. No IO, no clock of its own.
+//! Errors of files in the handlers directory, and when to report them. It does no IO and reads no clock.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use super::when_to_load::HOLD_BACK;
 /// Why the newest contents of a file are not used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Problem {
-    /// The hash of the contents, if they cause it.
+    /// The hash of the contents, if they are the cause of the problem.
     pub(super) sha256: Option<String>,
     pub(super) message: String,
     pub(super) since_ms: u64,
 }
 
-/// A path whose metadata cannot be read: the link leads nowhere, or access is denied. A deployment may be under way, so
-/// that it is reported after [`HOLD_BACK`].
+/// A path whose metadata cannot be read: a dangling symlink, or access denied. It is reported only after [`HOLD_BACK`],
+/// because a deployment may be in progress.
 #[derive(Debug)]
 pub(super) struct UnreadablePath {
     since: Monotonic,
@@ -37,7 +37,7 @@ impl UnreadablePath {
         (now.duration_since(self.since) >= HOLD_BACK).then_some(&self.problem)
     }
 
-    /// The same, for the first call only.
+    /// Like `problem`, but returns the problem only once.
     pub(super) fn new_problem(&mut self, now: Monotonic) -> Option<&Problem> {
         if self.is_reported || self.problem(now).is_none() {
             return None;

@@ -1,4 +1,4 @@
-//! Makes the [`Snapshot`]: the handlers of the versions that [`decide`] names, and the state of each file.
+//! Builds the [`Snapshot`]: the handlers of the versions that [`decide`] selects, and the status of each file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use super::version::{LoadedVersion, VersionKey};
 use super::which_serves::{Candidate, Candidates, Decision, Source, decide};
 use super::{Handler, HandlerStatus, PinStatus, Snapshot, Status, file_check};
 
-/// The last snapshot, and the handlers that were replaced before.
+/// The contents of the last snapshot, and the replaced handlers that are still draining.
 #[derive(Debug, Default)]
 pub(super) struct Published {
     generation: u64,
@@ -28,17 +28,16 @@ pub(super) struct Published {
     candidates: Served,
     files: Vec<HandlerStatus>,
     retired: Vec<Retired>,
-    /// The version that serves of each module file.
+    /// The serving version of each module file.
     serving: BTreeMap<PathBuf, Serving>,
-    /// What is to be written into the history.
+    /// Pending updates of the history.
     updates: Vec<HistoryUpdate>,
 }
 
 /// Handlers by kind.
 type Served = BTreeMap<Name, Arc<Handler>>;
 
-/// A version that serves. Only running jobs hold other references to its handlers, so that their number shows when it
-/// is drained.
+/// A serving version. Only running jobs hold other references to its handlers, so the reference count shows when it has drained.
 #[derive(Debug)]
 struct Serving {
     version: LoadedVersion,
@@ -59,7 +58,7 @@ fn candidates<'a>(entry: &'a Entry, stays: bool, now: Monotonic) -> Candidates<'
         None => Candidate::Missing,
     };
     if stable_stem(&entry.stem).is_some() {
-        // It serves no kind by itself.
+        // A canary candidate serves no kind by itself.
         let usable =
             |version: Option<&LoadedVersion>, else_| version.map_or(else_, |_| Candidate::Usable(&[]));
         return Candidates {
@@ -83,7 +82,7 @@ fn candidates<'a>(entry: &'a Entry, stays: bool, now: Monotonic) -> Candidates<'
 }
 
 impl Published {
-    /// The snapshot of what is known now; `None` when nothing has changed.
+    /// Builds the next snapshot; `None` if nothing has changed.
     pub(super) fn next(
         &mut self,
         directory: &mut Directory,
@@ -127,12 +126,12 @@ impl Published {
         Some(Snapshot { generation: self.generation, handlers, candidates, files: statuses })
     }
 
-    /// What has begun to serve, or stopped, since the last call.
+    /// Takes the pending history updates: versions that began or stopped serving since the last call.
     pub(super) fn history_updates(&mut self) -> Vec<HistoryUpdate> {
         std::mem::take(&mut self.updates)
     }
 
-    /// Notes for each file the version that serves. From now on it is the one that served last.
+    /// Records the serving version of each file, and makes it the entry's last served version.
     fn choose(&mut self, directory: &mut Directory, decision: &Decision) {
         let mut before = std::mem::take(&mut self.serving);
         for (place, (path, entry)) in directory.iter_mut().enumerate() {
@@ -176,7 +175,7 @@ impl Published {
         }
     }
 
-    /// The handler of each kind, and the state of all that could serve one.
+    /// The handler of each kind, and the status of every handler that could serve one.
     fn serving(&self, directory: &Directory, decision: &Decision) -> (Served, Vec<HandlerStatus>) {
         let (mut handlers, mut statuses) = (BTreeMap::new(), Vec::new());
         let paths: Vec<&PathBuf> = directory.iter().map(|(path, _)| path).collect();
@@ -200,7 +199,7 @@ impl Published {
                         let server = paths[first].display();
                         status.error = Some(format!("kind {} is already served by {server}", handler.kind));
                     }
-                    // Another module is to be known first.
+                    // Another module that may take precedence for this kind is still loading.
                     None => continue,
                 }
                 statuses.push(status);
@@ -209,7 +208,7 @@ impl Published {
         (handlers, statuses)
     }
 
-    /// The candidate of each kind, and the state of all that could be one.
+    /// The candidate of each kind, and the status of every candidate's handler.
     fn candidates(&self, directory: &Directory, served: &Served) -> (Served, Vec<HandlerStatus>) {
         let (mut candidates, mut statuses) = (BTreeMap::new(), Vec::new());
         for (path, entry) in directory.iter() {
@@ -284,7 +283,7 @@ fn log_replaced(path: &Path, new: &VersionKey, old: &VersionKey, source: Source)
     tracing::info!(file = %path.display(), hash, was, from = source.as_str(), "another version serves");
 }
 
-/// Files whose newest contents do not load or do not fit together, and pins that cannot be followed.
+/// The statuses of files that fail to load or conflict, and of pins whose version can't serve.
 fn broken_files(directory: &Directory, now: Monotonic) -> Vec<HandlerStatus> {
     let mut all = Vec::new();
     for (path, entry) in directory.iter() {

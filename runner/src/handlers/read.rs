@@ -1,5 +1,5 @@
-//! Reads files of the handlers directory. Users who may write there may put a pipe or a device in a file's place, so no
-//! read waits.
+//! Reads files of the handlers directory. Anyone with write access could replace a file with a pipe or a device, so
+//! files are opened non-blocking and must be regular.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -34,7 +34,7 @@ pub(super) fn whole(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The whole file, if it is the one that a scan saw, before and after; else `None`.
+/// Reads the whole file; `None` unless it matches the scanned state `seen` both before and after the read.
 pub(super) fn unchanged(
     path: &Path,
     seen: &FileId,

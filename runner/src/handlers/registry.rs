@@ -1,7 +1,7 @@
-//! Watches the handlers directory and answers what serves.
+//! Watches the handlers directory and publishes which handler serves each kind.
 //!
-//! The `handlers-scan` thread scans the directory at intervals, and earlier when an event of the file system asks for
-//! it. Three more threads load what has changed ([`loader`]). Each change replaces the [`Snapshot`] as a whole.
+//! The `handlers-scan` thread scans the directory at intervals, and earlier after a file system event. Three more
+//! threads load changed files ([`loader`]). Each change replaces the [`Snapshot`] as a whole.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,11 +28,11 @@ use super::watch::Watch;
 use super::when_to_load::SCAN_PAUSE;
 use super::{MODULE_BYTES_MAX, Snapshot, Versions, manifest_file};
 
-/// How long a manifest may take after its module, or the other way round, for both to begin to serve together.
+/// How long to wait for the second file when only a module or only its manifest has changed, so that both begin to serve together.
 pub const FOLLOW: Duration = Duration::from_secs(5);
-/// The pause before another look at schedules that may still be being written.
+/// The delay before rescanning a schedules file that may still be being written.
 const SOON: Duration = Duration::from_millis(300);
-/// The pause before a thread that panicked goes on.
+/// The delay before a thread that panicked restarts.
 const AFTER_PANIC: Duration = Duration::from_secs(1);
 
 /// Settings of the handlers directory.
@@ -44,17 +44,17 @@ pub struct RegistryConfig {
     pub scan_every: Duration,
     /// Whether events of the file system cause a scan.
     pub events: bool,
-    /// How long a manifest may take after its module, or the other way round. Until then the version before serves on.
+    /// How long to wait for the second file when only a module or only its manifest has changed. The previous version serves meanwhile.
     pub follow: Duration,
-    /// Whether the version that served last serves while a new one is compiled for the first time.
+    /// Whether the last served version keeps serving while a new one is compiled for the first time.
     pub stands_in: bool,
     /// Where versions are kept, for rollbacks and pins.
     pub versions: Option<Versions>,
-    /// Larger modules are refused unread, in bytes.
+    /// The module size limit, in bytes. Larger modules are refused without being read.
     pub module_bytes_max: u64,
     /// The operator's settings for all handlers.
     pub operator: Arc<Operator>,
-    /// Where its threads show that they are alive.
+    /// The monitor to which the registry's threads report that they are alive.
     pub loops: LoopMonitor,
 }
 
@@ -84,7 +84,7 @@ pub enum RegistryError {
     Folder {
         /// The directory.
         dir: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// A thread could not be started.
@@ -101,13 +101,13 @@ struct Watching {
     hints: SyncSender<()>,
 }
 
-/// Where the scan thread sends what is to be done. The receivers are gone only when this process is about to end.
+/// The channels from the scan thread to the loader threads. The receivers are gone only when this process is about to end.
 struct Orders {
     loads: mpsc::Sender<LoadOrder>,
     versions: mpsc::Sender<Task>,
 }
 
-/// What all threads and the handle share.
+/// The state shared by all threads and the `Registry` handle.
 pub(super) struct Shared {
     pub(super) config: RegistryConfig,
     pub(super) sandbox: Arc<Sandbox>,
@@ -163,7 +163,7 @@ impl Registry {
         Ok(Self(Arc::new(Watching { shared, hints })))
     }
 
-    /// Scans the directory now, and loads again what does not serve.
+    /// Triggers a scan now, and retries all files that failed to load.
     pub fn reload(&self) {
         self.0.shared.directory.lock().try_again();
         self.0.shared.schedules_file.lock().try_again();
@@ -171,23 +171,23 @@ impl Registry {
         let _ = self.0.hints.try_send(());
     }
 
-    /// What serves now.
+    /// The current snapshot of the handlers.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.0.shared.snapshot.load_full()
     }
 
-    /// Reports each new generation.
+    /// Subscribes to the generation number, which changes with each new snapshot.
     pub fn subscribe(&self) -> tokio::sync::watch::Receiver<u64> {
         self.0.shared.generation.subscribe()
     }
 
-    /// What `schedules.toml` says, and reports of changes.
+    /// Subscribes to the contents of `schedules.toml`.
     pub fn schedules(&self) -> tokio::sync::watch::Receiver<Arc<FileSchedules>> {
         self.0.shared.schedules.subscribe()
     }
 
-    /// Resolves when every file that was there at the start is loaded, reported as broken, or gone. It waits for all of
-    /// them, however many there are; a file that keeps changing is given up after 10 s.
+    /// Resolves when every file that was present at startup is loaded, reported as broken, or gone. It waits for all of
+    /// them, however many there are. The wait for a file that keeps changing ends after 10 s.
     pub async fn settled(&self) {
         let mut settled = self.0.shared.settled.subscribe();
         // The sender lives as long as `self`.
@@ -209,8 +209,8 @@ impl Drop for Watching {
 }
 
 impl Shared {
-    /// Starts a thread that goes on after a panic: a directory that is no longer watched would go unnoticed for days. The
-    /// runner is not restarted for it, because a manifest that causes the panic would cause it again.
+    /// Starts a thread that restarts its body after a panic, because an unwatched directory would go unnoticed for days.
+    /// Restarting the whole runner wouldn't help: a manifest that causes the panic would cause it again.
     fn spawn(
         self: &Arc<Self>,
         hints: &SyncSender<()>,
@@ -227,7 +227,7 @@ impl Shared {
         std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).map_err(RegistryError::Thread)
     }
 
-    /// The scan thread: scans at intervals, on a hint, and when a file needs another look.
+    /// The scan thread: scans at intervals, on a hint, and when a file is due for a recheck.
     fn watch_directory(
         &self,
         monitored: &MonitoredLoop,
@@ -266,12 +266,12 @@ impl Shared {
                 }
                 Err(_) => {}
             }
-            // Events come in bursts: one scan answers all of them.
+            // Debounce: events come in bursts, and one scan covers them all.
             std::thread::sleep(SCAN_PAUSE);
         }
     }
 
-    /// Takes in a scan: orders loads, reads manifests, and publishes what has changed.
+    /// Applies the result of a scan: queues loads, reads manifests, and publishes the changes.
     fn take_in(&self, scanned: Vec<ScannedName>, orders: &Orders, monitored: Option<&MonitoredLoop>) {
         let now = clock::monotonic();
         let mut directory = self.directory.lock();

@@ -1,5 +1,5 @@
-//! Loads stored versions: the one that a pin names, and the one that served last. No IO, no clock of its own; `loader`
-//! does the work.
+//! Tracks the loading of stored versions: the pinned one, and the one that served last. It does no IO and reads no
+//! clock; `loader` does the loading.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ pub(super) struct RestoreOrder {
     pub(super) path: PathBuf,
     pub(super) stem: String,
     pub(super) which: Which,
-    /// Only if its code is compiled already.
+    /// Restore the version only if its compiled code is cached.
     pub(super) compiled_only: bool,
-    /// Modules that are loaded already.
+    /// Modules that are already loaded and can be reused.
     pub(super) loaded: Vec<Arc<Module>>,
 }
 
@@ -43,9 +43,9 @@ pub(super) struct Restored {
 /// The manifest of a stored version.
 #[derive(Debug, Clone)]
 pub(super) enum RestoredManifest {
-    /// Its own, or none.
+    /// The manifest stored with the version; `None` if it had none.
     Own(Option<Arc<ParsedManifest>>),
-    /// Not known: the one in the handlers directory counts.
+    /// Unknown: the manifest in the handlers directory applies.
     Directory,
 }
 
@@ -70,7 +70,7 @@ impl Restored {
 pub(super) enum RestoreError {
     /// It would have to be compiled first.
     NotCompiled,
-    /// For people.
+    /// The load failed, with this message.
     Failed(String),
 }
 
@@ -93,7 +93,7 @@ pub(super) struct Restore {
 }
 
 impl Restore {
-    /// Whether it is to be loaded now. If so, it counts as being loaded.
+    /// Whether a load should start now. If so, marks it as started.
     pub(super) fn order(&mut self, now: Monotonic) -> bool {
         let begins = self.is_wanted() && !self.is_loading && self.retries.may_begin(now);
         if begins {
@@ -103,7 +103,7 @@ impl Restore {
         begins
     }
 
-    /// Takes in what came of that. Returns a failure that differs from the last one.
+    /// Applies the result of a load. Returns the error if it differs from the previous one.
     pub(super) fn loaded(&mut self, loaded: Result<Option<Restored>, RestoreError>) -> Option<String> {
         self.is_loading = false;
         match loaded {
@@ -125,12 +125,12 @@ impl Restore {
         self.found.is_none() && !self.is_missing
     }
 
-    /// It was not tried yet.
+    /// Whether the first load has no result yet.
     pub(super) fn is_open(&self) -> bool {
         self.is_wanted() && self.retries.failures() == 0
     }
 
-    /// Loads it again at once, unless it was found.
+    /// Resets the backoff, so that a version that was not found is retried at once.
     pub(super) fn try_again(&mut self) {
         self.is_missing = false;
         self.retries = Retries::default();

@@ -1,5 +1,4 @@
-//! When a step that failed for a passing reason is retried: after 2 s, and each time twice as long, up to 256 s. No
-//! clock of its own.
+//! Exponential backoff for transient failures: 2 s at first, doubling up to 256 s. It reads no clock.
 
 use std::time::Duration;
 
@@ -7,10 +6,10 @@ use crate::clock::Monotonic;
 
 /// The pause after the first failure.
 const PAUSE: Duration = Duration::from_secs(2);
-/// How often the pause is doubled.
+/// The maximum number of times that the pause is doubled.
 const DOUBLED_MAX: u32 = 7;
 
-/// The attempts at one step.
+/// The backoff state of one operation.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
     last: Option<Monotonic>,

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use super::candidate::manifest_of;
 use super::pins::{self, Pin};
 
-/// One state of a file: each change gives another.
+/// A fingerprint of a file's metadata. It changes whenever the file changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileId {
     device: u64,
     inode: u64,
     pub(super) len: u64,
     modified_ns: i128,
-    /// No program can set it: it shows a change that kept the length and restored the modification time.
+    /// The ctime. Programs can't set it, so it reveals a change that kept the length and restored the modification time.
     changed_ns: i128,
 }
 
@@ -33,12 +33,12 @@ impl FileId {
         }
     }
 
-    /// The same file, whatever its contents.
+    /// Whether both are the same inode, whatever the contents.
     pub(super) fn same_file(&self, other: &Self) -> bool {
         (self.device, self.inode) == (other.device, other.inode)
     }
 
-    /// The same file of the same length; its times may differ.
+    /// Whether both are the same inode with the same length. The timestamps may differ.
     pub(super) fn same_length(&self, other: &Self) -> bool {
         (self.device, self.inode, self.len) == (other.device, other.inode, other.len)
     }
@@ -60,7 +60,7 @@ impl FileId {
     }
 }
 
-/// What is under one path, links resolved.
+/// What exists at a path, following symlinks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PathState {
     Missing,
@@ -86,7 +86,7 @@ impl PathState {
     }
 }
 
-/// One name, as a scan saw it.
+/// One entry of the directory, as a scan saw it.
 #[derive(Debug, Clone)]
 pub(super) struct ScannedName {
     /// The path of the module file, links not resolved.
@@ -100,7 +100,7 @@ pub(super) struct ScannedName {
     pub(super) pin: Option<Pin>,
 }
 
-/// All names of the directory that have a module file or a pin.
+/// Lists all entries of the directory that have a module file or a pin.
 pub(super) fn scan(dir: &Path) -> io::Result<Vec<ScannedName>> {
     let mut seen = Vec::new();
     let mut pins = BTreeMap::new();

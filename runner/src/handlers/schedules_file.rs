@@ -1,7 +1,7 @@
-//! `schedules.toml` in the handlers directory: a table for each schedule. No module has this name.
+//! Reads `schedules.toml` in the handlers directory, which has one table per schedule. No module may be named `schedules`.
 //!
-//! A table with an error keeps the schedule as the store has it, and stops no other. A file that is not TOML changes
-//! nothing.
+//! An invalid table leaves its schedule unchanged in the store, and doesn't affect the others. A file that is not valid
+//! TOML changes nothing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,26 +19,26 @@ use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted};
 use crate::text;
 use crate::wire::problems::Problems;
 
-/// A file is read once it has been left alone for so long: it may still be being written.
+/// The debounce delay: the file is read once it has been unchanged for this long, because it may still be being written.
 const LEFT_ALONE: Duration = Duration::from_millis(500);
-/// A missing file is taken for deleted after this: a deployment may be about to write it.
+/// A missing file counts as deleted only after this long, because a deployment may be about to write it.
 const GONE_FOR: Duration = Duration::from_secs(10);
 
 /// Schedules by name. One with an error is `None`.
 pub type NamedSchedules = Vec<(Name, Option<Schedule>)>;
 
-/// What the file says.
+/// The parsed contents of the schedules file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FileSchedules {
     /// When it was changed, in milliseconds since 1970.
     pub changed_ms: u64,
     /// Its schedules.
     pub schedules: NamedSchedules,
-    /// Whether these are all. Of a file that can't be read, nothing is known.
+    /// Whether `schedules` is the complete list. False if the file couldn't be read or parsed.
     pub is_whole: bool,
 }
 
-/// The file, as scans see it.
+/// Tracks changes of the schedules file across scans.
 #[derive(Debug)]
 pub(super) struct SchedulesFile {
     seen: Option<PathState>,
@@ -51,12 +51,12 @@ impl SchedulesFile {
         Self { seen: None, since: now, read: None }
     }
 
-    /// Has it read again even if it has not changed.
+    /// Forces another read even if the file has not changed.
     pub(super) fn try_again(&mut self) {
         self.read = None;
     }
 
-    /// What the file says, if that has to be looked at anew. Blocking.
+    /// Returns the file's contents if a new read is due. Blocking.
     pub(super) fn look(&mut self, dir: &Path, now: Monotonic) -> Option<Arc<FileSchedules>> {
         let path = dir.join(SCHEDULES_FILE);
         let state = PathState::at(&path);
@@ -80,13 +80,13 @@ impl SchedulesFile {
         Some(Arc::new(said))
     }
 
-    /// Whether a scan should come soon.
+    /// Whether a change is still unread, so that another scan should follow soon.
     pub(super) fn is_open(&self) -> bool {
         self.read != self.seen
     }
 }
 
-/// `None` if it has just changed.
+/// Reads and parses the file; `None` if it has changed since the scan.
 fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
     let text = match super::read::unchanged(path, id, FileId::eq) {
         _ if id.len > MANIFEST_BYTES_MAX => {
@@ -162,7 +162,7 @@ fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
     schedule?.ok().filter(|_| !has_strangers)
 }
 
-/// A text is the payload as it is; any other value is one as JSON.
+/// Reads a payload: a string is used as it is, and any other value is converted to JSON.
 fn payload(item: &Item<'_>) -> Option<String> {
     match item.value() {
         DeValue::String(text) => Some(text.to_string()),

@@ -1,4 +1,4 @@
-//! What serves at one moment, for the runner and for lists.
+//! An immutable snapshot of the serving handlers and their statuses, for the runner and for listings.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,33 +26,33 @@ pub struct Handler {
     pub sha256: String,
     /// The code.
     pub module: Arc<Module>,
-    /// What a job may use.
+    /// The resource limits of a job.
     pub limits: Limits,
-    /// Attempts of a job that names no number.
+    /// The maximum attempts of a job that doesn't set its own.
     pub max_attempts: u32,
     /// How long failed jobs wait.
     pub backoff: Backoff,
     /// Keep results over 4 KiB.
     pub keep_results: bool,
-    /// What it may reach.
+    /// The handler's grants.
     pub grants: Arc<Grants>,
     /// Jobs of this kind that one runner runs at once; `None` for no limit of its own.
     pub concurrency: Option<u32>,
     /// Jobs of this kind that are claimed for each job of a kind of weight 1.
     pub weight: u32,
-    /// Limits over all runners.
+    /// Limits across all runners.
     pub fleet: Fleet,
-    /// How its candidate takes over by itself.
+    /// The steps by which its candidate is promoted automatically.
     pub ramp: Option<Ramp>,
-    /// What is kept of attempts for replays.
+    /// Which attempts are recorded for replay, and what is redacted.
     pub recording: Recording,
-    /// The most attempts of any job, whatever the job names.
+    /// The operator's cap on attempts. It also applies to jobs that set their own number.
     pub attempts_cap: Option<u32>,
-    /// How long its completed and cancelled jobs are kept, where the manifest says so.
+    /// The manifest's overrides of the retention of completed and cancelled jobs.
     pub retention_finished: Keep,
-    /// How long its dead letters are kept, where the manifest says so.
+    /// The manifest's overrides of the retention of dead letters.
     pub retention_dead: Keep,
-    /// When jobs of its kind come by themselves, where the module says so.
+    /// The schedule of the kind, if the module declares one.
     pub schedule: Option<Schedule>,
 }
 
@@ -89,7 +89,7 @@ impl Handler {
 pub enum Status {
     /// Serves its kind.
     Active,
-    /// Does not serve, and `error` says why. An older version may serve in its place.
+    /// Does not serve; `error` has the reason. An older version may serve in its place.
     Broken,
     /// A new version that runs only the jobs that a canary gives it.
     Candidate,
@@ -98,7 +98,7 @@ pub enum Status {
 }
 
 impl Status {
-    /// The word for it, everywhere.
+    /// The name of the status in all output.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -112,7 +112,7 @@ impl Status {
 /// One line of `hourhand handler list`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HandlerStatus {
-    /// The kind; of a file that never loaded, its name without `.wasm`.
+    /// The kind. For a file that never loaded, its name without `.wasm`.
     pub kind: String,
     /// The file.
     pub file: PathBuf,
@@ -120,25 +120,25 @@ pub struct HandlerStatus {
     pub sha256: Option<String>,
     /// Whether it serves.
     pub status: Status,
-    /// Since when, in milliseconds since 1970.
+    /// When it got this status, in milliseconds since 1970.
     pub since_ms: u64,
     /// Why it is broken.
     pub error: Option<String>,
-    /// What a job may use.
+    /// The resource limits of a job.
     pub limits: Limits,
     /// How its code was compiled; `None` for a module that never loaded.
     pub build: Option<Build>,
     /// The pin of its module.
     pub pin: Option<PinStatus>,
-    /// What it may reach. Lists do not show its secrets.
+    /// The handler's grants. Listings do not show its secrets.
     pub grants: Arc<Grants>,
     /// Jobs of this kind that one runner runs at once; `None` for no limit of its own.
     pub concurrency: Option<u32>,
     /// Jobs of this kind that are claimed for each job of a kind of weight 1.
     pub weight: u32,
-    /// Limits over all runners.
+    /// Limits across all runners.
     pub fleet: Fleet,
-    /// Where module, manifest and operator limits disagree: the smallest value applies.
+    /// Warnings where module, manifest and operator limits disagree. The smallest value applies.
     pub notes: Vec<String>,
 }
 
@@ -189,19 +189,19 @@ impl HandlerStatus {
     }
 }
 
-/// A message of several lines in one.
+/// Joins the lines of a message into one line.
 pub(super) fn one_line(message: &str) -> String {
     message.replace('\n', "; ")
 }
 
-/// A pin, and what it keeps from serving.
+/// A pin, and the version in the directory that it overrides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PinStatus {
-    /// The hash that it names, or the beginning of one; or why the file names none.
+    /// The pinned hash or hash prefix, or the error in the pin file.
     pub wanted: String,
-    /// Since when, in milliseconds since 1970.
+    /// When the pin was written, in milliseconds since 1970.
     pub since_ms: u64,
-    /// The hash of the module in the handlers directory, as far as it was read.
+    /// The hash of the module in the handlers directory, once it has been read.
     pub folder_sha256: Option<String>,
 }
 

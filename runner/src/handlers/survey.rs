@@ -1,8 +1,7 @@
-//! Which versions serve of a handlers directory, for commands: by the same [`decide`] as in a runner, but without
-//! loading code.
+//! Determines, for CLI commands, which versions of a handlers directory serve. It uses the same [`decide`] as a runner, but loads no code.
 //!
-//! It does not check whether a module can run, or whether the operator allows what its manifest asks for: a rollback in
-//! a hurry needs neither a compiler nor the runner's settings.
+//! It does not check whether a module can run, or whether the operator allows what its manifest requests. So an urgent
+//! rollback needs neither a compiler nor the runner's settings.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -25,7 +24,7 @@ use super::{MODULE_BYTES_MAX, Version, Versions, file_check, manifest_file, read
 pub struct Survey {
     dir: PathBuf,
     versions: Option<Versions>,
-    /// All names, in order: those in the directory, and those of which versions are kept.
+    /// All module names, sorted: those in the directory, and those with kept versions.
     pub names: Vec<SurveyedName>,
 }
 
@@ -42,14 +41,14 @@ pub struct SurveyedName {
     pub pinned: Option<FoundVersion>,
     /// The version that served last.
     last: Option<FoundVersion>,
-    /// Its module was removed since then.
+    /// Whether the module was removed after it last served.
     removed: bool,
 }
 
 /// A version that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundVersion {
-    /// Its name.
+    /// The hashes that identify the version.
     pub version: VersionKey,
     /// The size of its module, in bytes.
     pub size_bytes: u64,
@@ -69,7 +68,7 @@ impl Survey {
             let name = name.to_string_lossy();
             stems.extend(file_check::stem(&name).or_else(|| pins::stem(&name)).map(str::to_owned));
         }
-        // `kept` returns an error that is ignored here.
+        // An error is ignored here, because `kept` reports it.
         stems.extend(versions.as_ref().and_then(|versions| versions.stems().ok()).unwrap_or_default());
         // A candidate serves nothing by itself.
         stems.retain(|stem| stable_stem(stem).is_none());
@@ -128,7 +127,7 @@ impl Survey {
             .map_or(StoredManifest::Unknown, StoredManifest::Text)
     }
 
-    /// Describes a stored version. If its manifest is not known, the one in the directory counts.
+    /// Describes a stored version. If its manifest is unknown, the one in the directory applies.
     pub fn found(&self, stem: &str, stored: &StoredVersion) -> FoundVersion {
         let manifest = match &stored.manifest {
             StoredManifest::Unknown => self.manifest_in_folder(stem),
@@ -158,14 +157,14 @@ impl Survey {
         decide(&self.names.iter().map(SurveyedName::candidates).collect::<Vec<_>>())
     }
 
-    /// Which versions would serve if the name in this place were pinned to this version, or not pinned.
+    /// Which versions would serve if the name at index `place` were pinned to `pinned`, or unpinned for `None`.
     pub fn decide_with(&self, place: usize, pinned: Option<&FoundVersion>) -> Decision {
         let mut candidates: Vec<Candidates<'_>> = self.names.iter().map(SurveyedName::candidates).collect();
         candidates[place].pinned = candidate(pinned.is_some(), pinned);
         decide(&candidates)
     }
 
-    /// Whether any version of a name that has served had the kind.
+    /// Whether any version in the history of `stem` served `kind`.
     pub fn has_served(&self, stem: &str, kind: &Name) -> bool {
         let Some(versions) = &self.versions else { return false };
         let history = versions.history(stem).unwrap_or_default();
@@ -180,7 +179,7 @@ impl Survey {
         self.versions.as_ref()
     }
 
-    /// The kept versions of a name, the last one first, and its history.
+    /// The kept versions of a name, newest first, and its history.
     ///
     /// # Errors
     /// When they cannot be read.
@@ -192,8 +191,8 @@ impl Survey {
     }
 }
 
-/// The module with this hash among the files of the handlers directory `dir` and the versions that are kept of it: the name
-/// by which it serves, its bytes, and its manifest of now. Blocking.
+/// Finds the module with this hash in the handlers directory `dir` or its kept versions. Returns the name under which it
+/// serves, its bytes, and its current manifest. Blocking.
 pub fn find_module(
     dir: &Path,
     versions: Option<&Versions>,

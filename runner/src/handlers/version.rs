@@ -1,4 +1,4 @@
-//! A version is a module with its manifest. Its name is made of their hashes.
+//! Identifies versions. A version is a module with its manifest, and is named by their hashes.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use crate::sandbox::Module;
 use super::manifest::Manifest;
 use super::{Handler, sha256_of};
 
-/// Stands for the manifest in the name of a version that has none.
+/// The placeholder for the manifest hash in the name of a version without a manifest.
 pub const NO_MANIFEST: &str = "none";
 
-/// Names a version.
+/// The hashes that identify a version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionKey {
     /// The hash of the module: 64 hex digits.
@@ -20,19 +20,19 @@ pub struct VersionKey {
     pub manifest: ManifestKey,
 }
 
-/// Names the manifest of a version.
+/// Identifies the manifest of a version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ManifestKey {
     /// There is none.
     None,
     /// The manifest whose text has this hash.
     Hash(String),
-    /// Not known: the one in the handlers directory counts.
+    /// Unknown: the manifest in the handlers directory applies.
     Directory,
 }
 
 impl VersionKey {
-    /// The name of the version where its module has several manifests.
+    /// The name `MODULE+MANIFEST` in short hashes. It distinguishes versions that share a module.
     pub fn full_name(&self) -> String {
         let short = |hash: &str| hash.chars().take(12).collect::<String>();
         match &self.manifest {
@@ -42,7 +42,7 @@ impl VersionKey {
         }
     }
 
-    /// The same module, and no manifest is known here.
+    /// Whether this key has the same module as `other` and an unknown manifest.
     pub(super) fn is_half_of(&self, other: &Self) -> bool {
         self.manifest == ManifestKey::Directory && self.sha256 == other.sha256
     }
@@ -66,7 +66,7 @@ impl ManifestKey {
     }
 }
 
-/// Whether `text` is a whole hash.
+/// Whether `text` is a full SHA-256 hash in hex digits.
 pub(super) fn is_sha256(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit())
 }

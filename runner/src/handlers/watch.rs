@@ -1,4 +1,4 @@
-//! Events of the file system: each one asks for a scan.
+//! Watches the handlers directory for file system events, which trigger scans.
 //!
 //! The directory is watched, not its files: editors and deployments replace files, and a watch stays with the old one.
 //! Where there are no events (network file systems, no inotify watch left), only scans find changes.
@@ -20,10 +20,10 @@ use crate::clock::{self, Monotonic};
 
 use super::RegistryConfig;
 
-/// The pause between two attempts to get events.
+/// The delay between two attempts to set up the watch.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// The watch of the handlers directory. It moves on when another directory takes the path.
+/// The watch on the handlers directory. It is renewed when another directory replaces the one at the path.
 pub(super) struct Watch {
     dir: PathBuf,
     scan_every: Duration,
@@ -39,7 +39,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Watches the directory: each event that matters sends a hint. Logs how changes are found.
+    /// Watches the directory, and sends a hint for each relevant event. Logs how changes are detected.
     pub(super) fn new(config: &RegistryConfig, hint: SyncSender<()>) -> Self {
         let mut watch = Self {
             dir: config.dir.clone(),
@@ -75,7 +75,7 @@ impl Watch {
         }
     }
 
-    /// Watches the directory that has the path now.
+    /// Renews the watch if the directory at the path was replaced, or if a retry is due.
     pub(super) fn follow(&mut self) {
         if !self.events {
             return;
@@ -123,7 +123,7 @@ impl Watch {
                 lost.store(true, Ordering::Release);
             }
             if event.map_or(true, |event| may_be_change(&event)) {
-                // In a full channel, a hint waits already.
+                // If the channel is full, a hint is already pending.
                 let _ = hint.try_send(());
             }
         })?;
@@ -132,13 +132,13 @@ impl Watch {
     }
 }
 
-/// The directory itself was moved or deleted.
+/// Whether the event shows that the directory itself was moved or deleted.
 fn ends_the_watch(event: &Event, dir: &Path) -> bool {
     let of_dir = event.paths.iter().any(|path| path == dir);
     of_dir && matches!(event.kind, EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_)))
 }
 
-/// Whether an event may be a change. Reading files causes events too, which must not cause another look.
+/// Whether an event may be a change. Reading files causes events too, which must not trigger another scan.
 pub(crate) fn may_be_change(event: &Event) -> bool {
     event.need_rescan()
         || match event.kind {
@@ -169,7 +169,7 @@ fn network_file_system(path: &Path) -> Option<&'static str> {
     if unsafe { libc::statfs(path.as_ptr(), facts.as_mut_ptr()) } != 0 {
         return None;
     }
-    // SAFETY: the call has succeeded, and so it has filled it.
+    // SAFETY: the call has succeeded, so it has initialised the struct.
     let kind = unsafe { facts.assume_init() }.f_type;
     #[allow(clippy::useless_conversion, reason = "the field has another type on other systems")]
     let kind = i64::from(kind);

@@ -1,5 +1,4 @@
-//! When a new or changed file is read: once it is complete. Holds for modules and manifests. No IO, no clock of its
-//! own.
+//! Decides when a new or changed module or manifest is complete and can be read (debouncing). It does no IO and reads no clock.
 //!
 //! | what a scan sees | when the file is read |
 //! |---|---|
@@ -18,19 +17,19 @@ use super::scan::FileId;
 pub(super) const QUIET: Duration = Duration::from_millis(250);
 /// The shortest pause between two scans.
 pub(super) const SCAN_PAUSE: Duration = Duration::from_millis(50);
-/// A file that is older than this when it is first seen was moved in, in milliseconds.
+/// A file older than this (in milliseconds) when first seen counts as moved in, and so as complete.
 const OLD_MS: u64 = 2_000;
 /// The pause between two reads of a file that keeps changing.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
-/// A file that is younger than this may still be being written: what is wrong with it is not reported yet.
+/// A file younger than this may still be being written, so its errors are not reported yet.
 pub(super) const HOLD_BACK: Duration = Duration::from_secs(2);
 /// The start of a runner waits no longer than this for a file that keeps changing.
 pub(super) const RESTLESS: Duration = Duration::from_secs(10);
-/// Scans without the file, and time, after which it counts as deleted.
+/// A file counts as deleted once it has been missing for this many scans and for this long.
 const MISSING_SCANS: u32 = 2;
 const MISSING: Duration = Duration::from_millis(500);
 
-/// The states of one file that scans saw, and which of them was read.
+/// Tracks the changes of one file across scans, and which of its states was read.
 #[derive(Debug)]
 pub(super) struct LoadTiming {
     /// The state that the last scan saw.
@@ -38,11 +37,11 @@ pub(super) struct LoadTiming {
     /// The state whose contents are known.
     pub(super) read: Option<FileId>,
     pub(super) changed_at: Monotonic,
-    /// Since when the contents are not known.
+    /// When the file first changed after its last read.
     unread_since: Monotonic,
     pub(super) moved_in: bool,
     tried_at: Option<Monotonic>,
-    /// Scans that did not see the file, and the time of the first.
+    /// The number of consecutive scans that missed the file, and the time of the first.
     missing: Option<(u32, Monotonic)>,
 }
 
@@ -59,13 +58,13 @@ impl LoadTiming {
         }
     }
 
-    /// Takes in the state that a scan saw, which differs from the last one.
+    /// Records a file state that differs from that of the previous scan.
     pub(super) fn changed(&mut self, id: FileId, now: Monotonic, wall_ms: u64) {
         if self.id == self.read {
             self.unread_since = now;
         }
         if self.read == Some(id) {
-            // An earlier file is back. What is known belongs to the one between.
+            // An earlier file is back, but the known contents may be those of the file in between. Read it again.
             self.forget();
         }
         self.moved_in = id.age_ms(wall_ms) >= OLD_MS;
@@ -73,12 +72,12 @@ impl LoadTiming {
         self.changed_at = now;
     }
 
-    /// A scan saw something under the name.
+    /// Records that a scan found the file.
     pub(super) fn is_there(&mut self) {
         self.missing = None;
     }
 
-    /// A scan did not see the file. True once it counts as deleted.
+    /// Records that a scan missed the file. Returns true once it counts as deleted.
     pub(super) fn is_deleted(&mut self, now: Monotonic) -> bool {
         let (scans, since) = self.missing.unwrap_or((0, now));
         self.missing = Some((scans + 1, since));
@@ -89,22 +88,22 @@ impl LoadTiming {
         self.missing.is_some()
     }
 
-    /// The file is read again, whether it changes or not.
+    /// Forces another read, whether or not the file changes.
     pub(super) fn forget(&mut self) {
         (self.read, self.tried_at) = (None, None);
     }
 
-    /// The file is being read.
+    /// Records the start of a read.
     pub(super) fn tried(&mut self, now: Monotonic) {
         self.tried_at = Some(now);
     }
 
-    /// The file changed while it was read: the next scan decides.
+    /// Discards the last attempt because the file changed during the read. The next scan decides.
     pub(super) fn not_tried(&mut self) {
         self.tried_at = None;
     }
 
-    /// No change for a while.
+    /// Whether the file was moved in, or has been unchanged for `QUIET`.
     pub(super) fn is_quiet(&self, now: Monotonic) -> bool {
         self.moved_in || now.duration_since(self.changed_at) >= QUIET
     }
@@ -113,8 +112,8 @@ impl LoadTiming {
         now.duration_since(self.unread_since)
     }
 
-    /// Whether the file is to be read now. `pause` is the time between two reads, `again` whether the same state is
-    /// read twice, `restless` whether a file is read that keeps changing.
+    /// Whether the file should be read now. `pause` is the time between two reads. `again` allows reading an unchanged
+    /// file again, and `restless` allows reading a file that keeps changing.
     pub(super) fn is_due(&self, pause: Duration, again: bool, restless: bool, now: Monotonic) -> bool {
         let rested = self.tried_at.is_none_or(|tried| now.duration_since(tried) >= pause);
         let retries = rested && restless && self.unread_for(now) >= RETRY;
@@ -125,7 +124,7 @@ impl LoadTiming {
         self.tried_at.is_some_and(|tried| tried >= self.changed_at)
     }
 
-    /// The time until the next look at a file that is missing.
+    /// The time until a missing file is checked again.
     pub(super) fn next_look_if_missing(&self) -> Option<Duration> {
         self.missing.map(|_| MISSING)
     }

@@ -1,5 +1,4 @@
-//! Which version serves which kind. Runners and commands both ask [`decide`], so that commands tell what runners do. No
-//! IO, no clock.
+//! Decides which version serves which kind. Runners and commands both call [`decide`], so commands report what runners do. No IO, no clock.
 //!
 //! 1. The pinned version serves, else the one in the handlers directory.
 //! 2. If that one cannot serve, the version that served last does.
@@ -31,9 +30,9 @@ pub struct Candidates<'a> {
     pub directory: Candidate<'a>,
     /// The version that served last.
     pub last: Candidate<'a>,
-    /// Kinds that no other module serves until it is known what this one serves.
+    /// The kinds reserved for this module while it loads. No other module of lower precedence serves them meanwhile.
     pub awaited: &'a [Name],
-    /// It was there at the start, and its kinds are not known yet.
+    /// The module was present at startup, and its kinds are not known yet.
     pub unread: bool,
 }
 
@@ -49,7 +48,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The word for it in the log.
+    /// The name of the source in the log.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Pin => "pin",
@@ -59,18 +58,18 @@ impl Source {
     }
 }
 
-/// What serves.
+/// Which version of each name serves, and which name serves each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// For each name, in the order of [`decide`]'s argument. `None` where nothing serves.
+    /// The source of each name's serving version, in the order of [`decide`]'s argument. `None` where nothing serves.
     pub sources: Vec<Option<Source>>,
-    /// For each kind, the places of the names that have it or most probably will. The first one serves it, if it serves
-    /// at all.
+    /// For each kind, the indexes of the names that have it or most likely will, by precedence. The first one serves the
+    /// kind, if it has a serving version.
     pub by_kind: BTreeMap<Name, Vec<usize>>,
 }
 
 impl Decision {
-    /// The place of the name that serves a kind.
+    /// The index of the name that serves a kind.
     pub fn server(&self, kind: &Name) -> Option<usize> {
         let first = *self.by_kind.get(kind)?.first()?;
         self.sources[first].is_some().then_some(first)
@@ -176,11 +175,11 @@ mod tests {
         let three = decide(&[known("store", &store), known("shop", &shop), known("refund", &refund)]);
         assert_eq!(three.by_kind[&Name::new("refund").unwrap()], [2, 1, 0]);
         assert_eq!(server(&three, "nobody"), None);
-        // Until that one is known, no other module gets its kind.
+        // Until `refund` is loaded, no other module gets its kind.
         let unread = Candidates { directory: Candidate::Unusable, awaited: &refund, ..known("refund", &[]) };
         let waiting = decide(&[known("store", &store), unread]);
         assert_eq!((server(&waiting, "refund"), server(&waiting, "void")), (None, Some(0)));
-        // One that was not read may have any kind of those that come after it.
+        // An unread module might have any kind, so it blocks the kinds of the modules that it would precede.
         let unread = Candidates { directory: Candidate::Unusable, unread: true, ..known("shop", &[]) };
         let waiting =
             decide(&[known("store", &store), unread, known("refund", &refund), known("a", &charge)]);

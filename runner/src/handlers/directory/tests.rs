@@ -1,4 +1,4 @@
-//! When modules and manifests are loaded, and when the start waits for them, on a clock that the tests move.
+//! Tests when modules and manifests are loaded, and when startup waits for them, with a simulated clock.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::sandbox::LoadError;
 
 const WALL_MS: u64 = 1_000_000;
 
-/// A directory with one name.
+/// A directory with one entry.
 struct Fixture {
     names: Directory,
     start: Monotonic,
@@ -78,7 +78,7 @@ impl Fixture {
         self.names.get_mut(Path::new("k.wasm")).unwrap()
     }
 
-    /// A scan beside a module that is long since known.
+    /// A scan that sees `manifest` beside an unchanged module. Returns whether the manifest is due to be read.
     fn scan_manifest(&mut self, now_ms: u64, manifest: &PathState) -> bool {
         self.manifest = manifest.clone();
         self.scan(now_ms, 10, 0);
@@ -99,7 +99,7 @@ impl Fixture {
         &self.names.by_path.values().next().unwrap().manifest
     }
 
-    /// What the manifest says that counts; `None` while that is not known.
+    /// The timeout in the current manifest; `None` while the manifest is pending or broken.
     fn timeout(&self) -> Option<Option<u64>> {
         match self.manifest().state(self.now()) {
             FileState::Ready(parsed, _) => Some(parsed.and_then(|parsed| parsed.manifest.timeout_ms)),
@@ -122,13 +122,13 @@ fn a_manifest_counts_when_it_was_quiet_and_goes_when_it_is_deleted() {
     dir.read(&first, "timeout = '1s'");
     assert_eq!(dir.timeout(), Some(Some(1_000)));
     assert!(!dir.scan_manifest(3_000, &first), "known");
-    // Moved in: at once.
+    // A file that was moved in is read at once.
     let second = manifest_of(3, 5, WALL_MS);
     assert!(dir.scan_manifest(4_000, &second));
     assert_eq!(dir.timeout(), None);
     dir.read(&second, "timeout = '2s'");
     assert_eq!(dir.timeout(), Some(Some(2_000)));
-    // One scan without it is no proof.
+    // One scan without the file doesn't prove that it was deleted.
     dir.scan_manifest(6_000, &PathState::Missing);
     assert_eq!(dir.timeout(), None);
     assert!(dir.names.next_check(dir.now()).is_some());
@@ -255,7 +255,7 @@ fn a_failure_of_a_young_file_is_held_back_and_then_reported_once() {
         if let Some(again) = dir.scan(held_ms + 2_000, 10, WALL_MS) {
             dir.end(&again, Loaded::Known("aa".to_owned()));
         }
-        // The same contents written again are no new failure.
+        // Rewriting the same contents doesn't count as a new failure.
         dir.scan(20_000, 10, WALL_MS + 20_000);
         let again = dir.scan(20_300, 10, WALL_MS + 20_000).unwrap();
         assert_eq!(again.known, ["aa"]);
@@ -360,7 +360,7 @@ fn the_start_waits_for_the_load_thread_as_long_as_it_takes() {
     let mut dir = Fixture::new();
     let order = dir.scan(0, 10, 0).unwrap();
     for minute in 1..=60 {
-        // Its turn does not come; it is even written again meanwhile.
+        // The load stays queued, and the file is even rewritten meanwhile.
         dir.scan(minute * 60_000, 10 + minute, WALL_MS + minute * 60_000);
         assert!(!dir.names.is_settled(dir.now()), "after {minute} minutes");
     }
@@ -383,7 +383,7 @@ fn the_start_gives_up_a_file_that_keeps_changing_for_ten_seconds() {
     }
     dir.scan(10_100, 200, WALL_MS + 10_100);
     assert!(dir.names.is_settled(dir.now()));
-    // Gone is no matter either.
+    // A deleted file doesn't block startup either.
     let mut dir = Fixture::new();
     dir.scan(0, 10, WALL_MS);
     dir.scan_nothing(100);
@@ -401,11 +401,11 @@ fn what_was_there_first_is_settled_when_it_was_tried() {
     assert!(!dir.names.is_settled(dir.now()));
     let order = dir.scan(2_000, 10, 0).unwrap();
     dir.fail(&order, "aa", refused());
-    // Until it is known whether another version served before.
+    // Startup waits until it is known whether an earlier version can be restored.
     assert!(!dir.names.is_settled(dir.now()));
     dir.restore_nothing();
     assert!(dir.names.is_settled(dir.now()));
-    // A young one only when its failure is reported: it may be a copy that has just paused.
+    // A recently written file settles only once its failure is reported, because a copy may just have paused.
     let mut dir = Fixture::new();
     dir.scan(0, 10, WALL_MS);
     let order = dir.scan(300, 10, WALL_MS).unwrap();

@@ -1,4 +1,4 @@
-//! The table `[allow]` of a manifest: what a handler may reach.
+//! Parses the table `[allow]` of a manifest: the grants of a handler.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -57,7 +57,8 @@ pub(super) fn http_limits(item: Item<'_>) -> Option<HttpLimits> {
     Some(limits)
 }
 
-/// `["TZ"]` passes a variable of the runner on. A table contains values: `{ MODE = "live", ZONE = { from = "TZ" } }`.
+/// Parses `allow.env`. A list such as `["TZ"]` passes variables of the runner through. A table sets values: `{ MODE =
+/// "live", ZONE = { from = "TZ" } }`.
 fn env(item: Item<'_>) -> Option<Vec<EnvAsk>> {
     if item.is_list() {
         return item.list("a list of names", |entry| {
@@ -90,7 +91,7 @@ fn env(item: Item<'_>) -> Option<Vec<EnvAsk>> {
     }))
 }
 
-/// The name of an environment variable. An invalid one is not quoted: it may be the value of one.
+/// Validates the name of an environment variable. An invalid name is not quoted in the error, because it may be a variable's value.
 pub(super) fn variable(item: &Item<'_>, text: &str) -> Option<String> {
     let letter = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     let good = !text.is_empty()

@@ -13,9 +13,9 @@ use crate::text::pasted_at;
 use crate::wire::problems::Problems;
 use crate::wire::units;
 
-/// The most entries of a list, or of a table whose keys are names.
+/// The maximum number of entries in a list, or in a table whose keys are names.
 pub(crate) const ENTRIES_MAX: usize = 1_000;
-/// The most errors that are reported of one file. To find the line of each costs a pass through the file.
+/// The maximum number of errors reported per file. Finding the line of each one costs a pass through the file.
 const PROBLEMS_MAX: usize = 100;
 
 /// A file, and its errors so far.
@@ -25,7 +25,7 @@ pub(crate) struct Document<'a> {
     problems: RefCell<Vec<(usize, String)>>,
 }
 
-/// One value and its place.
+/// One value and its location in the file.
 #[derive(Clone, Copy)]
 pub(crate) struct Item<'a> {
     document: &'a Document<'a>,
@@ -65,7 +65,7 @@ impl<'a> Document<'a> {
         Keys { document: self, path: String::new(), table, known: RefCell::default() }
     }
 
-    /// A value outside [`Self::keys`].
+    /// Wraps a value that is not read through [`Self::keys`].
     pub(crate) fn item(
         &'a self,
         path: &'a str,
@@ -133,7 +133,7 @@ impl<'a> Keys<'a> {
     /// Reads all entries of a table whose keys are names. `read` reports errors in an entry.
     pub(crate) fn each<T>(self, mut read: impl FnMut(&str, Item<'_>) -> Option<T>) -> Vec<T> {
         if self.table.len() > ENTRIES_MAX {
-            // At the first key: the table itself may have no line.
+            // Report the error at the first key, because the table itself may have no line.
             let at = self.table.keys().map(|key| key.span().start).min().unwrap_or(0);
             self.document.report(at, &self.path, &too_many(self.table.len()));
             return Vec::new();
@@ -162,7 +162,7 @@ impl<'a> Keys<'a> {
     }
 
     fn path_of(&self, key: &str) -> String {
-        // As in the file: a key with other characters has quotes, and may contain anything.
+        // Show the key as TOML does. A key that isn't bare may contain anything, so it is quoted.
         let bare = !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b));
         let key =
             if bare { key.to_owned() } else { format!("{:?}", crate::outcome::capped(key.to_owned(), 100)) };
@@ -189,7 +189,7 @@ impl<'a> Item<'a> {
         line_of(self.document.text, self.at)
     }
 
-    /// The beginning of messages about the value: file, line and key.
+    /// The prefix of messages about the value: file, line and key.
     pub(crate) fn origin(&self) -> String {
         format!("{}:{}: {}", self.document.shown, self.line(), self.path)
     }
@@ -230,7 +230,7 @@ impl<'a> Item<'a> {
         self.boolean_or("true or false")
     }
 
-    /// The same where other types are allowed too.
+    /// Like `boolean`, for a key that also accepts other types. `what` lists them for the message.
     pub(crate) fn boolean_or(&self, what: &str) -> Option<bool> {
         match self.value {
             DeValue::Boolean(value) => Some(*value),
@@ -248,7 +248,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The same in 32 bits.
+    /// Like `whole`, for `u32`.
     pub(crate) fn whole_u32(&self, bounds: RangeInclusive<u32>) -> Option<u32> {
         let wide = u64::from(*bounds.start())..=u64::from(*bounds.end());
         self.whole(wide).and_then(|value| u32::try_from(value).ok())

@@ -1,5 +1,5 @@
-//! What a handler gets: what its module asks for, what its manifest grants, and what the operator allows. The smallest
-//! value applies.
+//! Computes a handler's effective limits and grants from what its module requests, its manifest grants and the operator
+//! allows. The smallest value applies.
 
 use crate::backoff::Backoff;
 use crate::canary::Ramp;
@@ -14,38 +14,38 @@ use super::document::{units_of_bytes, units_of_ms};
 use super::operator::Operator;
 use super::{Fleet, Keep, Manifest, Recording};
 
-/// What a handler gets.
+/// The effective limits and grants of a handler.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Effective {
-    /// What a job may use.
+    /// The resource limits of a job.
     pub limits: Limits,
-    /// Attempts of a job that names no number.
+    /// The maximum attempts of a job that doesn't set its own.
     pub max_attempts: u32,
-    /// The most attempts of any job, whatever the job names.
+    /// The operator's cap on attempts. It also applies to jobs that set their own number.
     pub attempts_cap: Option<u32>,
     /// How long failed jobs wait.
     pub backoff: Backoff,
     /// Keep results over 4 KiB.
     pub keep_results: bool,
-    /// What it may reach.
+    /// The handler's grants.
     pub grants: Grants,
     /// Jobs of the kind that one runner runs at once.
     pub concurrency: Option<u32>,
     /// Jobs of the kind that are claimed for each job of a kind of weight 1.
     pub weight: u32,
-    /// Limits over all runners.
+    /// Limits across all runners.
     pub fleet: Fleet,
-    /// How a candidate takes over by itself.
+    /// The steps by which a candidate is promoted automatically.
     pub ramp: Option<Ramp>,
-    /// What is kept of attempts for replays.
+    /// Which attempts are recorded for replay, and what is redacted.
     pub recording: Recording,
     /// How long completed and cancelled jobs are kept.
     pub retention_finished: Keep,
     /// How long dead letters are kept.
     pub retention_dead: Keep,
-    /// When jobs of the kind come by themselves, where the module says so.
+    /// The schedule of the kind, if the module declares one.
     pub schedule: Option<Schedule>,
-    /// For people: what the module or the manifest wants, and does not get.
+    /// Warnings about requests of the module or the manifest that were reduced or not granted.
     pub notes: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ pub fn kinds(
     })
 }
 
-/// What the handlers of these kinds get. `declared` is the metadata in the module.
+/// The effective limits and grants of each of these kinds. `declared` is the metadata in the module.
 ///
 /// # Errors
 /// As [`effective`].
@@ -100,10 +100,10 @@ pub fn effective_of(
     kinds.iter().map(of_kind).collect()
 }
 
-/// What the handler of `kind` gets.
+/// The effective limits and grants of the handler of `kind`.
 ///
 /// # Errors
-/// Secrets that the operator does not have.
+/// When the manifest names a secret that is missing or unfit for a header, or the module's schedule is invalid.
 pub fn effective(
     kind: &Name,
     declared: Option<&HandlerMetadata>,
@@ -132,7 +132,7 @@ pub fn effective(
         None => None,
     };
     let limits = layers.limits(declared, written);
-    // The job's own number replaces both: the manifest's need not be the smaller one.
+    // The manifest overrides the module here, even with a larger number, because a job's own number overrides both anyway.
     let attempts = written.retry.attempts.or(declared.and_then(|d| d.max_attempts));
     let attempts_cap = operator.limits.attempts;
     let max_attempts = layers.count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
@@ -167,7 +167,7 @@ pub fn effective(
     layers.problems.or(effective)
 }
 
-/// The settings that are put together, and what is to be reported of them.
+/// The sources of settings that are being combined, with the notes and errors collected so far.
 pub(super) struct Layers<'a> {
     pub(super) file: Option<&'a str>,
     pub(super) kind: &'a Name,
@@ -192,7 +192,7 @@ impl Layers<'_> {
         self.notes.push(format!("the module of {} asks for {what}: {place}", self.kind));
     }
 
-    /// What is asked for, or the default, but never more than the operator allows.
+    /// The requested value or else the default, capped at the operator's limit. A capped request adds a note.
     pub(super) fn limit(
         &mut self,
         key: &str,
@@ -213,7 +213,7 @@ impl Layers<'_> {
         asked.unwrap_or(default).min(most)
     }
 
-    /// The same for a number of 32 bits.
+    /// Like `limit`, for `u32`.
     pub(super) fn count(&mut self, key: &str, asked: Option<u32>, default: u32, cap: Option<u32>) -> u32 {
         let (asked, cap) = (asked.map(u64::from), cap.map(u64::from));
         self.limit(key, asked, default.into(), cap, |n| n.to_string()) as u32

@@ -1,20 +1,20 @@
-//! The table `[fleet]`: limits that hold over all runners together, and where the keys of jobs are.
+//! Parses the table `[fleet]`: limits across all runners, and where a job's payload has its limit key.
 
 use super::document::Item;
 use super::{CONCURRENCY_MAX, Keys};
 use crate::queue::{FleetLimits, Limits, Rate};
 
-/// The highest rate, in starts a second.
+/// The highest rate, in starts per second.
 const RATE_MAX: u64 = 100_000;
 /// The longest JSON pointer, in bytes.
 const POINTER_BYTES_MAX: usize = 1_000;
 
-/// Limits over all runners.
+/// Limits across all runners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Fleet {
     /// The limits.
     pub limits: FleetLimits,
-    /// Where the payload has the limit key of a job without a key, as a JSON pointer.
+    /// A JSON pointer to the limit key in the payload, for jobs enqueued without a key.
     pub key_from: Option<String>,
 }
 
@@ -60,13 +60,13 @@ fn limits(keys: &Keys<'_>, table: &Item<'_>) -> Option<Limits> {
     if burst.is_some() && interval_us.is_none() {
         return table.wrong("expected a rate beside burst, got none");
     }
-    // A tenth of a second, so that a runner that wakes up a moment late loses nothing of the rate.
+    // The default burst covers a tenth of a second, so that a runner that wakes slightly late still reaches the full rate.
     let usual = |interval_us: u64| 100_000_u64.div_ceil(interval_us).max(1) as u32;
     let rate = interval_us.map(|us| Rate { interval_us: us, burst: burst.unwrap_or_else(|| usual(us)) });
     Some(Limits { concurrency, rate })
 }
 
-/// The time between two starts of a rate such as `100/s`, in microseconds.
+/// Parses a rate such as `100/s` into the interval between two starts, in microseconds.
 fn interval_us(text: &str) -> Result<u64, String> {
     let wrong = || {
         format!(

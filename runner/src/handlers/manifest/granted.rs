@@ -1,5 +1,4 @@
-//! What a handler may reach: what its manifest grants in `[allow]`, within the operator's limits and what the module
-//! asks for.
+//! Computes a handler's grants: its manifest's `[allow]`, narrowed by the operator's limits and by what the module requests.
 
 use crate::effects::CHILDREN_MAX;
 use crate::grants::{
@@ -11,9 +10,9 @@ use super::document::{units_of_bytes, units_of_ms};
 use super::effective::Layers;
 use super::{Allow, EnvValue, SecretAsk};
 
-/// Entries and bytes of a bucket of state, unless the manifest names others.
+/// The default limits of a state bucket: entries and bytes.
 const STATE_DEFAULT: (u64, u64) = (10_000, 16 << 20);
-/// Jobs that one attempt may enqueue, and the longest chain of them, unless the manifest names others.
+/// The default enqueue limits: jobs per attempt, and chain depth.
 const ENQUEUE_DEFAULT: (u32, u32) = (1_000, 10);
 
 impl Layers<'_> {
@@ -78,8 +77,8 @@ impl Layers<'_> {
         }
     }
 
-    /// The entries that the manifest grants, the operator allows and the module asks for. Notes those that are left
-    /// out. `what` names an entry that the module asks for.
+    /// The entries that the manifest grants, the operator allows and the module requests. Adds notes for entries that
+    /// the operator excludes or the manifest lacks. `what` formats a requested entry for its note.
     fn narrowed<T: Clone + PartialEq + ToString>(
         &mut self,
         key: &str,

@@ -28,19 +28,19 @@ pub struct OperatorLimits {
     /// Memory of a job, in bytes; 128 MiB when `None`. The sandbox's pool is made for this size and cannot grow while
     /// the runner runs.
     pub memory_bytes: Option<u64>,
-    /// The result of a job, in bytes.
+    /// The size limit of a job's result, in bytes.
     pub output_bytes: Option<u64>,
-    /// The log of an attempt, in bytes.
+    /// The size limit of an attempt's log, in bytes.
     pub log_bytes: Option<u64>,
     /// Jobs of one kind at once on one runner.
     pub concurrency: Option<u32>,
-    /// The most attempts of any job, whatever the job names.
+    /// The cap on attempts. It also applies to jobs that set their own number.
     pub attempts: Option<u32>,
     /// Private networks that HTTP requests may reach.
     pub private: Vec<IpNet>,
     /// Variables of the runner that manifests may pass on.
     pub env: Vec<String>,
-    /// Directories. Handlers may use them and those below.
+    /// Directories that manifests may grant, including their subdirectories.
     pub dirs: Vec<PathBuf>,
     /// Limits of what manifests grant.
     pub allow: AllowLimits,
@@ -66,7 +66,7 @@ pub struct AllowLimits {
 pub enum SecretSource {
     /// This variable of the runner's environment. A final line break is not part of the secret.
     Variable(String),
-    /// This file. The same holds for it.
+    /// This file. A final line break is not part of the secret.
     File(PathBuf),
 }
 
@@ -75,11 +75,11 @@ pub enum SecretSource {
 pub struct OperatorSettings {
     /// Limits for any handler.
     pub limits: OperatorLimits,
-    /// Secrets by name, each with the place of its key for messages.
+    /// Secrets by name, each with the location of its key for messages.
     pub secrets: BTreeMap<String, (SecretSource, String)>,
 }
 
-/// The settings, ready for use.
+/// The operator's settings with secrets and variables resolved.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Operator {
     /// Limits for any handler.
@@ -88,12 +88,12 @@ pub struct Operator {
     pub secrets: BTreeMap<String, Option<SecretText>>,
     /// Variables that the limits allow and that are set.
     pub environment: BTreeMap<String, String>,
-    /// For replays: a stand-in takes the place of each secret that is missing here.
+    /// For replays: whether a placeholder is used for each missing secret.
     pub stands_in: bool,
 }
 
 impl OperatorSettings {
-    /// Reads secrets and variables. `variable` returns one of the environment, `read` a file.
+    /// Resolves secrets and variables. `variable` looks up an environment variable, and `read` reads a file.
     ///
     /// # Errors
     /// All secrets that cannot be read. Messages contain no values.
@@ -106,7 +106,7 @@ impl OperatorSettings {
         problems.or(operator)
     }
 
-    /// The same with what there is, and what is missing.
+    /// Like `resolve`, but returns the secrets that could be read together with the errors of the others.
     pub fn resolve_some(
         &self,
         variable: impl Fn(&str) -> Option<String>,
@@ -141,7 +141,7 @@ impl OperatorSettings {
         (operator, problems)
     }
 
-    /// The same for commands that run no jobs: names of secrets without their values.
+    /// Like `resolve`, for commands that run no jobs: secrets have their names but no values.
     pub fn without_secrets(&self, variable: impl Fn(&str) -> Option<String>) -> Operator {
         let environment = self.limits.env.iter();
         let environment = environment.filter_map(|name| Some((name.clone(), variable(name)?))).collect();
@@ -162,7 +162,7 @@ impl Operator {
     }
 }
 
-/// The text without one line end, of any system.
+/// Strips one trailing line break (LF, CRLF or CR).
 fn without_line_end(mut text: String) -> String {
     let rest = text.strip_suffix('\n').unwrap_or(&text);
     let bytes = rest.strip_suffix('\r').unwrap_or(rest).len();

@@ -1,4 +1,4 @@
-//! How a new version takes over (`[canary]`), and what is kept of attempts for replays (`record`).
+//! Parses the manifest's rollout settings: the canary ramp (`[canary]`) and the recording of attempts (`record`).
 
 use super::document::Item;
 use super::fleet::pointer;
@@ -6,29 +6,29 @@ use crate::canary::{Ramp, STEPS_MAX};
 
 /// The shortest and the longest step of a ramp, in milliseconds.
 const DWELL_MS: (u64, u64) = (1_000, 30 * 86_400_000);
-/// How long a step lasts unless the manifest says so, in milliseconds: 10 minutes.
+/// The default duration of a ramp step, in milliseconds: 10 minutes.
 const DWELL_MS_DEFAULT: u64 = 600_000;
-/// Most values that are left out of journals.
+/// The maximum number of JSON pointers in `record_without`.
 const WITHOUT_MAX: usize = 100;
 
-/// Of which attempts a journal is kept.
+/// Which attempts get a journal.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Record {
-    /// Of none.
+    /// No attempts.
     #[default]
     Off,
-    /// Of those that fail.
+    /// Failed attempts.
     Failures,
-    /// Of all.
+    /// All attempts.
     All,
 }
 
-/// What is kept of attempts.
+/// The settings for recording attempts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recording {
-    /// Of which.
+    /// Which attempts are recorded.
     pub record: Record,
-    /// JSON pointers to values that are left out.
+    /// JSON pointers to the values that are redacted from journals.
     pub without: Vec<String>,
 }
 

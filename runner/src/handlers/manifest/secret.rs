@@ -1,4 +1,4 @@
-//! `[allow] secrets`: secrets of the operator that a handler may read, or that the runner sends for it.
+//! Parses `[allow] secrets`: the operator's secrets that a handler may read, or that the runner injects into its requests.
 
 use crate::grants::{Injection, Origin, common};
 
@@ -35,7 +35,7 @@ pub(super) fn read(item: Item<'_>, http: &[Origin]) -> Option<Vec<SecretAsk>> {
     }))
 }
 
-/// The name of a secret: the characters of variables, and `-` and `.`.
+/// Validates the name of a secret. It may have the characters of a variable name, plus `-` and `.`.
 pub(super) fn name(item: &Item<'_>, text: &str) -> Option<String> {
     let good = crate::names::Name::new(text).is_ok();
     if good {

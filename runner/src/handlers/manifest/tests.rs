@@ -1,4 +1,4 @@
-//! Manifests and ceilings: what each key means, what is said of each mistake, and which layer wins.
+//! Tests of manifests and operator limits: the meaning of each key, the error messages, and which layer wins.
 
 use std::path::Path;
 
@@ -70,7 +70,7 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// The operator of a file with these tables, whose environment has `TZ` and whose secrets have values named after them.
+/// Builds an operator from this TOML text. Its environment has `TZ`, and each secret's value is derived from its variable's name.
 fn operator(text: &str) -> Operator {
     let settings = operator_settings(text).unwrap_or_else(|problems| panic!("{problems}"));
     let variable =
@@ -392,14 +392,14 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
     assert_eq!(capped.limits, expected);
     assert_eq!((capped.concurrency, capped.max_attempts, capped.attempts_cap), (Some(2), 3, Some(3)));
     assert_eq!(capped.notes.len(), 6, "{:?}", capped.notes);
-    // Who says nothing is capped too, and nobody has to hear of it.
+    // Defaults are capped too, without a note.
     let silent = of("", &operator(low));
     assert_eq!(
         (silent.limits.timeout_ms, silent.limits.log_bytes, silent.concurrency),
         (2_000, 8 << 10, Some(2))
     );
     assert_eq!((silent.max_attempts, silent.notes.len()), (3, 0));
-    // The pool is made for 128 MiB unless a ceiling says otherwise.
+    // The pool is sized for 128 MiB unless the operator's limits set another size.
     let large = of("memory = '1GiB'", &Operator::default());
     assert_eq!((large.limits.memory_bytes, large.notes.len()), (128 << 20, 1));
 }
@@ -505,7 +505,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
     };
     assert_eq!(put.injections, [injected("https://*.a.b"), injected("https://c.d")]);
     assert!(!format!("{grants:?}").contains("value-of"), "{grants:?}");
-    // The secret goes no further than the requests.
+    // A secret is injected only for targets that requests may still reach.
     let narrow = operator(&format!("{secrets}[ceiling.allow]\nhttp = ['https://x.a.b']\nsecrets = ['put']"));
     let narrowed = of(manifest, &narrow);
     assert_eq!(narrowed.grants.secrets.len(), 1);
@@ -614,7 +614,7 @@ fn a_ceiling_is_as_strict_as_a_manifest() {
     }
 }
 
-/// The page for users, of which every example is read and every key is looked for.
+/// The manifest reference for users. The tests parse all its examples and check that it mentions every key.
 const PAGE: &str = include_str!("../../../../docs/manifest.md");
 
 /// The examples of the page for a file of this name.
@@ -632,7 +632,7 @@ fn the_examples_of_the_page_are_what_they_say() {
     for text in manifests {
         let effective = effective(&name("order_close"), None, Some(&read(text)), &operator);
         let effective = effective.unwrap_or_else(|problems| panic!("{text}\n{problems}"));
-        // The ceiling of the page has one secret less, to show that it can.
+        // The page's `[ceiling]` example omits one secret on purpose, to show that it can.
         let surprising = effective.notes.iter().find(|note| !note.contains("signing"));
         assert_eq!(surprising, None, "{text}");
     }
@@ -640,7 +640,7 @@ fn the_examples_of_the_page_are_what_they_say() {
 
 #[test]
 fn the_page_has_every_key_and_default() {
-    // Each table says its own keys when it is asked for one that it does not have.
+    // The error for an unknown key lists the valid keys of its table.
     for (text, read) in [
         ("none = 1", false),
         ("[retention]\nnone = 1", false),
