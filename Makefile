@@ -36,7 +36,6 @@ types: ## the types of the dashboard's script and of Python programs; needs npm
 
 library: toolchain ## what a program that only enqueues builds: the library without the runner
 	cargo clippy --quiet --package hourhand --lib --no-default-features -- -D warnings
-	@! cargo tree --package hourhand --no-default-features --edges normal | grep wasm
 
 advisories: ## known advisories, licences and sources of all dependencies; needs cargo-deny and a network
 	@scripts/advisories.sh

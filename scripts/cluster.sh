@@ -4,9 +4,9 @@
 set -eu
 cd "$(dirname "$0")/.."
 cargo test -q -p hourhand --test e2e -- --test-threads=4 cluster::
-skips=$(sed -n 's/^[a-z]/--skip three_shards::&/p' runner/tests/stores/conformance/not_with_shards.txt)
+skips=$(sed -n 's/^[a-z]/--skip three_shards::&/p' tests/stores/conformance/not_with_shards.txt)
 # shellcheck disable=SC2086 # a list of flags
-cargo test -q -p hourhand --test stores -- --test-threads=8 --ignored one_shard:: three_shards:: $skips
+cargo test -q -p hourhand-store-tests --test stores -- --test-threads=8 --ignored one_shard:: three_shards:: $skips
 export HOURHAND_TEST_CLUSTER=1
 cargo test -q -p hourhand --test e2e -- --test-threads=4 on_redis:: \
     --skip network --skip on_sqlite

@@ -7,9 +7,10 @@
 
 use std::sync::Arc;
 
+use hourhand_store::store_view::StoreView;
+
 use crate::config::AlertSettings;
 use crate::status::RunnerStatus;
-use crate::store_view::StoreView;
 
 mod board;
 mod canaries;

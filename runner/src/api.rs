@@ -7,15 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_store::Store;
+use hourhand_store::store_view::StoreView;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
 use crate::client::{Client, Spool};
 use crate::config::{HttpSettings, RetentionSettings};
 use crate::metrics::MetricsPage;
-use crate::queue::Store;
 use crate::status::RunnerStatus;
-use crate::store_view::StoreView;
 
 pub(crate) mod call;
 mod connections;

@@ -62,6 +62,7 @@ use doctor::DoctorArgs;
 use enqueue::EnqueueArgs;
 use exit::{CliError, ExitCode};
 use handler::HandlerCommand;
+use hourhand_sandbox as sandbox;
 use job::JobCommand;
 use output::{complain, explain};
 use plan::PlanArgs;
@@ -74,7 +75,7 @@ use token::TokenCommand;
 
 use crate::config::{self, LogFormat, LogSettings};
 use crate::operate::{exit, find};
-use crate::{sandbox, telemetry};
+use crate::telemetry;
 
 /// Delayed and scheduled jobs, on time, each in a fresh WebAssembly sandbox.
 #[derive(Debug, Parser)]

@@ -34,15 +34,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
+use hourhand_core::job::NewJob;
+use hourhand_core::names::JobId;
+use hourhand_store::checks::check_batch;
+use hourhand_store::{Disposition, Enqueued, Store, StoreError};
 use parking_lot::RwLock;
 
 use self::deliver::{EnqueueStore, ReplyTime, deliver, pending};
-use crate::clock::{Monotonic, monotonic, wall_ms};
-use crate::job::NewJob;
-use crate::names::JobId;
-use crate::queue::checks::check_batch;
-pub use crate::queue::sqlite::spool::{Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest};
-use crate::queue::{Disposition, Enqueued, Store, StoreError};
+pub use hourhand_sqlite::spool::{Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest};
 
 mod deliver;
 mod drain;
@@ -159,7 +159,7 @@ impl Client {
         *self.spool.write() = spool;
     }
 
-    /// Enqueues up to [`BATCH_MAX`](crate::queue::BATCH_MAX) jobs, all or none, and returns an answer for each, in
+    /// Enqueues up to [`BATCH_MAX`](hourhand_store::BATCH_MAX) jobs, all or none, and returns an answer for each, in
     /// order.
     ///
     /// With a spool, jobs without an id get one, and the store has [`ANSWER_WITHIN`] to answer. After five failed calls

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::handlers::manifest::OperatorSettings;
-use crate::names::Name;
-use crate::queue::{LEASE_MIN, Retention};
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::OperatorSettings;
+use hourhand_store::{LEASE_MIN, Retention};
+use hourhand_util::units::{self, limit, whole};
+
 use crate::telemetry;
 pub use crate::telemetry::{LogFormat, LogSettings};
-pub use crate::wire::problems::Problems;
-use crate::wire::units::{self, limit, whole};
+pub use hourhand_util::problems::Problems;
 
 pub mod alerts;
 pub mod http;

@@ -9,25 +9,10 @@
 //!
 //! All else is the inside of the `hourhand` binary: ARCHITECTURE.md is its map.
 
-#![cfg_attr(
-    not(feature = "runner"),
-    allow(
-        dead_code,
-        unused_imports,
-        reason = "the runner uses more of these modules than programs that enqueue"
-    )
-)]
-
 pub mod client;
-pub mod clock;
-pub mod effects;
-pub mod job;
-pub mod names;
-pub mod outcome;
 pub mod queue;
-pub mod throttled;
-mod tls;
-mod words;
+
+pub use hourhand_core::{clock, effects, job, names, outcome, throttled};
 
 #[cfg(feature = "runner")]
 pub mod alerts;
@@ -36,45 +21,23 @@ mod aliases;
 #[cfg(feature = "runner")]
 pub mod api;
 #[cfg(feature = "runner")]
-pub mod backoff;
-#[cfg(feature = "runner")]
-pub mod canary;
-#[cfg(feature = "runner")]
 pub mod cli;
 #[cfg(feature = "runner")]
 pub mod config;
 #[cfg(feature = "runner")]
 pub mod dashboard;
 #[cfg(feature = "runner")]
-pub mod grants;
-#[cfg(feature = "runner")]
-pub mod handlers;
-#[cfg(feature = "runner")]
-pub mod loop_monitor;
-#[cfg(feature = "runner")]
 pub mod metrics;
 #[cfg(feature = "runner")]
 mod operate;
 #[cfg(feature = "runner")]
-mod own_dir;
-#[cfg(feature = "runner")]
 pub mod runner;
-#[cfg(feature = "runner")]
-pub mod sandbox;
-#[cfg(feature = "runner")]
-pub mod schedule;
 #[cfg(feature = "runner")]
 pub mod setup;
 #[cfg(feature = "runner")]
 pub mod status;
 #[cfg(feature = "runner")]
-pub mod store_view;
-#[cfg(feature = "runner")]
 pub mod telemetry;
-#[cfg(feature = "runner")]
-mod terminal;
-#[cfg(feature = "runner")]
-mod text;
 #[cfg(feature = "runner")]
 pub mod wire;
 

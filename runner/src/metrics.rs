@@ -1,7 +1,7 @@
 //! What a runner measures, and the page that Prometheus reads it from.
 //!
 //! The runner's loops record, once for each call of the store: the threads of handlers never do. What the page says of
-//! queues comes from the shared [`StoreView`](crate::store_view::StoreView), and only while someone reads the page.
+//! queues comes from the shared [`StoreView`](hourhand_store::store_view::StoreView), and only while someone reads the page.
 //!
 //! The number of series has a limit, whatever comes in. Labels are names of kinds and queues, of which the first few
 //! dozen have series of their own, and words from fixed lists. docs/monitoring.md explains each metric.
@@ -9,14 +9,13 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::{Canaries, What};
+use hourhand_store::minutes::OTHERS;
+use hourhand_store::{ClaimedJob, Reclaimed, Settled, Settlement};
 use http::StatusCode;
 use parking_lot::Mutex;
-
-use crate::canary::{Canaries, What};
-use crate::clock::monotonic;
-use crate::names::Name;
-use crate::queue::minutes::OTHERS;
-use crate::queue::{ClaimedJob, Reclaimed, Settled, Settlement};
 
 mod due_together;
 mod histogram;

@@ -11,6 +11,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context;
+use hourhand_core::names::Name;
+use hourhand_store::Store;
+use hourhand_util::loop_monitor::LoopMonitor;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -19,9 +22,6 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::client::Spool;
 use crate::config::{RunSettings, machine};
-use crate::loop_monitor::LoopMonitor;
-use crate::names::Name;
-use crate::queue::Store;
 use crate::setup;
 use crate::status::RunnerStatus;
 
@@ -170,7 +170,7 @@ impl Runner {
         }
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         let io = runtime("io", cores.clamp(1, 4))?;
-        let guests = runtime("guest", crate::sandbox::guest_threads())?;
+        let guests = runtime("guest", hourhand_sandbox::guest_threads())?;
         let end = io.block_on(self.serve(guests.handle().clone(), parts, stop));
         // A guest that never ends must not keep the process alive: its job is released or left to recovery.
         guests.shutdown_background();
@@ -320,7 +320,7 @@ impl Core {
             start_check: StartCheck { store, io: Handle::current(), heartbeat: heartbeat.clone() },
             memory: MemoryPressure::default(),
             dead_letters: DeadLetterLog::default(),
-            pool: Arc::new(ExecutorPool::new(guests, crate::sandbox::guest_threads())),
+            pool: Arc::new(ExecutorPool::new(guests, hourhand_sandbox::guest_threads())),
             timer: Mutex::new(None),
         };
         let executor = executor.start(loops.enter("timer")).context("cannot start the timer")?;

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use hourhand_handlers::manifest::{Operator, OperatorSettings};
+use hourhand_redis::{ClusterStore, RedisOptions, RedisStore, is_cluster};
+use hourhand_sqlite::{SqliteOptions, SqliteStore};
+use hourhand_store::{Store, StoreError};
 
 use crate::client::{Spool, SpoolOptions};
 use crate::config::{Problems, SpoolSettings, StoreSettings};
-use crate::handlers::manifest::{Operator, OperatorSettings};
-use crate::queue::redis::{ClusterStore, RedisOptions, RedisStore, is_cluster};
-use crate::queue::sqlite::{SqliteOptions, SqliteStore};
-use crate::queue::{Store, StoreError};
 
 /// The store that the settings name. A Redis need not be there yet; the file of an embedded store is made
 /// when it is missing.
@@ -100,7 +100,7 @@ pub fn operator_without_secrets(settings: &OperatorSettings) -> Operator {
 
 /// The largest memory of a handler, in bytes, for which the sandbox's pool is made.
 pub fn memory_bytes_max(operator: &OperatorSettings) -> u64 {
-    operator.limits.memory_bytes.unwrap_or(crate::sandbox::Limits::default().memory_bytes)
+    operator.limits.memory_bytes.unwrap_or(hourhand_sandbox::Limits::default().memory_bytes)
 }
 
 /// Checks that there is a handlers directory, for a clear message before anything starts.

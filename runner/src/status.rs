@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use hourhand_handlers::{Registry, Snapshot};
+use hourhand_store::Store;
 use tokio::sync::watch;
 
 use crate::config::SpoolSettings;
-use crate::handlers::{Registry, Snapshot};
 use crate::metrics::Metrics;
-use crate::queue::Store;
 
 mod claim_health;
 mod reporter;

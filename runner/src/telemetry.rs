@@ -7,6 +7,9 @@ use std::fmt;
 use std::io::{IsTerminal, Write};
 use std::str::FromStr;
 
+use hourhand_core::clock;
+use hourhand_util::terminal::{escaped, escaped_json};
+use hourhand_util::units;
 use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
@@ -15,13 +18,9 @@ use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-use crate::clock;
-use crate::terminal::{escaped, escaped_json};
-use crate::wire::units;
-
 mod log_thread;
 
-pub use crate::throttled::Throttled;
+pub use hourhand_core::throttled::Throttled;
 pub(crate) use log_thread::{flush, write_last};
 
 /// How a process writes its log.

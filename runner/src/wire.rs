@@ -5,8 +5,8 @@ pub(crate) mod grants_out;
 pub(crate) mod handler_out;
 pub mod job_in;
 pub mod job_out;
-pub mod problems;
 pub mod schedule_out;
 pub mod stats_out;
-pub mod units;
 pub mod waits_out;
+
+pub use hourhand_util::{problems, units};

@@ -1,76 +1,107 @@
-//! Who may import whom (ARCHITECTURE.md), by grep.
+//! Who may import whom (ARCHITECTURE.md). The compiler keeps each crate to its dependencies: these tests check the
+//! dependencies, and the rules inside a crate.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
 
-/// Every source file of the runner, with its path below `runner/src` and its code without comments.
+/// Every source file, with its name and its code without comments.
 fn sources() -> Vec<(String, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut found = Vec::new();
-    let mut folders: Vec<PathBuf> = vec![root.clone()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).expect("a source directory") {
-            let path = entry.expect("an entry").path();
-            if path.is_dir() {
-                folders.push(path);
-            } else if path.extension().is_some_and(|e| e == "rs") {
-                let text = fs::read_to_string(&path).expect("a source file");
-                let code: Vec<&str> = text.lines().filter(|l| !l.trim_start().starts_with("//")).collect();
-                let name = path.strip_prefix(&root).expect("below the root").display().to_string();
-                found.push((name, code.join("\n")));
-            }
-        }
-    }
-    assert!(found.len() > 30, "found only {} files", found.len());
-    found
+    let without_comments = |text: &str| {
+        text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+    };
+    crate::harness::sources::all().into_iter().map(|(name, text)| (name, without_comments(&text))).collect()
 }
 
-/// Fails when `word` stands in a file whose path starts with none of `allowed`.
+/// The names of the packages that `cargo tree` lists with these arguments, sorted.
+fn tree(arguments: &str) -> Vec<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--frozen", "--prefix", "none"])
+        .args(arguments.split(' '))
+        .output()
+        .expect("run cargo");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).expect("text");
+    let mut names: Vec<String> =
+        text.lines().filter_map(|l| l.split(' ').next()).map(str::to_owned).collect();
+    names.sort();
+    names.dedup();
+    names
+}
+
+fn is_test(name: &str) -> bool {
+    name.ends_with("tests.rs") || name.contains("/tests/")
+}
+
+/// Fails when `word` stands in a file, other than tests, whose path starts with none of `allowed`.
 #[track_caller]
 fn only_in(word: &str, allowed: &[&str]) {
     let strays: Vec<String> = sources()
         .into_iter()
-        .filter(|(name, code)| !allowed.iter().any(|a| name.starts_with(a)) && code.contains(word))
+        .filter(|(name, code)| {
+            !is_test(name) && !allowed.iter().any(|a| name.starts_with(a)) && code.contains(word)
+        })
         .map(|(name, _)| name)
         .collect();
     assert!(strays.is_empty(), "{word:?} belongs in {allowed:?}, and stands in {strays:?}");
 }
 
 #[test]
-fn only_the_redis_store_knows_redis() {
-    only_in("::redis::", &["queue/redis", "setup.rs", "cli"]);
-    only_in("use redis", &["queue/redis"]);
-    only_in("redis::cmd", &["queue/redis"]);
-}
-
-#[test]
-fn only_the_embedded_store_knows_sqlite() {
-    only_in("rusqlite", &["queue/sqlite"]);
-    for verb in ["SELECT ", "INSERT INTO ", "DELETE FROM ", "BEGIN IMMEDIATE"] {
-        only_in(verb, &["queue/sqlite"]);
+fn each_crate_uses_only_the_crates_below_it() {
+    for (name, uses) in [
+        ("core", "core"),
+        ("util", "core util"),
+        ("store", "core store"),
+        ("redis", "core redis store"),
+        ("sqlite", "core sqlite store"),
+        ("sandbox", "core sandbox util"),
+        ("handlers", "core handlers sandbox store util"),
+    ] {
+        let all = tree(&format!("--package hourhand-{name}"));
+        let own: Vec<&str> = all.iter().filter_map(|name| name.strip_prefix("hourhand-")).collect();
+        assert_eq!(own.join(" "), uses, "hourhand-{name}");
     }
 }
 
-/// The crate must build from its own directory, as `cargo package` packs it: links in it lead to what others need too.
 #[test]
-fn nothing_outside_of_the_crate_is_included() {
-    let is_test = |name: &str| name.ends_with("tests.rs") || name.contains("/tests/");
+fn redis_sqlite_and_wasmtime_are_each_used_by_one_crate() {
+    for (library, user) in [("redis", "redis"), ("rusqlite", "sqlite"), ("wasmtime", "sandbox")] {
+        let mut users = tree(&format!("--workspace --edges normal --depth 1 --invert {library}"));
+        users.retain(|name| name.starts_with("hourhand"));
+        assert_eq!(users, [format!("hourhand-{user}")], "{library}");
+    }
+}
+
+#[test]
+fn the_library_and_the_tests_of_the_stores_link_no_sandbox() {
+    for package in ["hourhand --no-default-features --edges normal", "hourhand-store-tests"] {
+        let all = tree(&format!("--package {package}"));
+        assert!(all.iter().any(|name| name == "hourhand-redis"), "{package}: {all:?}");
+        assert!(!all.iter().any(|name| name.contains("wasm")), "{package}: {all:?}");
+    }
+}
+
+#[test]
+fn only_the_set_up_and_commands_choose_a_store() {
+    let choosers = ["setup.rs", "queue.rs", "config", "cli/"];
+    only_in("hourhand_redis", &choosers);
+    only_in("SqliteStore", &[&choosers[..], &["sqlite/"]].concat());
+}
+
+/// Each crate must build from its own directory, as `cargo package` packs it: links in it lead to what others need too.
+#[test]
+fn nothing_outside_of_a_crate_is_included() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates");
     for (name, code) in sources().into_iter().filter(|(name, _)| !is_test(name)) {
         let code = code.split("#[cfg(test)]").next().unwrap_or_default();
         for path in code.split("\"../").skip(1) {
             let path = format!("../{}", path.split('"').next().unwrap_or_default());
-            // `src/` is one directory more than the name has.
-            let (ups, depth) = (path.matches("../").count(), name.matches('/').count() + 1);
-            assert!(ups <= depth, "{name}: {path} is outside of the crate: add a link to runner/");
-            assert!(!path.starts_with("../wit"), "{name}: paths of WIT begin at the crate: wit");
+            // The name of a file of the top crate has no directory that stands for `src/`.
+            let is_top = !crates.join(name.split('/').next().unwrap_or_default()).is_dir();
+            let (ups, depth) = (path.matches("../").count(), name.matches('/').count() + usize::from(is_top));
+            assert!(ups <= depth, "{name}: {path} is outside of the crate: add a link to it");
         }
     }
-}
-
-#[test]
-fn only_the_sandbox_knows_wasmtime() {
-    only_in("wasmtime", &["sandbox"]);
-    only_in("wit_component", &["sandbox"]);
 }
 
 #[test]
@@ -81,10 +112,10 @@ fn only_the_dashboard_makes_html() {
 
 #[test]
 fn only_the_clock_reads_time() {
-    only_in("Instant::now", &["clock.rs"]);
-    only_in("SystemTime::now", &["clock.rs"]);
-    only_in("Timestamp::now", &["clock.rs"]);
-    only_in("Zoned::now", &["clock.rs"]);
+    only_in("Instant::now", &["core/clock.rs"]);
+    only_in("SystemTime::now", &["core/clock.rs"]);
+    only_in("Timestamp::now", &["core/clock.rs"]);
+    only_in("Zoned::now", &["core/clock.rs"]);
 }
 
 #[test]
@@ -93,30 +124,12 @@ fn runners_are_started_by_the_command_line_alone() {
 }
 
 #[test]
-fn the_runner_knows_the_store_contract_and_no_store() {
-    for (name, code) in sources() {
-        if name.starts_with("runner") && !name.ends_with("tests.rs") {
-            assert!(
-                !code.contains("queue::redis") && !code.contains("queue::sqlite"),
-                "{name} names a store"
-            );
-        }
-        if name.starts_with("queue") {
-            assert!(!code.contains("crate::handlers") && !code.contains("crate::sandbox"), "{name} looks up");
-        }
-        if name.starts_with("sandbox") {
-            assert!(!code.contains("crate::queue") && !code.contains("crate::runner"), "{name} looks up");
-        }
-    }
-}
-
-#[test]
 fn the_domain_does_no_io() {
-    for (name, code) in sources() {
-        if ["job.rs", "outcome.rs", "backoff.rs", "names.rs"].contains(&name.as_str()) {
-            for word in ["std::fs", "std::net", "tokio::", "std::io", "std::env"] {
-                assert!(!code.contains(word), "{name} uses {word}");
-            }
+    let sources = sources();
+    for file in ["core/job.rs", "core/outcome.rs", "core/backoff.rs", "core/names.rs"] {
+        let (_, code) = sources.iter().find(|(name, _)| name == file).expect(file);
+        for word in ["std::fs", "std::net", "tokio::", "std::io", "std::env"] {
+            assert!(!code.contains(word), "{file} uses {word}");
         }
     }
 }

@@ -187,8 +187,9 @@ fn every_command_line_is_one_that_the_program_takes() {
 fn every_variable_exists_and_every_setting_is_explained() {
     let known: BTreeSet<String> = settings::all().map(settings::Setting::variable).collect();
     let mut sources = String::new();
-    let mut folders =
-        ["runner/src", "lua", "scripts", "examples", "tests/e2e"].map(|name| root().join(name)).to_vec();
+    let mut folders = ["runner/src", "runner/crates", "lua", "scripts", "examples", "tests/e2e"]
+        .map(|name| root().join(name))
+        .to_vec();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("a directory") {
             let path = entry.expect("an entry").path();

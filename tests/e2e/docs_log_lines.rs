@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// Calls with a text for the log, and the files in which they count. The notes about manifests are logged as they are.
 const CALLS: [(&str, &str); 5] = [
@@ -112,20 +112,8 @@ fn end_of(code: &str, opens: usize) -> usize {
 }
 
 fn sources() -> Vec<Source> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut found, mut directories) = (Vec::new(), vec![root.clone()]);
-    while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(directory).expect("a source directory") {
-            let path = entry.expect("an entry").path();
-            let name = path.strip_prefix(&root).expect("below the root").display().to_string();
-            if path.is_dir() {
-                directories.push(path);
-            } else if name.ends_with(".rs") && !name.contains("tests") {
-                found.push(Source::read(name, &fs::read_to_string(&path).expect("a source file")));
-            }
-        }
-    }
-    found
+    let files = crate::harness::sources::all().into_iter().filter(|(name, _)| !name.contains("tests"));
+    files.map(|(name, text)| Source::read(name, &text)).collect()
 }
 
 /// A text of the source as the log shows it, with `…` for each value.

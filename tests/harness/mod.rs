@@ -31,6 +31,7 @@ pub mod sentinel;
 pub mod signing;
 pub mod site;
 pub mod sleepy_machine;
+pub mod sources;
 pub mod stalls;
 pub mod stand_in;
 pub mod toolchain;

@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand_core::clock::monotonic;
 
 /// How long a server may take to answer.
 const START_PATIENCE: Duration = Duration::from_secs(30);

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::message::{Message, Status, Subject};
 use super::post;
-use crate::clock::{Monotonic, monotonic};
 use crate::config::alerts::Webhook;
 
 /// When a message that could not be delivered is sent again.

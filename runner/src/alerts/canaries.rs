@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::canary::{Canaries, Event, What};
-use crate::names::Name;
-use crate::queue::{RunnerInfo, Store, StoreError};
-use crate::store_view::Seen;
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::{Canaries, Event, What};
+use hourhand_store::store_view::Seen;
+use hourhand_store::{RunnerInfo, Store, StoreError};
 
 /// What was seen of canaries.
 #[derive(Default)]

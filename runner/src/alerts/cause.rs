@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use hourhand_store::counts::OVERDUE_MS;
+use hourhand_store::store_view::Seen;
+use hourhand_store::{QueueCounts, RunnerInfo, Store, StoreError};
+
 use super::message::{jobs, span};
 use super::unserved;
-use crate::queue::counts::OVERDUE_MS;
-use crate::queue::{QueueCounts, RunnerInfo, Store, StoreError};
-use crate::store_view::Seen;
 use crate::wire::stats_out::{is_lane_served, serves, serving};
 
 /// A cause, by a word for programs and a text for people.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use crate::clock::{Monotonic, monotonic};
-use crate::job::State;
-use crate::names::{JobId, Name};
-use crate::outcome::Reason;
-use crate::queue::{Counts, ListQuery, Store, StoreError};
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::State;
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Reason;
+use hourhand_store::{Counts, ListQuery, Store, StoreError};
 
 /// A kind has at most one message in this time. Without new dead letters for so long, its alert is over.
 pub(super) const PERIOD: Duration = Duration::from_secs(600);

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_core::outcome::Reason;
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
-
-use crate::names::Name;
-use crate::outcome::Reason;
-use crate::wire::units::rfc3339;
 
 /// What an alert is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -104,7 +103,7 @@ impl Message {
             dead: None,
             reason: None,
             context: context.clone(),
-            at: rfc3339(crate::clock::wall_ms()),
+            at: rfc3339(hourhand_core::clock::wall_ms()),
         }
     }
 

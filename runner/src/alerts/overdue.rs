@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::{Counts, QueueCounts};
+
 use super::cause::Ended;
-use crate::clock::Monotonic;
-use crate::names::Name;
-use crate::queue::{Counts, QueueCounts};
 
 /// The late queues at the last looks.
 ///
@@ -79,8 +80,8 @@ impl LateQueues {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::monotonic;
     use crate::wire::stats_out::tests::{NOW, counts};
+    use hourhand_core::clock::monotonic;
 
     /// How late the queue is at each look, ten seconds apart, and whether it is found.
     fn found(late_s: &[u64]) -> Vec<bool> {

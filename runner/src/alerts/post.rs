@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand_core::clock::wall_ms;
+use hourhand_core::tls;
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Request, StatusCode};
 use http_body_util::Full;
@@ -17,9 +19,7 @@ use tokio_rustls::TlsConnector;
 use url::Url;
 
 use super::message::Message;
-use crate::clock::wall_ms;
 use crate::config::alerts::Webhook;
-use crate::tls;
 
 /// How long one try may take.
 const WITHIN: Duration = Duration::from_secs(5);

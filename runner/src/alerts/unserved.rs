@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::job::State;
-use crate::names::Name;
-use crate::queue::{ListQuery, QueueCounts, SessionSeen, Store, StoreError};
+use hourhand_core::job::State;
+use hourhand_core::names::Name;
+use hourhand_store::{ListQuery, QueueCounts, SessionSeen, Store, StoreError};
+
 use crate::wire::stats_out::is_lane_served;
 
 /// Most lanes that are searched for due jobs. Each takes a call.

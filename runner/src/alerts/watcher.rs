@@ -4,6 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::Event;
+use hourhand_store::store_view::{Seen, StoreView};
+use hourhand_store::{SessionSeen, StoreError};
+
 use super::board::Board;
 use super::canaries::{self, CanaryEvents};
 use super::cause::{self, Cause};
@@ -11,12 +17,7 @@ use super::dead_letters::{DeadLetters, News, PERIOD};
 use super::message::{Context, Message, Subject, jobs, span};
 use super::overdue::{Found, LateQueues};
 use super::unserved;
-use crate::canary::Event;
-use crate::clock::{Monotonic, monotonic};
-use crate::names::Name;
-use crate::queue::{SessionSeen, StoreError};
 use crate::status::{NotReady, READY_FOR, RunnerStatus};
-use crate::store_view::{Seen, StoreView};
 use crate::wire::stats_out::{is_live, serving};
 
 /// Most queues with an alert of their own. More of them share one.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use hourhand_core::clock::monotonic;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -16,7 +17,6 @@ use super::query::Query;
 use super::routes::{Needs, Route};
 use super::tokens::{Caller, Role};
 use super::{Api, BODIES_KIB_MAX, OpenedStore, Problem, REQUEST_TIMEOUT};
-use crate::clock::monotonic;
 
 /// Largest body, in bytes: a payload of 1 MiB fits in base64, with all other keys.
 const BODY_BYTES_MAX: usize = 4 << 20;

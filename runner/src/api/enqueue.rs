@@ -1,15 +1,15 @@
 //! `POST /v1/jobs`.
 
+use hourhand_core::clock;
+use hourhand_core::job::NewJob;
+use hourhand_store::{BATCH_MAX, Disposition};
 use http::StatusCode;
 use serde_json::value::RawValue;
 
 use super::Problem;
 use super::call::{Answer, Call};
 use crate::client::Accepted;
-use crate::clock;
-use crate::job::NewJob;
 use crate::operate::enqueue::{conflict, unsure};
-use crate::queue::{BATCH_MAX, Disposition};
 use crate::wire::job_in;
 use crate::wire::job_out::{EnqueuedOut, List};
 

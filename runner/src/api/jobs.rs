@@ -1,18 +1,18 @@
 //! Routes of jobs.
 
+use hourhand_core::clock;
+use hourhand_core::job::{Due, JobView};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, JobRef, ListQuery, Store};
+use hourhand_util::units;
 use http::StatusCode;
 
 use super::Problem;
 use super::call::{Answer, Call};
 use super::page::{hide, hide_runners, of_jobs, shown};
-use crate::clock;
-use crate::job::{Due, JobView};
-use crate::names::{JobId, Name};
 use crate::operate::act;
 use crate::operate::find::{self, ambiguous, what_waits};
-use crate::queue::{Change, JobRef, ListQuery, Store};
 use crate::wire::job_out::{List, LogOut};
-use crate::wire::units;
 
 pub(super) async fn list(call: Call) -> Result<Answer, Problem> {
     let states = call.query.parsed::<String>("state")?.unwrap_or_default();

@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 
+use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
-
-use crate::clock::{Monotonic, monotonic};
 
 /// A bucket for each name: a second's worth of requests may come at once.
 pub(super) struct RateLimit {

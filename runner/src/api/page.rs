@@ -1,15 +1,15 @@
 //! Pages of jobs, within the queues of the caller.
 
+use hourhand_core::effects::META_PARENT;
+use hourhand_core::job::JobView;
+use hourhand_store::ListQuery;
 use http::StatusCode;
 
 use super::call::{Answer, Call};
 use super::tokens::Caller;
 use super::{Api, Problem};
-use crate::effects::META_PARENT;
-use crate::job::JobView;
 use crate::operate::search::{FoundJobs, Wanted, search, search_each};
 use crate::operate::since::Since;
-use crate::queue::ListQuery;
 use crate::wire::job_out::{JobOut, List};
 use crate::wire::waits_out::WaitOut;
 

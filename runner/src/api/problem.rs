@@ -1,13 +1,13 @@
 //! Errors of the API: `application/problem+json` (RFC 9457).
 
 use axum::body::Body;
+use hourhand_store::StoreError;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
 use crate::client::EnqueueError;
 use crate::operate::exit::{CliError, ExitCode};
-use crate::queue::StoreError;
 
 /// Why a request was not done.
 #[derive(Debug, Clone, PartialEq, Eq)]

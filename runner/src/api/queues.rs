@@ -1,12 +1,12 @@
 //! Routes of queues.
 
+use hourhand_core::names::Name;
+use hourhand_store::Counted;
 use http::StatusCode;
 
 use super::Problem;
 use super::call::{Answer, Call};
-use crate::names::Name;
 use crate::operate::queues::{self, PausedOut, details, look, unknown};
-use crate::queue::Counted;
 use crate::wire::job_out::List;
 
 /// Queues in order of name. They are read at most once a second for all callers.

@@ -1,13 +1,13 @@
 //! Routes of schedules.
 
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::Record;
 use http::StatusCode;
 
 use super::Problem;
 use super::call::{Answer, Call};
-use crate::clock;
-use crate::names::Name;
 use crate::operate::schedules::{self, ScheduleAnswer};
-use crate::schedule::Record;
 use crate::wire::job_out::{EnqueuedOut, List};
 use crate::wire::schedule_out::{self, ScheduleDetails, ScheduleOut};
 

@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
+use hourhand_store::Store;
 use http::header::{COOKIE, HOST};
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
@@ -16,8 +18,6 @@ use sha2::{Digest, Sha256};
 use super::call::{Answer, Call};
 use super::tokens::{Caller, Role, hex, is_same, secret};
 use super::{Api, Problem};
-use crate::clock::{Monotonic, monotonic, wall_ms};
-use crate::queue::Store;
 
 /// How long a link works.
 const LINK_FOR: Duration = Duration::from_secs(5 * 60);

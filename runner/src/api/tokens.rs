@@ -12,6 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
+use hourhand_store::{Store, StoreError, StoredToken};
+use hourhand_util::own_dir;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
@@ -21,10 +25,6 @@ use subtle::ConstantTimeEq;
 use tokio::time::timeout;
 
 use super::Problem;
-use crate::clock::{Monotonic, monotonic};
-use crate::names::Name;
-use crate::own_dir;
-use crate::queue::{Store, StoreError, StoredToken};
 
 /// What every token begins with.
 const START: &str = "hh_";

@@ -1,12 +1,13 @@
 //! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
 
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::Change;
+
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::listing;
 use super::output::note;
-use crate::names::{JobId, Name};
 use crate::operate::act::{Answer, act};
-use crate::queue::Change;
 
 /// Makes a change to the jobs with these ids, and prints an answer for each, in the same order.
 pub(super) async fn run(

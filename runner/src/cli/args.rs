@@ -4,12 +4,12 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use clap::Args;
+use hourhand_core::clock;
+use hourhand_core::job::Due;
+use hourhand_util::units;
 
 use super::exit::{CliError, flag};
-use crate::clock;
-use crate::job::Due;
 use crate::operate::since::Since;
-use crate::wire::units;
 
 /// A part of a list.
 #[derive(Debug, Args)]
@@ -65,7 +65,7 @@ pub(super) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, CliError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::Name;
+    use hourhand_core::names::Name;
 
     #[test]
     fn an_empty_filter_is_none() {

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
+use hourhand_store::examination::Facts;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use self::figures::Figures;
@@ -19,7 +20,6 @@ use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::output::note;
 use super::stop::Stop;
-use crate::queue::examination::Facts;
 
 mod backlog;
 mod budget;

@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
+use hourhand_store::copy::{self, ExportedJob, IMPORT_BYTES_MAX, Line};
+use hourhand_store::{
+    BATCH_MAX, Counted, Exported, Imported, JobRef, LEASE_DEFAULT, Retention, SessionId, SessionSeen, Source,
+    Store, StoreError, Verdict,
+};
 use serde::Serialize;
 
 use super::context::{Context, open_or_create};
 use super::exit::{CliError, ExitCode};
 use super::output::note;
-use crate::clock::{Monotonic, monotonic};
 use crate::config::StoreSettings;
-use crate::names::Name;
 use crate::operate::schedules;
-use crate::queue::copy::{self, ExportedJob, IMPORT_BYTES_MAX, Line};
-use crate::queue::{
-    BATCH_MAX, Counted, Exported, Imported, JobRef, LEASE_DEFAULT, Retention, SessionId, SessionSeen, Source,
-    Store, StoreError, Verdict,
-};
 use crate::setup;
 
 /// Commands of `store`.
@@ -208,7 +208,7 @@ async fn bring_canaries(from: &dyn Store, to: &dyn Store) -> Result<(), StoreErr
 /// Counts all jobs.
 async fn jobs_of(store: &dyn Store) -> Result<u64, CliError> {
     let counts = store.counts().await?;
-    let of = |q: &crate::queue::QueueCounts| {
+    let of = |q: &hourhand_store::QueueCounts| {
         q.scheduled + q.ready + q.blocked + q.running + q.completed + q.cancelled + q.dead
     };
     Ok(counts.queues.iter().map(of).sum())

@@ -1,6 +1,9 @@
 //! `cron`: lists, adds, changes and removes schedules, and prints when they fire.
 
 use clap::{Args, Subcommand};
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Schedule, Times, Wanted};
 use serde::Serialize;
 
 use super::context::Context;
@@ -9,10 +12,7 @@ use super::listing;
 use super::output::note;
 use super::payload;
 use super::table::Table;
-use crate::clock;
-use crate::names::Name;
 use crate::operate::schedules::{self, ScheduleAnswer};
-use crate::schedule::{Schedule, Times, Wanted};
 use crate::wire::job_out::EnqueuedOut;
 use crate::wire::schedule_out::{ScheduleOut, slots};
 
@@ -213,7 +213,7 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
         items: Vec<crate::wire::schedule_out::SlotOut>,
     }
     let from_ms = match &args.from {
-        Some(text) => crate::wire::units::instant_ms(text).map_err(|error| flag("--from", &error))?,
+        Some(text) => hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?,
         None => clock::wall_ms(),
     };
     let (cron, times, until_ms) = match Name::new(&args.what) {

@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use hourhand_store::store_view::StoreView;
+
 use super::api::sign_in_link;
 use super::context::{Context, store_flags};
 use super::exit::{CliError, ExitCode};
@@ -16,7 +18,6 @@ use crate::config::http::HttpAddress;
 use crate::config::{self, HttpSettings, StoreSettings};
 use crate::dashboard;
 use crate::status::RunnerStatus;
-use crate::store_view::StoreView;
 
 /// Port 0 on localhost: the system picks a free port.
 pub(super) const ANY_PORT: HttpAddress =

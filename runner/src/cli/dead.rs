@@ -6,6 +6,10 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
+use hourhand_core::job::{JobView, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, Counted, ListQuery};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::action;
@@ -15,11 +19,7 @@ use super::exit::{CliError, ExitCode};
 use super::listing::{self, PAGE_MAX};
 use super::output::note;
 use super::table::Table;
-use crate::job::{JobView, State};
-use crate::names::{JobId, Name};
 use crate::operate::dead::{Counts, Group, OTHER, change_all, error_group};
-use crate::queue::{Change, Counted, ListQuery};
-use crate::wire::units::rfc3339;
 
 /// Commands of `dead`.
 #[derive(Debug, Subcommand)]

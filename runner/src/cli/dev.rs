@@ -17,6 +17,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
+use hourhand_handlers::{Snapshot, Status};
+use hourhand_sandbox::JobLog;
+use hourhand_store::{ClaimedJob, Settlement};
+
 use super::args_dev::DevArgs;
 use super::beside::Beside;
 use super::context::{Context, store_flags};
@@ -27,10 +31,7 @@ use super::output::note;
 use super::run::{beside, code_of};
 use crate::api::Certificate;
 use crate::config::RunSettings;
-use crate::handlers::{Snapshot, Status};
-use crate::queue::{ClaimedJob, Settlement};
 use crate::runner::{Runner, RunnerEnd, RunnerEvents, RunnerHandle};
-use crate::sandbox::JobLog;
 
 use builder::Said;
 use install::{HandlersFolder, own_folder};
@@ -177,7 +178,7 @@ fn accompany(mut runner: RunnerHandle, news: &Sender<News>, source: String) -> a
     runner.wait()
 }
 
-async fn report_handlers(registry: crate::handlers::Registry, news: Sender<News>) {
+async fn report_handlers(registry: hourhand_handlers::Registry, news: Sender<News>) {
     let mut generations = registry.subscribe();
     loop {
         let _ = news.send(News::Serving(served(&registry.snapshot())));

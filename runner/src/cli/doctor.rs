@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use hourhand_core::names::Name;
+use hourhand_store::examination::{Facts, Value};
+use hourhand_store::{Counted, Examination, Finding, SetAside, Severity, Store, StoreError};
+use hourhand_util::units;
 use serde::Serialize;
 
 use self::smoke::SmokeOut;
 use super::context::Context;
 use super::exit::{CliError, ExitCode, flag};
 use super::output::{note, plain};
-use crate::names::Name;
-use crate::queue::examination::{Facts, Value};
-use crate::queue::{Counted, Examination, Finding, SetAside, Severity, Store, StoreError};
-use crate::wire::units;
 
 mod report;
 mod smoke;

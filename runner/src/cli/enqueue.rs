@@ -5,6 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use hourhand_core::clock;
+use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, awaited};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::checks::unique_id;
+use hourhand_store::{Disposition, Enqueued, Store};
+use hourhand_util::units;
 
 use super::args::{due, meta};
 use super::context::{Context, client};
@@ -15,15 +21,9 @@ use super::output::{note, plain};
 use super::payload;
 use super::show::{completion_note, outcome_line};
 use crate::client::{Accepted, Spooled};
-use crate::clock;
-use crate::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, awaited};
-use crate::names::{JobId, Name};
 use crate::operate::enqueue::{conflict, unsure};
-use crate::queue::checks::unique_id;
-use crate::queue::{Disposition, Enqueued, Store};
 use crate::wire::job_in::id_until;
 use crate::wire::job_out::{EnqueuedOut, JobOut};
-use crate::wire::units;
 
 mod items;
 mod lines;

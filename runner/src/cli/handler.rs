@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use hourhand_core::names::Name;
 
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
-use crate::names::Name;
 
 mod canary;
 mod check;

@@ -3,6 +3,9 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, ListQuery, Store};
 
 use super::action;
 use super::args::{PageArgs, due, filter, since};
@@ -12,10 +15,7 @@ use super::find::{RemovedOut, find, locate, removed_jobs, what_waits};
 use super::output::note;
 use super::{listing, show};
 use crate::config;
-use crate::job::JobView;
-use crate::names::{JobId, Name};
 use crate::operate::act::reschedule as reschedule_at;
-use crate::queue::{Change, ListQuery, Store};
 use crate::wire::job_out::JobOut;
 
 mod logs;
@@ -179,7 +179,7 @@ async fn reschedule(
     if context.out.json() {
         context.out.value(&JobOut::from(&view));
     } else {
-        let due = crate::wire::units::rfc3339(view.due_ms);
+        let due = hourhand_util::units::rfc3339(view.due_ms);
         context.out.line(&format!("{} is {} and due {due}", view.job.id, view.state));
     }
     Ok(ExitCode::Done)

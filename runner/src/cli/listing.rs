@@ -3,12 +3,12 @@
 //! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
 //! continues from there.
 
+use hourhand_store::{ListQuery, Store};
 use serde::Serialize;
 
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::show::{job_row, job_table};
-use crate::queue::{ListQuery, Store};
 use crate::wire::job_out::{JobOut, List};
 
 /// Most items in one page of a store.

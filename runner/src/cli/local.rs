@@ -41,7 +41,7 @@ mod tests {
             [(0, "0ms"), (250, "250ms"), (15_000, "15s"), (5_400_000, "1h30m"), (61_001, "1m1s1ms")]
         {
             assert_eq!(span(ms), text);
-            assert_eq!(crate::wire::units::duration_ms(text), Ok(ms));
+            assert_eq!(hourhand_util::units::duration_ms(text), Ok(ms));
         }
     }
 

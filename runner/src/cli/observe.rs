@@ -5,18 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::{Canaries, Versions};
+use hourhand_handlers::{Registry, RegistryConfig};
+use hourhand_store::store_view::StoreView;
+use hourhand_store::{KindMinute, StoreError};
+
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::local::load::load;
 use super::stop::Stop;
-use crate::canary::{Canaries, Versions};
 use crate::config::RunSettings;
-use crate::handlers::{Registry, RegistryConfig};
-use crate::names::Name;
-use crate::queue::{KindMinute, StoreError};
 use crate::runner::versions_here;
 use crate::setup;
-use crate::store_view::StoreView;
 use crate::wire::stats_out::is_served;
 
 /// How often it reports. Runners report their runs every 5 s.

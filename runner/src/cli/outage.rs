@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use hourhand_core::clock::{self, Monotonic};
+use hourhand_store::StoreError;
+
 use super::output::{note, plain};
-use crate::clock::{self, Monotonic};
-use crate::queue::StoreError;
 use crate::telemetry::Throttled;
 
 /// How long a command waits for an unavailable store.

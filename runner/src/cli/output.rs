@@ -10,11 +10,11 @@ use std::ffi::OsString;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsRawFd;
 
+use hourhand_util::terminal::{escaped, escaped_json};
 use serde::Serialize;
 
 use super::exit::CliError;
 use crate::telemetry;
-use crate::terminal::{escaped, escaped_json};
 
 /// The answer of a command, on its way to stdout.
 pub(super) struct Out {

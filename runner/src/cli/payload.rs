@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use hourhand_core::job::PAYLOAD_BYTES_MAX;
 
 use super::exit::CliError;
-use crate::job::PAYLOAD_BYTES_MAX;
 
 /// Reads the payload from `PAYLOAD` (text, `@FILE` or `-`) or from `--payload-file`. Without either it is empty.
 ///

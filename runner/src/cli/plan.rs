@@ -1,6 +1,7 @@
 //! `plan`: measures the cost of a job on this machine, and estimates the store and runner capacity that a load needs.
 
 use clap::Args;
+use hourhand_util::units;
 use serde::Serialize;
 
 use self::needs::{Costs, Load, Need, Setting, needs};
@@ -9,7 +10,6 @@ use super::context::Context;
 use super::exit::{CliError, ExitCode, flag};
 use super::table::Table;
 use crate::config::RunSettings;
-use crate::wire::units;
 
 mod needs;
 

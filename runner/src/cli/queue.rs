@@ -1,6 +1,8 @@
 //! `queue`: lists, pauses, resumes and purges queues.
 
 use clap::Subcommand;
+use hourhand_core::names::Name;
+use hourhand_store::{Counted, Store};
 use serde::Serialize;
 
 use super::confirm::confirm;
@@ -9,10 +11,8 @@ use super::exit::{CliError, ExitCode};
 use super::listing;
 use super::output::{Out, note};
 use super::table::Table;
-use crate::names::Name;
 use crate::operate::queues::{PausedOut, QueueDetails, details, look, pause, resume, unknown};
 use crate::operate::schedules::renew;
-use crate::queue::{Counted, Store};
 use crate::wire::stats_out::{QueueOut, StatsOut};
 
 /// Commands of `queue`.
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
     use crate::cli::output::tests::captured;
     use crate::wire::stats_out::tests::{NOW, counts};
-    use crate::wire::units::rfc3339;
+    use hourhand_util::units::rfc3339;
 
     #[test]
     fn a_paused_queue_without_runners_has_notes() {

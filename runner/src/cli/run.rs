@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use hourhand_store::store_view::StoreView;
+use hourhand_store::{Store, StoreError};
 use tokio::sync::oneshot;
 
 use super::beside::Beside;
@@ -13,11 +15,9 @@ use crate::api::{Api, Certificate, LocalToken};
 use crate::client::Client;
 use crate::config::{Problems, RunSettings, SpoolSettings};
 use crate::dashboard;
-use crate::queue::{Store, StoreError};
 use crate::runner::{Reread, Runner, RunnerEnd, RunnerHandle};
 use crate::setup;
 use crate::status::RunnerStatus;
-use crate::store_view::StoreView;
 
 /// Runs a runner until it ends.
 pub(super) fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, CliError> {

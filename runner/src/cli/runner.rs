@@ -1,15 +1,15 @@
 //! `runner`: lists runners.
 
 use clap::Subcommand;
+use hourhand_core::names::Name;
+use hourhand_store::Counted;
 
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::listing;
 use super::output::Out;
 use super::table::Table;
-use crate::names::Name;
 use crate::operate::queues::look;
-use crate::queue::Counted;
 use crate::wire::stats_out::{RunnerOut, runners};
 
 /// Commands of `runner`.

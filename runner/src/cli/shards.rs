@@ -1,12 +1,12 @@
 //! `shards`: spreads a namespace over the nodes of a Redis Cluster.
 
 use clap::Subcommand;
+use hourhand_core::names::Name;
 
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::table::Table;
 use crate::config::StoreSettings;
-use crate::names::Name;
 use crate::setup;
 
 /// Commands of `shards`.

@@ -1,10 +1,11 @@
 //! Jobs as text: a row of a list, all details, or the outcome in one line.
 
+use hourhand_core::job::{JobView, State};
+use hourhand_util::units::rfc3339;
+
 use super::output::{Out, plain};
 use super::table::Table;
-use crate::job::{JobView, State};
 use crate::wire::job_out::{duration_us, finished_us, ms_of_us};
-use crate::wire::units::rfc3339;
 use crate::wire::waits_out::WaitOut;
 
 /// Most characters shown of a payload or a result; `--json` prints all.
@@ -159,8 +160,8 @@ mod tests {
 
     use super::*;
     use crate::cli::output::tests::captured;
-    use crate::effects::ProgressSeen;
     use crate::wire::job_out::tests::sample;
+    use hourhand_core::effects::ProgressSeen;
 
     #[test]
     fn everything_about_a_job_is_shown() {

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Subcommand;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::StoreError;
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::json;
 
@@ -14,11 +17,8 @@ use super::output::{note, plain};
 use super::table::Table;
 use crate::client::{Client, DrainError, Drained, Spool, SpoolDeleted, SpoolEntry, SpoolRest};
 use crate::config::{SpoolSettings, StoreSettings};
-use crate::names::{JobId, Name};
-use crate::queue::StoreError;
 use crate::setup;
 use crate::wire::job_out::List;
-use crate::wire::units::rfc3339;
 
 /// The pause between two attempts while another process is draining.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

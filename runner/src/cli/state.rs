@@ -6,6 +6,9 @@ use std::ffi::OsString;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
+use hourhand_core::effects::{BucketSeen, StateEntry, StateValue};
+use hourhand_core::names::Name;
+use hourhand_store::{Page, Store, StoreError};
 use serde::Serialize;
 use serde_json::json;
 
@@ -16,9 +19,6 @@ use super::output::note;
 use super::show::bytes_shown;
 use super::table::Table;
 use super::{listing, payload};
-use crate::effects::{BucketSeen, StateEntry, StateValue};
-use crate::names::Name;
-use crate::queue::{Page, Store, StoreError};
 
 /// Commands of `state`.
 #[derive(Debug, Subcommand)]

@@ -1,12 +1,13 @@
 //! `stats`: counts of all queues, and the runners.
 
+use hourhand_store::Counted;
+
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::output::note;
 use super::queue::queue_table;
 use super::runner::runner_table;
 use crate::operate::queues::look;
-use crate::queue::Counted;
 use crate::wire::stats_out::StatsOut;
 
 /// Runs `stats`.

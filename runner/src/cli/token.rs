@@ -1,6 +1,9 @@
 //! `token`: adds, lists and revokes tokens of the HTTP API.
 
 use clap::Subcommand;
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::context::Context;
@@ -9,9 +12,6 @@ use super::listing;
 use super::output::note;
 use super::table::Table;
 use crate::api::tokens::{NewToken, Role, StoredRecord, check_name};
-use crate::clock;
-use crate::names::Name;
-use crate::wire::units::rfc3339;
 
 /// Commands of `token`.
 #[derive(Debug, Subcommand)]

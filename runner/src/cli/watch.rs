@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use hourhand_store::store_view::StoreView;
+
 use super::context::Context;
 use super::exit::{CliError, ExitCode};
 use super::stop::Stop;
 use crate::alerts;
 use crate::config::AlertSettings;
-use crate::store_view::StoreView;
 
 /// Watches until a signal.
 pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::{JobView, NewJob, OnConflict};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Disposition, Enqueued, Store, StoreError};
 use tokio::time::timeout_at;
-
-use crate::clock::{Monotonic, monotonic};
-use crate::job::{JobView, NewJob, OnConflict};
-use crate::names::{JobId, Name};
-use crate::queue::{Disposition, Enqueued, Store, StoreError};
 
 /// How many jobs are looked up at the same time.
 const FINDS_AT_ONCE: usize = 16;

@@ -4,13 +4,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::{NewJob, OnConflict};
+use hourhand_core::names::Name;
+use hourhand_sqlite::spool::{Drainer, RowKey, Spool, SpoolError, Waiting};
+use hourhand_store::{BATCH_MAX, Disposition, Enqueued, StoreError};
+
 use super::blocking;
 use super::deliver::{EnqueueStore, PendingJob, ReplyTime, deliver};
-use crate::clock::{Monotonic, monotonic};
-use crate::job::{NewJob, OnConflict};
-use crate::names::Name;
-use crate::queue::sqlite::spool::{Drainer, RowKey, Spool, SpoolError, Waiting};
-use crate::queue::{BATCH_MAX, Disposition, Enqueued, StoreError};
 
 /// How long a store may take for a batch when no caller waits.
 pub(super) const REPLY_MAX: Duration = Duration::from_secs(5);

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::{Job, JobView, NewJob, OnConflict, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Disposition, Enqueued, StoreError};
 use parking_lot::Mutex;
 
 use super::deliver::EnqueueStore;
-use crate::clock::{Monotonic, monotonic};
-use crate::job::{Job, JobView, NewJob, OnConflict, State};
-use crate::names::{JobId, Name};
-use crate::queue::{Disposition, Enqueued, StoreError};
 
 /// How a store behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

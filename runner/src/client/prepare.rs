@@ -4,10 +4,10 @@
 //! an outage for hours. Jobs with another `on_conflict` than `keep` would replace or reject themselves. They also get a
 //! unique mark in their source, by which `deliver` finds them.
 
-use crate::job::{NewJob, OnConflict};
-use crate::outcome::capped;
-use crate::queue::StoreError;
-use crate::queue::checks::{random_text, unique_id};
+use hourhand_core::job::{NewJob, OnConflict};
+use hourhand_core::outcome::capped;
+use hourhand_store::StoreError;
+use hourhand_store::checks::{random_text, unique_id};
 
 /// Start of the ids made here. When room is short, stores forget such ids before chosen ones: see lua/includes/ids.lua
 /// and queue/sqlite/finish.rs.

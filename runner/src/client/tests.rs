@@ -1,13 +1,13 @@
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use hourhand_core::clock::HostClock;
+use hourhand_core::job::{Due, OnConflict};
+use hourhand_core::names::Name;
 use tempfile::TempDir;
 
 use super::fake::{Behaviour, FakeStore};
 use super::*;
-use crate::clock::HostClock;
-use crate::job::{Due, OnConflict};
-use crate::names::Name;
 
 mod lost;
 

@@ -4,14 +4,15 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use hourhand_core::words;
+use hourhand_sandbox::grants::SecretText;
+use hourhand_util::text;
 use url::Url;
 
 use super::machine::Machine;
 use super::reader::Reader;
 use super::values::{runner_name, seconds};
 use super::{Layers, Problems};
-use crate::grants::SecretText;
-use crate::{text, words};
 
 /// The largest file with a secret, in bytes.
 const FILE_BYTES_MAX: u64 = 64 << 10;

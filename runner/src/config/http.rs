@@ -5,10 +5,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use hourhand_core::words;
+use hourhand_util::units::whole;
+
 use super::reader::Reader;
 use super::values::on_or_off;
-use crate::wire::units::whole;
-use crate::words;
 
 /// Where the API is served, and to whom.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use hourhand_handlers::manifest::OperatorSettings;
+use hourhand_handlers::manifest::operator;
+use hourhand_util::document::{Document, sort_of};
+use hourhand_util::text;
 use toml::de::DeValue;
 
 use super::Problems;
 use super::settings::{self, Setting};
-use crate::handlers::manifest::OperatorSettings;
-use crate::handlers::manifest::document::{Document, sort_of};
-use crate::handlers::manifest::operator;
-use crate::text;
 
 /// The settings file in the working directory, which is read if it exists.
 pub const FILE_DEFAULT: &str = "hourhand.toml";

@@ -45,7 +45,7 @@ impl Machine {
     pub fn source(&self) -> String {
         let text = format!("cli:{}@{}", self.user, self.host);
         let clean: String = text.chars().filter(|c| !c.is_control()).collect();
-        crate::outcome::capped(clean, 256)
+        hourhand_core::outcome::capped(clean, 256)
     }
 }
 
@@ -178,7 +178,7 @@ mod tests {
     fn the_source_fits_into_a_job() {
         let mut machine = Machine::read();
         machine.user = "u\u{7}".repeat(300);
-        let mut job = crate::job::NewJob::new(crate::names::Name::new("k").expect("a name"));
+        let mut job = hourhand_core::job::NewJob::new(hourhand_core::names::Name::new("k").expect("a name"));
         job.source = machine.source();
         assert_eq!(job.validate(), Ok(()));
     }

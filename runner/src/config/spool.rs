@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use hourhand_util::units::{self, whole};
+
 use super::machine::Machine;
 use super::reader::Reader;
 use super::values::{dir, on_or_off};
 use super::{Layers, Problems};
-use crate::wire::units::{self, whole};
 
 /// The highest limit of jobs.
 const JOBS_MAX: u64 = 100_000_000;

@@ -4,13 +4,14 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_redis as redis;
+use hourhand_sqlite::{self as sqlite, Durability};
+use hourhand_store::IdMemory;
+use hourhand_util::units;
+
 use super::reader::Reader;
 use super::{Layers, Problems};
-use crate::names::Name;
-use crate::queue::IdMemory;
-use crate::queue::redis;
-use crate::queue::sqlite::{self, Durability};
-use crate::wire::units;
 
 /// The default store: a file in the working directory.
 pub const STORE_DEFAULT: &str = "sqlite://hourhand.db";

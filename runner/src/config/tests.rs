@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
 
+use hourhand_sqlite::Durability;
+
 use super::*;
-use crate::queue::sqlite::Durability;
 
 fn machine() -> Machine {
     Machine {
@@ -54,7 +55,7 @@ fn without_any_setting_everything_has_its_default() {
     assert_eq!(settings.grace, Duration::from_secs(25));
     assert_eq!(settings.kinds, None);
     assert_eq!(settings.retention, RetentionSettings::default());
-    assert_eq!(settings.store.id_memory, crate::queue::IdMemory::default());
+    assert_eq!(settings.store.id_memory, hourhand_store::IdMemory::default());
     assert_eq!(settings.memory_bytes_total, 4 << 30);
     assert_eq!(settings.cache_dir, Some("/cache/hourhand".into()));
     assert_eq!(settings.state_dir, PathBuf::from("/state/hourhand"));

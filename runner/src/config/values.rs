@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::handlers::manifest::CONCURRENCY_MAX;
-use crate::names::Name;
-use crate::wire::units::{self, whole};
-use crate::words;
+use hourhand_core::names::Name;
+use hourhand_core::words;
+use hourhand_handlers::manifest::CONCURRENCY_MAX;
+use hourhand_util::units::{self, whole};
 
 pub(super) fn concurrency(text: &str) -> Result<u32, String> {
     let number = whole(text).ok().and_then(|n| u32::try_from(n).ok());

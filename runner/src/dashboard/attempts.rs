@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_core::job::{JobView, State};
+use hourhand_core::outcome::Reason;
+use hourhand_store::AttemptLog;
 use maud::{Markup, html};
 
 use super::content::exact;
 use super::text::{duration_us, exact_time};
-use crate::job::{JobView, State};
-use crate::outcome::Reason;
-use crate::queue::AttemptLog;
 
 /// Bytes of an error that the page shows in full. A longer one scrolls.
 const ERROR_MAX: usize = 600;
@@ -91,7 +91,7 @@ pub(super) fn of(view: &JobView) -> Vec<Attempt<'_>> {
     attempts
 }
 
-/// The list, newest first. `logs` are those of [`marked_logs`](crate::queue::JobLogs::marked_logs).
+/// The list, newest first. `logs` are those of [`marked_logs`](hourhand_store::JobLogs::marked_logs).
 pub(super) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Markup {
     let attempts = of(view);
     let life = logs.iter().map(|log| log.life).max().unwrap_or(1);
@@ -189,8 +189,8 @@ fn tail(text: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::HistoryEvent;
     use crate::wire::job_out::tests::sample;
+    use hourhand_core::outcome::HistoryEvent;
 
     fn event(at_us: u64, event: &str, attempt: u32) -> HistoryEvent {
         let (runner, handler, reason, message) = (None, None, None, None);

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use hourhand_core::clock::wall_ms;
+use hourhand_core::names::Name;
+use hourhand_store::{Change, Counted, ListQuery, Store};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::api::tokens::Caller;
 use crate::api::{Api, Problem};
-use crate::clock::wall_ms;
-use crate::names::Name;
 use crate::operate::dead::{Counts, change_all};
 use crate::operate::search::Wanted;
-use crate::queue::{Change, Counted, ListQuery, Store};
 
 /// How often the token that started a change is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -1,11 +1,11 @@
 //! Charts of the last hour, drawn as SVG: bars and lines without a script.
 
+use hourhand_store::minutes::BUCKETS;
+use hourhand_store::store_view::LastHour;
+use hourhand_store::{KindMinute, quantile_us};
 use maud::{Markup, html};
 
 use super::text::{duration_us, number};
-use crate::queue::minutes::BUCKETS;
-use crate::queue::{KindMinute, quantile_us};
-use crate::store_view::LastHour;
 
 /// Minutes of a chart, with the current one.
 const MINUTES: usize = 60;

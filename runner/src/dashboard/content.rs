@@ -1,11 +1,11 @@
 //! Shows payloads and results as text, JSON, a picture or bytes, whichever they are.
 
+use hourhand_store::JobRef;
 use maud::{Markup, PreEscaped, html};
 
 use super::json_tree;
 use super::text::{job_link, size};
 use super::visit::Visit;
-use crate::queue::JobRef;
 
 /// Bytes of a text that a page shows. The rest is in the download.
 const TEXT_SHOWN: usize = 64 << 10;

@@ -3,6 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::State;
+use hourhand_core::names::Name;
+use hourhand_store::{Change, JobRef, ListQuery};
 use maud::{Markup, html};
 
 use super::bulk::Bulk;
@@ -11,12 +15,8 @@ use super::text::{from_now, job_link, link, number, time};
 use super::visit::{Visit, lead_to};
 use crate::api::call::Answer;
 use crate::api::{OpenedStore, Problem};
-use crate::clock::monotonic;
-use crate::job::State;
-use crate::names::Name;
 use crate::operate::dead::{Group, error_group};
 use crate::operate::search::Wanted;
-use crate::queue::{Change, JobRef, ListQuery};
 
 pub(super) const QUERY: &[&str] = &["queue", "kind"];
 

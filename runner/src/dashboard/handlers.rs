@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hourhand_handlers::{HandlerStatus, Snapshot, Status};
+use hourhand_store::KindMinute;
+use hourhand_store::store_view::LastHour;
 use maud::{Markup, html};
 
 use super::frame::Frame;
@@ -12,10 +15,7 @@ use super::visit::Visit;
 use crate::alerts::span;
 use crate::api::Problem;
 use crate::api::call::Answer;
-use crate::handlers::{HandlerStatus, Snapshot, Status};
 use crate::operate::canaries::{self, CanaryOut};
-use crate::queue::KindMinute;
-use crate::store_view::LastHour;
 use crate::wire::grants_out::in_short;
 use crate::wire::stats_out::serving;
 

@@ -1,6 +1,11 @@
 //! One job: its life, attempts with their logs, payload and result, and what one can do with it.
 
 use bytes::Bytes;
+use hourhand_core::job::{
+    AGE_MS_MAX, Due, JobView, META_BYTES_MAX, META_LIMIT_KEY, META_ORDERING_KEY, NewJob, OnConflict, State,
+};
+use hourhand_core::names::JobId;
+use hourhand_store::{Change, Counted, Disposition, JobRef};
 use http::HeaderValue;
 use http::header::{CONTENT_DISPOSITION, HeaderName};
 use maud::{Markup, html};
@@ -15,14 +20,9 @@ use crate::api::call::Answer;
 use crate::api::page::{hide, hide_runners};
 use crate::api::tokens::secret;
 use crate::api::{OpenedStore, Problem};
-use crate::job::{
-    AGE_MS_MAX, Due, JobView, META_BYTES_MAX, META_LIMIT_KEY, META_ORDERING_KEY, NewJob, OnConflict, State,
-};
-use crate::names::JobId;
 use crate::operate::exit::ExitCode;
 use crate::operate::find::what_waits;
 use crate::operate::{act, find};
-use crate::queue::{Change, Counted, Disposition, JobRef};
 use crate::wire::job_out::{duration_us as ran_for, finished_us};
 use crate::wire::stats_out::is_live;
 

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{BATCH_MAX, Change, JobRef, ListQuery, Verdict};
 use maud::{Markup, html};
 
 use super::frame::Frame;
@@ -10,12 +13,9 @@ use super::visit::{Visit, changed_us};
 use crate::api::call::Answer;
 use crate::api::page::{found, hide};
 use crate::api::{OpenedStore, Problem};
-use crate::job::{Due, JobView, State};
-use crate::names::{JobId, Name};
 use crate::operate::act::change_released_all;
 use crate::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
 use crate::operate::since::Since;
-use crate::queue::{BATCH_MAX, Change, JobRef, ListQuery, Verdict};
 use crate::wire::job_out::finished_us;
 
 pub(super) const QUERY: &[&str] = &["kind", "queue", "state", "since", "error", "group", "q", "cursor"];

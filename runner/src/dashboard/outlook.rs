@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_store::store_view::{LastHour, Seen};
+use hourhand_store::{KindMinute, QueueCounts, StoreError};
 use tokio::sync::Mutex;
 
 use crate::alerts::{self, Cause, Ended};
 use crate::api::OpenedStore;
-use crate::clock::{Monotonic, monotonic};
-use crate::queue::{KindMinute, QueueCounts, StoreError};
-use crate::store_view::{LastHour, Seen};
 use crate::wire::stats_out::{attention, serving};
 
 /// Most late queues whose cause is looked for. Each can take several calls of the store.

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_store::{QueueCounts, SessionSeen};
 use maud::{Markup, html};
 
 use super::charts;
@@ -14,9 +16,7 @@ use crate::api::Problem;
 use crate::api::call::Answer;
 use crate::api::sign_in::SignedIn;
 use crate::api::tokens::{Caller, Role};
-use crate::names::Name;
 use crate::operate::queues;
-use crate::queue::{QueueCounts, SessionSeen};
 use crate::wire::stats_out::{is_live, serving};
 
 /// Queues in the table: those that need attention most.

@@ -1,5 +1,8 @@
 //! The page of schedules: when each fires in plain words, how it ended last, and buttons to run, pause or remove it.
 
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Origin, Record, slot_id};
+use hourhand_store::JobRef;
 use maud::{Markup, html};
 
 use super::frame::Frame;
@@ -7,10 +10,7 @@ use super::text::{job_link, number, time};
 use super::visit::{Visit, lead_to};
 use crate::api::Problem;
 use crate::api::call::Answer;
-use crate::names::Name;
 use crate::operate::schedules;
-use crate::queue::JobRef;
-use crate::schedule::{Origin, Record, slot_id};
 
 pub(super) const QUERY: &[&str] = &["name"];
 /// Schedules on the page. A search finds the others.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use hourhand_store::JobRef;
+use hourhand_util::units::rfc3339;
 use maud::{Markup, html};
 use url::form_urlencoded;
 
 use crate::alerts::span;
-use crate::queue::JobRef;
-use crate::wire::units::rfc3339;
 
 /// Times that are longer ago have their date.
 const CLOCK_ALONE_MS: u64 = 12 * 3_600_000;
@@ -109,7 +109,7 @@ pub(super) fn job_link(path: &str, job: &JobRef) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::{JobId, Name};
+    use hourhand_core::names::{JobId, Name};
 
     #[test]
     fn numbers_have_thin_spaces() {

@@ -1,10 +1,10 @@
 //! The life of a job, drawn to scale from when it was due.
 
+use hourhand_core::job::JobView;
 use maud::{Markup, html};
 
 use super::attempts::{self, Attempt};
 use super::text::duration_us;
-use crate::job::JobView;
 
 /// Where a wait for the due time ends, in percent. It is not to scale: most are much longer than the rest.
 const WAIT: f64 = 20.0;

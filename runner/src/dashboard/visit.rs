@@ -7,6 +7,9 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::routing::{get, post};
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::JobRef;
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
@@ -22,9 +25,6 @@ use crate::api::routes::Needs;
 use crate::api::sign_in::SignedIn;
 use crate::api::tokens::{Caller, Role};
 use crate::api::{OpenedStore, Problem, REQUEST_TIMEOUT};
-use crate::job::JobView;
-use crate::names::{JobId, Name};
-use crate::queue::JobRef;
 
 /// Nothing from elsewhere, and nothing inside the page that could be a script or a style.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::Monotonic;
+use hourhand_core::clock::Monotonic;
 
 /// The highest number is kept for one to two of these: longer than the pause between two readings of the page.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ impl DueTogether {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::monotonic;
+    use hourhand_core::clock::monotonic;
 
     #[test]
     fn jobs_of_one_millisecond_count_over_several_claims_and_are_forgotten_after_two_minutes() {

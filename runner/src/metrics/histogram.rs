@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::queue::minutes::{BUCKETS, LIMITS_US, bucket_of};
+use hourhand_store::minutes::{BUCKETS, LIMITS_US, bucket_of};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Histogram {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_core::names::Name;
+use hourhand_store::minutes::{OUTCOMES, outcome_place};
+use hourhand_store::{Settled, Settlement};
+
 use super::histogram::Histogram;
-use crate::names::Name;
-use crate::queue::minutes::{OUTCOMES, outcome_place};
-use crate::queue::{Settled, Settlement};
 
 /// Most kinds with series of their own.
 const KINDS_MAX: usize = 100;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use crate::handlers::{HandlerStatus, Status};
+use hourhand_handlers::{HandlerStatus, Status};
 
 /// The versions that serve and the problems that are known: whether it serves, its file, and since when.
 #[derive(Default)]

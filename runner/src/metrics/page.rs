@@ -4,6 +4,11 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_handlers::canary::What;
+use hourhand_store::StoreError;
+use hourhand_store::minutes::OUTCOMES;
+use hourhand_store::store_view::{Seen, StoreView};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
@@ -17,12 +22,7 @@ use super::histogram::Histogram;
 use super::queues::{QueueSample, STATES, ShownQueues, StoreSample};
 use super::recorded::Recorded;
 use super::{OTHERS, Slots};
-use crate::canary::What;
-use crate::clock::{Monotonic, monotonic};
-use crate::queue::StoreError;
-use crate::queue::minutes::OUTCOMES;
 use crate::status::RunnerStatus;
-use crate::store_view::{Seen, StoreView};
 
 /// The content type of the text, which all versions of Prometheus read.
 pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;

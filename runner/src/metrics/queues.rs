@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::clock::Monotonic;
-use crate::names::Name;
-use crate::queue::QueueCounts;
-use crate::store_view::Seen;
+use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::QueueCounts;
+use hourhand_store::store_view::Seen;
+
 use crate::wire::stats_out::{attention, is_live, is_queue_served};
 
 /// Most queues with series of their own.

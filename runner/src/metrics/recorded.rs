@@ -1,13 +1,13 @@
 //! The numbers behind [`Metrics`](super::Metrics).
 
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::What;
+use hourhand_store::Reclaimed;
 use http::StatusCode;
 
 use super::due_together::DueTogether;
 use super::histogram::Histogram;
 use super::kinds::Kinds;
-use crate::canary::What;
-use crate::names::Name;
-use crate::queue::Reclaimed;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Recorded {

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_core::outcome::Outcome;
+use hourhand_sqlite::{SqliteOptions, SqliteStore};
+use hourhand_store::store_view::{Seen, StoreView};
+use hourhand_store::{IdMemory, Lane, Lease, QueueCounts, Retention, RunFacts, SessionId};
 
 use super::queues::{QUEUES_MAX, ShownQueues};
 use super::*;
-use crate::outcome::Outcome;
-use crate::queue::sqlite::{SqliteOptions, SqliteStore};
-use crate::queue::{IdMemory, Lane, Lease, QueueCounts, Retention, RunFacts, SessionId};
 use crate::status::RunnerStatus;
-use crate::store_view::{Seen, StoreView};
 use crate::wire::stats_out::tests::{NOW, counts, name, session};
 
 fn queue(queue: &str, late_ms: u64) -> QueueCounts {
@@ -25,7 +25,7 @@ fn queue(queue: &str, late_ms: u64) -> QueueCounts {
 }
 
 fn seen(queues: Vec<QueueCounts>) -> Seen {
-    let counts = crate::queue::Counts { queues, ..counts() };
+    let counts = hourhand_store::Counts { queues, ..counts() };
     Seen { counts, sessions: vec![session(&["close"], 0)], took: Duration::ZERO }
 }
 
@@ -91,7 +91,7 @@ fn a_shown_queue_that_the_store_leaves_out_is_at_rest() {
 /// A page for a runner with this status, on a store that is made at the first call.
 async fn page(status: &RunnerStatus, dir: &std::path::Path) -> String {
     let store = SqliteStore::open(&dir.join("jobs.db"), &name("n"), SqliteOptions::default());
-    let store: std::sync::Arc<dyn crate::queue::Store> = std::sync::Arc::new(store.expect("a path"));
+    let store: std::sync::Arc<dyn hourhand_store::Store> = std::sync::Arc::new(store.expect("a path"));
     status.has_opened(store.clone());
     MetricsPage::new(status.clone(), std::sync::Arc::new(StoreView::new(store))).text().await
 }
@@ -145,7 +145,7 @@ async fn without_its_store_a_runner_shows_what_it_knows_itself() {
 #[test]
 fn every_outcome_has_its_word() {
     let message = String::new;
-    let reason = crate::outcome::Reason::Error;
+    let reason = hourhand_core::outcome::Reason::Error;
     let outcomes = [
         Outcome::Completed { result: None },
         Outcome::Retry { reason, message: message(), delay_ms: 1 },
@@ -154,7 +154,7 @@ fn every_outcome_has_its_word() {
         Outcome::Released { message: None },
         Outcome::Cancelled,
     ];
-    assert_eq!(outcomes.map(|outcome| outcome.as_str()), crate::queue::minutes::OUTCOMES[..6]);
+    assert_eq!(outcomes.map(|outcome| outcome.as_str()), hourhand_store::minutes::OUTCOMES[..6]);
 }
 
 #[test]

@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
+use hourhand_core::clock;
+use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{BATCH_MAX, Change, JobRef, Store, StoreError, Verdict};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::{CliError, ExitCode};
 use super::find::{find_same, locate, not_found, removed_job, removed_jobs, removed_text};
-use crate::clock;
-use crate::job::{Due, JobView, State};
-use crate::names::{JobId, Name};
-use crate::queue::{BATCH_MAX, Change, JobRef, Store, StoreError, Verdict};
-use crate::wire::units::rfc3339;
 
 /// How long a runner may take to release a prefetched job.
 const GIVE_BACK_MAX: Duration = Duration::from_secs(1);

@@ -1,13 +1,13 @@
 //! What operators decide about canaries, and what they see of them.
 
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::{Canaries, Canary, Example, GROUNDS, Ramp, Shadow, State, Versions};
+use hourhand_store::{CandidateSeen, Counted, KindMinute, RunnerInfo, SessionSeen, Store, StoreError};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use crate::canary::{Canaries, Canary, Example, GROUNDS, Ramp, Shadow, State, Versions};
-use crate::names::Name;
 use crate::operate::exit::CliError;
-use crate::queue::{CandidateSeen, Counted, KindMinute, RunnerInfo, SessionSeen, Store, StoreError};
 use crate::wire::stats_out::serving;
-use crate::wire::units::rfc3339;
 
 /// How often a change is tried when runners change the record too.
 const TRIES: usize = 10;
@@ -263,7 +263,7 @@ impl CanaryOut {
         let runners = || serving(sessions, now_ms).filter(|info| info.kinds.contains(kind));
         let is_it = |seen: &CandidateSeen| seen.kind == *kind && versions(seen.clone()) == canary.versions;
         let has_it = |info: &&RunnerInfo| info.candidates.iter().any(is_it);
-        let event = |event: &crate::canary::Event| EventOut {
+        let event = |event: &hourhand_handlers::canary::Event| EventOut {
             at: rfc3339(event.at_ms),
             event: event.what.as_str(),
             candidate: event.candidate.clone(),

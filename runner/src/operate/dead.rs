@@ -1,8 +1,9 @@
 //! Many dead letters at once: grouped by error, and retried or deleted page by page.
 
+use hourhand_core::job::{JobView, State};
+use hourhand_store::{BATCH_MAX, Change, JobRef, ListQuery, Store, Verdict};
+
 use super::exit::CliError;
-use crate::job::{JobView, State};
-use crate::queue::{BATCH_MAX, Change, JobRef, ListQuery, Store, Verdict};
 
 /// Longest text of a group, in characters.
 const KEY_CHARS_MAX: usize = 160;

@@ -1,10 +1,11 @@
 //! Why a job was not enqueued, or may not have been.
 
+use hourhand_core::job::{NewJob, OnConflict};
+use hourhand_core::names::JobId;
+use hourhand_store::{Enqueued, Store, StoreError};
+
 use super::exit::CliError;
 use crate::client::EnqueueError;
-use crate::job::{NewJob, OnConflict};
-use crate::names::JobId;
-use crate::queue::{Enqueued, Store, StoreError};
 
 /// The error of a failed call, with what it means for the job.
 pub(crate) fn unsure(error: EnqueueError, job: &NewJob) -> CliError {

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use hourhand_store::StoreError;
+
 use crate::client::{EnqueueError, SpoolError};
 use crate::config::Problems;
-use crate::queue::StoreError;
 
 /// Exit codes of every command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,14 +1,14 @@
 //! Finding jobs by id. An id stays taken for a while after the record of its job was removed.
 
+use hourhand_core::effects::META_PARENT;
+use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::checks::is_lasting_name_of;
+use hourhand_store::{Counted, JobRef, KeptId, ListQuery, Store, StoreError};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::CliError;
-use crate::effects::META_PARENT;
-use crate::job::{Job, JobView, State};
-use crate::names::{JobId, Name};
-use crate::queue::checks::is_lasting_name_of;
-use crate::queue::{Counted, JobRef, KeptId, ListQuery, Store, StoreError};
-use crate::wire::units::rfc3339;
 use crate::wire::waits_out::{WaitOut, waits_for};
 
 /// What is known of a job whose record was removed, while its id is taken.

@@ -1,10 +1,10 @@
 //! Looking at queues, pausing and resuming them.
 
+use hourhand_core::names::Name;
+use hourhand_store::{Counted, Counts, QueueCounts, SessionSeen, Store};
 use serde::Serialize;
 
 use super::exit::CliError;
-use crate::names::Name;
-use crate::queue::{Counted, Counts, QueueCounts, SessionSeen, Store};
 use crate::wire::stats_out::{QueueOut, by_attention};
 
 /// A queue in lists of queues: as in `stats`, with more keys.

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Serialize;
-
-use super::exit::CliError;
-use crate::clock::monotonic;
-use crate::job::{JobView, NewJob, State};
-use crate::names::Name;
-use crate::queue::{
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::{JobView, NewJob, State};
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Slot};
+use hourhand_store::{
     BATCH_MAX, Counted, Enqueued, JobRef, Lane, ListQuery, ScheduleChange, ScheduleChanged, SessionSeen,
     Store, StoreError, StoredSchedule,
 };
-use crate::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Slot};
+use serde::Serialize;
+
+use super::exit::CliError;
 
 /// How long a runner may take to release a prefetched job of a schedule that changes.
 const GIVE_BACK_MAX: Duration = Duration::from_secs(2);

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::JobView;
+use hourhand_core::names::Name;
+use hourhand_store::{ListQuery, Store, StoreError};
 
 use super::dead::error_group;
-use crate::clock::monotonic;
-use crate::job::JobView;
-use crate::names::Name;
-use crate::queue::{ListQuery, Store, StoreError};
 
 /// How long a page is searched for.
 pub(crate) const SEARCH_FOR: Duration = Duration::from_millis(300);

@@ -1,7 +1,7 @@
 //! Since when jobs are listed.
 
-use crate::queue::{Counted, Store, StoreError};
-use crate::wire::units;
+use hourhand_store::{Counted, Store, StoreError};
+use hourhand_util::units;
 
 /// The beginning of a list.
 pub(crate) enum Since {

@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use hourhand_core::clock::StoreClock;
+use hourhand_core::effects::{Progress, StateFound};
+use hourhand_core::names::Name;
+use hourhand_sandbox::{HostServices, JobLog, StopSignal};
+use hourhand_store::{ClaimedJob, JournalWrite, Lease, LogWrite, Store};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-
-use crate::clock::StoreClock;
-use crate::effects::{Progress, StateFound};
-use crate::names::Name;
-use crate::queue::{ClaimedJob, JournalWrite, Lease, LogWrite, Store};
-use crate::sandbox::{HostServices, JobLog, StopSignal};
 
 pub(super) struct ActiveJob {
     claimed: ClaimedJob,

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::{Canaries, Canary, Event, Judged, State, Versions, What};
+use hourhand_store::{StoreError, StoredCanaries};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 
 use super::versions::{Known, versions_here};
 use super::{Executor, Heartbeat, Served, Shadows, Shutdown, StoreLink};
-use crate::canary::{Canaries, Canary, Event, Judged, State, Versions, What};
-use crate::loop_monitor::MonitoredLoop;
-use crate::names::Name;
-use crate::queue::{StoreError, StoredCanaries};
 use crate::status::Reporter;
 
 /// How often running canaries are judged.

@@ -4,18 +4,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
+use hourhand_core::names::Name;
+use hourhand_store::{
+    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, Lane, LaneClaim, StoreError,
+};
+use hourhand_util::loop_monitor::MonitoredLoop;
+
 use super::in_flight::Room;
 use super::job_keys::take_unkeyed;
 use super::lanes::Window;
 use super::stalled::{Cause, Stalled};
 use super::store_health::RetryDelay;
 use super::{Executor, Heartbeat, InFlight, NextDue, Session, Shutdown, StoreLink};
-use crate::clock::{Monotonic, StoreClock, monotonic};
-use crate::loop_monitor::MonitoredLoop;
-use crate::names::Name;
-use crate::queue::{
-    BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, Lane, LaneClaim, StoreError,
-};
 use crate::status::ClaimHealth;
 use crate::telemetry::Throttled;
 

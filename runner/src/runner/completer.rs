@@ -4,17 +4,17 @@
 
 use std::sync::Arc;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
+use hourhand_store::batch::calls;
+use hourhand_store::{Settled, Settlement, StoreError};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::pending_outcomes::{Batch, PendingOutcome, PendingOutcomes};
 use super::store_health::RetryDelay;
 use super::{ActiveJob, Executor, Heartbeat, NextDue, Shutdown, StoreLink};
-use crate::clock::monotonic;
-use crate::loop_monitor::MonitoredLoop;
-use crate::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
-use crate::queue::batch::calls;
-use crate::queue::{Settled, Settlement, StoreError};
 use crate::telemetry::Throttled;
 
 /// A lane is barred once the store has refused this many of its outcomes.

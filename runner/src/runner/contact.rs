@@ -8,9 +8,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use hourhand_core::clock::{BootTime, boot_time};
 use parking_lot::Mutex;
-
-use crate::clock::{BootTime, boot_time};
 
 /// When every job in flight was last known to be this runner's own.
 pub(super) struct Contact {

@@ -4,14 +4,14 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::{self, JobView};
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{Outcome, Reason, capped};
+use hourhand_store::{ClaimedJob, Lane, LeaseSeen, ListQuery, Settled, Settlement, Store};
 use parking_lot::Mutex;
 
 use super::InFlight;
-use crate::clock::{Monotonic, monotonic};
-use crate::job::{self, JobView};
-use crate::names::Name;
-use crate::outcome::{Outcome, Reason, capped};
-use crate::queue::{ClaimedJob, Lane, LeaseSeen, ListQuery, Settled, Settlement, Store};
 
 /// Most dead letters in a [`PERIOD`] that have a line of their own.
 const LINES_MAX: usize = 10;

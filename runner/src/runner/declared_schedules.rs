@@ -8,17 +8,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
+use hourhand_core::names::Name;
+use hourhand_handlers::Status;
+use hourhand_handlers::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Upheld};
+use hourhand_handlers::schedules_file::FileSchedules;
+use hourhand_store::{
+    Counted, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError, StoredSchedule,
+};
 use tokio::sync::watch;
 
 use super::Served;
 use super::heartbeat::SchedulesSeen;
 use super::schedule_keeper::write;
-use crate::clock::{Monotonic, monotonic, wall_ms};
-use crate::handlers::Status;
-use crate::handlers::schedules_file::FileSchedules;
-use crate::names::Name;
-use crate::queue::{Counted, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError, StoredSchedule};
-use crate::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Upheld};
 
 /// How often the files are compared with the store: a schedule that overrode them may be gone.
 const COMPARE_EVERY: Duration = Duration::from_secs(30);

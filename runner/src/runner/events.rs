@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use crate::queue::{ClaimedJob, Settlement};
-use crate::sandbox::JobLog;
+use hourhand_sandbox::JobLog;
+use hourhand_store::{ClaimedJob, Settlement};
 
 /// Called for each run, on the guests' threads: must not block.
 pub trait RunnerEvents: Debug + Send + Sync {

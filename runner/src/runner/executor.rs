@@ -4,6 +4,12 @@
 
 use std::sync::Arc;
 
+use hourhand_core::clock::StoreClock;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::Outcome;
+use hourhand_sandbox::{Limits, Sandbox};
+use hourhand_store::{ClaimedJob, Settled, Settlement};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 
 use super::active_job::StateReader;
@@ -18,12 +24,6 @@ use super::shadows::Shadows;
 use super::start_check::StartCheck;
 use super::timer::Timer;
 use super::{ActiveJob, InFlight, RecordPolicy, Served, Session, StoreLink};
-use crate::clock::StoreClock;
-use crate::loop_monitor::MonitoredLoop;
-use crate::names::Name;
-use crate::outcome::Outcome;
-use crate::queue::{ClaimedJob, Settled, Settlement};
-use crate::sandbox::{Limits, Sandbox};
 
 /// A job that has a slot.
 pub(super) type Slot = (Arc<Executor>, Arc<ActiveJob>);

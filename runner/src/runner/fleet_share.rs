@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_store::{ClaimedJob, KindMinute, RunnerInfo, SessionId, SessionSeen};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 
 use super::{Shutdown, StoreLink};
-use crate::loop_monitor::MonitoredLoop;
-use crate::names::Name;
-use crate::queue::{ClaimedJob, KindMinute, RunnerInfo, SessionId, SessionSeen};
 use crate::wire::stats_out::serving;
 
 /// How often the runs of the fleet are read.

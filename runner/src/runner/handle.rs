@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::Context;
+use hourhand_handlers::Registry;
+use hourhand_store::Store;
+use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::sync::oneshot;
 
 use super::{Runner, RunnerEnd};
-use crate::handlers::Registry;
-use crate::loop_monitor::LoopMonitor;
-use crate::queue::Store;
 
 /// A runner that was started. Dropping it stops the runner, and waits for that.
 pub struct RunnerHandle {

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use hourhand_core::clock::monotonic;
+use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::{Notify, watch};
 
 use super::fleet_share::FleetShare;
 use super::rollback::RollbackGuard;
 use super::{InFlight, NextDue, Session, Shutdown, StoreLink};
-use crate::clock::monotonic;
 use crate::config::RunSettings;
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::{Away, Pulse, RunnerInfo, SessionId, StoreError};
 use crate::status::Reporter;
 
 /// The data about schedules in the last heartbeat reply. Times are on the store's clock, in milliseconds since 1970.

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::{JobView, State};
+use hourhand_handlers::schedule::Slot;
+use hourhand_store::{CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, LaneHead, ListQuery, StoreError};
+
 use super::leases;
 use super::{InFlight, NextDue, Session, StoreLink};
-use crate::clock::monotonic;
-use crate::job::{JobView, State};
-use crate::queue::{CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, LaneHead, ListQuery, StoreError};
-use crate::schedule::Slot;
 
 /// How often the jobs in flight are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(20);

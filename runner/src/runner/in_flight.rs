@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_sandbox::Stop;
+use hourhand_store::{ClaimedJob, Settlement};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ActiveJob;
 use crate::metrics::Slots;
-use crate::names::Name;
-use crate::queue::{ClaimedJob, Settlement};
-use crate::sandbox::Stop;
 
 #[cfg(test)]
 mod tests;

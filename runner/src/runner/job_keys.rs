@@ -1,10 +1,9 @@
 //! Assigns a key to claimed jobs that have none, if their kind's manifest names a payload field for it.
 
+use hourhand_core::job::{KEY_BYTES_MAX, Key};
+use hourhand_core::outcome::capped;
+use hourhand_store::{ClaimedJob, GetsKey};
 use serde_json::Value;
-
-use crate::job::{KEY_BYTES_MAX, Key};
-use crate::outcome::capped;
-use crate::queue::{ClaimedJob, GetsKey};
 
 use super::Served;
 

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use hourhand_core::names::Name;
+use hourhand_handlers::Handler;
+use hourhand_store::{CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaim, LaneHead};
+
 use super::turns::Turns;
-use crate::handlers::Handler;
-use crate::names::Name;
-use crate::queue::{CLAIM_LANES_MAX, ClaimedJob, FleetLimits, Lane, LaneClaim, LaneHead};
 
 #[cfg(test)]
 mod tests;

@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
+use hourhand_store::{BATCH_MAX, Counted, LeaseSeen, Retention, SessionId, Settlement, Store, StoreError};
+
 use super::dead_letters::log_lost;
 use super::{RecordPolicy, Served};
 use crate::metrics::Metrics;
-use crate::queue::{BATCH_MAX, Counted, LeaseSeen, Retention, SessionId, Settlement, Store, StoreError};
 
 /// Every lease in the store, page by page. Bounded by the slots of the fleet.
 pub(super) async fn all(store: &dyn Store) -> Result<Vec<LeaseSeen>, StoreError> {

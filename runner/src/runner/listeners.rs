@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use hourhand_store::Wake;
+use hourhand_util::loop_monitor::MonitoredLoop;
+
 use super::{Executor, Heartbeat, NextDue, StoreLink};
-use crate::loop_monitor::MonitoredLoop;
 use crate::metrics::{Loads, Metrics};
-use crate::queue::Wake;
 
 /// Turns the store's signals into earlier claims and heartbeats.
 pub(super) async fn listen_to_store(

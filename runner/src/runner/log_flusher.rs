@@ -5,9 +5,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_store::batch::calls;
+use hourhand_util::loop_monitor::MonitoredLoop;
+
 use super::{ActiveJob, InFlight, Shutdown, StoreLink};
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::batch::calls;
 
 /// How often logs of running jobs are looked at.
 const FLUSH_EVERY: Duration = Duration::from_millis(500);

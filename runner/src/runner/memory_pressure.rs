@@ -9,10 +9,10 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
-use crate::clock::{Monotonic, monotonic};
-use crate::names::Name;
 use crate::telemetry::Throttled;
 
 /// How long a kind is short after a refusal.

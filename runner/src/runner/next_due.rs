@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use hourhand_store::{Lane, Pulse, Store, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::Served;
 use super::lanes::Lanes;
-use crate::queue::{Lane, Pulse, Store, StoreError};
 
 pub(super) struct NextDue {
     pub(super) served: Arc<Served>,

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use hourhand_core::clock::Monotonic;
+use hourhand_core::effects::StateChange;
+use hourhand_core::job::NewJob;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::batch::CallSize;
+use hourhand_store::{Lane, Settlement};
+
 use super::ActiveJob;
 use super::store_health::RetryDelay;
-use crate::clock::Monotonic;
-use crate::effects::StateChange;
-use crate::job::NewJob;
-use crate::outcome::Outcome;
-use crate::queue::batch::CallSize;
-use crate::queue::{Lane, Settlement};
 
 pub(super) struct PendingOutcome {
     pub(super) settlement: Settlement,
@@ -161,10 +162,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::clock::monotonic;
-    use crate::effects::Effects;
-    use crate::names::Name;
-    use crate::queue::{BATCH_MAX, IdMemory, Lease, Retention, SessionId};
+    use hourhand_core::clock::monotonic;
+    use hourhand_core::effects::Effects;
+    use hourhand_core::names::Name;
+    use hourhand_store::{BATCH_MAX, IdMemory, Lease, Retention, SessionId};
 
     fn ended(token: u64, children: usize, child_bytes: usize) -> PendingOutcome {
         let kind = Name::new("k").unwrap();

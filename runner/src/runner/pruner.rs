@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_store::Pruned;
+use hourhand_util::loop_monitor::MonitoredLoop;
+
 use super::{InFlight, Shutdown, StoreLink};
-use crate::clock::monotonic;
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::Pruned;
 
 mod dropped;
 

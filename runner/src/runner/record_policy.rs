@@ -1,14 +1,14 @@
 //! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by the handler's manifest.
 
 use bytes::Bytes;
+use hourhand_core::clock;
+use hourhand_core::job::Job;
+use hourhand_core::outcome::Outcome;
+use hourhand_handlers::Handler;
+use hourhand_sandbox::has_made_id;
+use hourhand_store::{ClaimedJob, IdMemory, Lane, Lease, Retention, RunFacts, Settlement};
 
-use crate::clock;
 use crate::config::RunSettings;
-use crate::handlers::Handler;
-use crate::job::Job;
-use crate::outcome::Outcome;
-use crate::queue::{ClaimedJob, IdMemory, Lane, Lease, Retention, RunFacts, Settlement};
-use crate::sandbox::has_made_id;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RecordPolicy {
@@ -88,9 +88,9 @@ impl RecordPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::effects::META_PARENT;
-    use crate::job::Priority;
-    use crate::names::{JobId, Name};
+    use hourhand_core::effects::META_PARENT;
+    use hourhand_core::job::Priority;
+    use hourhand_core::names::{JobId, Name};
 
     #[test]
     fn ids_that_people_chose_are_remembered_and_made_ones_are_not() {

@@ -1,13 +1,13 @@
 //! Handles SIGHUP: rescans the handlers directory and rereads the settings file, while jobs keep running.
 
+use hourhand_handlers::Registry;
+use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
 use crate::client::Spool;
 use crate::config::machine::Machine;
 use crate::config::{self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings};
-use crate::handlers::Registry;
-use crate::loop_monitor::MonitoredLoop;
 use crate::status::RunnerStatus;
 
 /// The sources of a runner's settings, kept for rereading.

@@ -6,12 +6,13 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use hourhand_core::clock::{BootTime, boot_time, monotonic};
+use hourhand_sandbox::Stop;
+use hourhand_store::{LeaseSeen, Pulse, Recall, RecallAction, StoreError};
+use hourhand_util::loop_monitor::MonitoredLoop;
+
 use super::leases;
 use super::{Executor, Heartbeat, InFlight, Session, Shutdown, StoreLink};
-use crate::clock::{BootTime, boot_time, monotonic};
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::{LeaseSeen, Pulse, Recall, RecallAction, StoreError};
-use crate::sandbox::Stop;
 
 mod detector;
 

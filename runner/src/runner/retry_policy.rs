@@ -1,9 +1,8 @@
 //! What becomes of a job after a run: completed, retried, snoozed, dead. Pure.
 
 use bytes::Bytes;
-
-use crate::backoff::Backoff;
-use crate::outcome::{MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, RunEnd, capped};
+use hourhand_core::backoff::Backoff;
+use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, RunEnd, capped};
 
 /// Shortest snooze, in milliseconds: a handler that asks for less would spin through the store.
 const SNOOZE_MS_MIN: u64 = 1_000;
@@ -33,13 +32,13 @@ pub(crate) fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f
             message: capped(message, MESSAGE_BYTES_MAX),
             delay_ms: after_ms
                 .unwrap_or_else(|| attempt.backoff.delay_ms(attempt.number, draw()))
-                .min(crate::job::DELAY_MS_MAX),
+                .min(hourhand_core::job::DELAY_MS_MAX),
         },
         RunEnd::Permanent { reason, message } => {
             Outcome::Dead { reason, message: capped(message, MESSAGE_BYTES_MAX) }
         }
         RunEnd::Snoozed(ms) => {
-            Outcome::Snoozed { delay_ms: ms.clamp(SNOOZE_MS_MIN, crate::job::DELAY_MS_MAX) }
+            Outcome::Snoozed { delay_ms: ms.clamp(SNOOZE_MS_MIN, hourhand_core::job::DELAY_MS_MAX) }
         }
         RunEnd::Released(message) | RunEnd::NoRoom(message) => {
             Outcome::Released { message: Some(capped(message, MESSAGE_BYTES_MAX)) }
@@ -86,7 +85,7 @@ pub(super) fn unkept(end: &RunEnd, attempt: Attempt) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::Reason;
+    use hourhand_core::outcome::Reason;
 
     fn attempt(number: u32, max: u32) -> Attempt {
         let backoff = Backoff { base_ms: 1_000, max_ms: 60_000, jitter: 0.0 };

@@ -5,14 +5,14 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
+use hourhand_store::batch::calls;
+use hourhand_store::continuity::{Continuity, RollbackDetector, Watermark};
+use hourhand_store::{ClaimedJob, Offered, Pulse, Store, StoreError};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::InFlight;
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::batch::calls;
-use crate::queue::continuity::{Continuity, RollbackDetector, Watermark};
-use crate::queue::{ClaimedJob, Offered, Pulse, Store, StoreError};
 
 #[derive(Default)]
 pub(super) struct RollbackGuard {

@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_store::minutes::{MINUTES_KEPT, OTHERS};
+use hourhand_store::{KindMinute, SessionId, Settled, Settlement, Store};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::versions::{CanaryRun, CanaryRuns};
 use super::{Session, Shutdown, StoreLink};
-use crate::loop_monitor::MonitoredLoop;
-use crate::names::Name;
-use crate::queue::minutes::{MINUTES_KEPT, OTHERS};
-use crate::queue::{KindMinute, SessionId, Settled, Settlement, Store};
 
 /// How often new counts are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
@@ -145,8 +145,8 @@ pub(super) async fn report_runs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::Outcome;
-    use crate::queue::{IdMemory, Lane, Lease, Retention, RunFacts};
+    use hourhand_core::outcome::Outcome;
+    use hourhand_store::{IdMemory, Lane, Lease, Retention, RunFacts};
 
     fn settlement(kind: &str, handler: &str) -> Settlement {
         let name = Name::new(kind).expect("a name");

@@ -5,6 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use hourhand_core::backoff::Backoff;
+use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
+use hourhand_core::effects::JOURNAL_BYTES_MAX;
+use hourhand_core::outcome::{Outcome, Reason, RunEnd};
+use hourhand_handlers::Handler;
+use hourhand_handlers::manifest::{Record, Recording};
+use hourhand_sandbox::{GuestJob, HostAccess, HostServices, Journal, Limits, RunId, Scrub, Tape};
+use hourhand_store::{ClaimedJob, RunFacts, Settlement};
 
 use super::executor::Slot;
 use super::pending_outcomes::settlement_bytes;
@@ -13,14 +21,6 @@ use super::retry_policy::{Attempt, outcome_of, retried_on_stable, unkept};
 use super::shadows::{ShadowOf, ShadowRun};
 use super::versions::{CanaryRun, Version};
 use super::{ActiveJob, Executor};
-use crate::backoff::Backoff;
-use crate::clock::{BootTime, Monotonic, boot_time, monotonic};
-use crate::effects::JOURNAL_BYTES_MAX;
-use crate::handlers::Handler;
-use crate::handlers::manifest::{Record, Recording};
-use crate::outcome::{Outcome, Reason, RunEnd};
-use crate::queue::{ClaimedJob, RunFacts, Settlement};
-use crate::sandbox::{GuestJob, HostAccess, HostServices, Journal, Limits, RunId, Scrub, Tape};
 
 /// Runs a job on a guest thread, and sends its outcome to be settled. A panic of the runner costs the job an
 /// attempt, never the slot.

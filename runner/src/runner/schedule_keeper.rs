@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_handlers::schedule::{CLOCK_MS, Record, unseen};
+use hourhand_store::schedules::AWAY_MS;
+use hourhand_store::{
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChanged, Store, StoreError, StoredSchedule,
+};
+use hourhand_util::loop_monitor::MonitoredLoop;
+
 use super::declared_schedules::DeclaredSchedules;
 use super::heartbeat::SchedulesSeen;
 use super::{Heartbeat, Shutdown, StoreLink};
-use crate::clock::{Monotonic, monotonic};
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::schedules::AWAY_MS;
-use crate::queue::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChanged, Store, StoreError, StoredSchedule,
-};
-use crate::schedule::{CLOCK_MS, Record, unseen};
 
 /// Delay before the end of a schedule's job is recorded, so that jobs which end together share one write.
 const NOTE_AFTER: Duration = Duration::from_millis(200);

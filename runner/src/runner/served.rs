@@ -3,12 +3,13 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use hourhand_core::names::Name;
+use hourhand_core::outcome::capped;
+use hourhand_handlers::{Handler, HandlerStatus, Registry, Status};
+use hourhand_store::{BrokenModule, Lane};
+
 use super::versions::KnownCanaries;
 use crate::config::RunSettings;
-use crate::handlers::{Handler, HandlerStatus, Registry, Status};
-use crate::names::Name;
-use crate::outcome::capped;
-use crate::queue::{BrokenModule, Lane};
 
 /// Most broken modules listed in a heartbeat: all runners read the list once a second.
 const BROKEN_MAX: usize = 10;

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use crate::queue::SessionId;
+use hourhand_store::SessionId;
 
 use super::contact::Contact;
 

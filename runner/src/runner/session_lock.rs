@@ -13,12 +13,11 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use hourhand_core::clock::{self, HostClock, SystemClock};
+use hourhand_store::SessionId;
+use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-
-use crate::clock::{self, HostClock, SystemClock};
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::SessionId;
 
 /// Files of other boots are removed at this age, in milliseconds. The leases of their sessions have long expired by then.
 const OTHER_BOOT_KEPT_MS: u128 = 24 * 3_600 * 1_000;

@@ -10,19 +10,18 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::RunEnd;
+use hourhand_handlers::Handler;
+use hourhand_handlers::canary::{Shadow, Versions};
+use hourhand_sandbox::grants::SecretGrant;
+use hourhand_sandbox::{
+    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Sandbox, Scrub, StopSignal, Tape,
+};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{Notify, Semaphore};
-
-use crate::canary::{Shadow, Versions};
-use crate::clock::monotonic;
-use crate::grants::SecretGrant;
-use crate::handlers::Handler;
-use crate::names::Name;
-use crate::outcome::RunEnd;
-use crate::sandbox::{
-    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Sandbox, Scrub, StopSignal, Tape,
-};
 
 /// Limits of the queue of shadow runs: their number, and the size of their journals in bytes.
 const WAITING_MAX: usize = 1_000;

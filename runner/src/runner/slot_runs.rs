@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicBool;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::Outcome;
+use hourhand_core::throttled::Throttled;
+use hourhand_handlers::schedule::{LastRun, Record, Slot};
+use hourhand_store::{BATCH_MAX, ScheduleChanged, Settled, Settlement, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ActiveJob;
-use crate::clock::monotonic;
-use crate::names::Name;
-use crate::outcome::Outcome;
-use crate::queue::{BATCH_MAX, ScheduleChanged, Settled, Settlement, Store, StoreError};
-use crate::schedule::{LastRun, Record, Slot};
-use crate::throttled::Throttled;
 
 #[derive(Default)]
 pub(super) struct SlotRuns {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_store::StoreError;
+use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 
 use super::{Heartbeat, Shutdown, StoreLink};
 use crate::client::{Client, DrainError, Spool, SpoolError};
-use crate::clock::monotonic;
-use crate::loop_monitor::MonitoredLoop;
-use crate::queue::StoreError;
 
 /// Longest interval between checks of the spool directory. It is also checked after each heartbeat reply, which shows that the
 /// store is available. Without a spool file, that check is the whole cost.

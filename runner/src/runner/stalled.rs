@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::{Monotonic, monotonic};
+use hourhand_core::clock::{Monotonic, monotonic};
 
 /// A warning is logged when jobs are due and none has started for this long.
 const PATIENCE: Duration = Duration::from_secs(5);

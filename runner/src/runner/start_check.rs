@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
+use hourhand_core::job::{JobView, State};
+use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_handlers::schedule::{Record, Slot, is_missed, slot_id, slot_text};
+use hourhand_store::{JobRef, ScheduleChanged, Store, StoreError};
+use hourhand_util::units::rfc3339;
 use tokio::runtime::Handle;
 
 use super::{ActiveJob, Heartbeat};
-use crate::job::{JobView, State};
-use crate::outcome::{Outcome, Reason};
-use crate::queue::{JobRef, ScheduleChanged, Store, StoreError};
-use crate::schedule::{Record, Slot, is_missed, slot_id, slot_text};
-use crate::wire::units::rfc3339;
 
 /// A schedule's job that starts later than this, in milliseconds, may have fallen due while no runner was alive.
 const LATE_MS: u64 = 250;

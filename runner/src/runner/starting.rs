@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use hourhand_handlers::manifest::Operator;
+use hourhand_handlers::{FOLLOW, Registry, RegistryConfig, Versions};
+use hourhand_sandbox::{Sandbox, SandboxConfig};
+use hourhand_store::{Retention, SessionId, Store, StoreError};
+use hourhand_util::loop_monitor::LoopMonitor;
 
 use super::leases;
 use super::session_lock::GoneSessions;
 use super::store_health::{RetryDelay, StoreHealth};
 use super::systemd::ServiceManager;
 use crate::config::RunSettings;
-use crate::handlers::manifest::Operator;
-use crate::handlers::{FOLLOW, Registry, RegistryConfig, Versions};
-use crate::loop_monitor::LoopMonitor;
 use crate::metrics::Metrics;
-use crate::queue::{Retention, SessionId, Store, StoreError};
-use crate::sandbox::{Sandbox, SandboxConfig};
 use crate::setup;
 use crate::status::{ClaimHealth, RunnerStatus};
 

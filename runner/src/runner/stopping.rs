@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use hourhand_core::clock::monotonic;
+use hourhand_sandbox::Stop;
+use hourhand_store::StoreError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinHandle;
 
@@ -11,9 +14,6 @@ use super::RunnerEnd;
 use super::leases;
 use super::session_lock::SessionLock;
 use super::{Executor, Shutdown, StoreLink};
-use crate::clock::monotonic;
-use crate::queue::StoreError;
-use crate::sandbox::Stop;
 
 /// How often the jobs in flight are looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(20);

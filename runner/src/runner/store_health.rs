@@ -7,10 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_store::StoreError;
 use parking_lot::Mutex;
-
-use crate::clock::{Monotonic, monotonic};
-use crate::queue::StoreError;
 
 /// Minimum time between log lines about the store.
 const LINE_EVERY: Duration = Duration::from_secs(3);

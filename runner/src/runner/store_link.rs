@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use hourhand_core::clock::{ClockTracker, Monotonic, StoreClock, monotonic};
+use hourhand_store::Store;
 use parking_lot::Mutex;
 
 use super::run_counts::RunCounts;
 use super::slot_runs::SlotRuns;
 use super::store_health::StoreHealth;
-use crate::clock::{ClockTracker, Monotonic, StoreClock, monotonic};
 use crate::metrics::Metrics;
-use crate::queue::Store;
 
 pub(super) struct StoreLink {
     pub(super) store: Arc<dyn Store>,

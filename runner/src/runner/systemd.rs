@@ -8,11 +8,11 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_util::loop_monitor::{LoopMonitor, Watch};
 use sd_notify::NotifyState;
 
 use super::{InFlight, Served, Shutdown, StoreLink};
-use crate::clock::monotonic;
-use crate::loop_monitor::{LoopMonitor, Watch};
 
 /// Longest interval between checks of the runner.
 const LOOK_EVERY: Duration = Duration::from_secs(5);

@@ -7,10 +7,9 @@ use std::collections::BinaryHeap;
 use std::sync::Arc;
 use std::thread;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::{Condvar, Mutex};
-
-use crate::clock::{Monotonic, monotonic};
-use crate::loop_monitor::MonitoredLoop;
 
 /// A thread that calls back with each token at its instant. Dropping it ends the thread; what is
 /// pending then never fires.
@@ -92,7 +91,7 @@ mod tests {
     #[test]
     fn tokens_fire_in_order_of_time_and_never_early() {
         let (sender, fired) = mpsc::channel();
-        let monitored = crate::loop_monitor::LoopMonitor::default().enter("timer");
+        let monitored = hourhand_util::loop_monitor::LoopMonitor::default().enter("timer");
         let timer = Timer::start(monitored, move |token| sender.send((token, monotonic())).unwrap()).unwrap();
         let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);

@@ -9,8 +9,9 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use crate::names::Name;
-use crate::queue::{Lane, RunnerInfo, SessionId, SessionSeen, WakeSignals};
+use hourhand_core::names::Name;
+use hourhand_store::{Lane, RunnerInfo, SessionId, SessionSeen, WakeSignals};
+
 use crate::wire::stats_out::is_live;
 
 /// Claims are not staggered if at most this many other runners serve the kind.
@@ -93,8 +94,8 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::queue::Wake;
     use crate::wire::stats_out::tests::{NOW, name, session};
+    use hourhand_store::Wake;
 
     /// A fake that, when enabled, signals the heads of all lanes except those of the queue `silent`.
     #[derive(Default)]

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::Outcome;
+use hourhand_handlers::canary::{Canaries, State, Versions};
+use hourhand_handlers::{Handler, Snapshot};
+use hourhand_store::{CandidateSeen, ClaimedJob, Settled, Settlement};
 use parking_lot::Mutex;
 
 use super::Served;
-use crate::canary::{Canaries, State, Versions};
-use crate::handlers::{Handler, Snapshot};
-use crate::names::Name;
-use crate::outcome::Outcome;
-use crate::queue::{CandidateSeen, ClaimedJob, Settled, Settlement};
 
 /// Most candidates in a heartbeat.
 const CANDIDATES_MAX: usize = 50;

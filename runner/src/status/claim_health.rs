@@ -3,10 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_store::StoreError;
 use parking_lot::Mutex;
-
-use crate::clock::{Monotonic, monotonic};
-use crate::queue::StoreError;
 
 /// A runner with a free slot claims at least this often, also when no job is due.
 const CLAIM_EVERY: Duration = Duration::from_secs(4);

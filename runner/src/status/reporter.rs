@@ -1,8 +1,8 @@
 //! Which runner reports what is wrong with the store, for all runners.
 
+use hourhand_store::{RunnerInfo, SessionId, SessionSeen};
 use parking_lot::Mutex;
 
-use crate::queue::{RunnerInfo, SessionId, SessionSeen};
 use crate::wire::stats_out::is_live;
 
 /// What a runner says of itself with its heartbeats, and what it learns from those of others.
@@ -11,7 +11,7 @@ pub struct Reporter(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// As in [`RunnerInfo::reports`](crate::queue::RunnerInfo::reports).
+    /// As in [`RunnerInfo::reports`](hourhand_store::RunnerInfo::reports).
     reports: Option<bool>,
     chosen: bool,
     judge: bool,

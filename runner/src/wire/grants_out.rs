@@ -2,12 +2,11 @@
 
 use std::fmt;
 
+use hourhand_handlers::manifest::Fleet;
+use hourhand_sandbox::Limits;
+use hourhand_sandbox::grants::{DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant};
+use hourhand_store::{self as queue, FleetLimits};
 use serde::Serialize;
-
-use crate::grants::{DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant};
-use crate::handlers::manifest::Fleet;
-use crate::queue::{self, FleetLimits};
-use crate::sandbox::Limits;
 
 /// The limits of a handler.
 #[derive(Debug, Serialize)]

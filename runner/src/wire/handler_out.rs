@@ -1,10 +1,10 @@
 //! The JSON of a handler in lists.
 
+use hourhand_handlers::HandlerStatus;
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::grants_out::{GrantsOut, LimitsOut};
-use super::units::rfc3339;
-use crate::handlers::HandlerStatus;
 
 /// A handler.
 #[derive(Debug, Serialize)]

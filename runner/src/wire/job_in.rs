@@ -9,12 +9,11 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, PAYLOAD_BYTES_MAX};
+use hourhand_core::names::{JobId, Name};
+use hourhand_util::units;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
-
-use super::units;
-use crate::job::{Due, IdUntil, Key as JobKey, NewJob, PAYLOAD_BYTES_MAX};
-use crate::names::{JobId, Name};
 
 /// All keys, in the order of messages.
 pub const KEYS: [&str; 20] = [
@@ -295,7 +294,7 @@ fn without_line(error: &serde_json::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::{OnConflict, Priority};
+    use hourhand_core::job::{OnConflict, Priority};
 
     const NOW: u64 = 1_790_000_000_000;
 

@@ -5,16 +5,16 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use hourhand_core::effects::ProgressSeen;
+use hourhand_core::job::{JobView, Priority, State};
+use hourhand_core::outcome::{Failure, HistoryEvent, Reason};
+use hourhand_store::{AttemptLog, Disposition, Enqueued};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
-use super::units::rfc3339;
 use super::waits_out::WaitOut;
 use crate::client::{Accepted, Spooled};
-use crate::effects::ProgressSeen;
-use crate::job::{JobView, Priority, State};
-use crate::outcome::{Failure, HistoryEvent, Reason};
-use crate::queue::{AttemptLog, Disposition, Enqueued};
 
 /// A list, or a page of one.
 #[derive(Debug, Serialize)]
@@ -290,8 +290,8 @@ pub(crate) mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::job::Job;
-    use crate::names::{JobId, Name};
+    use hourhand_core::job::Job;
+    use hourhand_core::names::{JobId, Name};
 
     /// A job that has seen everything.
     pub(crate) fn sample() -> JobView {

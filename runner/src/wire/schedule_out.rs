@@ -1,11 +1,10 @@
 //! The JSON of schedules: in answers, and in requests that add one.
 
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{LastRun, Missed, Origin, Overlap, Record, Wanted};
+use hourhand_util::units::rfc3339;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-
-use super::units::rfc3339;
-use crate::names::Name;
-use crate::schedule::{LastRun, Missed, Origin, Overlap, Record, Wanted};
 
 /// How many of its next times an answer about one schedule has.
 const NEXT: usize = 5;
@@ -76,7 +75,7 @@ impl ScheduleOut {
             name: name.clone(),
             cron: schedule.cron.clone(),
             tz: schedule.tz.clone(),
-            words: times.as_ref().map(crate::schedule::Times::in_words).unwrap_or_default(),
+            words: times.as_ref().map(hourhand_handlers::schedule::Times::in_words).unwrap_or_default(),
             kind: schedule.kind.clone(),
             queue: schedule.queue.clone(),
             payload: Some(schedule.payload.clone()).filter(|payload| !payload.is_empty()),
@@ -137,7 +136,7 @@ impl ScheduleDetails {
 
 /// The first slots after a time, until the end of the schedule.
 pub(crate) fn slots(
-    times: &crate::schedule::Times,
+    times: &hourhand_handlers::schedule::Times,
     from_ms: u64,
     count: usize,
     until_ms: Option<u64>,

@@ -4,12 +4,11 @@
 //! serves one of its kinds and takes jobs from it. A runner is live if its last heartbeat is less than [`FRESH_MS`] old.
 //! Leases do not depend on that.
 
+use hourhand_core::names::Name;
+use hourhand_store::counts::OVERDUE_MS;
+use hourhand_store::{BrokenModule, Counts, QueueCounts, RunnerInfo, SessionSeen};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
-
-use super::units::rfc3339;
-use crate::names::Name;
-use crate::queue::counts::OVERDUE_MS;
-use crate::queue::{BrokenModule, Counts, QueueCounts, RunnerInfo, SessionSeen};
 
 /// Age of a heartbeat from which a runner is not live, in milliseconds.
 pub const FRESH_MS: u64 = 10_000;
@@ -224,7 +223,7 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::queue::{RunnerInfo, SessionId};
+    use hourhand_store::{RunnerInfo, SessionId};
 
     pub(crate) const NOW: u64 = 1_796_115_600_000;
 

@@ -1,11 +1,11 @@
 //! What a waiting job waits for, by what the store knows of its queue and of the runners.
 
+use hourhand_core::job::{Blocked, JobView, Key, State};
+use hourhand_store::{BrokenModule, RunnerInfo, SessionSeen};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::stats_out::{serves, serving};
-use super::units::rfc3339;
-use crate::job::{Blocked, JobView, Key, State};
-use crate::queue::{BrokenModule, RunnerInfo, SessionSeen};
 
 /// One thing that a job waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

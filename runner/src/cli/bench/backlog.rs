@@ -1,12 +1,13 @@
 //! Measures how a backlog of scheduled jobs affects throughput: the same load on an empty store and a full one, interleaved.
 
+use hourhand_core::job::Due;
+
 use super::Bench;
 use super::figures::Figures;
 use super::load::FAR;
 use super::site::World;
 use super::throughput::drain;
 use crate::cli::exit::CliError;
-use crate::job::Due;
 
 pub(super) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     let (jobs, backlog) = (bench.plan.jobs, bench.plan.backlog);

@@ -3,11 +3,11 @@
 //! It assumes two cores, the Redis server on the same machine, a no-op SDK handler, 150-byte payloads and `appendfsync everysec`.
 //! The sandbox alone and an idle runner have separate benchmarks.
 
+use hourhand_sqlite::Durability;
 use serde::{Serialize, Serializer};
 
 use super::figures::Measurement;
 use crate::cli::args_bench::Part;
-use crate::queue::sqlite::Durability;
 
 /// The type of store to which a line of the budget applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,6 +4,9 @@
 
 use std::time::Duration;
 
+use hourhand_core::job::Due;
+use hourhand_store::IdMemory;
+
 use super::child::ChildRunner;
 use super::figures::Figures;
 use super::load::{FAR, Load};
@@ -12,8 +15,6 @@ use super::tally::completed;
 use super::{Bench, memory, throughput};
 use crate::cli::exit::CliError;
 use crate::cli::no_op::NO_OP;
-use crate::job::Due;
-use crate::queue::IdMemory;
 
 /// The number of jobs for measuring bytes. Large payloads reduce it to `BYTES` in total, but not below `JOBS_MIN`.
 const JOBS: usize = 10_000;

@@ -4,6 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::job::Due;
+
 use super::Bench;
 use super::dice::Dice;
 use super::figures::Figures;
@@ -12,7 +14,6 @@ use super::modules;
 use super::plan::Measured;
 use super::tally::{Run, Tally, completed};
 use crate::cli::exit::CliError;
-use crate::job::Due;
 
 /// Due times are spread at random over this many milliseconds, from the seed.
 const SPREAD_MS: u64 = 2_000;
@@ -66,7 +67,7 @@ fn judge(runs: &[Run], jobs: usize) -> Figures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::monotonic;
+    use hourhand_core::clock::monotonic;
 
     #[test]
     fn a_job_or_a_nonce_that_is_there_twice_counts_and_so_does_a_job_that_is_not_there() {

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::Due;
+use hourhand_store::Counted;
+
 use super::Bench;
 use super::figures::{Figures, at};
 use super::site::World;
 use super::tally::{Tally, counts, until};
 use crate::cli::exit::CliError;
-use crate::clock::monotonic;
-use crate::job::Due;
-use crate::queue::Counted;
 
 /// The number of jobs for the idle runner, and the interval between their due times in milliseconds.
 const IDLE_JOBS: usize = 1_000;

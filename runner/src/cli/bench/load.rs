@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::{Due, NewJob};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Store, StoreError};
 
 use super::plan::Plan;
-use crate::clock::monotonic;
-use crate::job::{Due, NewJob};
-use crate::names::{JobId, Name};
-use crate::queue::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Store, StoreError};
 
 /// Callers that enqueue jobs one by one at the same time.
 const CALLERS: usize = 16;

@@ -2,9 +2,8 @@
 
 use std::fs;
 
+use hourhand_sandbox::{self as sandbox, Sandbox, SandboxConfig};
 use serde::Serialize;
-
-use crate::sandbox::{self, Sandbox, SandboxConfig};
 
 /// The machine and the build, as shown in the report.
 #[derive(Debug, Clone, PartialEq, Serialize)]

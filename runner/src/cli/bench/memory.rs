@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::Due;
+
 use super::Bench;
 use super::child::ChildRunner;
 use super::figures::Figures;
@@ -10,8 +13,6 @@ use super::modules;
 use super::plan::Measured;
 use super::tally::{completed, counts};
 use crate::cli::exit::CliError;
-use crate::clock::monotonic;
-use crate::job::Due;
 
 /// The number of concurrent jobs, each with its own sandbox memory.
 const SLOTS: u32 = 1_000;

@@ -130,7 +130,7 @@ fn number(mut value: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sandbox::{Sandbox, SandboxConfig};
+    use hourhand_sandbox::{Sandbox, SandboxConfig};
 
     #[test]
     fn each_module_loads_and_a_mark_makes_it_another() {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use hourhand_core::names::Name;
 
 use crate::cli::args_bench::{BenchArgs, Part};
 use crate::cli::context::Context;
@@ -10,7 +11,6 @@ use crate::cli::exit::{CliError, flag};
 use crate::cli::local::load::{Artifact, LoadedHandlers, check_module};
 use crate::cli::no_op::NO_OP;
 use crate::cli::payload;
-use crate::names::Name;
 
 use super::dice::Dice;
 
@@ -151,7 +151,7 @@ impl Measured {
     /// Wraps a built-in module.
     pub(super) fn built_in(module: Vec<u8>) -> Result<Self, CliError> {
         let kind = Name::new(KIND).map_err(|error| CliError::failed(error.to_string()))?;
-        let hash = crate::handlers::sha256_of(&module).chars().take(12).collect();
+        let hash = hourhand_handlers::sha256_of(&module).chars().take(12).collect();
         Ok(Self { kind, stem: KIND.to_owned(), module, manifest: None, hash, built_in: true })
     }
 }

@@ -5,6 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::Due;
+use hourhand_handlers::Registry;
+
 use super::Bench;
 use super::child::ChildRunner;
 use super::figures::Figures;
@@ -14,9 +18,6 @@ use super::plan::Measured;
 use super::tally::{Tally, counts, until};
 use crate::cli::exit::CliError;
 use crate::cli::own_runner::OwnRunner;
-use crate::clock::monotonic;
-use crate::handlers::Registry;
-use crate::job::Due;
 
 /// The number of running jobs when the runner is killed, unless it has fewer slots.
 const JOBS: u32 = 64;
@@ -72,7 +73,7 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
     drop(registry);
     second.end().await?;
     bench.site.end(world).await?;
-    let ms = |at: Option<&crate::clock::Monotonic>| {
+    let ms = |at: Option<&hourhand_core::clock::Monotonic>| {
         at.map_or(f64::NAN, |at| at.saturating_duration_since(killed).as_secs_f64() * 1_000.0)
     };
     Ok(vec![

@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::Due;
+
 use super::Bench;
 use super::figures::Figures;
 use super::load::Load;
@@ -11,8 +14,6 @@ use super::plan::Measured;
 use super::tally::{Tally, counts, until};
 use crate::cli::exit::CliError;
 use crate::cli::own_runner::OwnRunner;
-use crate::clock::monotonic;
-use crate::job::Due;
 
 /// How many times a handler is installed in each round.
 const DROPS: u32 = 3;

@@ -1,5 +1,7 @@
 //! Prints the benchmark's report: the figures, and the machine, store and settings that they depend on.
 
+use hourhand_sqlite::Durability;
+use hourhand_store::examination::{self, Facts};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
@@ -11,8 +13,6 @@ use super::plan::Plan;
 use crate::cli::args_bench::Part;
 use crate::cli::output::Out;
 use crate::cli::table::Table;
-use crate::queue::examination::{self, Facts};
-use crate::queue::sqlite::Durability;
 
 /// The warning under the figures of a debug build.
 pub(in crate::cli) const DEBUG_BUILD: &str =

@@ -7,6 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::OperatorSettings;
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::checks::random_text;
+use hourhand_store::examination::{Facts, Value};
+use hourhand_store::{Store, StoreError};
 use tempfile::TempDir;
 
 use super::plan::{Measured, Plan};
@@ -14,14 +21,7 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::note;
 use crate::cli::own_runner::OwnRunner;
-use crate::clock::monotonic;
 use crate::config::{RunSettings, StoreSettings, StoreUrl};
-use crate::handlers::manifest::OperatorSettings;
-use crate::names::Name;
-use crate::queue::checks::random_text;
-use crate::queue::examination::{Facts, Value};
-use crate::queue::redis::{RedisOptions, RedisStore};
-use crate::queue::{Store, StoreError};
 use crate::runner::RunnerEvents;
 use crate::setup;
 

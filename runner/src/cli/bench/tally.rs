@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::State;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{Failure, Outcome};
+use hourhand_sandbox::JobLog;
+use hourhand_store::{ClaimedJob, ListQuery, QueueCounts, Settlement, Store};
 use parking_lot::Mutex;
 
 use crate::cli::exit::CliError;
-use crate::clock::{Monotonic, monotonic};
-use crate::job::State;
-use crate::names::Name;
-use crate::outcome::{Failure, Outcome};
-use crate::queue::{ClaimedJob, ListQuery, QueueCounts, Settlement, Store};
 use crate::runner::RunnerEvents;
-use crate::sandbox::JobLog;
 
 /// The interval for polling the store. Each poll takes some of the store's time.
 const LOOK_EVERY: Duration = Duration::from_millis(20);

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::Due;
+
 use super::Bench;
 use super::figures::Figures;
 use super::site::World;
 use super::tally::{Counter, counts};
 use crate::cli::exit::CliError;
 use crate::cli::output::note;
-use crate::clock::monotonic;
-use crate::job::Due;
 
 /// The time limit for enqueueing jobs one by one: on a slow disk each call may take milliseconds.
 const ONE_BY_ONE: Duration = Duration::from_secs(2);

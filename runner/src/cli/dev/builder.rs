@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
+use hourhand_core::clock::{self, Monotonic};
 use parking_lot::Mutex;
 
 use super::install::HandlersFolder;
@@ -13,7 +14,6 @@ use super::screen::News;
 use super::sources::{FILES_MAX, LastBuild, Next, Sources};
 use super::watch::Watch;
 use crate::cli::local::project::{BuildError, BuildStop, Project};
-use crate::clock::{self, Monotonic};
 use crate::wire::job_out::ms_of_us;
 
 /// A project and its files.

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::outcome::Outcome;
+use hourhand_sandbox::JobLog;
+use hourhand_store::Settlement;
 use serde_json::{Value, json};
 
 use crate::cli::local::brief;
 use crate::cli::local::report::{outcome_parts, outcome_words};
 use crate::cli::output::{Out, plain};
-use crate::clock::{Monotonic, monotonic};
-use crate::outcome::Outcome;
-use crate::queue::Settlement;
-use crate::sandbox::JobLog;
 use crate::wire::job_out::ms_of_us;
 
 /// Most characters of a result on a line.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::clock::Monotonic;
+use hourhand_core::clock::Monotonic;
 
 mod files;
 
@@ -157,7 +157,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::clock;
+    use hourhand_core::clock;
 
     struct Project {
         dir: tempfile::TempDir,

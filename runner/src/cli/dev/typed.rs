@@ -4,10 +4,10 @@ use std::io::{BufRead, BufReader, Read};
 use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
+use hourhand_core::job::{NewJob, PAYLOAD_BYTES_MAX};
+use hourhand_core::names::Name;
 
 use super::screen::News;
-use crate::job::{NewJob, PAYLOAD_BYTES_MAX};
-use crate::names::Name;
 use crate::runner::Parts;
 
 /// Longest line, in bytes: a payload and a kind.

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use hourhand_handlers::watch::may_be_change;
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
-
-use crate::handlers::watch::may_be_change;
 
 /// Debounce time after an event, as editors write a file in several steps.
 const QUIET: Duration = Duration::from_millis(40);

@@ -1,12 +1,13 @@
 //! The doctor's answer as text.
 
+use hourhand_store::examination::Value;
+use hourhand_store::finding::REPAIR;
+use hourhand_store::{Finding, Severity};
+
 use super::DoctorOut;
 use super::smoke::SmokeOut;
 use crate::cli::output::{Out, plain};
 use crate::cli::table::Table;
-use crate::queue::examination::Value;
-use crate::queue::finding::REPAIR;
-use crate::queue::{Finding, Severity};
 
 pub(super) fn print(out: &mut Out, said: &DoctorOut) {
     if !said.server.0.is_empty() {
@@ -87,7 +88,7 @@ fn smoke_line(smoke: &SmokeOut) -> String {
 mod tests {
     use super::*;
     use crate::cli::output::tests::captured;
-    use crate::queue::examination::Facts;
+    use hourhand_store::examination::Facts;
 
     fn said(items: Vec<Finding>, server: Facts) -> String {
         let (mut out, captured) = captured(false, None);

@@ -7,6 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::{Due, JobView, NewJob, State};
+use hourhand_core::names::Name;
+use hourhand_store::checks::unique_id;
+use hourhand_store::{Counted, Finding, JobRef, ListQuery, Retention, Severity, Store, StoreError, Verdict};
 use serde::Serialize;
 
 use self::own::SmokeRunner;
@@ -14,11 +19,6 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::find::removed_job;
 use crate::cli::stop::Stop;
-use crate::clock::{Monotonic, monotonic};
-use crate::job::{Due, JobView, NewJob, State};
-use crate::names::Name;
-use crate::queue::checks::unique_id;
-use crate::queue::{Counted, Finding, JobRef, ListQuery, Retention, Severity, Store, StoreError, Verdict};
 use crate::wire::job_out::duration_us;
 use crate::wire::stats_out::is_lane_served;
 
@@ -305,9 +305,9 @@ async fn forget_left_behind(store: &dyn Store, kind: &Name) {
 mod tests {
     use super::*;
     use crate::cli::exit::ExitCode;
-    use crate::names::JobId;
-    use crate::queue::redis::{RedisOptions, RedisStore};
-    use crate::queue::sqlite::{SqliteOptions, SqliteStore};
+    use hourhand_core::names::JobId;
+    use hourhand_redis::{RedisOptions, RedisStore};
+    use hourhand_sqlite::{SqliteOptions, SqliteStore};
 
     fn lost() -> StoreError {
         StoreError::Unreachable("no answer in time".to_owned())

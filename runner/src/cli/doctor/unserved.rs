@@ -1,8 +1,9 @@
 //! Due jobs that nothing will start: no runner is live, their queue is paused, or no runner has a handler for their
 //! kind.
 
+use hourhand_store::{Counted, Finding, QueueCounts, Severity, Store, StoreError};
+
 use crate::alerts::unserved::{kinds, listed};
-use crate::queue::{Counted, Finding, QueueCounts, Severity, Store, StoreError};
 use crate::wire::stats_out::is_live;
 
 /// The check's name. `--strict` ignores its warnings: they are not about the store itself, and `doctor --strict` is also run

@@ -4,13 +4,13 @@
 
 use std::io::Read;
 
+use hourhand_core::job::NewJob;
+use hourhand_store::batch::CallSize;
+use hourhand_util::text::{not_utf8, pasted};
 use serde::de::IgnoredAny;
 
 use super::items::Items;
 use crate::cli::exit::CliError;
-use crate::job::NewJob;
-use crate::queue::batch::CallSize;
-use crate::text::{not_utf8, pasted};
 use crate::wire::job_in;
 
 /// Consecutive jobs of one source.
@@ -124,7 +124,7 @@ mod tests {
     use std::io;
 
     use super::*;
-    use crate::queue::BATCH_MAX;
+    use hourhand_store::BATCH_MAX;
 
     fn reading(eager: bool) -> Reading {
         Reading { shown: "f".to_owned(), from_line: 1, now_ms: 0, source: String::new(), eager }

@@ -9,6 +9,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use hourhand_core::clock;
+use hourhand_core::job::NewJob;
+use hourhand_core::names::Name;
+use hourhand_store::{Disposition, Enqueued, Store, StoreError};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -20,11 +24,7 @@ use crate::cli::context::{Context, client};
 use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::output::{note, plain};
 use crate::client::{Accepted, Client, EnqueueError};
-use crate::clock;
-use crate::job::NewJob;
-use crate::names::Name;
 use crate::operate::enqueue::conflict_text;
-use crate::queue::{Disposition, Enqueued, Store, StoreError};
 
 /// Most conflicts that are printed. The others are only counted.
 const CONFLICTS_NAMED: u64 = 10;

@@ -1,11 +1,12 @@
 //! Notes on stderr about enqueued jobs.
 
+use hourhand_core::names::Name;
+use hourhand_store::checks::lasting_record;
+use hourhand_store::{Counted, Counts, Enqueued, Store};
+use hourhand_util::units::rfc3339;
+
 use crate::cli::output::{note, plain};
-use crate::names::Name;
-use crate::queue::checks::lasting_record;
-use crate::queue::{Counted, Counts, Enqueued, Store};
 use crate::wire::stats_out;
-use crate::wire::units::rfc3339;
 
 /// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
 pub(super) async fn kept_text(store: &dyn Store, queue: &Name, answer: &Enqueued) -> String {

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::Store;
 
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::output::{Out, note, plain};
 use crate::cli::table::Table;
-use crate::clock::monotonic;
-use crate::names::Name;
 use crate::operate::canaries::{self, CanaryOut, Decision};
-use crate::queue::Store;
 
 /// How long to wait until a runner has loaded the candidate.
 const LOADED_WITHIN: Duration = Duration::from_secs(15);

@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::Effective;
+use hourhand_handlers::survey::Survey;
+use hourhand_handlers::which_serves::Source;
+use hourhand_handlers::{FileCheck, RegistryConfig, Versions, check_file};
+use hourhand_sandbox::{Asks, Build, Form, HandlerMetadata, Role};
 use serde::Serialize;
 
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::output::{Out, note, plain};
 use crate::config;
-use crate::handlers::manifest::Effective;
-use crate::handlers::survey::Survey;
-use crate::handlers::which_serves::Source;
-use crate::handlers::{FileCheck, RegistryConfig, Versions, check_file};
-use crate::names::Name;
-use crate::sandbox::{Asks, Build, Form, HandlerMetadata, Role};
 use crate::wire::grants_out::{GrantsOut, LimitsOut, in_short};
 
 /// The answer of `handler check`.

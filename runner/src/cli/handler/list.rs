@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use hourhand_handlers::{PinStatus, RegistryConfig, Versions};
+use hourhand_util::units::rfc3339;
+
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::listing;
@@ -10,10 +13,8 @@ use crate::cli::local::load::load;
 use crate::cli::output::{note, plain};
 use crate::cli::table::Table;
 use crate::config;
-use crate::handlers::{PinStatus, RegistryConfig, Versions};
 use crate::wire::grants_out::in_short;
 use crate::wire::handler_out::HandlerOut;
-use crate::wire::units::rfc3339;
 
 /// Loads the handlers directory and lists its handlers.
 pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {

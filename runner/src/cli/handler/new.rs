@@ -9,12 +9,12 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use hourhand_core::names::Name;
 use serde_json::json;
 
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::output::note;
-use crate::names::Name;
 
 use names::Names;
 use sdk::Sdk;

@@ -6,18 +6,18 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use hourhand_core::names::Name;
+use hourhand_handlers::pins::{self, StoredVersion};
+use hourhand_handlers::survey::FoundVersion;
+use hourhand_handlers::version::VersionKey;
+use hourhand_handlers::which_serves::{Decision, Source};
+use hourhand_sandbox::inspect;
 use serde::Serialize;
 
 use super::versions::ModuleVersions;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::output::note;
-use crate::handlers::pins::{self, StoredVersion};
-use crate::handlers::survey::FoundVersion;
-use crate::handlers::version::VersionKey;
-use crate::handlers::which_serves::{Decision, Source};
-use crate::names::Name;
-use crate::sandbox::inspect;
 
 /// The answer of the three commands.
 #[derive(Debug, Serialize)]

@@ -4,6 +4,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Outcome;
+use hourhand_util::text;
+use hourhand_util::units;
 use serde_json::Value;
 
 use crate::cli::args::meta;
@@ -16,10 +20,6 @@ use crate::cli::local::state::{self, Entries};
 use crate::cli::local::trial::{self, TrialJob};
 use crate::cli::output::note;
 use crate::cli::payload;
-use crate::names::{JobId, Name};
-use crate::outcome::Outcome;
-use crate::text;
-use crate::wire::units;
 
 /// Flags of `handler run`.
 #[derive(Debug, Args)]

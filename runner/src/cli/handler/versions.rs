@@ -3,6 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hourhand_core::names::Name;
+use hourhand_handlers::history::History;
+use hourhand_handlers::pins::{self, StoredVersion};
+use hourhand_handlers::survey::{Survey, SurveyedName};
+use hourhand_handlers::version::{ManifestKey, NO_MANIFEST, VersionKey};
+use hourhand_handlers::which_serves::Decision;
+use hourhand_handlers::{Version, Versions};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use crate::cli::context::Context;
@@ -10,14 +18,6 @@ use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::listing;
 use crate::cli::table::Table;
 use crate::config;
-use crate::handlers::history::History;
-use crate::handlers::pins::{self, StoredVersion};
-use crate::handlers::survey::{Survey, SurveyedName};
-use crate::handlers::version::{ManifestKey, NO_MANIFEST, VersionKey};
-use crate::handlers::which_serves::Decision;
-use crate::handlers::{Version, Versions};
-use crate::names::Name;
-use crate::wire::units::rfc3339;
 
 /// The module that serves a kind, with its versions.
 pub(super) struct ModuleVersions<'a> {

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{AttemptLog, JobRef, Store, StoreError};
+
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitCode};
 use crate::cli::find::{find, find_same};
 use crate::cli::listing;
 use crate::cli::outage::Outage;
 use crate::cli::output::Out;
-use crate::job::JobView;
-use crate::names::{JobId, Name};
-use crate::queue::{AttemptLog, JobRef, Store, StoreError};
 use crate::wire::job_out::LogOut;
 
 /// The pause between two reads.

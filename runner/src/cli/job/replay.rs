@@ -7,6 +7,15 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args;
+use hourhand_core::clock::monotonic;
+use hourhand_core::effects::{Progress, StateFound};
+use hourhand_core::names::Name;
+use hourhand_handlers::survey::find_module;
+use hourhand_handlers::{Handler, Versions};
+use hourhand_sandbox::grants::SecretText;
+use hourhand_sandbox::{Did, HostAccess, HostServices, JobLog, Journal, Limits, Scrub, StopSignal, Tape};
+use hourhand_store::{JobRef, Store, StoredJournal};
+use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::OneJob;
@@ -15,16 +24,7 @@ use crate::cli::exit::{CliError, ExitCode, flag};
 use crate::cli::find::find;
 use crate::cli::local::load::{Artifact, LoadedHandlers, check_module};
 use crate::cli::output::{Out, note, plain};
-use crate::clock::monotonic;
 use crate::config;
-use crate::effects::{Progress, StateFound};
-use crate::grants::SecretText;
-use crate::handlers::survey::find_module;
-use crate::handlers::{Handler, Versions};
-use crate::names::Name;
-use crate::queue::{JobRef, Store, StoredJournal};
-use crate::sandbox::{Did, HostAccess, HostServices, JobLog, Journal, Limits, Scrub, StopSignal, Tape};
-use crate::wire::units::rfc3339;
 
 /// Arguments of `job replay`.
 #[derive(Debug, Args)]

@@ -6,9 +6,8 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use hourhand_util::text;
 use serde_json::{Map, Value, json};
-
-use crate::text;
 
 /// Largest fixture, in bytes.
 const FIXTURE_BYTES_MAX: u64 = 16 << 20;

@@ -5,13 +5,13 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use hourhand_sandbox::HttpAnswers;
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{brief, content};
-use crate::sandbox::HttpAnswers;
 
 /// Most requests that are recorded.
 const REQUESTS_MAX: usize = 1_000;

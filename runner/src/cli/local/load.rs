@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::{Operator, OperatorSettings};
+use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status};
+use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Sandbox, SandboxConfig};
 use tempfile::TempDir;
 
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::config;
-use crate::handlers::manifest::{Operator, OperatorSettings};
-use crate::handlers::{Handler, Registry, RegistryConfig, Snapshot, Status};
-use crate::names::Name;
-use crate::sandbox::{BACKGROUND_MEMORY_PART, Sandbox, SandboxConfig};
 use crate::setup;
 
 /// A module and its manifest.

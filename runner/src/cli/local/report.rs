@@ -1,15 +1,15 @@
 //! The outcome of a trial as text and as JSON.
 
+use hourhand_core::effects::Progress;
+use hourhand_core::job::{Due, NewJob};
+use hourhand_core::outcome::{Outcome, RESULT_KEPT_BYTES};
+use hourhand_util::units::rfc3339;
 use serde_json::{Map, Value, json};
 
 use super::trial::Trial;
 use super::{brief, content, span, state};
 use crate::cli::output::{Out, plain};
-use crate::effects::Progress;
-use crate::job::{Due, NewJob};
-use crate::outcome::{Outcome, RESULT_KEPT_BYTES};
 use crate::wire::job_out::ms_of_us;
-use crate::wire::units::rfc3339;
 
 /// Most characters of a payload, a result or a value on a line.
 const SHOWN_MAX: usize = 400;

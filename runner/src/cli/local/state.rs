@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use hourhand_core::effects::{Progress, StateChange, StateEffects, StateFound, StateValue};
+use hourhand_core::names::Name;
+use hourhand_sandbox::HostServices;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
 use super::content;
-use crate::effects::{Progress, StateChange, StateEffects, StateFound, StateValue};
-use crate::names::Name;
-use crate::sandbox::HostServices;
 
 /// The entries of the handler's bucket, by key.
 pub(in crate::cli) type Entries = BTreeMap<String, Bytes>;

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_core::clock;
+use hourhand_core::effects::Progress;
+use hourhand_core::job::{MAX_ATTEMPTS_MAX, NewJob};
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::{Outcome, RunEnd};
+use hourhand_handlers::Handler;
+use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, StopSignal};
 
 use super::http_answers::{AnswerTable, Answers};
 use super::state::{self, Entries, LocalServices};
-use crate::clock;
-use crate::effects::Progress;
-use crate::handlers::Handler;
-use crate::job::{MAX_ATTEMPTS_MAX, NewJob};
-use crate::names::{JobId, Name};
-use crate::outcome::{Outcome, RunEnd};
 use crate::runner::{Attempt, outcome_of};
-use crate::sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, StopSignal};
 
 /// The random value at which jitter is zero, so that the printed backoff has none.
 const NO_JITTER: f64 = 0.5;
@@ -166,8 +166,8 @@ pub(in crate::cli) async fn run(
 fn offer(handler: &Handler, services: &Arc<LocalServices>, answers: Option<&Arc<Answers>>) -> HostAccess {
     HostAccess {
         grants: Arc::clone(&handler.grants),
-        services: Some(Arc::clone(services) as Arc<dyn crate::sandbox::HostServices>),
-        http_answers: answers.map(|answers| Arc::clone(answers) as Arc<dyn crate::sandbox::HttpAnswers>),
+        services: Some(Arc::clone(services) as Arc<dyn hourhand_sandbox::HostServices>),
+        http_answers: answers.map(|answers| Arc::clone(answers) as Arc<dyn hourhand_sandbox::HttpAnswers>),
         tape: None,
     }
 }

@@ -1,9 +1,9 @@
 //! Calculates the capacity that a load needs from the cost of a job. Each figure comes with its formula.
 
+use hourhand_store::{IdMemory, Retention};
 use serde::{Serialize, Serializer};
 
 use crate::cli::bench::{number, whole};
-use crate::queue::{IdMemory, Retention};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// The target utilisation of cores and slots at peak load. The rest is headroom: jobs arrive unevenly, and the others must

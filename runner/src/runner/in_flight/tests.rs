@@ -1,12 +1,12 @@
 use bytes::Bytes;
+use hourhand_core::clock::{ClockTracker, monotonic};
+use hourhand_core::job::{Job, Priority};
+use hourhand_core::names::JobId;
+use hourhand_core::outcome::Outcome;
+use hourhand_sqlite::{SqliteOptions, SqliteStore};
+use hourhand_store::{IdMemory, Lane, Lease, Retention, SessionId, Store};
 
 use super::*;
-use crate::clock::{ClockTracker, monotonic};
-use crate::job::{Job, Priority};
-use crate::names::JobId;
-use crate::outcome::Outcome;
-use crate::queue::sqlite::{SqliteOptions, SqliteStore};
-use crate::queue::{IdMemory, Lane, Lease, Retention, SessionId, Store};
 use crate::runner::active_job::StateReader;
 
 const MEBIBYTE: usize = 1 << 20;

@@ -1,7 +1,8 @@
+use hourhand_core::job::{Job, NewJob};
+use hourhand_core::names::JobId;
+use hourhand_store::{Lease, SessionId};
+
 use super::*;
-use crate::job::{Job, NewJob};
-use crate::names::JobId;
-use crate::queue::{Lease, SessionId};
 
 fn name(text: &str) -> Name {
     Name::new(text).expect("a name")

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::clock::Monotonic;
-use crate::names::Name;
-use crate::queue::Pruned;
+use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::Pruned;
 
 /// Minimum time between log lines.
 const LINE_EVERY: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ impl Dropped {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::monotonic;
+    use hourhand_core::clock::monotonic;
 
     fn pruned(totals: &[(&str, u64)], round: bool) -> Pruned {
         let dead_dropped = totals.iter().map(|(queue, n)| (queue.parse().expect("a name"), *n)).collect();

@@ -7,8 +7,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use crate::clock::BootTime;
-use crate::queue::{LEASE_DEFAULT, SessionId, SessionSeen};
+use hourhand_core::clock::BootTime;
+use hourhand_store::{LEASE_DEFAULT, SessionId, SessionSeen};
 
 /// This many slow checks in a row mean a slow link to the store, not a stall of this process.
 const SLOW_LOOKS: usize = 8;
@@ -117,8 +117,8 @@ impl LostSessionDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::boot_time;
     use crate::wire::stats_out::tests::session;
+    use hourhand_core::clock::boot_time;
 
     const LEASE_MS: u64 = 5_000;
 

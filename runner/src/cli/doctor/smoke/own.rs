@@ -6,6 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::OperatorSettings;
 use tempfile::TempDir;
 
 use crate::cli::context::Context;
@@ -13,8 +15,6 @@ use crate::cli::exit::CliError;
 use crate::cli::no_op::NO_OP;
 use crate::cli::own_runner::OwnRunner;
 use crate::config::RunSettings;
-use crate::handlers::manifest::OperatorSettings;
-use crate::names::Name;
 
 /// How long its jobs may take to end once it stops.
 const GRACE: Duration = Duration::from_secs(1);

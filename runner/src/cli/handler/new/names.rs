@@ -1,6 +1,6 @@
 //! The names of a new handler's crate, function and file: like its kind, as far as the language allows.
 
-use crate::names::Name;
+use hourhand_core::names::Name;
 
 /// The names of a new handler.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -130,7 +130,7 @@ fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::Name;
+    use hourhand_core::names::Name;
 
     #[test]
     fn a_project_in_javascript_builds_its_own_handler() {

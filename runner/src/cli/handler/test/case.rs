@@ -4,6 +4,12 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use bytes::Bytes;
+use hourhand_core::job::PAYLOAD_BYTES_MAX;
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Reason;
+use hourhand_core::words;
+use hourhand_util::text::pasted_at;
+use hourhand_util::units;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -11,12 +17,6 @@ use crate::cli::local::content;
 use crate::cli::local::http_answers::{self, AnswerTable, Answers};
 use crate::cli::local::state;
 use crate::cli::local::trial::TrialJob;
-use crate::job::PAYLOAD_BYTES_MAX;
-use crate::names::{JobId, Name};
-use crate::outcome::Reason;
-use crate::text::pasted_at;
-use crate::wire::units;
-use crate::words;
 
 /// A test case.
 #[derive(Debug, Clone)]

@@ -1,5 +1,7 @@
 //! Compares the results of a case with the expected ones.
 
+use hourhand_core::job::Due;
+use hourhand_util::units;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -7,8 +9,6 @@ use super::case::Expect;
 use crate::cli::local::report::{child_value, outcome_parts, outcome_words};
 use crate::cli::local::trial::Trial;
 use crate::cli::local::{content, span, state};
-use crate::job::Due;
-use crate::wire::units;
 
 /// A result that is not as expected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -156,10 +156,10 @@ mod tests {
 
     #[test]
     fn an_enqueued_job_is_what_is_said_of_it() {
-        let child = crate::job::NewJob {
+        let child = hourhand_core::job::NewJob {
             due: Due::In(300_000),
             payload: bytes::Bytes::from_static(b"{\"order\":7}"),
-            ..crate::job::NewJob::new(crate::names::Name::new("notify").expect("a name"))
+            ..crate::job::NewJob::new(hourhand_core::names::Name::new("notify").expect("a name"))
         };
         let got = comparable(child_value(&child), child.due);
         for expected in [

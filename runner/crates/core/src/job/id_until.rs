@@ -1,0 +1,97 @@
+//! How long a job's id stays taken, so that no other job can use it.
+
+use super::{Job, NewJob};
+
+/// Metadata key for how long the job's id is taken: `started`, `ended`, or a number of milliseconds.
+const META_ID_UNTIL: &str = "hourhand.id_until";
+/// Metadata key for the longest debounce, in milliseconds: how long enqueues with the same id may postpone the job.
+const META_AT_LATEST: &str = "hourhand.at_latest";
+
+/// How long a job's id stays taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IdUntil {
+    /// Until it starts for the first time.
+    Started,
+    /// Until it has ended.
+    Ended,
+    /// Until it has ended, and for so many milliseconds after its enqueue at least.
+    For(u64),
+}
+
+impl IdUntil {
+    fn read(text: &str) -> Option<Self> {
+        match text {
+            "started" => Some(Self::Started),
+            "ended" => Some(Self::Ended),
+            _ => text.parse().ok().map(Self::For),
+        }
+    }
+}
+
+impl IdUntil {
+    /// How long the id of a job that ends now stays taken, in milliseconds.
+    pub fn stays_ms(self, enqueued_ms: u64, now_ms: u64) -> u64 {
+        match self {
+            Self::Started | Self::Ended => 0,
+            Self::For(ms) => enqueued_ms.saturating_add(ms).saturating_sub(now_ms),
+        }
+    }
+}
+
+fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    meta.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+}
+
+/// The `id_until` in a job's metadata, if there is a valid one.
+pub fn id_until(meta: &[(String, String)]) -> Option<IdUntil> {
+    value(meta, META_ID_UNTIL).and_then(IdUntil::read)
+}
+
+impl NewJob {
+    /// The same job, with its id taken only for as long as `until` specifies.
+    pub fn id_until(mut self, until: IdUntil) -> Self {
+        let text = match until {
+            IdUntil::Started => "started".to_owned(),
+            IdUntil::Ended => "ended".to_owned(),
+            IdUntil::For(ms) => ms.to_string(),
+        };
+        self.meta.retain(|(key, _)| key != META_ID_UNTIL);
+        self.meta.push((META_ID_UNTIL.to_owned(), text));
+        self
+    }
+
+    /// The same job, with a limit on debouncing. If it replaces or reschedules a waiting job, that job is due at most `ms`
+    /// milliseconds after its first enqueue.
+    pub fn at_latest(mut self, ms: u64) -> Self {
+        self.meta.retain(|(key, _)| key != META_AT_LATEST);
+        self.meta.push((META_AT_LATEST.to_owned(), ms.to_string()));
+        self
+    }
+
+    /// The limit that `at_latest` set, in milliseconds.
+    pub fn put_off_ms(&self) -> Option<u64> {
+        value(&self.meta, META_AT_LATEST)?.parse().ok()
+    }
+
+    /// Validates the `id_until` and `at_latest` metadata.
+    pub(super) fn check_id_until(&self) -> Result<(), String> {
+        let wrong = |name| value(&self.meta, name).unwrap_or_default();
+        if value(&self.meta, META_ID_UNTIL).is_some() && id_until(&self.meta).is_none() {
+            return Err(format!(
+                "{META_ID_UNTIL}: expected started, ended or milliseconds, got {:?}",
+                wrong(META_ID_UNTIL)
+            ));
+        }
+        if value(&self.meta, META_AT_LATEST).is_some() && self.put_off_ms().is_none() {
+            return Err(format!("{META_AT_LATEST}: expected milliseconds, got {:?}", wrong(META_AT_LATEST)));
+        }
+        Ok(())
+    }
+}
+
+impl Job {
+    /// How long its id stays taken if it ends now, in milliseconds; `None` if the job has no `id_until`.
+    pub fn id_stays_ms(&self, now_ms: u64) -> Option<u64> {
+        Some(id_until(&self.meta)?.stays_ms(self.enqueued_ms, now_ms))
+    }
+}

@@ -1,0 +1,158 @@
+//! Job keys, which group jobs that must run in order or share a limit.
+
+use super::{Job, NewJob};
+use crate::names::{JobId, NAME_BYTES_MAX};
+
+/// Metadata of a job with an ordering key. Jobs with the same one in a queue run one at a time, in order.
+pub const META_ORDERING_KEY: &str = "hourhand.ordering_key";
+/// Metadata of a job with a limit key. The manifest of its kind says how many jobs with the same one run at once, and how
+/// fast they start.
+pub const META_LIMIT_KEY: &str = "hourhand.limit_key";
+/// Metadata of a job that starts once all jobs of a batch have ended.
+const META_AFTER_BATCH: &str = "hourhand.after_batch";
+/// Metadata of the jobs of a batch.
+const META_BATCH: &str = "hourhand.batch";
+/// All names of a key in the metadata.
+const NAMES: [&str; 3] = [META_ORDERING_KEY, META_LIMIT_KEY, META_AFTER_BATCH];
+/// Longest key, in bytes.
+pub const KEY_BYTES_MAX: usize = 200;
+/// Longest name of a batch, in bytes.
+const BATCH_BYTES_MAX: usize = 194;
+/// Longest kind of a job with a key, in bytes: its lane has a longer name.
+const KIND_BYTES_MAX: usize = NAME_BYTES_MAX - 2;
+
+/// The key of a job. A job has one at most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Key<'a> {
+    /// Jobs with this key run one at a time, in order.
+    Ordering(&'a str),
+    /// Jobs with this key share the limits that the kind's manifest sets for each key.
+    Limit(&'a str),
+    /// The job starts once all jobs of this batch have ended. Its payload has the batch's job counts.
+    AfterBatch(&'a str),
+}
+
+impl<'a> Key<'a> {
+    /// The key's text.
+    pub fn as_str(self) -> &'a str {
+        match self {
+            Self::Ordering(key) | Self::Limit(key) | Self::AfterBatch(key) => key,
+        }
+    }
+
+    /// The name of its metadata.
+    fn meta(self) -> &'static str {
+        match self {
+            Self::Ordering(_) => META_ORDERING_KEY,
+            Self::Limit(_) => META_LIMIT_KEY,
+            Self::AfterBatch(_) => META_AFTER_BATCH,
+        }
+    }
+
+    /// Adds the key to the metadata of a job.
+    pub fn put(self, meta: &mut Vec<(String, String)>) {
+        meta.retain(|(name, _)| !NAMES.contains(&name.as_str()));
+        meta.push((self.meta().to_owned(), self.as_str().to_owned()));
+    }
+}
+
+fn key_in(meta: &[(String, String)]) -> Option<Key<'_>> {
+    meta.iter().find_map(|(name, key)| match name.as_str() {
+        META_ORDERING_KEY => Some(Key::Ordering(key)),
+        META_LIMIT_KEY => Some(Key::Limit(key)),
+        META_AFTER_BATCH => Some(Key::AfterBatch(key)),
+        _ => None,
+    })
+}
+
+impl NewJob {
+    /// The same job with this key instead of any other.
+    pub fn with_key(mut self, key: Key<'_>) -> Self {
+        key.put(&mut self.meta);
+        self
+    }
+
+    /// Its key.
+    pub fn key(&self) -> Option<Key<'_>> {
+        key_in(&self.meta)
+    }
+
+    /// The same job in a batch.
+    pub fn in_batch(mut self, batch: &str) -> Self {
+        self.meta.retain(|(name, _)| name != META_BATCH);
+        self.meta.push((META_BATCH.to_owned(), batch.to_owned()));
+        self
+    }
+
+    /// Its batch.
+    pub fn batch(&self) -> Option<&str> {
+        batch_in(&self.meta)
+    }
+
+    /// Checks its key and its batch.
+    pub(super) fn check_key(&self) -> Result<(), String> {
+        if let Some(batch) = self.batch() {
+            check_batch(batch)?;
+        }
+        let mut keys = self.meta.iter().filter(|(name, _)| NAMES.contains(&name.as_str()));
+        let Some((_, key)) = keys.next() else { return Ok(()) };
+        if keys.next().is_some() {
+            return Err("ordering key, limit key and after_batch: expected one of them, got more".to_owned());
+        }
+        check(key)?;
+        if let Some(Key::AfterBatch(batch)) = self.key() {
+            check_batch(batch)?;
+            if self.batch() == Some(batch) {
+                return Err("a job cannot come after its own batch".to_owned());
+            }
+        }
+        if matches!(self.key(), Some(Key::AfterBatch(_))) && !self.payload.is_empty() {
+            return Err("payload of a job that comes after a batch: expected none, because it gets the numbers of the batch".to_owned());
+        }
+        if self.kind.as_str().len() > KIND_BYTES_MAX {
+            return Err(format!(
+                "kind of {} bytes: expected at most {KIND_BYTES_MAX} for a job with a key",
+                self.kind.as_str().len()
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn batch_in(meta: &[(String, String)]) -> Option<&str> {
+    meta.iter().find(|(name, _)| name == META_BATCH).map(|(_, batch)| batch.as_str())
+}
+
+fn check(key: &str) -> Result<(), String> {
+    if key.is_empty() || key.len() > KEY_BYTES_MAX || key.contains(char::is_control) {
+        return Err(format!(
+            "invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes without control characters",
+            key.len()
+        ));
+    }
+    Ok(())
+}
+
+/// Validates a batch name. The name becomes part of the id of the job that the command line enqueues after the batch. Quotes
+/// and backslashes are rejected because they would need escaping in the batch's counts.
+fn check_batch(name: &str) -> Result<(), String> {
+    if name.len() > BATCH_BYTES_MAX || name.contains(['"', '\\']) || JobId::new(name).is_err() {
+        return Err(format!(
+            "invalid batch {name:?}: expected 1 to {BATCH_BYTES_MAX} bytes without control characters, quotes and backslashes, \
+             and no white space at either end"
+        ));
+    }
+    Ok(())
+}
+
+impl Job {
+    /// Its batch.
+    pub fn batch(&self) -> Option<&str> {
+        batch_in(&self.meta)
+    }
+
+    /// Its key.
+    pub fn key(&self) -> Option<Key<'_>> {
+        key_in(&self.meta)
+    }
+}

@@ -1,0 +1,11 @@
+//! What all parts of Hourhand share: jobs, names, outcomes and the clock. Programs use it through the crate `hourhand`.
+
+pub mod backoff;
+pub mod clock;
+pub mod effects;
+pub mod job;
+pub mod names;
+pub mod outcome;
+pub mod throttled;
+pub mod tls;
+pub mod words;

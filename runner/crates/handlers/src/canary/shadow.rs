@@ -1,0 +1,64 @@
+//! How the runs of a shadow compare with those of the stable version.
+
+use serde::{Deserialize, Serialize};
+
+/// Most examples of differences.
+const EXAMPLES_MAX: usize = 10;
+/// Longest text of an example, in bytes.
+const TEXT_BYTES_MAX: usize = 500;
+
+/// The runs of a shadow.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shadow {
+    /// Jobs that ran again on the candidate.
+    pub compared: u64,
+    /// Those of them that the candidate did differently.
+    pub different: u64,
+    /// Jobs that were skipped for lack of time, memory or a journal.
+    pub left_out: u64,
+    /// Time of all compared runs, in microseconds: of the stable version, and of the candidate.
+    pub duration_us: [u64; 2],
+    /// Peak memory of the compared runs, in bytes: of the stable version, and of the candidate.
+    pub memory_bytes: [u64; 2],
+    /// The latest differences, oldest first.
+    pub examples: Vec<Example>,
+}
+
+/// A job that the candidate did differently.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Example {
+    /// Its queue and id.
+    pub job: String,
+    /// What differed first: what the stable version did, then the candidate.
+    pub difference: String,
+}
+
+impl Shadow {
+    /// One compared run.
+    pub fn of(
+        job: String,
+        difference: Option<String>,
+        duration_us: [u64; 2],
+        memory_bytes: [u64; 2],
+    ) -> Self {
+        let different = u64::from(difference.is_some());
+        let shortened = |text| hourhand_core::outcome::capped(text, TEXT_BYTES_MAX);
+        let example = difference.map(|difference| Example { job, difference: shortened(difference) });
+        let examples = example.into_iter().collect();
+        Self { compared: 1, different, left_out: 0, duration_us, memory_bytes, examples }
+    }
+
+    /// Adds the runs of another one.
+    pub fn add(&mut self, more: Self) {
+        self.compared += more.compared;
+        self.different += more.different;
+        self.left_out += more.left_out;
+        for side in 0..2 {
+            self.duration_us[side] += more.duration_us[side];
+            self.memory_bytes[side] = self.memory_bytes[side].max(more.memory_bytes[side]);
+        }
+        self.examples.extend(more.examples);
+        let extra = self.examples.len().saturating_sub(EXAMPLES_MAX);
+        self.examples.drain(..extra);
+    }
+}

@@ -1,0 +1,45 @@
+//! Names the files of candidates. `charge.next.wasm` is a new version of `charge.wasm`, and runs only the jobs that a
+//! canary routes to it (see `canary`). A candidate without its own manifest uses that of the stable version.
+
+use std::path::{Path, PathBuf};
+
+use hourhand_core::names::Name;
+
+/// The suffix of a candidate's file stem.
+const SUFFIX: &str = ".next";
+
+/// The file stem of the stable version; `None` if the module is not a candidate.
+pub fn stable_stem(stem: &str) -> Option<&str> {
+    stem.strip_suffix(SUFFIX).filter(|stable| !stable.is_empty())
+}
+
+/// The module file of the stable version; `None` if the module is not a candidate.
+pub(crate) fn stable_of(path: &Path) -> Option<PathBuf> {
+    let stem = path.file_stem()?.to_string_lossy();
+    Some(path.with_file_name(format!("{}.wasm", stable_stem(&stem)?)))
+}
+
+/// The name by which a module serves: that of its stable version, or its own.
+pub(crate) fn served_stem(stem: &str) -> &str {
+    stable_stem(stem).unwrap_or(stem)
+}
+
+/// The manifest of the module at `path`, which need not exist.
+pub(crate) fn manifest_of(path: &Path) -> PathBuf {
+    let own = path.with_extension("toml");
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    match stable_stem(&stem) {
+        Some(stable) if own.symlink_metadata().is_err() => path.with_file_name(format!("{stable}.toml")),
+        _ => own,
+    }
+}
+
+/// The message for a candidate whose stable version is missing or doesn't serve `kind`.
+pub(crate) fn without_stable(path: &Path, kind: &Name) -> String {
+    let stable = stable_of(path).unwrap_or_default();
+    let name = stable.file_name().unwrap_or_default().to_string_lossy();
+    match stable.exists() {
+        true => format!("it is a candidate for {name}, which does not serve {kind}"),
+        false => format!("it is a candidate for {name}, which is missing"),
+    }
+}

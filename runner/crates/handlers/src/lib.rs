@@ -1,0 +1,56 @@
+//! Tracks which handler serves each kind: modules, their manifests, and their earlier versions.
+//!
+//! The handlers directory is the source of truth, and scans find its contents. If a new version fails to load, the
+//! previous version keeps serving. Running jobs keep the [`Handler`] that they started with.
+//!
+//! | question | file |
+//! |---|---|
+//! | When is a changed module loaded? | `when_to_load`, `module_file` |
+//! | Which version serves a kind? | `which_serves` |
+//! | What does a manifest grant, and what does the operator allow? | `manifest` |
+//! | When do a module and its manifest begin to serve together? | `pairing` |
+//! | What is remembered over a restart? | `history_file`, `kept_versions` |
+//! | Where does `handler rollback` go? | `history` |
+//! | Which schedules does the directory have? | `schedules_file` |
+//! | What is a candidate? | `candidate` |
+//! | What is a pin? | `pins`, `pinned_version` |
+
+pub mod canary;
+pub mod candidate;
+mod directory;
+mod entry;
+mod file_check;
+pub mod history;
+mod history_file;
+mod kept_versions;
+mod loader;
+pub mod manifest;
+mod manifest_file;
+mod module_file;
+mod pairing;
+mod pinned_version;
+pub mod pins;
+mod problem;
+mod publish;
+mod read;
+mod registry;
+mod restore;
+mod retries;
+mod scan;
+pub mod schedule;
+pub mod schedules_file;
+mod snapshot;
+pub mod survey;
+pub mod version;
+pub mod watch;
+mod when_to_load;
+pub mod which_serves;
+
+pub use file_check::{FileCheck, check_file};
+pub use hourhand_sandbox::sha256_of;
+pub use kept_versions::{VERSIONS_KEPT, Version, Versions};
+pub use registry::{FOLLOW, Registry, RegistryConfig, RegistryError};
+pub use snapshot::{Handler, HandlerStatus, PinStatus, Snapshot, Status};
+
+/// The largest module that a runner loads, in bytes.
+const MODULE_BYTES_MAX: u64 = 64 << 20;

@@ -1,0 +1,311 @@
+//! The manifest of a module: the file `NAME.toml` beside `NAME.wasm`. Pure, no IO.
+//!
+//! Three sources decide a handler's limits and grants: what its module requests, what the manifest grants, and the
+//! operator's limits in `hourhand.toml` ([`operator`]). The smallest value applies. [`parse`] reads a manifest, and
+//! [`effective`] combines the three.
+
+mod allow;
+mod effective;
+mod fleet;
+mod granted;
+pub mod operator;
+mod rollout;
+mod secret;
+#[cfg(test)]
+mod tests;
+
+use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
+use hourhand_core::names::Name;
+use hourhand_sandbox::MEMORY_BYTES;
+use hourhand_sandbox::grants::{DirGrant, Injection, Origin};
+use hourhand_store::Retention;
+use hourhand_util::document;
+use hourhand_util::document::{Document, Item, Keys};
+use hourhand_util::problems::Problems;
+use hourhand_util::units;
+
+use crate::canary::Ramp;
+
+pub use effective::{Effective, effective, effective_of, kinds};
+pub use fleet::Fleet;
+pub use operator::{Operator, OperatorLimits, OperatorSettings, SecretSource};
+pub use rollout::{Record, Recording};
+
+/// The largest manifest, in bytes.
+pub const MANIFEST_BYTES_MAX: u64 = 256 << 10;
+/// The highest value of `concurrency`.
+pub const CONCURRENCY_MAX: u32 = 4_096;
+/// The highest value of `weight`.
+pub const WEIGHT_MAX: u32 = 100;
+/// The allowed range of the result size limit, in bytes.
+pub const OUTPUT_BYTES: (u64, u64) = (1, 16 << 20);
+/// The allowed range of an attempt's log size limit, in bytes.
+pub const LOG_BYTES: (u64, u64) = (1 << 10, 1 << 20);
+/// The longest wait of a backoff, in milliseconds: 366 days.
+const BACKOFF_MS_MAX: u64 = 366 * 86_400_000;
+
+/// A manifest as it was written. A missing key is `None`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Manifest {
+    /// The name of the file in messages.
+    pub file: String,
+    /// The kinds that the module serves, and the location of the key for messages.
+    pub kinds: Option<(Vec<Name>, String)>,
+    /// Wall time of an attempt, in milliseconds.
+    pub timeout_ms: Option<u64>,
+    /// The memory limit of a job, in bytes.
+    pub memory_bytes: Option<u64>,
+    /// The size limit of a job's result, in bytes.
+    pub output_bytes: Option<u64>,
+    /// The size limit of an attempt's log, in bytes.
+    pub log_bytes: Option<u64>,
+    /// Jobs of each kind that one runner runs at once.
+    pub concurrency: Option<u32>,
+    /// Jobs of each kind that are claimed for each job of a kind of weight 1.
+    pub weight: Option<u32>,
+    /// Keep results over 4 KiB.
+    pub results: Option<bool>,
+    /// How long completed and cancelled jobs are kept.
+    pub retention_finished: Keep,
+    /// How long dead letters are kept.
+    pub retention_dead: Keep,
+    /// When and how often failed attempts are retried.
+    pub retry: Retry,
+    /// Limits across all runners.
+    pub fleet: Fleet,
+    /// The steps by which a candidate is promoted automatically.
+    pub ramp: Option<Ramp>,
+    /// Which attempts are recorded for replay, and what is redacted.
+    pub recording: Recording,
+    /// What the handlers may reach.
+    pub allow: Allow,
+}
+
+/// Overrides of a [`Retention`]. `None` keeps the value of the runner's settings.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Keep {
+    /// The age in milliseconds since the end of the job; `Some(None)` for no limit.
+    pub age_ms: Option<Option<u64>>,
+    /// The maximum number of jobs per queue and state.
+    pub count: Option<Option<u64>>,
+    /// The maximum size of the records per queue and state, in bytes.
+    pub bytes: Option<Option<u64>>,
+}
+
+impl Keep {
+    /// Applies these overrides to `settings`.
+    pub fn over(self, settings: Retention) -> Retention {
+        Retention {
+            age_ms: self.age_ms.unwrap_or(settings.age_ms),
+            count: self.count.unwrap_or(settings.count),
+            bytes: self.bytes.unwrap_or(settings.bytes),
+        }
+    }
+}
+
+/// A retry policy. `None` keeps the value of the module.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Retry {
+    /// The maximum attempts of jobs that don't set their own.
+    pub attempts: Option<u32>,
+    /// The wait before the first retry, in milliseconds.
+    pub base_ms: Option<u64>,
+    /// The longest wait, in milliseconds.
+    pub max_ms: Option<u64>,
+    /// The largest random change of a wait, as a fraction of it.
+    pub jitter: Option<f64>,
+}
+
+/// The table `[allow]`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Allow {
+    /// Targets of HTTP requests.
+    pub http: Vec<Origin>,
+    /// Limits of HTTP requests.
+    pub http_limits: HttpLimits,
+    /// Environment variables.
+    pub env: Vec<EnvAsk>,
+    /// Secrets of the operator.
+    pub secrets: Vec<SecretAsk>,
+    /// State that outlives jobs.
+    pub state: Option<StateAsk>,
+    /// Jobs to enqueue.
+    pub enqueue: Option<EnqueueAsk>,
+    /// Directories.
+    pub dirs: Vec<DirGrant>,
+}
+
+/// HTTP limits of one attempt; see [`HttpGrant`](hourhand_sandbox::grants::HttpGrant).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HttpLimits {
+    /// Requests.
+    pub requests: Option<u32>,
+    /// Open connections.
+    pub connections: Option<u32>,
+    /// Bytes of request bodies.
+    pub sent_bytes: Option<u64>,
+    /// Bytes of response bodies.
+    pub received_bytes: Option<u64>,
+    /// The longest single wait, in milliseconds.
+    pub timeout_ms: Option<u64>,
+}
+
+/// An environment variable that the manifest requests for the guest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnvAsk {
+    /// Its name for the guest.
+    pub name: String,
+    /// Its value.
+    pub value: EnvValue,
+}
+
+/// The source of a variable's value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EnvValue {
+    /// The manifest contains the value.
+    Text(String),
+    /// The value of this variable of the runner, if the operator allows it.
+    Runner(String),
+}
+
+/// A secret that the manifest requests.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SecretAsk {
+    /// Its name in the operator's settings.
+    pub name: String,
+    /// Whether the guest may read it.
+    pub readable: bool,
+    /// Headers in which the runner sends it.
+    pub injections: Vec<Injection>,
+    /// The location of the key (file and line), for messages.
+    pub origin: String,
+}
+
+/// The state bucket that the manifest requests.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct StateAsk {
+    /// The bucket; `None` for the bucket named after the kind.
+    pub bucket: Option<Name>,
+    /// The maximum number of entries in the bucket.
+    pub entries: Option<u64>,
+    /// The maximum size of the bucket's keys and values, in bytes.
+    pub bytes: Option<u64>,
+}
+
+/// Jobs that the handler may enqueue.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EnqueueAsk {
+    /// The allowed kinds: names, or `prefix*`.
+    pub kinds: Vec<String>,
+    /// The maximum number of jobs that one attempt may enqueue.
+    pub jobs: Option<u32>,
+    /// The longest chain of jobs that enqueue jobs.
+    pub depth: Option<u32>,
+}
+
+/// Parses a manifest; `shown` is the name of the file in messages.
+///
+/// # Errors
+/// All errors in the manifest, each with file, line and key. Values of variables are not quoted.
+pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
+    let table = Document::table(text, shown)?;
+    let document = Document::new(shown, text);
+    let keys = document.keys(&table);
+    let retention = keys.take("retention", read_retention).unwrap_or_default();
+    let manifest = Manifest {
+        file: shown.to_owned(),
+        kinds: keys.take("kinds", read_kinds),
+        timeout_ms: keys.take("timeout", read_timeout),
+        memory_bytes: keys.take("memory", read_memory),
+        output_bytes: keys.take("output", read_output),
+        log_bytes: keys.take("logs", read_logs),
+        concurrency: keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX)),
+        weight: keys.take("weight", |item| item.whole_u32(1..=WEIGHT_MAX)),
+        results: retention.results,
+        retention_finished: retention.finished,
+        retention_dead: retention.dead,
+        retry: keys.take("retry", read_retry).unwrap_or_default(),
+        fleet: keys.take("fleet", fleet::read).unwrap_or_default(),
+        ramp: keys.take("canary", rollout::read_ramp),
+        recording: Recording {
+            record: keys.take("record", rollout::read_record).unwrap_or_default(),
+            without: keys.take("record_without", rollout::read_without).unwrap_or_default(),
+        },
+        allow: keys.take("allow", allow::read).unwrap_or_default(),
+    };
+    keys.end();
+    document.problems().or(manifest)
+}
+
+fn read_kinds(item: Item<'_>) -> Option<(Vec<Name>, String)> {
+    let kinds = item.list("a list of kinds", |kind| {
+        kind.parsed("a kind in quotes", |text| Name::new(text).map_err(|error| error.to_string()))
+    })?;
+    if kinds.is_empty() {
+        return item.wrong("expected one kind or more, got an empty list");
+    }
+    if let Some(twice) = kinds.iter().enumerate().find(|(n, kind)| kinds[..*n].contains(kind)) {
+        return item.wrong(&format!("{} is there more than once", twice.1));
+    }
+    Some((kinds, item.origin()))
+}
+
+pub(crate) fn read_timeout(item: Item<'_>) -> Option<u64> {
+    item.duration_ms(1..=TIMEOUT_MS_MAX)
+}
+
+pub(crate) fn read_memory(item: Item<'_>) -> Option<u64> {
+    item.size_bytes(MEMORY_BYTES)
+}
+
+pub(crate) fn read_output(item: Item<'_>) -> Option<u64> {
+    item.size_bytes(OUTPUT_BYTES.0..=OUTPUT_BYTES.1)
+}
+
+pub(crate) fn read_logs(item: Item<'_>) -> Option<u64> {
+    item.size_bytes(LOG_BYTES.0..=LOG_BYTES.1)
+}
+
+#[derive(Default)]
+struct RetentionRead {
+    finished: Keep,
+    dead: Keep,
+    results: Option<bool>,
+}
+
+fn read_retention(item: Item<'_>) -> Option<RetentionRead> {
+    let keys = item.keys("a table, as in [retention]")?;
+    let age = |key| keys.take(key, |item| item.limit(units::duration_ms));
+    let count = |key| keys.take(key, |item| item.limit(units::whole));
+    let bytes = |key| keys.take(key, |item| item.limit(units::size_bytes));
+    let read = RetentionRead {
+        finished: Keep {
+            age_ms: age("completed_age"),
+            count: count("completed_count"),
+            bytes: bytes("completed_bytes"),
+        },
+        dead: Keep { age_ms: age("dead_age"), count: count("dead_count"), bytes: bytes("dead_bytes") },
+        results: keys.take("results", |item| item.boolean()),
+    };
+    keys.end();
+    Some(read)
+}
+
+fn read_retry(item: Item<'_>) -> Option<Retry> {
+    let keys = item.keys("a table, as in [retry]")?;
+    let wait = |keys: &Keys<'_>, key| keys.take(key, |item| item.duration_ms(0..=BACKOFF_MS_MAX));
+    let retry = Retry {
+        attempts: keys.take("attempts", |item| item.whole_u32(1..=MAX_ATTEMPTS_MAX)),
+        base_ms: wait(&keys, "base"),
+        max_ms: wait(&keys, "max"),
+        jitter: keys.take("jitter", |item| item.part()),
+    };
+    keys.end();
+    if let (Some(base), Some(max)) = (retry.base_ms, retry.max_ms)
+        && base > max
+    {
+        let (base, max) = (document::units_of_ms(base), document::units_of_ms(max));
+        return item.wrong(&format!("expected base not to be longer than max, got {base} and {max}"));
+    }
+    Some(retry)
+}

@@ -1,0 +1,239 @@
+//! Computes a handler's effective limits and grants from what its module requests, its manifest grants and the operator
+//! allows. The smallest value applies.
+
+use hourhand_core::backoff::Backoff;
+use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
+use hourhand_core::names::Name;
+use hourhand_sandbox::grants::Grants;
+use hourhand_sandbox::{Asks, HandlerMetadata, Limits};
+use hourhand_util::document::{units_of_bytes, units_of_ms};
+use hourhand_util::problems::Problems;
+
+use crate::canary::Ramp;
+use crate::schedule::{Schedule, Wanted};
+
+use super::operator::Operator;
+use super::{Fleet, Keep, Manifest, Recording};
+
+/// The effective limits and grants of a handler.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Effective {
+    /// The resource limits of a job.
+    pub limits: Limits,
+    /// The maximum attempts of a job that doesn't set its own.
+    pub max_attempts: u32,
+    /// The operator's cap on attempts. It also applies to jobs that set their own number.
+    pub attempts_cap: Option<u32>,
+    /// How long failed jobs wait.
+    pub backoff: Backoff,
+    /// Keep results over 4 KiB.
+    pub keep_results: bool,
+    /// The handler's grants.
+    pub grants: Grants,
+    /// Jobs of the kind that one runner runs at once.
+    pub concurrency: Option<u32>,
+    /// Jobs of the kind that are claimed for each job of a kind of weight 1.
+    pub weight: u32,
+    /// Limits across all runners.
+    pub fleet: Fleet,
+    /// The steps by which a candidate is promoted automatically.
+    pub ramp: Option<Ramp>,
+    /// Which attempts are recorded for replay, and what is redacted.
+    pub recording: Recording,
+    /// How long completed and cancelled jobs are kept.
+    pub retention_finished: Keep,
+    /// How long dead letters are kept.
+    pub retention_dead: Keep,
+    /// The schedule of the kind, if the module declares one.
+    pub schedule: Option<Schedule>,
+    /// Warnings about requests of the module or the manifest that were reduced or not granted.
+    pub notes: Vec<String>,
+}
+
+/// The kinds that a module serves: those in its manifest, else those in its metadata, else the one in its file name.
+///
+/// # Errors
+/// Why it cannot serve them.
+pub fn kinds(
+    stem: &str,
+    declared: &[HandlerMetadata],
+    manifest: Option<&Manifest>,
+) -> Result<Vec<Name>, Problems> {
+    let named = manifest.and_then(|manifest| manifest.kinds.as_ref());
+    if let Some((kinds, origin)) = named {
+        let unknown = |kind: &&Name| !declared.is_empty() && !declared.iter().any(|d| d.kind == **kind);
+        return match kinds.iter().find(unknown) {
+            None => Ok(kinds.clone()),
+            Some(unknown) => {
+                let there: Vec<&str> = declared.iter().map(|d| d.kind.as_str()).collect();
+                let there = there.join(", ");
+                Err(Problems::one(format!(
+                    "{origin}: expected kinds that the module has handlers for ({there}), got {unknown}"
+                )))
+            }
+        };
+    }
+    if !declared.is_empty() {
+        return Ok(declared.iter().map(|d| d.kind.clone()).collect());
+    }
+    let kind = Name::new(stem);
+    kind.map(|kind| vec![kind]).map_err(|error| {
+        Problems::one(format!(
+            "it declares no kind, and its file name is not a valid one: {error}; name a kind in its manifest"
+        ))
+    })
+}
+
+/// The effective limits and grants of each of these kinds. `declared` is the metadata in the module.
+///
+/// # Errors
+/// As [`effective`].
+pub fn effective_of(
+    kinds: &[Name],
+    declared: &[HandlerMetadata],
+    manifest: Option<&Manifest>,
+    operator: &Operator,
+) -> Result<Vec<(Name, Effective)>, Problems> {
+    let of_kind = |kind: &Name| {
+        let declared = declared.iter().find(|declared| declared.kind == *kind);
+        Ok((kind.clone(), effective(kind, declared, manifest, operator)?))
+    };
+    kinds.iter().map(of_kind).collect()
+}
+
+/// The effective limits and grants of the handler of `kind`.
+///
+/// # Errors
+/// When the manifest names a secret that is missing or unfit for a header, or the module's schedule is invalid.
+pub fn effective(
+    kind: &Name,
+    declared: Option<&HandlerMetadata>,
+    manifest: Option<&Manifest>,
+    operator: &Operator,
+) -> Result<Effective, Problems> {
+    let (no_manifest, no_asks) = (Manifest::default(), Asks::default());
+    let written = manifest.unwrap_or(&no_manifest);
+    let mut layers = Layers {
+        file: manifest.map(|manifest| manifest.file.as_str()),
+        kind,
+        asks: declared.map_or(&no_asks, |declared| &declared.asks),
+        operator,
+        notes: Vec::new(),
+        problems: Problems::default(),
+    };
+    let schedule = match declared.and_then(|declared| declared.cron.clone()) {
+        Some((cron, tz)) => {
+            let wanted = Wanted { cron: Some(cron), tz, ..Wanted::default() };
+            Some(
+                wanted
+                    .read(kind)
+                    .map_err(|wrong| Problems::one(format!("the schedule of {kind}: {wrong}")))?,
+            )
+        }
+        None => None,
+    };
+    let limits = layers.limits(declared, written);
+    // The manifest overrides the module here, even with a larger number, because a job's own number overrides both anyway.
+    let attempts = written.retry.attempts.or(declared.and_then(|d| d.max_attempts));
+    let attempts_cap = operator.limits.attempts;
+    let max_attempts = layers.count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
+    let concurrency = match (written.concurrency, operator.limits.concurrency) {
+        (None, cap) => cap,
+        (asked, cap) => Some(layers.count("concurrency", asked, 0, cap)),
+    };
+    let module = declared.and_then(|d| d.backoff).unwrap_or_default();
+    let base_ms = written.retry.base_ms.unwrap_or(module.base_ms);
+    let effective = Effective {
+        limits,
+        max_attempts,
+        attempts_cap,
+        backoff: Backoff {
+            base_ms,
+            // The module's longest delay doesn't shorten what the manifest asks for.
+            max_ms: written.retry.max_ms.unwrap_or(module.max_ms.max(base_ms)),
+            jitter: written.retry.jitter.unwrap_or(module.jitter),
+        },
+        keep_results: written.results.unwrap_or_else(|| declared.is_some_and(|d| d.keep_results)),
+        grants: layers.grants(&written.allow),
+        concurrency,
+        weight: written.weight.unwrap_or(1),
+        fleet: written.fleet.clone(),
+        ramp: written.ramp.clone(),
+        recording: written.recording.clone(),
+        retention_finished: written.retention_finished,
+        retention_dead: written.retention_dead,
+        schedule,
+        notes: layers.notes,
+    };
+    layers.problems.or(effective)
+}
+
+/// The sources of settings that are being combined, with the notes and errors collected so far.
+pub(crate) struct Layers<'a> {
+    pub(crate) file: Option<&'a str>,
+    pub(crate) kind: &'a Name,
+    pub(crate) asks: &'a Asks,
+    pub(crate) operator: &'a Operator,
+    pub notes: Vec<String>,
+    pub(crate) problems: Problems,
+}
+
+impl Layers<'_> {
+    pub(crate) fn note(&mut self, text: String) {
+        let file = self.file.unwrap_or("the module");
+        self.notes.push(format!("{file}: {text}"));
+    }
+
+    /// Notes what the module asks for and the manifest does not grant.
+    pub(crate) fn ungranted(&mut self, key: &str, what: &str) {
+        let place = match self.file {
+            Some(file) => format!("{file} does not grant it in {key}"),
+            None => format!("it has no manifest that grants it in {key}"),
+        };
+        self.notes.push(format!("the module of {} asks for {what}: {place}", self.kind));
+    }
+
+    /// The requested value or else the default, capped at the operator's limit. A capped request adds a note.
+    pub(crate) fn limit(
+        &mut self,
+        key: &str,
+        asked: Option<u64>,
+        default: u64,
+        cap: Option<u64>,
+        shown: fn(u64) -> String,
+    ) -> u64 {
+        let most = cap.unwrap_or(u64::MAX);
+        if let Some(asked) = asked.filter(|asked| *asked > most) {
+            self.note(format!(
+                "{key}: {} is more than the operator's limit of {}, which applies (see [ceiling] in \
+                 hourhand.toml)",
+                shown(asked),
+                shown(most)
+            ));
+        }
+        asked.unwrap_or(default).min(most)
+    }
+
+    /// Like `limit`, for `u32`.
+    pub(crate) fn count(&mut self, key: &str, asked: Option<u32>, default: u32, cap: Option<u32>) -> u32 {
+        let (asked, cap) = (asked.map(u64::from), cap.map(u64::from));
+        self.limit(key, asked, default.into(), cap, |n| n.to_string()) as u32
+    }
+
+    fn limits(&mut self, declared: Option<&HandlerMetadata>, written: &Manifest) -> Limits {
+        let (default, most) = (Limits::default(), &self.operator.limits);
+        let memory_max = Some(most.memory_bytes.unwrap_or(default.memory_bytes));
+        let smaller = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
+        let timeout = smaller(declared.and_then(|d| d.timeout_ms), written.timeout_ms);
+        let memory = smaller(self.asks.memory_bytes, written.memory_bytes);
+        let (output, log) = (default.output_bytes as u64, default.log_bytes as u64);
+        let bytes = units_of_bytes;
+        Limits {
+            timeout_ms: self.limit("timeout", timeout, default.timeout_ms, most.timeout_ms, units_of_ms),
+            memory_bytes: self.limit("memory", memory, default.memory_bytes, memory_max, bytes),
+            output_bytes: self.limit("output", written.output_bytes, output, most.output_bytes, bytes)
+                as usize,
+            log_bytes: self.limit("logs", written.log_bytes, log, most.log_bytes, bytes) as usize,
+        }
+    }
+}

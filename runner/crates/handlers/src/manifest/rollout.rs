@@ -1,0 +1,73 @@
+//! Parses the manifest's rollout settings: the canary ramp (`[canary]`) and the recording of attempts (`record`).
+
+use hourhand_util::document::Item;
+
+use super::fleet::pointer;
+use crate::canary::{Ramp, STEPS_MAX};
+
+/// The shortest and the longest step of a ramp, in milliseconds.
+const DWELL_MS: (u64, u64) = (1_000, 30 * 86_400_000);
+/// The default duration of a ramp step, in milliseconds: 10 minutes.
+const DWELL_MS_DEFAULT: u64 = 600_000;
+/// The maximum number of JSON pointers in `record_without`.
+const WITHOUT_MAX: usize = 100;
+
+/// Which attempts get a journal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Record {
+    /// No attempts.
+    #[default]
+    Off,
+    /// Failed attempts.
+    Failures,
+    /// All attempts.
+    All,
+}
+
+/// The settings for recording attempts.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Recording {
+    /// Which attempts are recorded.
+    pub record: Record,
+    /// JSON pointers to the values that are redacted from journals.
+    pub without: Vec<String>,
+}
+
+pub(crate) fn read_ramp(item: Item<'_>) -> Option<Ramp> {
+    let keys = item.keys("a table, as in [canary]")?;
+    let steps = keys.take("ramp", |item| {
+        let steps =
+            item.list("a list of percents, as in [1, 10, 50, 100]", |step| step.whole_u32(1..=100))?;
+        let rises = steps.windows(2).all(|pair| pair[0] < pair[1]);
+        if !rises || steps.last() != Some(&100) || steps.len() > STEPS_MAX {
+            return item.wrong(&format!("expected at most {STEPS_MAX} rising percents, the last one 100"));
+        }
+        Some(steps.into_iter().map(|step| step as u8).collect())
+    });
+    let dwell_ms = keys.take("dwell", |item| item.duration_ms(DWELL_MS.0..=DWELL_MS.1));
+    let is_missing = keys.item("ramp").is_none();
+    keys.end();
+    if is_missing {
+        return item.wrong("expected a ramp, got none");
+    }
+    Some(Ramp { steps: steps?, dwell_ms: Some(dwell_ms.unwrap_or(DWELL_MS_DEFAULT)) })
+}
+
+pub(crate) fn read_record(item: Item<'_>) -> Option<Record> {
+    item.parsed("\"off\", \"failures\" or \"all\"", |text| match text {
+        "off" => Ok(Record::Off),
+        "failures" => Ok(Record::Failures),
+        "all" => Ok(Record::All),
+        _ => Err(format!("expected \"off\", \"failures\" or \"all\", got {text:?}")),
+    })
+}
+
+pub(crate) fn read_without(item: Item<'_>) -> Option<Vec<String>> {
+    let pointers = item.list("a list of JSON pointers, as in [\"/card/number\"]", |item| {
+        item.parsed("a JSON pointer, as in \"/card/number\"", pointer)
+    })?;
+    if pointers.len() > WITHOUT_MAX {
+        return item.wrong(&format!("expected at most {WITHOUT_MAX} pointers, got {}", pointers.len()));
+    }
+    Some(pointers)
+}

@@ -1,0 +1,53 @@
+//! Errors of files in the handlers directory, and when to report them. It does no IO and reads no clock.
+
+use std::path::Path;
+use std::time::Duration;
+
+use hourhand_core::clock::Monotonic;
+
+use super::when_to_load::HOLD_BACK;
+
+/// Why the newest contents of a file are not used.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Problem {
+    /// The hash of the contents, if they are the cause of the problem.
+    pub(crate) sha256: Option<String>,
+    pub(crate) message: String,
+    pub(crate) since_ms: u64,
+}
+
+/// A path whose metadata cannot be read: a dangling symlink, or access denied. It is reported only after [`HOLD_BACK`],
+/// because a deployment may be in progress.
+#[derive(Debug)]
+pub(crate) struct UnreadablePath {
+    since: Monotonic,
+    is_reported: bool,
+    problem: Problem,
+}
+
+impl UnreadablePath {
+    pub(crate) fn new(path: &Path, why: &str, now: Monotonic, since_ms: u64) -> Self {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let message = format!("{name}: cannot be accessed: {why}");
+        Self { since: now, is_reported: false, problem: Problem { sha256: None, message, since_ms } }
+    }
+
+    /// The problem, once it is time to report it.
+    pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
+        (now.duration_since(self.since) >= HOLD_BACK).then_some(&self.problem)
+    }
+
+    /// Like `problem`, but returns the problem only once.
+    pub(crate) fn new_problem(&mut self, now: Monotonic) -> Option<&Problem> {
+        if self.is_reported || self.problem(now).is_none() {
+            return None;
+        }
+        self.is_reported = true;
+        Some(&self.problem)
+    }
+
+    /// The time until it is reported.
+    pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
+        (!self.is_reported).then(|| (self.since + HOLD_BACK).saturating_duration_since(now))
+    }
+}

@@ -1,0 +1,51 @@
+//! Reads files of the handlers directory. Anyone with write access could replace a file with a pipe or a device, so
+//! files are opened non-blocking and must be regular.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use super::scan::FileId;
+
+/// Opens a regular file, links followed.
+///
+/// # Errors
+/// When it cannot be opened, or is a directory, a pipe or a device.
+pub(crate) fn open(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC).open(path)?;
+    if file.metadata()?.is_file() {
+        return Ok(file);
+    }
+    Err(io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "expected a regular file, got a directory, pipe or device",
+    ))
+}
+
+/// The whole file, if it has at most `bytes_max`.
+pub(crate) fn whole(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let file = open(path)?;
+    let mut bytes = Vec::new();
+    file.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(io::Error::other("too large"));
+    }
+    Ok(bytes)
+}
+
+/// Reads the whole file; `None` unless it matches the scanned state `seen` both before and after the read.
+pub(crate) fn unchanged(
+    path: &Path,
+    seen: &FileId,
+    same: impl Fn(&FileId, &FileId) -> bool,
+) -> io::Result<Option<Vec<u8>>> {
+    let mut file = open(path)?;
+    let is_same = |file: &File| Ok::<_, io::Error>(same(&FileId::of(&file.metadata()?), seen));
+    if !is_same(&file)? {
+        return Ok(None);
+    }
+    let mut bytes = Vec::with_capacity(seen.len as usize);
+    (&mut file).take(seen.len + 1).read_to_end(&mut bytes)?;
+    Ok((is_same(&file)? && bytes.len() as u64 == seen.len).then_some(bytes))
+}

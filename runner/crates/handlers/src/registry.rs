@@ -1,0 +1,324 @@
+//! Watches the handlers directory and publishes which handler serves each kind.
+//!
+//! The `handlers-scan` thread scans the directory at intervals, and earlier after a file system event. Three more
+//! threads load changed files ([`loader`]). Each change replaces the [`Snapshot`] as a whole.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use hourhand_core::clock;
+use hourhand_sandbox::Sandbox;
+use hourhand_util::loop_monitor::{LoopMonitor, MonitoredLoop};
+use parking_lot::Mutex;
+
+use super::directory::Directory;
+use super::loader::{self, LoadOrder, Task};
+use super::manifest::Operator;
+use super::publish::Published;
+use super::scan::{self, ScannedName};
+use super::schedules_file::{FileSchedules, SchedulesFile};
+use super::watch::Watch;
+use super::when_to_load::SCAN_PAUSE;
+use super::{MODULE_BYTES_MAX, Snapshot, Versions, manifest_file};
+
+/// How long to wait for the second file when only a module or only its manifest has changed, so that both begin to serve together.
+pub const FOLLOW: Duration = Duration::from_secs(5);
+/// The delay before rescanning a schedules file that may still be being written.
+const SOON: Duration = Duration::from_millis(300);
+/// The delay before a thread that panicked restarts.
+const AFTER_PANIC: Duration = Duration::from_secs(1);
+
+/// Settings of the handlers directory.
+#[derive(Debug, Clone)]
+pub struct RegistryConfig {
+    /// The directory.
+    pub dir: PathBuf,
+    /// The longest time between two scans.
+    pub scan_every: Duration,
+    /// Whether events of the file system cause a scan.
+    pub events: bool,
+    /// How long to wait for the second file when only a module or only its manifest has changed. The previous version serves meanwhile.
+    pub follow: Duration,
+    /// Whether the last served version keeps serving while a new one is compiled for the first time.
+    pub stands_in: bool,
+    /// Where versions are kept, for rollbacks and pins.
+    pub versions: Option<Versions>,
+    /// The module size limit, in bytes. Larger modules are refused without being read.
+    pub module_bytes_max: u64,
+    /// The operator's settings for all handlers.
+    pub operator: Arc<Operator>,
+    /// The monitor to which the registry's threads report that they are alive.
+    pub loops: LoopMonitor,
+}
+
+impl RegistryConfig {
+    /// The defaults for a directory: events, a scan every 2 s, modules of up to 64 MiB, no versions kept, an operator
+    /// without secrets and limits.
+    pub fn new(dir: PathBuf) -> Self {
+        Self {
+            dir,
+            scan_every: Duration::from_secs(2),
+            events: true,
+            follow: FOLLOW,
+            stands_in: true,
+            versions: None,
+            module_bytes_max: MODULE_BYTES_MAX,
+            operator: Arc::default(),
+            loops: LoopMonitor::default(),
+        }
+    }
+}
+
+/// Why the registry cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum RegistryError {
+    /// The directory is missing or cannot be read.
+    #[error("cannot read the handlers directory {}: {source}", dir.display())]
+    Folder {
+        /// The directory.
+        dir: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// A thread could not be started.
+    #[error("cannot start a thread for the handlers directory: {0}")]
+    Thread(io::Error),
+}
+
+/// The handlers directory, watched. Cheap to clone; it is watched until the last clone is dropped.
+#[derive(Clone)]
+pub struct Registry(Arc<Watching>);
+
+struct Watching {
+    shared: Arc<Shared>,
+    hints: SyncSender<()>,
+}
+
+/// The channels from the scan thread to the loader threads. The receivers are gone only when this process is about to end.
+struct Orders {
+    loads: mpsc::Sender<LoadOrder>,
+    versions: mpsc::Sender<Task>,
+}
+
+/// The state shared by all threads and the `Registry` handle.
+pub(crate) struct Shared {
+    pub(crate) config: RegistryConfig,
+    pub(crate) sandbox: Arc<Sandbox>,
+    pub(crate) directory: Mutex<Directory>,
+    pub(crate) stopping: AtomicBool,
+    published: Mutex<Published>,
+    snapshot: ArcSwap<Snapshot>,
+    generation: tokio::sync::watch::Sender<u64>,
+    settled: tokio::sync::watch::Sender<bool>,
+    schedules_file: Mutex<SchedulesFile>,
+    schedules: tokio::sync::watch::Sender<Arc<FileSchedules>>,
+}
+
+impl Registry {
+    /// Scans the directory, starts to load what is in it, and watches it from then on. Blocks for the time of one scan.
+    ///
+    /// # Errors
+    /// [`RegistryError`] when the directory is missing or cannot be read.
+    pub fn start(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Result<Self, RegistryError> {
+        let first = scan::scan(&config.dir)
+            .map_err(|source| RegistryError::Folder { dir: config.dir.clone(), source })?;
+        let shared = Arc::new(Shared {
+            directory: Mutex::new(Directory::new(config.module_bytes_max, config.follow, config.stands_in)),
+            config,
+            sandbox,
+            stopping: AtomicBool::new(false),
+            published: Mutex::default(),
+            snapshot: ArcSwap::default(),
+            generation: tokio::sync::watch::Sender::new(0),
+            settled: tokio::sync::watch::Sender::new(false),
+            schedules_file: Mutex::new(SchedulesFile::new(clock::monotonic())),
+            schedules: tokio::sync::watch::Sender::default(),
+        });
+        let (hints, hinted) = mpsc::sync_channel(1);
+        let (loads, to_load) = mpsc::channel();
+        let (compiler, to_compile) = mpsc::channel();
+        let (versions, tasks) = mpsc::channel();
+        let orders = Orders { loads, versions };
+        shared.take_in(first, &orders, None);
+
+        shared.spawn(&hints, "handlers-load", move |shared, monitored, done| {
+            loader::run(shared, monitored, &to_load, Some(&compiler), done);
+        })?;
+        shared.spawn(&hints, "handlers-compile", move |shared, monitored, done| {
+            loader::run(shared, monitored, &to_compile, None, done);
+        })?;
+        shared.spawn(&hints, "handlers-versions", move |shared, monitored, done| {
+            loader::run_versions(shared, monitored, &tasks, done);
+        })?;
+        shared.spawn(&hints, "handlers-scan", move |shared, monitored, hint| {
+            shared.watch_directory(monitored, hint, &hinted, &orders);
+        })?;
+        Ok(Self(Arc::new(Watching { shared, hints })))
+    }
+
+    /// Triggers a scan now, and retries all files that failed to load.
+    pub fn reload(&self) {
+        self.0.shared.directory.lock().try_again();
+        self.0.shared.schedules_file.lock().try_again();
+        // A full channel wakes the thread too.
+        let _ = self.0.hints.try_send(());
+    }
+
+    /// The current snapshot of the handlers.
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.0.shared.snapshot.load_full()
+    }
+
+    /// Subscribes to the generation number, which changes with each new snapshot.
+    pub fn subscribe(&self) -> tokio::sync::watch::Receiver<u64> {
+        self.0.shared.generation.subscribe()
+    }
+
+    /// Subscribes to the contents of `schedules.toml`.
+    pub fn schedules(&self) -> tokio::sync::watch::Receiver<Arc<FileSchedules>> {
+        self.0.shared.schedules.subscribe()
+    }
+
+    /// Resolves when every file that was present at startup is loaded, reported as broken, or gone. It waits for all of
+    /// them, however many there are. The wait for a file that keeps changing ends after 10 s.
+    pub async fn settled(&self) {
+        let mut settled = self.0.shared.settled.subscribe();
+        // The sender lives as long as `self`.
+        let _ = settled.wait_for(|settled| *settled).await;
+    }
+
+    /// Whether [`settled`](Self::settled) would return at once.
+    pub fn is_settled(&self) -> bool {
+        *self.0.shared.settled.borrow()
+    }
+}
+
+impl Drop for Watching {
+    fn drop(&mut self) {
+        self.shared.stopping.store(true, Ordering::Release);
+        // A full channel wakes the thread too.
+        let _ = self.hints.try_send(());
+    }
+}
+
+impl Shared {
+    /// Starts a thread that restarts its body after a panic, because an unwatched directory would go unnoticed for days.
+    /// Restarting the whole runner wouldn't help: a manifest that causes the panic would cause it again.
+    fn spawn(
+        self: &Arc<Self>,
+        hints: &SyncSender<()>,
+        name: &'static str,
+        body: impl Fn(&Self, &MonitoredLoop, &SyncSender<()>) + Send + 'static,
+    ) -> Result<(), RegistryError> {
+        let (shared, hint, monitored) = (Arc::clone(self), hints.clone(), self.config.loops.enter(name));
+        let run = move || {
+            while catch_unwind(AssertUnwindSafe(|| body(&shared, &monitored, &hint))).is_err() {
+                tracing::error!(thread = name, "a thread of the handlers directory panicked: restarting it");
+                std::thread::sleep(AFTER_PANIC);
+            }
+        };
+        std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).map_err(RegistryError::Thread)
+    }
+
+    /// The scan thread: scans at intervals, on a hint, and when a file is due for a recheck.
+    fn watch_directory(
+        &self,
+        monitored: &MonitoredLoop,
+        hint: &SyncSender<()>,
+        hinted: &Receiver<()>,
+        orders: &Orders,
+    ) {
+        let mut watch = Watch::new(&self.config, hint.clone());
+        let mut is_readable = true;
+        loop {
+            let mut next_check = self.directory.lock().next_check(clock::monotonic());
+            if self.schedules_file.lock().is_open() {
+                next_check = Some(next_check.unwrap_or(SOON).min(SOON));
+            }
+            let wait = next_check.map_or(self.config.scan_every, |due| due.min(self.config.scan_every));
+            let idle = monitored.idle();
+            let woken = hinted.recv_timeout(wait);
+            drop(idle);
+            if woken == Err(RecvTimeoutError::Disconnected) || self.stopping.load(Ordering::Acquire) {
+                return;
+            }
+            // A network file system may block for any time.
+            let blocked = monitored.blocked_on_os();
+            watch.follow();
+            let scanned = scan::scan(&self.config.dir);
+            drop(blocked);
+            let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
+            match scanned {
+                Ok(scanned) => self.take_in(scanned, orders, Some(monitored)),
+                // Nothing is unloaded: a short failure of a network file system must not stop jobs.
+                Err(error) if was_readable => {
+                    tracing::error!(
+                        dir = %self.config.dir.display(), %error,
+                        "cannot read the handlers directory: loaded handlers keep serving"
+                    );
+                }
+                Err(_) => {}
+            }
+            // Debounce: events come in bursts, and one scan covers them all.
+            std::thread::sleep(SCAN_PAUSE);
+        }
+    }
+
+    /// Applies the result of a scan: queues loads, reads manifests, and publishes the changes.
+    fn take_in(&self, scanned: Vec<ScannedName>, orders: &Orders, monitored: Option<&MonitoredLoop>) {
+        let now = clock::monotonic();
+        let mut directory = self.directory.lock();
+        let loads = directory.take_in(scanned, now, clock::wall_ms());
+        let restores = directory.restores_due(now);
+        let manifests = directory.manifests_due(now);
+        drop(directory);
+        for order in loads {
+            let _ = orders.loads.send(order);
+        }
+        for order in restores {
+            let _ = orders.versions.send(Task::Restore(order));
+        }
+        for (path, id) in manifests {
+            let blocked = monitored.map(MonitoredLoop::blocked_on_os);
+            let read = manifest_file::read(&path, &id);
+            drop(blocked);
+            if let Some(entry) = self.directory.lock().get_mut(&path) {
+                entry.manifest.read(id, read, clock::monotonic(), clock::wall_ms());
+            }
+        }
+        let blocked = monitored.map(MonitoredLoop::blocked_on_os);
+        let schedules = self.schedules_file.lock().look(&self.config.dir, clock::monotonic());
+        drop(blocked);
+        if let Some(schedules) = schedules {
+            self.schedules.send_replace(schedules);
+        }
+        self.publish();
+        for update in self.published.lock().history_updates() {
+            let _ = orders.versions.send(Task::Remember(update));
+        }
+    }
+
+    /// Replaces the snapshot, if it has changed.
+    pub(crate) fn publish(&self) {
+        let mut published = self.published.lock();
+        let mut directory = self.directory.lock();
+        let (now, wall_ms) = (clock::monotonic(), clock::wall_ms());
+        let snapshot = published.next(&mut directory, &self.sandbox, &self.config.operator, now, wall_ms);
+        let settled = directory.is_settled(clock::monotonic());
+        drop(directory);
+        if let Some(snapshot) = snapshot {
+            let generation = snapshot.generation;
+            self.snapshot.store(Arc::new(snapshot));
+            self.generation.send_replace(generation);
+        }
+        if settled {
+            self.settled.send_replace(true);
+        }
+    }
+}

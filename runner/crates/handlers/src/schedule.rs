@@ -1,0 +1,220 @@
+//! Schedules: jobs that come again at set times.
+//!
+//! Each slot of a schedule has one job, whose id is `name@slot`. It is enqueued ahead of time, so that it starts as punctually
+//! as any other. [`Record`] is what a store keeps of a schedule, and [`slots`] decides which slots get a job. A store changes
+//! both in one step, so a slot fires once however many runners there are. Pure, no IO.
+
+use bytes::Bytes;
+use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob};
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::words;
+use hourhand_util::units;
+use serde::{Deserialize, Serialize};
+
+mod record;
+mod slots;
+mod times;
+mod wanted;
+
+pub use record::{CLOCK_MS, Declared, LastRun, Origin, Record, Upheld};
+pub use slots::{is_missed, unseen};
+pub use times::Times;
+pub use wanted::{Wanted, Wrong};
+
+/// Metadata of a slot's job: the name of its schedule.
+pub(crate) const META_SCHEDULE: &str = "hourhand.schedule";
+/// Metadata of a slot's job: the slot's time, regardless of when the job runs, with the offset of the schedule's zone.
+pub(crate) const META_SCHEDULED_FOR: &str = "hourhand.scheduled_for";
+/// Metadata that marks a slot's job to be skipped if an earlier one has not ended.
+pub(crate) const META_OVERLAP: &str = "hourhand.overlap";
+
+/// The file in a directory of handlers that has schedules.
+pub const SCHEDULES_FILE: &str = "schedules.toml";
+/// Largest payload of a schedule, in bytes.
+pub const PAYLOAD_BYTES_MAX: usize = 64 << 10;
+/// Longest jitter, in milliseconds: a day.
+pub const JITTER_MS_MAX: u64 = 86_400_000;
+
+/// The definition of a schedule, as users give it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    /// When it fires: see [`Times`].
+    pub cron: String,
+    /// The time zone of the expression.
+    pub tz: String,
+    /// The kind of its jobs.
+    pub kind: Name,
+    /// Their queue.
+    pub queue: Name,
+    /// Their payload, as it is passed to the handler.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub payload: String,
+    /// What becomes of slots that passed while no runner lived.
+    #[serde(default)]
+    pub missed: Missed,
+    /// What becomes of a slot if the job of an earlier one has not ended.
+    #[serde(default)]
+    pub overlap: Overlap,
+    /// Each job is delayed by a pseudo-random time of up to this many milliseconds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub jitter_ms: u64,
+    /// There is no slot after this time, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<u64>,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+/// What becomes of slots that passed while no runner lived.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Missed {
+    /// They are left out.
+    Skip,
+    /// The last of them runs.
+    #[default]
+    Once,
+    /// The last [`ALL_MAX`](Self::ALL_MAX) of them run.
+    All,
+}
+
+impl Missed {
+    /// The most missed slots that `all` catches up on.
+    pub const ALL_MAX: usize = 100;
+    const VALUES: [Self; 3] = [Self::Skip, Self::Once, Self::All];
+
+    /// The name used in all input and output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Skip => "skip",
+            Self::Once => "once",
+            Self::All => "all",
+        }
+    }
+
+    /// The most missed slots to catch up on.
+    fn most(self) -> usize {
+        match self {
+            Self::Skip => 0,
+            Self::Once => 1,
+            Self::All => Self::ALL_MAX,
+        }
+    }
+}
+
+/// What becomes of a slot if the job of an earlier one has not ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Overlap {
+    /// Both run.
+    #[default]
+    Allow,
+    /// The slot is left out.
+    Skip,
+}
+
+impl Overlap {
+    const VALUES: [Self; 2] = [Self::Allow, Self::Skip];
+
+    /// The name used in all input and output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Allow => "allow",
+            Self::Skip => "skip",
+        }
+    }
+}
+
+impl Schedule {
+    /// When it fires.
+    ///
+    /// # Errors
+    /// When a newer version of Hourhand has written an expression that this one does not know.
+    pub fn times(&self) -> Result<Times, String> {
+        Times::accepted(&self.cron, &self.tz)
+    }
+
+    /// Its first slot after a time, at most 100 years ahead.
+    pub fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
+        let is_in_reach = |slot: &u64| slot.saturating_sub(ms) < DELAY_MS_MAX;
+        times.after(ms).filter(|slot| is_in_reach(slot) && self.until_ms.is_none_or(|until| *slot <= until))
+    }
+
+    /// The job of a slot.
+    fn job_of(&self, name: &Name, times: &Times, slot_ms: u64) -> Option<NewJob> {
+        let mut job = self.job_now(name, times, slot_ms);
+        if self.overlap == Overlap::Skip {
+            job.meta.push((META_OVERLAP.to_owned(), Overlap::Skip.as_str().to_owned()));
+        }
+        let due = Due::At(slot_ms + self.delay_ms(name, slot_ms));
+        Some(NewJob { id: Some(slot_id(name, slot_ms)?), due, ..job })
+    }
+
+    /// A job outside the regular slots, due now, whose scheduled time is `at_ms`.
+    pub fn job_now(&self, name: &Name, times: &Times, at_ms: u64) -> NewJob {
+        NewJob {
+            meta: vec![
+                (META_SCHEDULE.to_owned(), name.to_string()),
+                (META_SCHEDULED_FOR.to_owned(), times.stamp(at_ms)),
+            ],
+            queue: self.queue.clone(),
+            payload: Bytes::copy_from_slice(self.payload.as_bytes()),
+            source: format!("schedule:{name}"),
+            ..NewJob::new(self.kind.clone())
+        }
+    }
+
+    /// The jitter of a slot's job, in milliseconds. It is a hash of name and slot, so every runner computes the same value.
+    fn delay_ms(&self, name: &Name, slot_ms: u64) -> u64 {
+        use sha2::{Digest, Sha256};
+        if self.jitter_ms == 0 {
+            return 0;
+        }
+        let hash = Sha256::digest(format!("{name}@{slot_ms}"));
+        let number = hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte));
+        number % (self.jitter_ms + 1)
+    }
+}
+
+/// The id of a slot's job: `nightly@2026-12-25T01:00:00Z`.
+pub fn slot_id(name: &Name, slot_ms: u64) -> Option<JobId> {
+    JobId::new(&format!("{name}@{}", slot_text(slot_ms))).ok()
+}
+
+/// A slot's time as it appears in ids: in UTC, to the second.
+pub fn slot_text(slot_ms: u64) -> String {
+    units::rfc3339(slot_ms).replace(".000Z", "Z")
+}
+
+/// The slot that a job stands for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Slot {
+    /// The schedule's name.
+    pub schedule: Name,
+    /// Its time, in milliseconds since 1970.
+    pub slot_ms: u64,
+    /// Whether the job is skipped if an earlier slot's job has not ended.
+    pub alone: bool,
+}
+
+impl Slot {
+    /// The slot of a job with this id and metadata. `None` if the job belongs to no slot.
+    pub fn of(id: &JobId, meta: &[(String, String)]) -> Option<Self> {
+        let value = |key| meta.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str());
+        let schedule = Name::new(value(META_SCHEDULE)?).ok()?;
+        let slot_ms = units::instant_ms(value(META_SCHEDULED_FOR)?).ok()?;
+        // A handler may have passed its own metadata on to a job that it enqueued.
+        (slot_id(&schedule, slot_ms)? == *id).then_some(())?;
+        Some(Self { schedule, slot_ms, alone: value(META_OVERLAP) == Some(Overlap::Skip.as_str()) })
+    }
+}
+
+fn named<T: Copy>(all: &[T], word: fn(T) -> &'static str, text: &str) -> Result<T, String> {
+    words::named(all, word, text).ok_or_else(|| {
+        let known: Vec<&str> = all.iter().map(|value| word(*value)).collect();
+        format!("expected {}, got {text:?}", known.join(", "))
+    })
+}

@@ -1,0 +1,255 @@
+//! The stored record of a schedule, and the changes that update it.
+
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Away, Lane, ScheduleChange, ScheduleText, StoreError, StoredSchedule};
+use serde::{Deserialize, Serialize};
+
+use super::slots::{Plan, plan, unseen};
+use super::{Schedule, Times, slot_id};
+
+/// A clock that is set back by less than this changes nothing, in milliseconds.
+pub const CLOCK_MS: u64 = 60_000;
+/// How many past slots are checked for waiting jobs when a schedule changes.
+const LATE_KNOWN: usize = 100;
+
+/// A schedule's definition and its current state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// The definition.
+    #[serde(flatten)]
+    pub schedule: Schedule,
+    /// Where it comes from.
+    pub origin: Origin,
+    /// Whether it is paused.
+    #[serde(default)]
+    pub paused: bool,
+    /// Every slot up to this time has its job, or is skipped for good. In milliseconds since 1970.
+    pub settled_ms: u64,
+    /// When a runner last planned its slots, in milliseconds since 1970.
+    #[serde(default)]
+    pub looked_ms: u64,
+    /// The slots whose jobs may not have started yet, in order.
+    #[serde(default)]
+    pub waiting: Vec<u64>,
+    /// The last slot that has started, if the schedule leaves out slots that overlap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// The last slot whose job has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<LastRun>,
+    /// Identifies the copy operation that brought it from another store. Any later change clears it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copied: Option<String>,
+}
+
+/// Where a schedule comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Origin {
+    /// A user added it.
+    Added {
+        /// Who: `cli:ada@web-1`.
+        by: String,
+    },
+    /// Runners have it in their directory of handlers.
+    Declared(Declared),
+}
+
+/// A schedule that runners have in their directory of handlers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declared {
+    /// The file: `schedules.toml` or `report.wasm`.
+    pub file: String,
+    /// The runner whose file is in effect.
+    pub runner: String,
+    /// The sessions whose files name it.
+    pub upheld: Vec<Upheld>,
+    /// When a runner first noticed that none of these sessions is alive, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_ms: Option<u64>,
+}
+
+/// A runner whose file names a schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upheld {
+    /// Its session.
+    pub session: String,
+    /// Its name.
+    pub runner: String,
+    /// Its machine and directory of handlers.
+    pub home: String,
+    /// When its file was changed, in milliseconds since 1970.
+    pub file_ms: u64,
+    /// When it started, by its own clock. This breaks ties, because files in container images often have the same time.
+    pub started_ms: u64,
+}
+
+impl Upheld {
+    /// If the runners' files differ, the one with the higher rank wins.
+    pub fn rank(&self) -> (u64, u64, &str) {
+        (self.file_ms, self.started_ms, &self.session)
+    }
+}
+
+/// How the last slot's job has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastRun {
+    /// The slot, in milliseconds since 1970.
+    pub slot_ms: u64,
+    /// When it ended, in milliseconds since 1970.
+    pub ended_ms: u64,
+    /// `completed`, `dead` or `cancelled`.
+    pub state: String,
+}
+
+impl Record {
+    /// A new schedule. Its first slot is after `now_ms`.
+    pub fn new(schedule: Schedule, origin: Origin, now_ms: u64) -> Self {
+        Self {
+            schedule,
+            origin,
+            paused: false,
+            settled_ms: now_ms,
+            looked_ms: now_ms,
+            waiting: Vec::new(),
+            started_ms: None,
+            last: None,
+            copied: None,
+        }
+    }
+
+    /// Reads the record of a store.
+    ///
+    /// # Errors
+    /// When it is damaged, or a newer version of Hourhand has written it.
+    pub fn read(stored: &StoredSchedule) -> Result<Self, StoreError> {
+        serde_json::from_str(&stored.record).map_err(|error| {
+            StoreError::Refused(format!("schedule {} cannot be read by this version: {error}", stored.name))
+        })
+    }
+
+    /// The next slot; `None` while it is paused, and after its end.
+    pub fn next_ms(&self, times: &Times, now_ms: u64) -> Option<u64> {
+        let waiting = self.waiting.iter().copied().find(|slot| *slot > now_ms);
+        waiting.or_else(|| self.schedule.slot_after(times, now_ms)).filter(|_| !self.paused)
+    }
+
+    /// The change that writes this record, and leaves its jobs and its stored `wake_ms` alone.
+    pub fn noted(&self, stored: &StoredSchedule) -> ScheduleChange {
+        self.written(&stored.name, stored.version, stored.wake_ms)
+    }
+
+    /// The change that enqueues the jobs of the next slots, and decides about those that have passed. `away` is the last period
+    /// without any runner.
+    ///
+    /// # Errors
+    /// When this version does not know the expression.
+    pub fn look_after(
+        mut self,
+        name: &Name,
+        version: u64,
+        now_ms: u64,
+        away: Option<Away>,
+    ) -> Result<ScheduleChange, StoreError> {
+        let times = self
+            .schedule
+            .times()
+            .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
+        let Plan { withdrawn, slots, waiting, settled_ms, wake_ms } = plan(&self, &times, now_ms, away);
+        let lane = self.lane();
+        (self.waiting, self.settled_ms, self.looked_ms) = (waiting, settled_ms, now_ms);
+        let mut change = self.written(name, version, wake_ms);
+        change.withdrawn.extend(jobs_of(name, &lane, &withdrawn));
+        change.jobs.extend(slots.into_iter().filter_map(|slot| self.schedule.job_of(name, &times, slot)));
+        Ok(change)
+    }
+
+    /// The change that replaces, pauses or resumes the schedule. It withdraws jobs that are due later, and enqueues those of
+    /// the new slots. Slots that pass during a pause are skipped. `away` is the last period without any runner, if known.
+    ///
+    /// # Errors
+    /// When this version does not know the expression.
+    pub fn change_to(
+        &self,
+        new: Self,
+        stored: &StoredSchedule,
+        now_ms: u64,
+        away: Option<Away>,
+    ) -> Result<ScheduleChange, StoreError> {
+        // Jobs that are already due stay, unless the schedule is being paused.
+        let stays = |slot: &u64| *slot <= now_ms && !new.paused;
+        let (mut stay, go): (Vec<u64>, Vec<u64>) = self.not_started(now_ms).into_iter().partition(stays);
+        if new.lane() != self.lane() {
+            stay.clear();
+        }
+        // Past slots without a job can still get one, unless the expression, the zone or the pause changes.
+        let rule = |record: &Self| (record.schedule.cron.clone(), record.schedule.tz.clone(), record.paused);
+        let settled_ms = if rule(&new) == rule(self) { self.settled_ms.min(now_ms) } else { now_ms };
+        // A slot that falls due before the store takes the change has its job, and must not get another one.
+        let before_ms = go.iter().copied().filter(|slot| *slot > now_ms && !new.paused).min();
+        let new = Self { waiting: stay, settled_ms, ..new };
+        let away = unseen(stored.wake_ms, now_ms, away);
+        let mut change = new.look_after(&stored.name, stored.version, now_ms, away)?;
+        change.withdrawn.extend(jobs_of(&stored.name, &self.lane(), &go));
+        Ok(ScheduleChange { before_ms, ..change })
+    }
+
+    /// The change that deletes it with the jobs that have not started.
+    pub fn remove(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
+        ScheduleChange {
+            becomes: None,
+            withdrawn: jobs_of(&stored.name, &self.lane(), &self.not_started(now_ms)).collect(),
+            ..self.noted(stored)
+        }
+    }
+
+    /// The same, but a job that is due already stays.
+    pub fn let_go(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
+        let later: Vec<u64> = self.waiting.iter().copied().filter(|slot| *slot > now_ms).collect();
+        ScheduleChange {
+            withdrawn: jobs_of(&stored.name, &self.lane(), &later).collect(),
+            ..self.remove(stored, now_ms)
+        }
+    }
+
+    /// Whether the record's last update is in the future, which means that the store's clock was wrong.
+    pub fn is_ahead(&self, now_ms: u64) -> bool {
+        self.looked_ms > now_ms + CLOCK_MS
+    }
+
+    /// The slots whose jobs may still be waiting: those in `waiting`, and the latest past slots, whose jobs may be in a paused queue.
+    fn not_started(&self, now_ms: u64) -> Vec<u64> {
+        let mut slots = self.waiting.clone();
+        let Ok(times) = self.schedule.times() else { return slots };
+        let mut at = now_ms;
+        for _ in 0..LATE_KNOWN {
+            let Some(slot) = times.until(at).filter(|slot| *slot > 0) else { break };
+            slots.push(slot);
+            at = slot - 1;
+        }
+        slots.sort_unstable();
+        slots.dedup();
+        slots
+    }
+
+    /// The record as a copy writes it to the target store. Unless paused, it is due for an update there at once.
+    pub fn copied_text(&self) -> ScheduleText {
+        let record = serde_json::to_string(self).unwrap_or_default();
+        ScheduleText { wake_ms: (!self.paused).then_some(self.looked_ms), record }
+    }
+
+    /// Where its jobs are.
+    pub fn lane(&self) -> Lane {
+        Lane { queue: self.schedule.queue.clone(), kind: self.schedule.kind.clone() }
+    }
+
+    fn written(&self, name: &Name, version: u64, wake_ms: Option<u64>) -> ScheduleChange {
+        // Cannot fail: strings, numbers and names all serialize to JSON.
+        let record = serde_json::to_string(&Self { copied: None, ..self.clone() }).unwrap_or_default();
+        ScheduleChange::new(name.clone(), version, Some(ScheduleText { wake_ms, record }))
+    }
+}
+
+fn jobs_of(name: &Name, lane: &Lane, slots: &[u64]) -> impl Iterator<Item = (Lane, JobId)> {
+    slots.iter().filter_map(|slot| Some((lane.clone(), slot_id(name, *slot)?)))
+}

@@ -1,0 +1,192 @@
+//! Which slots run, whatever happens to the runners: a small store and its jobs, without a clock.
+
+use std::collections::BTreeSet;
+
+use hourhand_core::names::Name;
+use hourhand_store::{ScheduleChange, StoredSchedule};
+
+use super::*;
+use crate::schedule::{Missed, Origin, Overlap, Slot};
+
+const START: u64 = 1_790_000_000_000;
+
+fn schedule(cron: &str, missed: Missed) -> Schedule {
+    let kind = Name::new("report").expect("a name");
+    Schedule {
+        cron: cron.to_owned(),
+        tz: "UTC".to_owned(),
+        queue: kind.clone(),
+        kind,
+        payload: String::new(),
+        missed,
+        overlap: Overlap::Allow,
+        jitter_ms: 0,
+        until_ms: None,
+    }
+}
+
+/// One schedule in a store, and the jobs of its slots.
+struct Store {
+    stored: StoredSchedule,
+    waiting: BTreeSet<u64>,
+    ran: Vec<u64>,
+    away: Option<Away>,
+}
+
+impl Store {
+    fn new(schedule: Schedule) -> Self {
+        let name = Name::new("nightly").expect("a name");
+        let record = Record::new(schedule, Origin::Added { by: String::new() }, START);
+        let change = record.look_after(&name, 0, START, None).expect("known");
+        let stored = StoredSchedule { name, version: 0, wake_ms: None, record: String::new() };
+        let mut store = Self { stored, waiting: BTreeSet::new(), ran: Vec::new(), away: None };
+        store.take(change);
+        store
+    }
+
+    fn record(&self) -> Record {
+        Record::read(&self.stored).expect("readable")
+    }
+
+    fn take(&mut self, change: ScheduleChange) {
+        let slot_of = |id: &hourhand_core::names::JobId| {
+            let (_, time) = id.as_str().split_once('@').expect("a slot");
+            hourhand_util::units::instant_ms(time).expect("a time")
+        };
+        for (_, id) in &change.withdrawn {
+            self.waiting.remove(&slot_of(id));
+        }
+        for job in &change.jobs {
+            let slot = Slot::of(job.id.as_ref().expect("an id"), &job.meta).expect("a slot");
+            assert!(self.waiting.insert(slot.slot_ms), "a second job of one slot");
+            assert!(!self.ran.contains(&slot.slot_ms), "a slot that has run");
+        }
+        let text = change.becomes.expect("it stays");
+        (self.stored.wake_ms, self.stored.record) = (text.wake_ms, text.record);
+        self.stored.version += 1;
+    }
+
+    /// A runner at this time: it starts what is due, and looks after the schedule, in either order.
+    fn live(&mut self, now: u64, looks_first: bool) {
+        for looks in [looks_first, !looks_first] {
+            if looks {
+                if self.stored.wake_ms.is_some_and(|wake| wake <= now) {
+                    let change = self.record().look_after(&self.stored.name, 1, now, self.away);
+                    self.take(change.expect("known"));
+                }
+                continue;
+            }
+            let record = self.record();
+            let times = record.schedule.times().expect("known");
+            for slot in self.waiting.clone().range(..=now) {
+                self.waiting.remove(slot);
+                if !self.away.is_some_and(|away| is_missed(&record.schedule, &times, *slot, away)) {
+                    self.ran.push(*slot);
+                }
+            }
+        }
+    }
+
+    fn seconds(&self) -> Vec<u64> {
+        let mut ran: Vec<u64> = self.ran.iter().map(|slot| (slot - START) / 1_000).collect();
+        ran.sort_unstable();
+        ran
+    }
+}
+
+#[test]
+fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
+    for (cron, every) in [("* * * * * *", 1), ("@every 5s", 5), ("* * * * *", 60), ("@every 7m", 420)] {
+        for missed in [Missed::Skip, Missed::Once, Missed::All] {
+            for looks_first in [true, false] {
+                let mut store = Store::new(schedule(cron, missed));
+                let (gone, back, end) = (3_600, 3_600 + 14 * 86_400, 3_600 + 14 * 86_400 + 3_600);
+                (0..=gone).for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
+                let (from_ms, to_ms) = (START + gone * 1_000 + 20, START + back * 1_000 + 20);
+                store.away = Some(Away { from_ms, to_ms });
+                (back..=end).for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
+
+                let first = START / 1_000 % every;
+                let is_slot = |second: &u64| (second + first).is_multiple_of(every) && *second > 0;
+                let missed_slots: Vec<u64> = (gone + 1..=back).filter(is_slot).collect();
+                let made_up = &missed_slots[missed_slots.len().saturating_sub(missed.most())..];
+                let expected: Vec<u64> = (1..=gone)
+                    .filter(is_slot)
+                    .chain(made_up.iter().copied())
+                    .chain((back + 1..=end).filter(is_slot))
+                    .collect();
+                assert_eq!(store.seconds(), expected, "{cron} {missed:?} {looks_first}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_change_after_a_time_without_runners_loses_nothing_that_is_made_up() {
+    for (missed, expected) in
+        [(Missed::Skip, vec![5]), (Missed::Once, vec![5, 30]), (Missed::All, vec![5, 10, 15, 20, 25, 30])]
+    {
+        for away_is_known in [true, false] {
+            let mut store = Store::new(schedule("@every 5s", missed));
+            (0..=8).for_each(|second| store.live(START + second * 1_000, true));
+            let now = START + 33_000;
+            let away = Away { from_ms: START + 8_000, to_ms: now };
+            let record = store.record();
+            let other = Schedule { payload: "2".to_owned(), ..record.schedule.clone() };
+            let new = Record { schedule: other, ..record.clone() };
+            let known = away_is_known.then_some(away);
+            store.take(record.change_to(new, &store.stored, now, known).expect("known"));
+            store.away = Some(away);
+            store.live(now, true);
+            assert_eq!(store.seconds(), expected, "{missed:?} {away_is_known}");
+        }
+    }
+}
+
+#[test]
+fn a_schedule_of_minutes_has_one_job_that_waits() {
+    let mut store = Store::new(schedule("* * * * *", Missed::Once));
+    for second in 0..3_600 {
+        store.live(START + second * 1_000 + 500, true);
+        assert_eq!(store.waiting.len(), 1, "{second}");
+    }
+    assert_eq!(store.ran.len(), 60);
+}
+
+#[test]
+fn an_end_and_a_single_time_are_the_last() {
+    let ends = Schedule { until_ms: Some(START + 3_000), ..schedule("* * * * * *", Missed::Once) };
+    let mut store = Store::new(ends);
+    (0..100).for_each(|second| store.live(START + second * 1_000, true));
+    assert_eq!((store.seconds(), store.stored.wake_ms), (vec![1, 2, 3], None));
+
+    let mut store = Store::new(schedule("2026-12-31 18:00", Missed::Once));
+    let slot = store.waiting.first().copied().expect("a slot");
+    store.live(slot + 5, true);
+    store.live(slot + 5_000_000, true);
+    assert_eq!((store.ran.len(), store.stored.wake_ms), (1, None));
+}
+
+#[test]
+fn a_change_moves_what_waits() {
+    let mut store = Store::new(schedule("@every 60s", Missed::Once));
+    let record = store.record();
+    let now = START + 1_000;
+    let new = Record { schedule: schedule("@every 7m", Missed::Once), ..record.clone() };
+    store.take(record.change_to(new, &store.stored, now, None).expect("known"));
+    assert!(store.waiting.iter().all(|slot| slot % 420_000 == 0) && store.waiting.len() == 1);
+    let record = store.record();
+    let paused = Record { paused: true, ..record.clone() };
+    store.take(record.change_to(paused, &store.stored, now, None).expect("known"));
+    assert_eq!((store.waiting.len(), store.stored.wake_ms), (0, None));
+    let record = store.record();
+    let resumed = Record { paused: false, ..record.clone() };
+    let later = now + 86_400_000;
+    store.take(record.change_to(resumed, &store.stored, later, None).expect("known"));
+    assert!(store.waiting.len() == 1 && store.waiting.iter().all(|slot| *slot > later), "nothing is made up");
+    store.take(ScheduleChange {
+        becomes: store.record().noted(&store.stored).becomes,
+        ..store.record().remove(&store.stored, later)
+    });
+    assert_eq!(store.waiting.len(), 0);
+}

@@ -1,0 +1,262 @@
+//! Reads `schedules.toml` in the handlers directory, which has one table per schedule. No module may be named `schedules`.
+//!
+//! An invalid table leaves its schedule unchanged in the store, and doesn't affect the others. A file that is not valid
+//! TOML changes nothing.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_util::document::{Document, Item};
+use hourhand_util::problems::Problems;
+use hourhand_util::text;
+use serde_json::Value;
+use toml::de::DeValue;
+
+use super::manifest::MANIFEST_BYTES_MAX;
+use super::scan::{FileId, PathState};
+use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted};
+
+/// The debounce delay: the file is read once it has been unchanged for this long, because it may still be being written.
+const LEFT_ALONE: Duration = Duration::from_millis(500);
+/// A missing file counts as deleted only after this long, because a deployment may be about to write it.
+const GONE_FOR: Duration = Duration::from_secs(10);
+
+/// Schedules by name. One with an error is `None`.
+pub type NamedSchedules = Vec<(Name, Option<Schedule>)>;
+
+/// The parsed contents of the schedules file.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct FileSchedules {
+    /// When it was changed, in milliseconds since 1970.
+    pub changed_ms: u64,
+    /// Its schedules.
+    pub schedules: NamedSchedules,
+    /// Whether `schedules` is the complete list. False if the file couldn't be read or parsed.
+    pub is_whole: bool,
+}
+
+/// Tracks changes of the schedules file across scans.
+#[derive(Debug)]
+pub(crate) struct SchedulesFile {
+    seen: Option<PathState>,
+    since: Monotonic,
+    read: Option<PathState>,
+}
+
+impl SchedulesFile {
+    pub(crate) fn new(now: Monotonic) -> Self {
+        Self { seen: None, since: now, read: None }
+    }
+
+    /// Forces another read even if the file has not changed.
+    pub(crate) fn try_again(&mut self) {
+        self.read = None;
+    }
+
+    /// Returns the file's contents if a new read is due. Blocking.
+    pub(crate) fn look(&mut self, dir: &Path, now: Monotonic) -> Option<Arc<FileSchedules>> {
+        let path = dir.join(SCHEDULES_FILE);
+        let state = PathState::at(&path);
+        let at_start = self.seen.is_none() && state != PathState::Missing;
+        if self.seen.as_ref() != Some(&state) {
+            (self.seen, self.since) = (Some(state.clone()), now);
+        }
+        let patience = if state == PathState::Missing { GONE_FOR } else { LEFT_ALONE };
+        if self.read.as_ref() == Some(&state) || !at_start && now.duration_since(self.since) < patience {
+            return None;
+        }
+        let said = match &state {
+            PathState::Missing => FileSchedules { is_whole: true, ..FileSchedules::default() },
+            PathState::Unreadable(why) => {
+                tracing::error!(file = %path.display(), error = why, "cannot read the schedules: they stay as they are");
+                FileSchedules::default()
+            }
+            PathState::File(id) => read(&path, id)?,
+        };
+        self.read = Some(state);
+        Some(Arc::new(said))
+    }
+
+    /// Whether a change is still unread, so that another scan should follow soon.
+    pub(crate) fn is_open(&self) -> bool {
+        self.read != self.seen
+    }
+}
+
+/// Reads and parses the file; `None` if it has changed since the scan.
+fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
+    let text = match super::read::unchanged(path, id, FileId::eq) {
+        _ if id.len > MANIFEST_BYTES_MAX => {
+            Err(format!("{SCHEDULES_FILE}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len))
+        }
+        Ok(None) => return None,
+        Ok(Some(bytes)) => text::decoded(&bytes).map_err(|error| format!("{SCHEDULES_FILE}: {error}")),
+        Err(error) => Err(format!("{SCHEDULES_FILE}: cannot be read: {error}")),
+    };
+    let parsed = text.and_then(|text| parse(SCHEDULES_FILE, &text).map_err(|problems| problems.to_string()));
+    match parsed {
+        Ok((schedules, problems)) => {
+            for problem in problems.0 {
+                tracing::error!(error = problem, "a schedule is not valid: it stays as it was");
+            }
+            Some(FileSchedules { changed_ms: id.modified_ms(), schedules, is_whole: true })
+        }
+        Err(error) => {
+            tracing::error!(error, "cannot read the schedules: they stay as they are");
+            Some(FileSchedules::default())
+        }
+    }
+}
+
+/// Parses the file; `shown` is its name in messages. Returns its schedules and what is wrong with them.
+///
+/// # Errors
+/// When it is not TOML.
+pub fn parse(shown: &str, text: &str) -> Result<(NamedSchedules, Problems), Problems> {
+    let table = Document::table(text, shown)?;
+    let document = Document::new(shown, text);
+    let mut schedules = Vec::new();
+    for (key, value) in &table {
+        match Name::new(key.get_ref()) {
+            Ok(name) => {
+                let schedule = read_schedule(&name, &document.item(key.get_ref(), key, value));
+                schedules.push((name, schedule));
+            }
+            Err(error) => document.stray(key, &error.to_string()),
+        }
+    }
+    Ok((schedules, document.problems()))
+}
+
+fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
+    let keys = item.keys("a table for each schedule, as in [nightly]")?;
+    let (mut wanted, mut is_fine) = (Wanted::default(), true);
+    for key in Wanted::KEYS {
+        let value = keys.take(key, |item| {
+            let read = if key == "payload" {
+                payload(&item)
+            } else {
+                item.text("a text in quotes").map(str::to_owned)
+            };
+            is_fine &= read.is_some();
+            read
+        });
+        if let Some(part) = wanted.part(key) {
+            *part = value;
+        }
+    }
+    let schedule = is_fine.then(|| wanted.read(name));
+    if let Some(Err(wrong)) = &schedule {
+        let said = keys.take(wrong.key, |item| {
+            let _: Option<()> = item.wrong(&wrong.message);
+            Some(())
+        });
+        if said.is_none() {
+            let _: Option<()> = item.wrong(&wrong.to_string());
+        }
+    }
+    let has_strangers = keys.end();
+    schedule?.ok().filter(|_| !has_strangers)
+}
+
+/// Reads a payload: a string is used as it is, and any other value is converted to JSON.
+fn payload(item: &Item<'_>) -> Option<String> {
+    match item.value() {
+        DeValue::String(text) => Some(text.to_string()),
+        value => json(value).map(|value| value.to_string()).or_else(|| {
+            item.wrong("expected a text, a number that JSON has, true, false, a list or a table")
+        }),
+    }
+}
+
+fn json(value: &DeValue<'_>) -> Option<Value> {
+    Some(match value {
+        DeValue::String(text) => Value::String(text.to_string()),
+        DeValue::Integer(number) => Value::from(i64::from_str_radix(number.as_str(), number.radix()).ok()?),
+        DeValue::Float(number) => Value::from(number.as_str().parse::<f64>().ok().filter(|n| n.is_finite())?),
+        DeValue::Boolean(value) => Value::from(*value),
+        DeValue::Datetime(time) => Value::String(time.to_string()),
+        DeValue::Array(items) => {
+            Value::Array(items.iter().map(|item| json(item.get_ref())).collect::<Option<_>>()?)
+        }
+        DeValue::Table(table) => {
+            let entry =
+                |(key, value): (&toml::Spanned<toml::de::DeString<'_>>, &toml::Spanned<DeValue<'_>>)| {
+                    Some((key.get_ref().to_string(), json(value.get_ref())?))
+                };
+            Value::Object(table.iter().map(entry).collect::<Option<_>>()?)
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schedule::{Missed, Overlap};
+
+    #[test]
+    fn a_file_has_a_table_for_each_schedule_and_one_with_an_error_stops_no_other() {
+        let text = r#"
+            [nightly]
+            cron = "0 2 * * *"
+            tz = "europe/berlin"
+            kind = "report"
+            payload = { all = true, days = [1, 0x10], rate = 0.5 }
+            missed = "all"
+            overlap = "skip"
+            jitter = "30s"
+            until = "2030-01-01 00:00"
+
+            [plain]
+            cron = "@hourly"
+            payload = '{"a": 1}'
+
+            [wrong]
+            cron = "61 * * * *"
+
+            [none]
+
+            [typo]
+            cron = "@daily"
+            zone = "UTC"
+
+            ["a b"]
+            cron = "@daily"
+
+            [inf]
+            cron = "@daily"
+            payload = { rate = inf }
+        "#;
+        let (schedules, problems) = parse("s.toml", text).expect("TOML");
+        let of =
+            |name: &str| schedules.iter().find(|(known, _)| known.as_str() == name).expect(name).1.clone();
+        let nightly = of("nightly").expect("valid");
+        assert_eq!(
+            (&*nightly.tz, nightly.kind.as_str(), nightly.queue.as_str()),
+            ("Europe/Berlin", "report", "report")
+        );
+        assert_eq!(nightly.payload, r#"{"all":true,"days":[1,16],"rate":0.5}"#);
+        assert_eq!(
+            (nightly.missed, nightly.overlap, nightly.jitter_ms),
+            (Missed::All, Overlap::Skip, 30_000)
+        );
+        assert_eq!(nightly.until_ms, Some(1_893_452_400_000));
+        let plain = of("plain").expect("valid");
+        assert_eq!((&*plain.payload, plain.kind.as_str(), &*plain.tz), (r#"{"a": 1}"#, "plain", "UTC"));
+        assert_eq!([of("wrong"), of("none"), of("typo"), of("inf")], [None, None, None, None]);
+        for (problem, part) in problems.0.iter().zip([
+            "s.toml:17: wrong.cron: minute: expected 0 to 59",
+            "s.toml:19: none: cron: expected an expression",
+            "s.toml:23: typo.zone: unknown key: expected one of cron, jitter,",
+            "s.toml:25: ",
+            "s.toml:30: inf.payload: expected a text, a number that JSON has",
+        ]) {
+            assert!(problem.starts_with(part), "{problem}");
+        }
+        assert_eq!(problems.0.len(), 5);
+        assert!(parse("s.toml", "[a").is_err());
+    }
+}

@@ -1,0 +1,220 @@
+//! An immutable snapshot of the serving handlers and their statuses, for the runner and for listings.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use hourhand_core::backoff::Backoff;
+use hourhand_core::names::Name;
+use hourhand_sandbox::grants::Grants;
+use hourhand_sandbox::{Build, Limits, Module};
+
+use crate::canary::Ramp;
+use crate::schedule::Schedule;
+
+use super::manifest::{Effective, Fleet, Keep, Recording};
+
+/// One version of the code for one kind.
+#[derive(Debug, Clone)]
+pub struct Handler {
+    /// The kind that it serves.
+    pub kind: Name,
+    /// The module file.
+    pub file: PathBuf,
+    /// The first 12 hex digits of [`sha256`](Self::sha256), as records of runs keep them.
+    pub hash: String,
+    /// The hash of the module: 64 hex digits.
+    pub sha256: String,
+    /// The code.
+    pub module: Arc<Module>,
+    /// The resource limits of a job.
+    pub limits: Limits,
+    /// The maximum attempts of a job that doesn't set its own.
+    pub max_attempts: u32,
+    /// How long failed jobs wait.
+    pub backoff: Backoff,
+    /// Keep results over 4 KiB.
+    pub keep_results: bool,
+    /// The handler's grants.
+    pub grants: Arc<Grants>,
+    /// Jobs of this kind that one runner runs at once; `None` for no limit of its own.
+    pub concurrency: Option<u32>,
+    /// Jobs of this kind that are claimed for each job of a kind of weight 1.
+    pub weight: u32,
+    /// Limits across all runners.
+    pub fleet: Fleet,
+    /// The steps by which its candidate is promoted automatically.
+    pub ramp: Option<Ramp>,
+    /// Which attempts are recorded for replay, and what is redacted.
+    pub recording: Recording,
+    /// The operator's cap on attempts. It also applies to jobs that set their own number.
+    pub attempts_cap: Option<u32>,
+    /// The manifest's overrides of the retention of completed and cancelled jobs.
+    pub retention_finished: Keep,
+    /// The manifest's overrides of the retention of dead letters.
+    pub retention_dead: Keep,
+    /// The schedule of the kind, if the module declares one.
+    pub schedule: Option<Schedule>,
+}
+
+impl Handler {
+    /// The handler of `kind` in the module file `path`.
+    pub(crate) fn new(kind: &Name, path: &Path, module: &Arc<Module>, effective: Effective) -> Self {
+        let sha256 = module.sha256().to_owned();
+        Self {
+            kind: kind.clone(),
+            file: path.to_owned(),
+            hash: sha256.chars().take(12).collect(),
+            sha256,
+            module: Arc::clone(module),
+            limits: effective.limits,
+            max_attempts: effective.max_attempts,
+            backoff: effective.backoff,
+            keep_results: effective.keep_results,
+            grants: Arc::new(effective.grants),
+            concurrency: effective.concurrency,
+            weight: effective.weight,
+            fleet: effective.fleet,
+            ramp: effective.ramp,
+            recording: effective.recording,
+            attempts_cap: effective.attempts_cap,
+            retention_finished: effective.retention_finished,
+            retention_dead: effective.retention_dead,
+            schedule: effective.schedule,
+        }
+    }
+}
+
+/// The state of a file, or of one of its kinds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// Serves its kind.
+    Active,
+    /// Does not serve; `error` has the reason. An older version may serve in its place.
+    Broken,
+    /// A new version that runs only the jobs that a canary gives it.
+    Candidate,
+    /// Replaced or removed, while jobs still run on it.
+    Draining,
+}
+
+impl Status {
+    /// The name of the status in all output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Broken => "broken",
+            Self::Candidate => "candidate",
+            Self::Draining => "draining",
+        }
+    }
+}
+
+/// One line of `hourhand handler list`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct HandlerStatus {
+    /// The kind. For a file that never loaded, its name without `.wasm`.
+    pub kind: String,
+    /// The file.
+    pub file: PathBuf,
+    /// The hash of the module, once it was read.
+    pub sha256: Option<String>,
+    /// Whether it serves.
+    pub status: Status,
+    /// When it got this status, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// Why it is broken.
+    pub error: Option<String>,
+    /// The resource limits of a job.
+    pub limits: Limits,
+    /// How its code was compiled; `None` for a module that never loaded.
+    pub build: Option<Build>,
+    /// The pin of its module.
+    pub pin: Option<PinStatus>,
+    /// The handler's grants. Listings do not show its secrets.
+    pub grants: Arc<Grants>,
+    /// Jobs of this kind that one runner runs at once; `None` for no limit of its own.
+    pub concurrency: Option<u32>,
+    /// Jobs of this kind that are claimed for each job of a kind of weight 1.
+    pub weight: u32,
+    /// Limits across all runners.
+    pub fleet: Fleet,
+    /// Warnings where module, manifest and operator limits disagree. The smallest value applies.
+    pub notes: Vec<String>,
+}
+
+impl HandlerStatus {
+    pub(crate) fn active(handler: &Handler, since_ms: u64) -> Self {
+        Self {
+            kind: handler.kind.to_string(),
+            file: handler.file.clone(),
+            sha256: Some(handler.sha256.clone()),
+            status: Status::Active,
+            since_ms,
+            error: None,
+            limits: handler.limits.clone(),
+            build: Some(handler.module.build().clone()),
+            pin: None,
+            grants: Arc::clone(&handler.grants),
+            concurrency: handler.concurrency,
+            weight: handler.weight,
+            fleet: handler.fleet.clone(),
+            notes: Vec::new(),
+        }
+    }
+
+    /// A file that does not serve, for this reason.
+    pub(crate) fn broken(
+        file: PathBuf,
+        stem: &str,
+        sha256: Option<String>,
+        error: &str,
+        since_ms: u64,
+    ) -> Self {
+        Self {
+            kind: stem.to_owned(),
+            file,
+            sha256,
+            status: Status::Broken,
+            since_ms,
+            error: Some(one_line(error)),
+            limits: Limits::default(),
+            build: None,
+            pin: None,
+            grants: Arc::default(),
+            concurrency: None,
+            weight: 1,
+            fleet: Fleet::default(),
+            notes: Vec::new(),
+        }
+    }
+}
+
+/// Joins the lines of a message into one line.
+pub(crate) fn one_line(message: &str) -> String {
+    message.replace('\n', "; ")
+}
+
+/// A pin, and the version in the directory that it overrides.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PinStatus {
+    /// The pinned hash or hash prefix, or the error in the pin file.
+    pub wanted: String,
+    /// When the pin was written, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// The hash of the module in the handlers directory, once it has been read.
+    pub folder_sha256: Option<String>,
+}
+
+/// All handlers at one moment. Immutable.
+#[derive(Debug, Default)]
+pub struct Snapshot {
+    /// Counts the changes.
+    pub generation: u64,
+    /// The handler that serves each kind.
+    pub handlers: BTreeMap<Name, Arc<Handler>>,
+    /// The candidate for each kind that has one.
+    pub candidates: BTreeMap<Name, Arc<Handler>>,
+    /// Every file with its state, by kind.
+    pub files: Vec<HandlerStatus>,
+}

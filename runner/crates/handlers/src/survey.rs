@@ -1,0 +1,258 @@
+//! Determines, for CLI commands, which versions of a handlers directory serve. It uses the same [`decide`] as a runner, but loads no code.
+//!
+//! It does not check whether a module can run, or whether the operator allows what its manifest requests. So an urgent
+//! rollback needs neither a compiler nor the runner's settings.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use hourhand_core::names::Name;
+
+use super::candidate::{manifest_of, served_stem, stable_stem};
+use super::history::History;
+use super::manifest::MANIFEST_BYTES_MAX;
+use super::pins::{self, Pin, StoredManifest, StoredVersion};
+use super::scan::PathState;
+use super::version::{ManifestKey, VersionKey};
+use super::which_serves::{Candidate, Candidates, Decision, decide};
+use super::{MODULE_BYTES_MAX, Version, Versions, file_check, manifest_file, read, sha256_of};
+
+/// A handlers directory at one moment.
+#[derive(Debug)]
+pub struct Survey {
+    dir: PathBuf,
+    versions: Option<Versions>,
+    /// All module names, sorted: those in the directory, and those with kept versions.
+    pub names: Vec<SurveyedName>,
+}
+
+/// The versions of one name.
+#[derive(Debug, Clone)]
+pub struct SurveyedName {
+    /// The name: `charge` of `charge.wasm`.
+    pub stem: String,
+    /// The version in the directory, or why it cannot be read.
+    folder: Option<Result<FoundVersion, String>>,
+    /// Its pin.
+    pub pin: Option<Pin>,
+    /// The version that the pin names, if it is found.
+    pub pinned: Option<FoundVersion>,
+    /// The version that served last.
+    last: Option<FoundVersion>,
+    /// Whether the module was removed after it last served.
+    removed: bool,
+}
+
+/// A version that was found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundVersion {
+    /// The hashes that identify the version.
+    pub version: VersionKey,
+    /// The size of its module, in bytes.
+    pub size_bytes: u64,
+    /// The kinds that it serves, or why it serves none.
+    pub kinds: Result<Vec<Name>, String>,
+}
+
+impl Survey {
+    /// Reads the handlers directory `dir`, and the versions that are kept of it. Blocking.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub fn of(dir: &Path, versions: Option<Versions>) -> io::Result<Self> {
+        let mut stems = BTreeSet::new();
+        for entry in fs::read_dir(dir)? {
+            let name = entry?.file_name();
+            let name = name.to_string_lossy();
+            stems.extend(file_check::stem(&name).or_else(|| pins::stem(&name)).map(str::to_owned));
+        }
+        // An error is ignored here, because `kept` reports it.
+        stems.extend(versions.as_ref().and_then(|versions| versions.stems().ok()).unwrap_or_default());
+        // A candidate serves nothing by itself.
+        stems.retain(|stem| stable_stem(stem).is_none());
+        let mut survey = Self { dir: dir.to_owned(), versions, names: Vec::new() };
+        survey.names = stems.into_iter().map(|stem| survey.look_at(stem)).collect();
+        Ok(survey)
+    }
+
+    fn look_at(&self, stem: String) -> SurveyedName {
+        let file = self.file(&stem);
+        let read =
+            || self.in_folder(&stem).map(|stored| self.found(&stem, &stored)).map_err(|e| e.to_string());
+        let folder = (PathState::at(&file) != PathState::Missing).then(read);
+        let pin = pins::read(&self.dir, &stem);
+        let wanted = pin.as_ref().and_then(|pin| pin.wanted.as_ref().ok());
+        let pinned = wanted.and_then(|wanted| {
+            let stored = pins::find(&file, wanted, self.versions.as_ref(), MODULE_BYTES_MAX).ok()?;
+            Some(self.found(&stem, &stored))
+        });
+        let history =
+            self.versions.as_ref().and_then(|versions| versions.history(&stem).ok()).unwrap_or_default();
+        let last = history.newest().and_then(|last| {
+            let stored = self.versions.as_ref()?.stored(&stem, &last.version).ok()??;
+            Some(self.found(&stem, &stored))
+        });
+        SurveyedName { stem, folder, pin, pinned, last, removed: history.last().is_none() }
+    }
+
+    /// The handlers directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The module file of a name.
+    pub fn file(&self, stem: &str) -> PathBuf {
+        self.dir.join(format!("{stem}.wasm"))
+    }
+
+    /// The version in the directory.
+    ///
+    /// # Errors
+    /// When the module cannot be read, or is too large.
+    pub fn in_folder(&self, stem: &str) -> io::Result<StoredVersion> {
+        let bytes = read::whole(&self.file(stem), MODULE_BYTES_MAX)?;
+        Ok(StoredVersion { bytes, manifest: self.manifest_in_folder(stem) })
+    }
+
+    /// The manifest in the directory. One that cannot be read is `Unknown`: [`found`](Self::found) returns the error.
+    fn manifest_in_folder(&self, stem: &str) -> StoredManifest {
+        let toml = self.file(stem).with_extension("toml");
+        if PathState::at(&toml) == PathState::Missing {
+            return StoredManifest::None;
+        }
+        let text = read::whole(&toml, MANIFEST_BYTES_MAX).ok();
+        text.and_then(|bytes| String::from_utf8(bytes).ok())
+            .map_or(StoredManifest::Unknown, StoredManifest::Text)
+    }
+
+    /// Describes a stored version. If its manifest is unknown, the one in the directory applies.
+    pub fn found(&self, stem: &str, stored: &StoredVersion) -> FoundVersion {
+        let manifest = match &stored.manifest {
+            StoredManifest::Unknown => self.manifest_in_folder(stem),
+            own => own.clone(),
+        };
+        let parsed = match &manifest {
+            StoredManifest::None => Ok(None),
+            StoredManifest::Text(text) => {
+                manifest_file::parsed(&format!("{stem}.toml"), text.clone()).map(Some)
+            }
+            StoredManifest::Unknown => manifest_file::manifest_beside(&self.file(stem)).map(|_| None),
+        };
+        let kinds = parsed.map_err(|problems| problems.to_string()).and_then(|parsed| {
+            file_check::kinds_of(stem, &stored.bytes, parsed.as_ref().map(|parsed| &parsed.manifest))
+        });
+        let manifest = match &manifest {
+            StoredManifest::None => ManifestKey::None,
+            StoredManifest::Text(text) => ManifestKey::of(Some(text)),
+            StoredManifest::Unknown => ManifestKey::Directory,
+        };
+        let version = VersionKey { sha256: sha256_of(&stored.bytes), manifest };
+        FoundVersion { version, size_bytes: stored.bytes.len() as u64, kinds }
+    }
+
+    /// Which versions serve.
+    pub fn decide(&self) -> Decision {
+        decide(&self.names.iter().map(SurveyedName::candidates).collect::<Vec<_>>())
+    }
+
+    /// Which versions would serve if the name at index `place` were pinned to `pinned`, or unpinned for `None`.
+    pub fn decide_with(&self, place: usize, pinned: Option<&FoundVersion>) -> Decision {
+        let mut candidates: Vec<Candidates<'_>> = self.names.iter().map(SurveyedName::candidates).collect();
+        candidates[place].pinned = candidate(pinned.is_some(), pinned);
+        decide(&candidates)
+    }
+
+    /// Whether any version in the history of `stem` served `kind`.
+    pub fn has_served(&self, stem: &str, kind: &Name) -> bool {
+        let Some(versions) = &self.versions else { return false };
+        let history = versions.history(stem).unwrap_or_default();
+        history.served().iter().any(|served| {
+            let stored = versions.stored(stem, &served.version).ok().flatten();
+            stored.is_some_and(|stored| self.found(stem, &stored).serves(kind))
+        })
+    }
+
+    /// Where versions are kept; `None` when the cache is off.
+    pub fn versions(&self) -> Option<&Versions> {
+        self.versions.as_ref()
+    }
+
+    /// The kept versions of a name, newest first, and its history.
+    ///
+    /// # Errors
+    /// When they cannot be read.
+    pub fn kept(&self, stem: &str) -> io::Result<(Vec<Version>, History)> {
+        match &self.versions {
+            Some(versions) => Ok((versions.list(stem)?, versions.history(stem)?)),
+            None => Ok(Default::default()),
+        }
+    }
+}
+
+/// Finds the module with this hash in the handlers directory `dir` or its kept versions. Returns the name under which it
+/// serves, its bytes, and its current manifest. Blocking.
+pub fn find_module(
+    dir: &Path,
+    versions: Option<&Versions>,
+    sha256: &str,
+) -> Option<(String, Vec<u8>, Option<String>)> {
+    let mut stems: BTreeSet<String> =
+        versions.and_then(|it| it.stems().ok()).unwrap_or_default().into_iter().collect();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        stems.extend(file_check::stem(&entry.file_name().to_string_lossy()).map(str::to_owned));
+    }
+    stems.into_iter().find_map(|stem| {
+        let file = dir.join(format!("{stem}.wasm"));
+        let found = pins::find(&file, sha256, versions, MODULE_BYTES_MAX).ok()?;
+        let manifest = match found.manifest {
+            StoredManifest::Text(text) => Some(text),
+            StoredManifest::None => None,
+            StoredManifest::Unknown => {
+                let text = read::whole(&manifest_of(&file), MANIFEST_BYTES_MAX).ok();
+                text.and_then(|bytes| hourhand_util::text::decoded(&bytes).ok())
+            }
+        };
+        Some((served_stem(&stem).to_owned(), found.bytes, manifest))
+    })
+}
+
+impl SurveyedName {
+    /// The version in the directory, if it can be read.
+    pub fn in_folder(&self) -> Option<&FoundVersion> {
+        self.folder.as_ref()?.as_ref().ok()
+    }
+
+    fn candidates(&self) -> Candidates<'_> {
+        Candidates {
+            stem: &self.stem,
+            pinned: candidate(self.pin.is_some(), self.pinned.as_ref()),
+            directory: candidate(self.folder.is_some(), self.in_folder()),
+            last: candidate(false, self.last.as_ref().filter(|_| !self.removed)),
+            awaited: &[],
+            unread: false,
+        }
+    }
+
+    /// Whether the pinned version, the one in the directory or the one that served last has the kind.
+    pub fn knows(&self, kind: &Name) -> bool {
+        let found = [self.pinned.as_ref(), self.in_folder(), self.last.as_ref()];
+        found.into_iter().flatten().any(|found| found.serves(kind))
+    }
+}
+
+impl FoundVersion {
+    /// Whether it has the kind.
+    pub fn serves(&self, kind: &Name) -> bool {
+        self.kinds.as_ref().is_ok_and(|kinds| kinds.contains(kind))
+    }
+}
+
+fn candidate(is_there: bool, found: Option<&FoundVersion>) -> Candidate<'_> {
+    match found.map(|found| &found.kinds) {
+        Some(Ok(kinds)) => Candidate::Usable(kinds),
+        _ if is_there => Candidate::Unusable,
+        _ => Candidate::Missing,
+    }
+}

@@ -1,0 +1,189 @@
+//! Decides which version serves which kind. Runners and commands both call [`decide`], so commands report what runners do. No IO, no clock.
+//!
+//! 1. The pinned version serves, else the one in the handlers directory.
+//! 2. If that one cannot serve, the version that served last does.
+//! 3. If several modules have a kind, the one that is named like it serves it, else the first by name.
+
+use std::collections::BTreeMap;
+
+use hourhand_core::names::Name;
+
+/// A version that may be chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Candidate<'a> {
+    /// There is none.
+    Missing,
+    /// It is broken, not found or not loaded yet.
+    Unusable,
+    /// It can serve these kinds.
+    Usable(&'a [Name]),
+}
+
+/// The versions of one name: of `charge.wasm`, its manifest and its pin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Candidates<'a> {
+    /// The name: `charge`.
+    pub stem: &'a str,
+    /// The version that its pin names.
+    pub pinned: Candidate<'a>,
+    /// The version in the handlers directory.
+    pub directory: Candidate<'a>,
+    /// The version that served last.
+    pub last: Candidate<'a>,
+    /// The kinds reserved for this module while it loads. No other module of lower precedence serves them meanwhile.
+    pub awaited: &'a [Name],
+    /// The module was present at startup, and its kinds are not known yet.
+    pub unread: bool,
+}
+
+/// Where the version that serves comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// A pin names it.
+    Pin,
+    /// It is in the handlers directory.
+    Directory,
+    /// It served last, and the version that should serve cannot.
+    Last,
+}
+
+impl Source {
+    /// The name of the source in the log.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pin => "pin",
+            Self::Directory => "directory",
+            Self::Last => "kept versions",
+        }
+    }
+}
+
+/// Which version of each name serves, and which name serves each kind.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Decision {
+    /// The source of each name's serving version, in the order of [`decide`]'s argument. `None` where nothing serves.
+    pub sources: Vec<Option<Source>>,
+    /// For each kind, the indexes of the names that have it or most likely will, by precedence. The first one serves the
+    /// kind, if it has a serving version.
+    pub by_kind: BTreeMap<Name, Vec<usize>>,
+}
+
+impl Decision {
+    /// The index of the name that serves a kind.
+    pub fn server(&self, kind: &Name) -> Option<usize> {
+        let first = *self.by_kind.get(kind)?.first()?;
+        self.sources[first].is_some().then_some(first)
+    }
+}
+
+/// Decides by the rules above.
+pub fn decide(known: &[Candidates<'_>]) -> Decision {
+    let mut decision = Decision::default();
+    for (place, name) in known.iter().enumerate() {
+        let chosen = version_of(name);
+        decision.sources.push(chosen.map(|(source, _)| source));
+        for kind in chosen.map_or(name.awaited, |(_, kinds)| kinds) {
+            decision.by_kind.entry(kind.clone()).or_default().push(place);
+        }
+    }
+    let unread: BTreeMap<&str, usize> = known
+        .iter()
+        .enumerate()
+        .filter(|(_, name)| name.unread)
+        .map(|(place, name)| (name.stem, place))
+        .collect();
+    let first_unread = unread.first_key_value();
+    for (kind, places) in &mut decision.by_kind {
+        places.sort_by_key(|place| (known[*place].stem != kind.as_str(), known[*place].stem));
+        let server = places.first().map_or("", |first| known[*first].stem);
+        // An unread module that would come first, if it has the kind.
+        let before = first_unread.filter(|(stem, _)| server != kind.as_str() && **stem < server);
+        if let Some(place) = unread.get(kind.as_str()).or(before.map(|(_, place)| place)) {
+            places.insert(0, *place);
+        }
+    }
+    decision
+}
+
+fn version_of<'a>(name: &Candidates<'a>) -> Option<(Source, &'a [Name])> {
+    match (name.pinned, name.directory, name.last) {
+        (Candidate::Usable(kinds), _, _) => Some((Source::Pin, kinds)),
+        (Candidate::Missing, Candidate::Usable(kinds), _) => Some((Source::Directory, kinds)),
+        // A module that was removed no longer serves.
+        (Candidate::Missing, Candidate::Missing, _) => None,
+        (_, _, Candidate::Usable(kinds)) => Some((Source::Last, kinds)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(text: &str) -> Vec<Name> {
+        text.split_whitespace().map(|name| Name::new(name).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_pin_comes_first_then_the_folder_and_what_served_last_stands_in_for_what_cannot() {
+        use Candidate::{Missing, Unusable, Usable};
+        let (new, old, pinned) = (names("new"), names("old"), names("pinned"));
+        let (new, old, pinned) = (Usable(&new), Usable(&old), Usable(&pinned));
+        for (pin, directory, last, expected) in [
+            (pinned, new, old, Some(Source::Pin)),
+            (pinned, Missing, Missing, Some(Source::Pin)),
+            (Unusable, new, old, Some(Source::Last)),
+            (Unusable, Missing, old, Some(Source::Last)),
+            (Unusable, new, Missing, None),
+            (Missing, new, old, Some(Source::Directory)),
+            (Missing, Unusable, old, Some(Source::Last)),
+            (Missing, Unusable, Missing, None),
+            (Missing, Unusable, Unusable, None),
+            (Missing, Missing, old, None),
+        ] {
+            let decision = decide(&[Candidates {
+                stem: "k",
+                pinned: pin,
+                directory,
+                last,
+                awaited: &[],
+                unread: false,
+            }]);
+            assert_eq!(decision.sources, [expected], "{pin:?} {directory:?} {last:?}");
+            assert_eq!(decision.by_kind.len(), usize::from(expected.is_some()));
+        }
+    }
+
+    #[test]
+    fn a_kind_belongs_to_the_module_that_is_called_like_it_else_to_the_first() {
+        let (shop, store, refund) = (names("charge refund"), names("refund void"), names("refund"));
+        let charge = names("charge");
+        let known = |stem, kinds| Candidates {
+            stem,
+            pinned: Candidate::Missing,
+            directory: Candidate::Usable(kinds),
+            last: Candidate::Missing,
+            awaited: &[],
+            unread: false,
+        };
+        let server = |decision: &Decision, kind| decision.server(&Name::new(kind).unwrap());
+        let two = decide(&[known("store", &store), known("shop", &shop)]);
+        assert_eq!(
+            (server(&two, "refund"), server(&two, "void"), server(&two, "charge")),
+            (Some(1), Some(0), Some(1))
+        );
+        let three = decide(&[known("store", &store), known("shop", &shop), known("refund", &refund)]);
+        assert_eq!(three.by_kind[&Name::new("refund").unwrap()], [2, 1, 0]);
+        assert_eq!(server(&three, "nobody"), None);
+        // Until `refund` is loaded, no other module gets its kind.
+        let unread = Candidates { directory: Candidate::Unusable, awaited: &refund, ..known("refund", &[]) };
+        let waiting = decide(&[known("store", &store), unread]);
+        assert_eq!((server(&waiting, "refund"), server(&waiting, "void")), (None, Some(0)));
+        // An unread module might have any kind, so it blocks the kinds of the modules that it would precede.
+        let unread = Candidates { directory: Candidate::Unusable, unread: true, ..known("shop", &[]) };
+        let waiting =
+            decide(&[known("store", &store), unread, known("refund", &refund), known("a", &charge)]);
+        assert_eq!((server(&waiting, "void"), server(&waiting, "refund")), (None, Some(2)));
+        assert_eq!(server(&waiting, "charge"), Some(3));
+    }
+}

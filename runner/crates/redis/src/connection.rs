@@ -1,0 +1,550 @@
+//! The shared connection to Redis.
+//!
+//! It is opened at its first use, and again after a failure. Every call has a deadline, which is extended while data is
+//! being transferred (`traffic`). Scripts are called by digest, and sent in full if Redis has not cached them.
+//!
+//! The caller decides whether a call may be retried after a lost reply.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_store::StoreError;
+use redis::aio::MultiplexedConnection;
+use redis::{Cmd, ConnectionInfo, RedisError, Value};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
+
+use super::connect::dial;
+use super::errors::{Consequence, IS_MOVING, consequence, is_foreign_data, store_error};
+use super::keys::Keys;
+use super::primary::Finder;
+use super::scripts::Script;
+use super::traffic::{Traffic, in_time};
+
+mod foreign_data;
+mod lone;
+
+use lone::Lone;
+pub(super) use lone::OnceCall;
+
+/// Whether a call may be sent again after its connection was lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repeat {
+    /// Retry once: a second run does no harm.
+    Once,
+    /// Never retry: only the caller can find out whether the call took effect.
+    Never,
+}
+
+/// How to reach the server.
+#[derive(Clone)]
+pub(super) enum Target {
+    /// At a fixed address.
+    One(Arc<ConnectionInfo>),
+    /// At the primary's address, which is looked up from sentinels or cluster nodes.
+    Found(Arc<Finder>),
+}
+
+/// A new connection.
+pub(super) struct Opened {
+    pub(super) connection: MultiplexedConnection,
+    pub(super) traffic: Arc<Traffic>,
+    /// For more connections to the same server.
+    pub(super) address: Arc<ConnectionInfo>,
+    /// The primary's host and port, if a sentinel or a cluster node reported them.
+    pub(super) server: Option<String>,
+}
+
+/// A reply, and the connection on which it arrived.
+pub(super) struct Sent {
+    pub(super) value: Value,
+    pub(super) connection: MultiplexedConnection,
+    /// The connection's number, for [`SharedConnection::forget`].
+    pub(super) number: u64,
+}
+
+/// One connection, shared by all callers.
+pub(super) struct SharedConnection {
+    target: Target,
+    place: String,
+    keys: Arc<Keys>,
+    call_timeout: Duration,
+    connect_timeout: Duration,
+    live: Arc<Mutex<Live>>,
+    /// A second connection, for one small call at a time.
+    lone: Arc<Lone>,
+    /// Notifies watchers of each reconnect, with the new connection's number.
+    renewals: watch::Sender<u64>,
+    /// The other connection's value of `renewals` at the last call of `follow`.
+    followed: AtomicU64,
+    /// Connections up to this number may be dead: a caller gave up waiting on one.
+    doubted: AtomicU64,
+    /// The traffic of the newest connection, or of the one that is being opened.
+    newest: parking_lot::Mutex<Arc<Traffic>>,
+    /// Whether this connection logs a change of the primary. Only one of a store's connections does.
+    tells: bool,
+}
+
+/// The live connection and its number. A caller that saw an old one fail must not drop a newer one.
+#[derive(Default)]
+struct Live {
+    number: u64,
+    connection: Option<(MultiplexedConnection, Arc<Traffic>)>,
+    /// The primary's address from the last lookup.
+    server: Option<String>,
+    /// When the primary was last looked up.
+    asked: Option<Monotonic>,
+}
+
+/// A call whose reply was lost is retried only within this time after it was first sent. The scripts recognise a retry for
+/// a little longer (lua/enqueue.lua).
+const REPEAT_WITHIN: Duration = Duration::from_secs(15);
+
+/// The pause before a call is sent again after a cluster node redirected it. The call's slot is migrating to another node,
+/// or has just migrated.
+const MOVED_PAUSE: Duration = Duration::from_millis(20);
+
+/// While there are calls, a sentinel is asked for the primary this often. After a failover, the old primary accepts
+/// writes for some seconds more, and loses them when it becomes a replica.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+impl SharedConnection {
+    /// Does not connect. `place` is the URL without user and password, for messages. Calls work on `keys`. If `tells` is
+    /// set, this connection logs a change of the primary.
+    pub(super) fn new(
+        target: Target,
+        place: String,
+        keys: Arc<Keys>,
+        call_timeout: Duration,
+        connect_timeout: Duration,
+        tells: bool,
+    ) -> Self {
+        let (live, renewals) = (Arc::default(), watch::Sender::new(0));
+        Self {
+            target,
+            place,
+            keys,
+            call_timeout,
+            connect_timeout,
+            live,
+            lone: Arc::default(),
+            renewals,
+            followed: AtomicU64::new(0),
+            doubted: AtomicU64::new(0),
+            newest: parking_lot::Mutex::default(),
+            tells,
+        }
+    }
+
+    /// The time until which the server counts as alive, if it may take `silence` to reply.
+    pub(super) fn alive_until(&self, silence: Duration) -> Monotonic {
+        let newest = Arc::clone(&self.newest.lock());
+        newest.alive_until(silence)
+    }
+
+    pub(super) fn place(&self) -> &str {
+        &self.place
+    }
+
+    /// Changes after each reconnect. The server may be another one then, so separate connections should reconnect too.
+    pub(super) fn renewals(&self) -> watch::Receiver<u64> {
+        self.renewals.subscribe()
+    }
+
+    /// Drops this connection if the `other` connection to the same store has `failed`, or has reconnected since the last
+    /// call. This connection is then probably dead, or leads to the wrong server. Does not wait.
+    pub(super) fn follow(&self, other: &Self, failed: bool) {
+        let renewed = *other.renewals.borrow();
+        if self.followed.swap(renewed, Relaxed) != renewed || failed {
+            self.let_go();
+        }
+    }
+
+    /// Drops the connection, so that the next call reconnects. Does nothing if its lock is held.
+    pub(super) fn let_go(&self) {
+        if let Ok(mut live) = self.live.try_lock() {
+            live.connection = None;
+        }
+    }
+
+    /// A second connection with the same settings.
+    pub(super) fn beside(&self) -> Self {
+        let (target, place, keys) = (self.target.clone(), self.place.clone(), Arc::clone(&self.keys));
+        Self::new(target, place, keys, self.call_timeout, self.connect_timeout, false)
+    }
+
+    /// The deadline of a call that begins now.
+    pub(super) fn deadline(&self) -> Monotonic {
+        monotonic() + self.call_timeout
+    }
+
+    /// The address of the current server; with sentinels or a cluster, of the primary.
+    pub(super) async fn server(&self) -> Result<Arc<ConnectionInfo>, StoreError> {
+        match &self.target {
+            Target::One(address) => Ok(Arc::clone(address)),
+            Target::Found(_) => {
+                self.within(self.connect_timeout, self.open()).await.map(|opened| opened.address)
+            }
+        }
+    }
+
+    /// Marks a call as in flight on the connection with this number.
+    pub(super) fn unanswered(&self, number: u64) -> Unanswered<'_> {
+        Unanswered { doubted: &self.doubted, number }
+    }
+
+    pub(super) fn connect_timeout(&self) -> Duration {
+        self.connect_timeout
+    }
+
+    /// Connects, if there is no connection yet.
+    pub(super) async fn reach(&self) -> Result<(), StoreError> {
+        self.connection(self.deadline()).await.map(drop)
+    }
+
+    /// Runs a script.
+    pub(super) async fn script(
+        &self,
+        script: &Script,
+        keys: &[impl AsRef<[u8]>],
+        args: &[impl AsRef<[u8]>],
+        repeat: Repeat,
+    ) -> Result<Value, StoreError> {
+        self.run(script, keys, args, repeat, self.deadline(), false).await.map(|sent| sent.value)
+    }
+
+    /// Runs a script with a deadline. Returns the reply with its connection. `lost` is true if the call was sent before and
+    /// its reply was lost.
+    pub(super) async fn run(
+        &self,
+        script: &Script,
+        keys: &[impl AsRef<[u8]>],
+        args: &[impl AsRef<[u8]>],
+        repeat: Repeat,
+        deadline: Monotonic,
+        mut lost: bool,
+    ) -> Result<Sent, StoreError> {
+        let mut done =
+            self.send(&call("EVALSHA", &script.sha, keys, args), repeat, deadline, &mut lost).await;
+        if matches!(done, Err(Failed::NoScript)) {
+            tracing::debug!(script = script.name, "the store does not know the script yet");
+            done = self.send(&call("EVAL", &script.body, keys, args), repeat, deadline, &mut lost).await;
+        }
+        match done {
+            Ok(sent) => Ok(sent),
+            Err(Failed::Foreign(error)) => {
+                let error = self.named(keys.iter().map(AsRef::as_ref), error, deadline).await;
+                Err(after_loss(error, lost))
+            }
+            Err(failed) => Err(failed.into_store(lost)),
+        }
+    }
+
+    /// Runs a plain command.
+    pub(super) async fn command(&self, cmd: &Cmd, repeat: Repeat) -> Result<Value, StoreError> {
+        let (deadline, mut lost) = (self.deadline(), false);
+        match self.send(cmd, repeat, deadline, &mut lost).await {
+            Ok(sent) => Ok(sent.value),
+            Err(Failed::Foreign(error)) => {
+                Err(after_loss(self.named(foreign_data::words(cmd), error, deadline).await, lost))
+            }
+            Err(failed) => Err(failed.into_store(lost)),
+        }
+    }
+
+    /// Sends a command. Sets `lost` if the connection broke before the reply arrived: the call may then have taken effect.
+    async fn send(
+        &self,
+        cmd: &Cmd,
+        mut repeat: Repeat,
+        deadline: Monotonic,
+        lost: &mut bool,
+    ) -> Result<Sent, Failed> {
+        let began = monotonic();
+        loop {
+            let (number, mut connection, traffic) = match self.connection(deadline).await {
+                Err(error) if error.text().contains(IS_MOVING) && left(deadline) > MOVED_PAUSE => {
+                    sleep(MOVED_PAUSE).await;
+                    continue;
+                }
+                opened => opened.map_err(Failed::Store)?,
+            };
+            let unanswered = self.unanswered(number);
+            let sent = traffic.send(size_of(cmd));
+            let reply = cmd.query_async::<Value>(&mut connection);
+            let reply = in_time(deadline, || traffic.alive_until(self.call_timeout), reply).await;
+            unanswered.over();
+            drop(sent);
+            let Some(reply) = reply else {
+                self.forget(number).await;
+                return Err(Failed::Store(self.no_answer()));
+            };
+            let error = match reply {
+                Ok(value) => return Ok(Sent { value, connection, number }),
+                Err(error) => error,
+            };
+            match consequence(&error) {
+                Consequence::SendWhole => return Err(Failed::NoScript),
+                Consequence::Keep if is_foreign_data(&error) => {
+                    return Err(Failed::Foreign(store_error(&error, &self.place)));
+                }
+                Consequence::Keep => return Err(Failed::Store(store_error(&error, &self.place))),
+                Consequence::Reconnect => {
+                    self.forget(number).await;
+                    return Err(Failed::Store(store_error(&error, &self.place)));
+                }
+                Consequence::Moved => {
+                    if error.code() != Some("TRYAGAIN") {
+                        self.forget(number).await;
+                    }
+                    // The node did not run the call, so sending it again is safe.
+                    if left(deadline) <= MOVED_PAUSE {
+                        return Err(Failed::Store(store_error(&error, &self.place)));
+                    }
+                    sleep(MOVED_PAUSE).await;
+                }
+                Consequence::Lost => {
+                    *lost = true;
+                    self.forget(number).await;
+                    let is_late = monotonic().saturating_duration_since(began) >= REPEAT_WITHIN;
+                    if repeat == Repeat::Never || is_late {
+                        return Err(Failed::Store(store_error(&error, &self.place)));
+                    }
+                    repeat = Repeat::Never;
+                }
+            }
+        }
+    }
+
+    async fn connection(
+        &self,
+        deadline: Monotonic,
+    ) -> Result<(u64, MultiplexedConnection, Arc<Traffic>), StoreError> {
+        // Fast path: the connection nearly always exists, and this is much cheaper than preparing an attempt to connect.
+        if let Ok(mut live) = self.live.try_lock()
+            && let Some(usable) = self.usable(&mut live)
+        {
+            return Ok(usable);
+        }
+        let patience = left(deadline).min(self.connect_timeout);
+        let opening = async {
+            let mut live = self.live.lock().await;
+            if let Some(usable) = self.usable(&mut live) {
+                return Ok(usable);
+            }
+            let opened = self.open().await?;
+            *self.newest.lock() = Arc::clone(&opened.traffic);
+            live.take(&opened, self.tells.then_some(&self.place));
+            if live.number > 1 {
+                self.renewals.send_replace(live.number);
+            }
+            Ok((live.number, opened.connection, opened.traffic))
+        };
+        self.within(patience, Box::pin(opening)).await
+    }
+
+    /// The live connection with its number, unless it may be dead.
+    fn usable(&self, live: &mut Live) -> Option<(u64, MultiplexedConnection, Arc<Traffic>)> {
+        if live.number <= self.doubted.load(Relaxed) {
+            return None;
+        }
+        let (connection, traffic) = live.connection.clone()?;
+        self.look_around(live);
+        Some((live.number, connection, traffic))
+    }
+
+    /// A separate connection for the caller. It does not reconnect.
+    pub(super) async fn apart(&self) -> Result<MultiplexedConnection, StoreError> {
+        self.within(self.connect_timeout, self.open()).await.map(|opened| opened.connection)
+    }
+
+    async fn within<T>(
+        &self,
+        patience: Duration,
+        opening: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let opened = in_time(monotonic() + patience, || self.alive_until(patience), opening).await;
+        opened.unwrap_or_else(|| Err(self.no_connection(patience)))
+    }
+
+    /// Runs a call on a separate connection, with the usual call timeout.
+    pub(super) async fn in_time<T>(
+        &self,
+        call: impl Future<Output = Result<T, RedisError>>,
+    ) -> Result<T, StoreError> {
+        match timeout(self.call_timeout, call).await {
+            Ok(done) => done.map_err(|error| store_error(&error, &self.place)),
+            Err(_) => Err(self.no_answer()),
+        }
+    }
+
+    /// Periodically asks a sentinel whether the primary has changed, and drops the connection if so. The check runs in the
+    /// background, so no call waits for it.
+    fn look_around(&self, live: &mut Live) {
+        let (Target::Found(finder), Some(server)) = (&self.target, &live.server) else { return };
+        let now = monotonic();
+        if !finder.may_be_behind() || live.asked.is_some_and(|asked| now.duration_since(asked) < ASK_EVERY) {
+            return;
+        }
+        live.asked = Some(now);
+        let (number, server) = (live.number, server.clone());
+        let (finder, live) = (Arc::clone(finder), Arc::clone(&self.live));
+        tokio::spawn(async move {
+            if finder.name_another_than(&server).await {
+                live.lock().await.forget(number);
+            }
+        });
+    }
+
+    async fn open(&self) -> Result<Opened, StoreError> {
+        let opening = Arc::<Traffic>::default();
+        *self.newest.lock() = Arc::clone(&opening);
+        match &self.target {
+            Target::One(address) => {
+                let (connection, traffic) = dial(address, &self.keys, &self.place, &opening).await?;
+                Ok(Opened { connection, traffic, address: Arc::clone(address), server: None })
+            }
+            Target::Found(finder) => {
+                finder.open(&self.keys, &self.place, self.connect_timeout, &opening).await
+            }
+        }
+    }
+
+    /// Drops the live connection if it still has this number.
+    pub(super) async fn forget(&self, number: u64) {
+        self.live.lock().await.forget(number);
+    }
+
+    fn no_answer(&self) -> StoreError {
+        StoreError::Unreachable(format!(
+            "no answer from {} within {} s: the server or the network may be overloaded",
+            self.place,
+            self.call_timeout.as_secs_f32()
+        ))
+    }
+
+    /// The error for a connect timeout. Nothing was sent to the store, so the call had no effect.
+    fn no_connection(&self, patience: Duration) -> StoreError {
+        let (place, seconds) = (&self.place, patience.as_secs_f32().ceil());
+        StoreError::NotReady(if !self.newest.lock().is_connected() {
+            format!(
+                "no connection to {place} within {seconds} s: look at host and port in the store's URL, and whether a firewall \
+                 is in the way"
+            )
+        } else if place.starts_with("rediss") {
+            // A Redis without TLS may read the TLS hello as an incomplete command, and wait for the rest.
+            format!(
+                "{place} accepts connections, but has not answered within {seconds} s: it is overloaded, or has no TLS. If it has \
+                 none, begin its URL with redis instead of rediss"
+            )
+        } else {
+            format!(
+                "{place} accepts connections, but has not answered within {seconds} s: it is overloaded, stopped, or no Redis \
+                 server"
+            )
+        })
+    }
+}
+
+/// The command that runs a script.
+fn call(command: &str, script: &str, keys: &[impl AsRef<[u8]>], args: &[impl AsRef<[u8]>]) -> Cmd {
+    let words = keys.iter().map(AsRef::as_ref).chain(args.iter().map(AsRef::as_ref));
+    let size = words.map(<[u8]>::len).sum::<usize>();
+    let mut cmd = Cmd::with_capacity(keys.len() + args.len() + 3, size + script.len() + 16);
+    cmd.arg(command).arg(script).arg(keys.len());
+    for key in keys {
+        cmd.arg(key.as_ref());
+    }
+    for arg in args {
+        cmd.arg(arg.as_ref());
+    }
+    cmd
+}
+
+/// A drop guard for a call in flight. It is dropped only if the caller cancels the call, after a timeout of its own. The
+/// connection may then be dead, and this is the only sign of it.
+pub(super) struct Unanswered<'a> {
+    doubted: &'a AtomicU64,
+    number: u64,
+}
+
+impl Unanswered<'_> {
+    /// Disarms the guard: the call has ended, successfully or not.
+    pub(super) fn over(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        self.doubted.fetch_max(self.number, Relaxed);
+    }
+}
+
+impl Live {
+    /// Stores a new connection. Logs a change of the primary if `place` is given.
+    fn take(&mut self, opened: &Opened, place: Option<&String>) {
+        self.number += 1;
+        self.connection = Some((opened.connection.clone(), Arc::clone(&opened.traffic)));
+        if let (Some(from), Some(to), Some(place)) = (&self.server, &opened.server, place)
+            && from != to
+        {
+            tracing::info!(store = place, from, to, "the primary has changed");
+        }
+        self.server.clone_from(&opened.server);
+        self.asked = Some(monotonic());
+    }
+
+    fn forget(&mut self, number: u64) {
+        if self.number == number {
+            self.connection = None;
+        }
+    }
+}
+
+/// Why a call returned no value.
+enum Failed {
+    NoScript,
+    /// One of our keys has the wrong type (WRONGTYPE). The server's error doesn't name the key.
+    Foreign(StoreError),
+    Store(StoreError),
+}
+
+impl Failed {
+    /// See [`after_loss`].
+    fn into_store(self, lost: bool) -> StoreError {
+        let error = match self {
+            Self::Store(error) | Self::Foreign(error) => error,
+            Self::NoScript => {
+                StoreError::NotReady("the store forgets scripts as fast as it gets them".to_owned())
+            }
+        };
+        after_loss(error, lost)
+    }
+}
+
+/// If an earlier reply was `lost`, turns the retry's error into one that shows that the first call may have taken effect.
+fn after_loss(error: StoreError, lost: bool) -> StoreError {
+    match error {
+        StoreError::NotReady(_) | StoreError::Full(_) | StoreError::Refused(_) if lost => {
+            error.after_lost_reply()
+        }
+        _ => error,
+    }
+}
+
+/// The bytes of a command's arguments.
+fn size_of(cmd: &Cmd) -> usize {
+    let word = |arg: redis::Arg<&[u8]>| match arg {
+        redis::Arg::Simple(word) => word.len(),
+        _ => 1,
+    };
+    cmd.args_iter().map(word).sum()
+}
+
+/// The time until a deadline.
+pub(super) fn left(deadline: Monotonic) -> Duration {
+    deadline.saturating_duration_since(monotonic())
+}

@@ -1,0 +1,266 @@
+//! A low-latency connection for one small call at a time, such as the enqueue of one job. The caller itself writes the call
+//! and reads the reply. On the shared connection a background task does both, which suits many calls but slows a single
+//! one.
+//!
+//! This connection is only an optimisation. It is opened in the background at the second small call. While it is in use,
+//! being opened or broken, callers use the shared connection. A call whose reply was lost here is also retried there.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_store::StoreError;
+use hourhand_store::checks::random_text;
+use parking_lot::Mutex;
+use redis::{Cmd, ConnectionInfo, RedisResult, Value};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use super::{REPEAT_WITHIN, Repeat, SharedConnection, Target, call};
+use crate::connect::dial_lone;
+use crate::scripts::Script;
+use crate::stream::Stream;
+
+/// Initial size of the reply buffer in bytes: enough for the enqueue of one job.
+const REPLY: usize = 512;
+/// The pause before the connection is reopened after a failure.
+const OPEN_AGAIN: Duration = Duration::from_secs(30);
+
+/// The lone connection, in its current state.
+#[derive(Default)]
+pub(super) struct Lone(Mutex<Line>);
+
+#[derive(Default)]
+enum Line {
+    #[default]
+    Unused,
+    /// There has been one small call, which used the shared connection.
+    UsedOnce,
+    /// Idle. The number is that of the shared connection when this one was opened. When that connection is replaced, so is
+    /// this one.
+    Free(Free, u64),
+    /// In use, being opened, or broken, since this time. A cancelled call leaves this state in place, because the next call
+    /// would otherwise read the cancelled call's reply.
+    Away(Monotonic),
+}
+
+/// An open connection.
+struct Free {
+    stream: Box<dyn Stream>,
+    /// A random name, unique to this connection. It names the Redis key that keeps the last call's reply for a retry.
+    name: String,
+}
+
+/// A call of a script that stores its reply, so that a retry gets the same reply.
+#[derive(Clone, Copy)]
+pub(crate) struct OnceCall<'a> {
+    pub(crate) script: &'a Script,
+    pub(crate) keys: &'a [&'a str],
+    /// The index in `keys` that is reserved for the key of the stored reply.
+    pub(crate) once_at: usize,
+    pub(crate) args: &'a [&'a [u8]],
+}
+
+impl OnceCall<'_> {
+    pub(crate) fn keys_with<'a>(&'a self, once: &'a str) -> Vec<&'a str> {
+        let mut keys = self.keys.to_vec();
+        keys[self.once_at] = once;
+        keys
+    }
+}
+
+/// The result of trying a call on the lone connection.
+#[derive(Debug, PartialEq)]
+pub(super) enum Asked {
+    /// The call was not sent.
+    Unsent,
+    /// The call was sent, and its reply was lost.
+    Lost,
+    /// The server's reply, which may be an error.
+    Answered(RedisResult<Value>),
+}
+
+impl Lone {
+    /// Sends a call that must be answered `within` this time. `call` builds the command from the connection's name.
+    /// `beside` is the number of the shared connection.
+    pub(super) async fn ask<F: Future<Output = Option<Box<dyn Stream>>> + Send + 'static>(
+        self: &Arc<Self>,
+        call: impl FnOnce(&str) -> Cmd,
+        beside: u64,
+        within: Duration,
+        open: impl FnOnce() -> F,
+    ) -> Asked {
+        let Some(mut free) = self.take(beside, open) else { return Asked::Unsent };
+        let cmd = call(&free.name);
+        match timeout(within, exchange(&mut free.stream, &cmd)).await {
+            Ok(Ok(reply)) => {
+                *self.0.lock() = Line::Free(free, beside);
+                Asked::Answered(reply.extract_error())
+            }
+            _ => Asked::Lost,
+        }
+    }
+
+    fn take<F: Future<Output = Option<Box<dyn Stream>>> + Send + 'static>(
+        self: &Arc<Self>,
+        beside: u64,
+        open: impl FnOnce() -> F,
+    ) -> Option<Free> {
+        let now = monotonic();
+        let mut line = self.0.lock();
+        match std::mem::replace(&mut *line, Line::Away(now)) {
+            Line::Free(free, number) if number == beside => return Some(free),
+            Line::Unused => *line = Line::UsedOnce,
+            Line::Away(since) if now.saturating_duration_since(since) < OPEN_AGAIN => {
+                *line = Line::Away(since)
+            }
+            Line::UsedOnce | Line::Free(..) | Line::Away(_) => {
+                let (lone, opening) = (Arc::clone(self), open());
+                tokio::spawn(async move {
+                    if let (Some(stream), Ok(name)) = (opening.await, random_text(20)) {
+                        *lone.0.lock() = Line::Free(Free { stream, name }, beside);
+                    }
+                });
+            }
+        }
+        None
+    }
+}
+
+impl SharedConnection {
+    /// Runs a small script call on the lone connection if that is free. Otherwise, or if the call fails there, it uses the
+    /// shared connection. The script must be safe to retry, and must write nothing if it returns an error.
+    ///
+    /// The script stores its reply for a retry in the key `once`. Calls on the lone connection share one such key, because
+    /// a key for each call costs the server memory, and later the time to delete it. After a lost reply, `once` is set to
+    /// that shared key: the lost call may still arrive, and must find the reply of any later script for the same jobs.
+    pub(crate) async fn small_script(
+        &self,
+        small: OnceCall<'_>,
+        once: &mut String,
+    ) -> Result<Value, StoreError> {
+        let OnceCall { script, args, .. } = small;
+        let Target::One(server) = &self.target else {
+            return self.script(script, &small.keys_with(once), args, Repeat::Once).await;
+        };
+        let (number, ..) = self.connection(self.deadline()).await?;
+        let mut lone_once = String::new();
+        let cmd = |name: &str| {
+            lone_once = self.keys.once(name);
+            call("EVALSHA", &script.sha, &small.keys_with(&lone_once), args)
+        };
+        let began = monotonic();
+        // Half of the timeout is left for a retry on the shared connection.
+        match self.lone.ask(cmd, number, self.call_timeout / 2, || self.opening_lone(server)).await {
+            Asked::Answered(Ok(value)) => Ok(value),
+            Asked::Answered(Err(_)) | Asked::Unsent => {
+                self.script(script, &small.keys_with(once), args, Repeat::Once).await
+            }
+            Asked::Lost => {
+                // The shared connection leads to the same server and may be dead too. Reconnect first, because the call is
+                // retried only once.
+                self.forget(number).await;
+                if monotonic().saturating_duration_since(began) >= REPEAT_WITHIN {
+                    return Err(self.no_answer());
+                }
+                *once = lone_once;
+                let deadline = self.deadline();
+                self.run(script, &small.keys_with(once), args, Repeat::Never, deadline, true)
+                    .await
+                    .map(|sent| sent.value)
+            }
+        }
+    }
+
+    /// Opens the lone connection, unless that takes too long.
+    fn opening_lone(
+        &self,
+        server: &Arc<ConnectionInfo>,
+    ) -> impl Future<Output = Option<Box<dyn Stream>>> + Send + 'static {
+        let (server, place, patience) = (Arc::clone(server), self.place.clone(), self.connect_timeout);
+        let keys = Arc::clone(&self.keys);
+        async move {
+            let traffic = Arc::default();
+            let opened = timeout(patience, dial_lone(&server, &keys, &place, &traffic)).await;
+            opened.ok()?.ok().map(|logged_in| logged_in.stream)
+        }
+    }
+}
+
+/// # Errors
+/// When the connection breaks, or the data received is not a Redis reply.
+async fn exchange(stream: &mut Box<dyn Stream>, cmd: &Cmd) -> RedisResult<Value> {
+    stream.write_all(&cmd.get_packed_command()).await?;
+    stream.flush().await?;
+    let mut reply = Vec::with_capacity(REPLY);
+    loop {
+        if stream.read_buf(&mut reply).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        match redis::parse_redis_value(&reply) {
+            // The reply is incomplete: read more.
+            Err(error) if error.is_io_error() => {}
+            whole => return whole,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{DuplexStream, duplex};
+
+    use super::*;
+
+    const SOON: Duration = Duration::from_secs(20);
+
+    async fn answer(server: &mut DuplexStream, parts: &[&[u8]]) {
+        let mut call = [0; 14];
+        server.read_exact(&mut call).await.expect("a call");
+        assert_eq!(&call, b"*1\r\n$4\r\nPING\r\n");
+        for part in parts {
+            server.write_all(part).await.expect("room");
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_share_a_connection_one_after_the_other() {
+        let (ours, mut server) = duplex(1 << 10);
+        let (lone, ping) = (Arc::new(Lone::default()), redis::cmd("PING"));
+        let none = || async { None };
+        let ask = |within| lone.ask(|_| ping.clone(), 1, within, none);
+        assert_eq!(ask(SOON).await, Asked::Unsent, "the first call takes the shared connection");
+        let open = || async { Some(Box::new(ours) as Box<dyn Stream>) };
+        assert_eq!(
+            lone.ask(|_| ping.clone(), 1, SOON, open).await,
+            Asked::Unsent,
+            "and so does the second, while it is opened"
+        );
+        while !matches!(*lone.0.lock(), Line::Free(..)) {
+            tokio::task::yield_now().await;
+        }
+
+        let whole: [&[u8]; 3] = [b"*2\r\n$1\r\n", b"a\r\n$1\r", b"\nb\r\n"];
+        let (reply, ()) = tokio::join!(ask(SOON), answer(&mut server, &whole));
+        let ab = ["a", "b"].map(|text| Value::BulkString(text.into()));
+        assert_eq!(reply, Asked::Answered(Ok(Value::Array(ab.to_vec()))));
+
+        let error = async {
+            assert_eq!(ask(SOON).await, Asked::Unsent, "it is in use");
+            answer(&mut server, &[b"-NOSCRIPT no\r\n"]).await;
+        };
+        let (reply, ()) = tokio::join!(ask(SOON), error);
+        let Asked::Answered(Err(error)) = reply else { panic!("{reply:?}") };
+        assert_eq!(error.code(), Some("NOSCRIPT"));
+
+        let (reply, ()) = tokio::join!(ask(SOON), answer(&mut server, &[b"+PONG\r\n"]));
+        let pong = Value::SimpleString("PONG".to_owned());
+        assert_eq!(reply, Asked::Answered(Ok(pong)), "an error does not end it");
+
+        assert_eq!(ask(Duration::from_millis(1)).await, Asked::Lost, "nothing answers");
+        assert_eq!(ask(SOON).await, Asked::Unsent, "it is not used again");
+        assert_eq!(server.read(&mut [0; 14]).await.ok(), Some(14));
+        assert_eq!(server.read(&mut [0; 14]).await.ok(), Some(0));
+    }
+}

@@ -1,0 +1,346 @@
+//! Derives findings from a server's replies to INFO and CONFIG. Does no IO.
+
+use hourhand_store::{Finding, Severity};
+
+use super::server::{Persistence, Server};
+
+/// With less free memory than this percentage, new jobs will soon be rejected.
+const MEMORY_LEFT_PERCENT: u64 = 10;
+/// The doctor warns when more than this percentage of `maxclients` is in use.
+const CLIENTS_PERCENT: u64 = 90;
+/// With more AOF rewrites per hour than this, the server does little else. The rate counts only from `REWRITES_MIN` rewrites on.
+const REWRITES_AN_HOUR: f64 = 60.0;
+const REWRITES_MIN: u64 = 10;
+/// A replica that has been silent for more than this many seconds counts as lagging.
+const LAG_S: u64 = 10;
+
+/// The findings about the server at `place`. Enqueues wait for `waited_for` replicas.
+pub(super) fn set_up(server: &Server, place: &str, waited_for: u32) -> Vec<Finding> {
+    let mut found = Found { place, by_service: server.hides_settings(), list: Vec::new() };
+    if let Some(there) = server.number("connected_slaves").filter(|there| *there < u64::from(waited_for)) {
+        found.error(
+            "replication",
+            format!("enqueues wait for {waited_for} replicas, and it has {there}: none is acknowledged"),
+            "bring the replicas back, or let enqueues wait for fewer",
+        );
+    }
+    let denied = server.denied();
+    if !denied.is_empty() {
+        found.warning(
+            "access",
+            "this user may not read the server's settings, so some checks were skipped",
+            format!("redis-cli ACL SETUSER <user> {}", denied.join(" ")),
+        );
+    }
+    roles(server, &mut found);
+    persistence(server, &mut found);
+    failures(server, &mut found);
+    memory(server, &mut found);
+    clients(server, &mut found);
+    found.list
+}
+
+struct Found<'a> {
+    place: &'a str,
+    /// Whether the server is a managed service, which has no CONFIG command.
+    by_service: bool,
+    list: Vec<Finding>,
+}
+
+impl Found<'_> {
+    /// The advice on how to change a setting.
+    fn set(&self, name: &str, value: &str) -> String {
+        if self.by_service {
+            format!("set {name} to {value} in the settings of the service")
+        } else {
+            format!("redis-cli CONFIG SET {name} {value}, and the same in redis.conf")
+        }
+    }
+
+    fn warning(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
+        self.list.push(Finding::around(check, Severity::Warning, self.place, message, fix));
+    }
+
+    fn error(&mut self, check: &'static str, message: impl Into<String>, fix: impl Into<String>) {
+        self.list.push(Finding::around(check, Severity::Error, self.place, message, fix));
+    }
+}
+
+fn roles(server: &Server, found: &mut Found<'_>) {
+    if server.info("role") == Some("slave") {
+        let primary = match (server.info("master_host"), server.info("master_port")) {
+            (Some(host), Some(port)) => format!("{host}:{port}"),
+            _ => "its primary".to_owned(),
+        };
+        found.error(
+            "replica",
+            format!("it is a replica of {primary}: nothing can be written there"),
+            format!("name the primary in --store: redis://{primary}"),
+        );
+    }
+    let wanted = server.setting_number("min-replicas-to-write").unwrap_or(0);
+    let good = server.number("min_slaves_good_slaves").unwrap_or(wanted);
+    if good < wanted {
+        found.error(
+            "replication",
+            format!("it refuses writes: it needs {wanted} replicas that are up to date, and has {good}"),
+            format!("bring the replicas back; or {}", found.set("min-replicas-to-write", "<fewer>")),
+        );
+    } else if let Some(lag_s) = server.replica_lag_s().filter(|lag| *lag > LAG_S) {
+        found.warning(
+            "replication",
+            format!("a replica has been silent for {lag_s} s: a failover to it would lose newer jobs"),
+            "look at the replica and at the network to it (INFO replication)",
+        );
+    }
+}
+
+fn persistence(server: &Server, found: &mut Found<'_>) {
+    let keep = found.set("appendonly", "yes");
+    match server.persistence() {
+        None => {}
+        Some(Persistence::None) => found.warning(
+            "persistence",
+            "it keeps no append-only file and no snapshots: a restart loses all jobs",
+            keep,
+        ),
+        Some(Persistence::NoLog) => found.warning(
+            "persistence",
+            "it keeps no append-only file: a restart loses the jobs since its last snapshot, or all",
+            keep,
+        ),
+        Some(Persistence::Snapshots) => found.warning(
+            "persistence",
+            "it keeps snapshots but no append-only file: a restart loses the jobs since the last one, and runs those again \
+             that have ended since",
+            keep,
+        ),
+        Some(Persistence::AppendOnly) => {
+            if server.setting("appendfsync") == Some("no") {
+                found.warning(
+                    "persistence",
+                    "the system decides when to write (appendfsync no): a power cut loses up to half a minute of jobs",
+                    found.set("appendfsync", "everysec"),
+                );
+            } else if server.setting("no-appendfsync-on-rewrite") == Some("yes") {
+                found.warning(
+                    "persistence",
+                    "while it rewrites its append-only file or saves a snapshot, the system decides when to write \
+                     (no-appendfsync-on-rewrite yes): a power cut then loses up to half a minute of jobs",
+                    found.set("no-appendfsync-on-rewrite", "no"),
+                );
+            }
+            rewriting(server, found);
+        }
+    }
+}
+
+fn rewriting(server: &Server, found: &mut Found<'_>) {
+    if server.setting("auto-aof-rewrite-percentage") == Some("0") {
+        found.warning(
+            "aof-rewrite",
+            "its append-only file is never rewritten (auto-aof-rewrite-percentage 0): it grows until the disk is full",
+            format!("{}; or run BGREWRITEAOF daily", found.set("auto-aof-rewrite-percentage", "100")),
+        );
+    }
+    let rewrites = server.number("aof_rewrites").unwrap_or(0);
+    if let Some(an_hour) = server.rewrites_an_hour()
+        && rewrites >= REWRITES_MIN
+        && an_hour > REWRITES_AN_HOUR
+    {
+        found.warning(
+            "aof-rewrite",
+            format!(
+                "its append-only file was rewritten {rewrites} times, {an_hour:.0} an hour: each is a fork and a copy of \
+                 all data, which makes calls late"
+            ),
+            found.set("auto-aof-rewrite-min-size", "1gb"),
+        );
+    }
+}
+
+fn failures(server: &Server, found: &mut Found<'_>) {
+    const LOOK: &str = "look at the server's log and its disk: space, permissions, faults";
+    for (field, what) in [
+        ("aof_last_write_status", "it cannot write its append-only file, and refuses new jobs until it can"),
+        ("aof_last_bgrewrite_status", "the last rewrite of its append-only file failed: the file grows"),
+    ] {
+        if server.info(field) == Some("err") {
+            found.error("disk", format!("{what} ({field}:err)"), LOOK);
+        }
+    }
+    if server.info("rdb_last_bgsave_status") == Some("err") {
+        const FAILED: &str = "its last snapshot failed (rdb_last_bgsave_status:err)";
+        if server.setting("save") == Some("") {
+            // Redis refuses writes after a failed snapshot only if it makes snapshots by itself.
+            found.warning("disk", format!("{FAILED}; it makes none by itself (save \"\")"), LOOK);
+        } else {
+            let refuses = server.setting("stop-writes-on-bgsave-error") != Some("no");
+            let then = if refuses { ", and it refuses new jobs until one succeeds" } else { "" };
+            found.error("disk", format!("{FAILED}{then}"), LOOK);
+        }
+    }
+}
+
+fn memory(server: &Server, found: &mut Found<'_>) {
+    let limited = server.number("maxmemory").is_some_and(|most| most > 0);
+    let policy = server.info("maxmemory_policy").unwrap_or("noeviction");
+    if policy != "noeviction" {
+        let fix =
+            format!("{}; caches belong into another Redis", found.set("maxmemory-policy", "noeviction"));
+        let message = format!("it evicts keys when its memory is full (maxmemory-policy {policy})");
+        if policy.starts_with("volatile") {
+            // These policies evict only keys with a TTL. The keys of jobs have none, but the replies stored for retries do.
+            found.warning(
+                "eviction",
+                format!("{message}: jobs stay, but answers that make a repeated enqueue safe can vanish"),
+                fix,
+            );
+        } else if limited {
+            found.error("eviction", format!("{message}: jobs can vanish"), fix);
+        } else {
+            found.warning("eviction", format!("{message}: jobs can vanish; it has no maxmemory yet"), fix);
+        }
+    }
+    let Some((all, free)) = server.headroom().filter(|(all, free)| *free < all / 100 * MEMORY_LEFT_PERCENT)
+    else {
+        return;
+    };
+    let (all_mib, free_mib) = (all >> 20, free >> 20);
+    if !limited {
+        found.warning(
+            "memory",
+            format!("{free_mib} MiB are left of {all_mib} MiB (the machine's memory): without memory new jobs are refused"),
+            "give the machine more memory, or keep finished jobs for a shorter time",
+        );
+        return;
+    }
+    let fix = format!("{}; or keep finished jobs for a shorter time", found.set("maxmemory", "<more>"));
+    if free == 0 && policy == "noeviction" {
+        let used = format!("it has reached its memory limit (maxmemory {all_mib} MiB): new jobs are refused");
+        found.error("memory", used, fix);
+    } else {
+        let left = format!(
+            "{free_mib} MiB are left of {all_mib} MiB (maxmemory): without memory new jobs are refused"
+        );
+        found.warning("memory", left, fix);
+    }
+}
+
+fn clients(server: &Server, found: &mut Found<'_>) {
+    let (Some(now), Some(most)) = (server.number("connected_clients"), server.clients_max()) else { return };
+    if now * 100 > most * CLIENTS_PERCENT {
+        found.warning(
+            "clients",
+            format!("{now} of {most} connections are in use: at the limit, runners can't connect"),
+            format!(
+                "{}; or find out which clients have so many (CLIENT LIST)",
+                found.set("maxclients", "<more>")
+            ),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::server::Looked;
+    use super::*;
+
+    /// A server without findings.
+    const INFO: &str = "# Server\r\nredis_version:7.0.15\r\nuptime_in_seconds:36000\r\nmaxclients:10000\r\n\
+        connected_clients:12\r\nused_memory:1000000\r\nused_memory_rss:2000000\r\ntotal_system_memory:1000000000\r\n\
+        maxmemory:100000000\r\nmaxmemory_policy:noeviction\r\nmem_not_counted_for_evict:0\r\naof_enabled:1\r\n\
+        aof_rewrites:40\r\naof_last_write_status:ok\r\naof_last_bgrewrite_status:ok\r\nrdb_last_bgsave_status:ok\r\n\
+        role:master\r\nconnected_slaves:1\r\nslave0:ip=10.0.0.2,port=6379,state=online,offset=1,lag=1\r\n";
+    const SETTINGS: &str = "appendfsync everysec,save 3600 1,auto-aof-rewrite-percentage 100";
+
+    /// The findings about a server that differs from the good one by these lines.
+    fn found(info: &[&str], settings: &[&str]) -> Vec<(&'static str, &'static str)> {
+        let mut said = INFO.to_owned();
+        for change in info.iter().filter(|change| !change.is_empty()) {
+            said.push_str(change);
+            said.push_str("\r\n");
+        }
+        let pairs = SETTINGS.split(',').chain(settings.iter().copied()).filter(|text| !text.is_empty());
+        let pairs = pairs.map(|text| text.split_once(' ').unwrap_or((text, "")));
+        let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        words(&Server::read(Looked::There(said), Looked::There(pairs)))
+    }
+
+    fn words(server: &Server) -> Vec<(&'static str, &'static str)> {
+        let all = set_up(server, "there", 1);
+        assert!(all.iter().all(|f| f.fix.as_ref().is_some_and(|fix| !fix.is_empty())), "{all:?}");
+        let severity = |finding: &Finding| match finding.severity {
+            Severity::Error => "error",
+            Severity::Warning => "warning",
+        };
+        all.iter().map(|finding| (severity(finding), finding.check)).collect()
+    }
+
+    #[test]
+    fn a_sound_server_has_no_findings() {
+        assert_eq!(found(&[], &[]), []);
+        assert_eq!(found(&["maxmemory:0"], &["appendfsync always"]), []);
+    }
+
+    #[test]
+    fn each_fault_is_found_by_its_word() {
+        type Case = (&'static str, &'static str, (&'static str, &'static str));
+        let cases: [Case; 24] = [
+            ("aof_enabled:0", "save", ("warning", "persistence")),
+            ("aof_enabled:0", "save 60 1", ("warning", "persistence")),
+            ("", "appendfsync no", ("warning", "persistence")),
+            ("", "auto-aof-rewrite-percentage 0", ("warning", "aof-rewrite")),
+            ("aof_rewrites:601", "", ("warning", "aof-rewrite")),
+            ("aof_last_write_status:err", "", ("error", "disk")),
+            ("aof_last_bgrewrite_status:err", "", ("error", "disk")),
+            ("rdb_last_bgsave_status:err", "save 60 1", ("error", "disk")),
+            ("rdb_last_bgsave_status:err", "save", ("warning", "disk")),
+            ("maxmemory_policy:allkeys-lru", "", ("error", "eviction")),
+            ("maxmemory_policy:volatile-ttl", "", ("warning", "eviction")),
+            ("maxmemory_policy:allkeys-lfu\r\nmaxmemory:0", "", ("warning", "eviction")),
+            ("", "no-appendfsync-on-rewrite yes", ("warning", "persistence")),
+            ("used_memory:95000000", "", ("warning", "memory")),
+            ("used_memory:100000001", "", ("error", "memory")),
+            ("maxmemory:0\r\nused_memory_rss:950000000", "", ("warning", "memory")),
+            ("role:slave\r\nmaster_host:h\r\nmaster_port:1", "", ("error", "replica")),
+            ("role:slave", "", ("error", "replica")),
+            ("min_slaves_good_slaves:0", "min-replicas-to-write 1", ("error", "replication")),
+            ("slave1:ip=10.0.0.3,port=1,state=online,offset=1,lag=11", "", ("warning", "replication")),
+            ("connected_slaves:0", "", ("error", "replication")),
+            ("connected_clients:9001", "", ("warning", "clients")),
+            ("connected_clients:9999", "maxclients 1", ("warning", "clients")),
+            ("uptime_in_seconds:30\r\naof_rewrites:10", "", ("warning", "aof-rewrite")),
+        ];
+        for (info, setting, wanted) in cases {
+            assert_eq!(found(&[info], &[setting]), [wanted], "{info:?} {setting:?}");
+        }
+    }
+
+    #[test]
+    fn what_is_near_a_bound_is_no_fault() {
+        for (info, setting) in [
+            ("aof_rewrites:600", ""),
+            ("uptime_in_seconds:30\r\naof_rewrites:9", ""),
+            ("used_memory:90000000", ""),
+            ("used_memory:95000000\r\nmem_not_counted_for_evict:10000000", ""),
+            ("connected_clients:9000", ""),
+            ("min_slaves_good_slaves:1", "min-replicas-to-write 1"),
+        ] {
+            assert_eq!(found(&[info], &[setting]), [], "{info:?} {setting:?}");
+        }
+    }
+
+    #[test]
+    fn what_may_not_be_asked_is_said_once() {
+        assert_eq!(words(&Server::read(Looked::Denied, Looked::Denied)), [("warning", "access")]);
+        assert_eq!(words(&Server::read(Looked::There(INFO.to_owned()), Looked::Unknown)), []);
+        let quiet = format!("{INFO}aof_enabled:0\r\n");
+        let server = Server::read(Looked::There(quiet), Looked::Unknown);
+        assert_eq!(words(&server), [("warning", "persistence")]);
+        let found = set_up(&server, "there", 1);
+        assert!(found[0].message.contains("since its last snapshot, or all"));
+        let fix = found[0].fix.as_deref();
+        assert_eq!(fix, Some("set appendonly to yes in the settings of the service"), "it knows no CONFIG");
+    }
+}

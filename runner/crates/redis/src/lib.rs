@@ -1,0 +1,265 @@
+//! The Redis store. Every operation of [`Store`] is one Lua script (lua/), so it is atomic. The Rust side builds the
+//! arguments and parses the replies.
+//!
+//! Only this module and those below it name a Redis key. `connection` holds the connection, `scripts` the embedded
+//! scripts, `keys` the layout, `record` the parser of jobs.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::checks::random_text;
+use hourhand_store::{IdMemory, Store, StoreError};
+
+use self::address::Address;
+pub use self::cluster_address::is_cluster;
+use self::connection::{Repeat, SharedConnection, Target};
+use self::keys::Keys;
+use self::primary::Finder;
+use self::replicas::Replicas;
+use self::reply::text;
+pub use self::scripts::ScriptEdit;
+use self::scripts::Scripts;
+use self::sentinel_address::is_sentinel;
+use self::shards::Guard;
+pub use self::shards::{ClusterStore, SHARDS_MAX, ShardSeen, Sharding};
+
+mod address;
+mod arguments;
+mod canaries;
+mod change;
+mod claim;
+mod cluster_address;
+mod commit;
+mod complete;
+mod connect;
+mod connection;
+mod counts;
+mod doctor;
+mod enqueue;
+mod enqueue_lane;
+mod erase;
+mod errors;
+mod examine;
+mod export;
+mod heartbeat;
+mod ids;
+mod import;
+mod journals;
+mod keys;
+mod lanes;
+mod layout;
+mod list;
+mod login;
+mod logs;
+mod minutes;
+mod no_connection;
+mod offer;
+mod primary;
+mod prune;
+mod queues;
+mod reclaim;
+mod record;
+mod replicas;
+mod reply;
+mod scan;
+mod schedules;
+mod scripts;
+mod sentinel_address;
+mod settle;
+mod shards;
+mod slot;
+mod state;
+mod stream;
+mod subscriber;
+mod tokens;
+mod traffic;
+mod view;
+mod with_keys;
+
+use self::with_keys::LanesWithKeys;
+
+/// Settings of a [`RedisStore`].
+#[derive(Debug, Clone)]
+pub struct RedisOptions {
+    /// Timeout of a call, connecting included.
+    pub call_timeout: Duration,
+    /// Timeout of one attempt to connect.
+    pub connect_timeout: Duration,
+    /// Time limit of the doctor's scan for Hourhand's keys, which also passes over the keys of other programs.
+    #[doc(hidden)]
+    pub names_within: Duration,
+    /// An enqueue is acknowledged once this many replicas have it; 0 waits for none.
+    pub wait_replicas: u32,
+    /// How long the jobs that this program finishes keep their ids, and the total size limit of remembered ids, in bytes.
+    pub id_memory: IdMemory,
+    /// How long a runner may miss heartbeats before other runners reclaim its jobs. It is sent with each heartbeat. With
+    /// `None`, they wait for a minute.
+    pub lease: Option<Duration>,
+    /// Whether this program has another store for the same jobs. That store logs failovers, so this one doesn't.
+    #[doc(hidden)]
+    pub is_second: bool,
+    /// Faults to put into the scripts, for tests/mutants.
+    #[doc(hidden)]
+    pub script_edits: Vec<ScriptEdit>,
+}
+
+impl Default for RedisOptions {
+    /// 5 s per call, 3 s to connect, no wait for replicas, and the default limits for remembered ids.
+    fn default() -> Self {
+        Self {
+            call_timeout: Duration::from_secs(5),
+            connect_timeout: Duration::from_secs(3),
+            names_within: Duration::from_secs(20),
+            wait_replicas: 0,
+            id_memory: IdMemory::default(),
+            lease: None,
+            is_second: false,
+            script_edits: Vec::new(),
+        }
+    }
+}
+
+/// The jobs of one namespace in Redis. Cheap to clone; all clones share one connection.
+#[derive(Clone)]
+pub struct RedisStore {
+    connection: Arc<SharedConnection>,
+    /// A second connection for heartbeats and the list of leases, so that they never queue behind large payloads.
+    heartbeats: Arc<SharedConnection>,
+    /// The connection for enqueues that wait for replicas.
+    replicas: Option<Arc<Replicas>>,
+    keys: Arc<Keys>,
+    scripts: Arc<Scripts>,
+    namespace: Name,
+    /// Time limit of the doctor's scan of the whole database.
+    names_within: Duration,
+    id_memory: IdMemory,
+    lease: Option<Duration>,
+    with_keys: Arc<LanesWithKeys>,
+    /// In a cluster: lets the scripts that create jobs check first that this is still the right shard.
+    guard: Option<Arc<Guard>>,
+    /// Whether each claim publishes the next due times of its lanes to all runners.
+    tells_heads: Arc<AtomicBool>,
+    /// Progress of the current round of pruning.
+    prune_round: Arc<tokio::sync::Mutex<prune::Round>>,
+    /// When the journals were last pruned.
+    journals_pruned: Arc<parking_lot::Mutex<Option<hourhand_core::clock::Monotonic>>>,
+}
+
+/// Checks whether [`RedisStore::connect`] accepts this URL. Does not connect.
+///
+/// # Errors
+/// The reason why the URL is invalid. The message quotes no part of the URL.
+pub fn check_url(url: &str) -> Result<(), &'static str> {
+    target_of(url, 0).map(drop)
+}
+
+/// Returns how to reach the server of a URL, and the server's name for messages.
+///
+/// # Errors
+/// The reason why the URL is invalid. The message quotes no part of the URL.
+fn target_of(url: &str, shard: usize) -> Result<(Target, String), &'static str> {
+    let guides = if is_sentinel(url) {
+        sentinel_address::read(url)?
+    } else if is_cluster(url) {
+        cluster_address::read(url)?
+    } else {
+        let Address { info, place, .. } = Address::read(url)?;
+        return Ok((Target::One(Arc::new(primary::kept_alive(info))), place));
+    };
+    let place = guides.place.clone();
+    Ok((Target::Found(Arc::new(Finder::new(guides, shard))), place))
+}
+
+fn load_scripts(options: &RedisOptions) -> Result<Scripts, StoreError> {
+    Scripts::load(&options.script_edits)
+        .map_err(|error| StoreError::Invalid(format!("broken scripts: {error}")))
+}
+
+impl RedisStore {
+    /// A store at `redis://` or `rediss://[user][:password@]host[:port][/database]`, or at the primary of some
+    /// sentinels: `redis+sentinel://[user:password@]host[:port][,host[:port]…]/master-name[/database]`, or in a cluster:
+    /// `redis+cluster://[user:password@]host[:port][,host[:port]…]`. It connects at its first use, and again after a
+    /// failure, so Redis need not run yet. A namespace with shards needs a [`ClusterStore`].
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`] when the URL is invalid. The message never has the password.
+    pub fn connect(url: &str, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
+        Self::open(url, namespace, &options, Arc::new(load_scripts(&options)?), None)
+    }
+
+    /// Like `connect`, but can also open one `shard` of the namespace, which needs [guarded](Scripts::guarded) scripts.
+    fn open(
+        url: &str,
+        namespace: &Name,
+        options: &RedisOptions,
+        scripts: Arc<Scripts>,
+        shard: Option<usize>,
+    ) -> Result<Self, StoreError> {
+        let (target, mut place) = target_of(url, shard.unwrap_or(0))
+            .map_err(|problem| StoreError::Invalid(format!("invalid Redis URL: {problem}")))?;
+        if let Some(shard @ 1..) = shard {
+            place = format!("{place} (shard {shard})");
+        }
+        let keys = Arc::new(Keys::new(namespace, is_cluster(url), shard));
+        let connection = SharedConnection::new(
+            target,
+            place,
+            Arc::clone(&keys),
+            options.call_timeout,
+            options.connect_timeout,
+            !options.is_second,
+        );
+        Ok(Self {
+            replicas: Replicas::new(options.wait_replicas, &connection).map(Arc::new),
+            heartbeats: Arc::new(connection.beside()),
+            connection: Arc::new(connection),
+            keys,
+            scripts,
+            namespace: namespace.clone(),
+            names_within: options.names_within,
+            id_memory: options.id_memory,
+            lease: options.lease,
+            with_keys: Arc::default(),
+            guard: shard.map(|_| Arc::new(Guard::open())),
+            tells_heads: Arc::default(),
+            prune_round: Arc::default(),
+            journals_pruned: Arc::default(),
+        })
+    }
+}
+
+#[async_trait]
+impl Store for RedisStore {
+    fn describe(&self) -> String {
+        format!("{} (namespace {})", self.connection.place(), self.namespace)
+    }
+
+    fn address(&self) -> String {
+        self.describe()
+    }
+
+    fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
+        // Enqueues that wait for replicas have a connection of their own.
+        let replicas = self.replicas.iter().map(|replicas| replicas.alive_until(silence));
+        replicas.chain([self.connection.alive_until(silence)]).max()
+    }
+
+    async fn identity(&self) -> Result<String, StoreError> {
+        let args = [random_text(20)?];
+        text(self.connection.script(&self.scripts.identity, self.keys.globals(), &args, Repeat::Once).await?)
+    }
+}
+
+/// A program that imports [`Store`] alone can call every method of a store.
+impl Deref for RedisStore {
+    type Target = dyn Store;
+
+    fn deref(&self) -> &Self::Target {
+        self
+    }
+}

@@ -1,0 +1,208 @@
+//! A namespace in a Redis Cluster: one or more shards, each a [`RedisStore`] in a slot of its own.
+//!
+//! Shard 0 holds everything that exists once per namespace: state, schedules, tokens, canaries, run counts, and gates with
+//! their jobs. The `map` assigns the other jobs to shards, `placing` keeps their ids unique, and the `outbox` carries jobs
+//! from one shard to another. A change of the map moves no job: it applies only to new jobs.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::{Lease, SessionId, Store, StoreError};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use self::map::Map;
+pub(super) use self::placing::Guard;
+pub use self::setting::{ShardSeen, Sharding};
+use super::slot::TAGS;
+use super::{RedisOptions, RedisStore, is_cluster, load_scripts};
+
+mod claim;
+mod enqueue;
+mod heads;
+mod home;
+mod jobs;
+mod map;
+mod outbox;
+mod placing;
+mod queues;
+mod sessions;
+mod setting;
+mod settle;
+mod upkeep;
+
+/// Most shards of a namespace.
+pub const SHARDS_MAX: usize = TAGS.len();
+/// The shard that every namespace has.
+const HOME: usize = 0;
+/// Record ids within a shard have 14 digits. In a lease, the shard's number is prefixed to them.
+const RECORDS: u64 = 100_000_000_000_000;
+
+/// The jobs of one namespace in a Redis Cluster, with any number of shards. Cheap to clone; all clones share their
+/// connections.
+#[derive(Clone)]
+pub struct ClusterStore(Arc<Shared>);
+
+struct Shared {
+    /// All possible shards. Each connects at its first use.
+    shards: Vec<Shard>,
+    /// The newest shard map that this program has seen.
+    map: watch::Sender<Arc<Map>>,
+    /// Kinds whose jobs may use state.
+    with_state: Mutex<HashSet<Name>>,
+    sessions: Mutex<HashMap<SessionId, sessions::Beats>>,
+    /// For each queue that is being purged: the purge mark of each shard other than shard 0.
+    purges: Mutex<HashMap<Name, BTreeMap<usize, u64>>>,
+    pruned: Mutex<upkeep::PruneRound>,
+}
+
+struct Shard {
+    store: RedisStore,
+    /// The shard's copy of the map has at least this version.
+    has_map: AtomicU64,
+    heads: Mutex<heads::Heads>,
+    /// Held while its outbox is relayed. A second caller would only send the same entries.
+    relaying: tokio::sync::Mutex<()>,
+    /// Whether the last relay of this shard's outbox failed.
+    is_stuck: AtomicBool,
+}
+
+impl ClusterStore {
+    /// A store at `redis+cluster://` or `rediss+cluster://[user:password@]host[:port][,host[:port]…]`. It connects at its
+    /// first use, and again after a failure.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`] when the URL is invalid. The message never has the password.
+    pub fn connect(url: &str, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
+        if !is_cluster(url) {
+            return Err(StoreError::Invalid(
+                "invalid URL of a cluster: expected redis+cluster://host:port".to_owned(),
+            ));
+        }
+        let scripts = Arc::new(load_scripts(&options)?.guarded());
+        let open = |shard| {
+            Ok(Shard {
+                store: RedisStore::open(url, namespace, &options, Arc::clone(&scripts), Some(shard))?,
+                has_map: AtomicU64::new(0),
+                heads: Mutex::default(),
+                relaying: tokio::sync::Mutex::default(),
+                is_stuck: AtomicBool::new(false),
+            })
+        };
+        Ok(Self(Arc::new(Shared {
+            shards: (0..SHARDS_MAX).map(open).collect::<Result<_, StoreError>>()?,
+            map: watch::Sender::default(),
+            with_state: Mutex::default(),
+            sessions: Mutex::default(),
+            purges: Mutex::default(),
+            pruned: Mutex::default(),
+        })))
+    }
+
+    fn shard(&self, shard: usize) -> &RedisStore {
+        &self.0.shards[shard].store
+    }
+
+    fn home(&self) -> &RedisStore {
+        self.shard(HOME)
+    }
+
+    fn map(&self) -> Arc<Map> {
+        Arc::clone(&self.0.map.borrow())
+    }
+
+    /// Makes a call in each shard that has ever had jobs. The results are in the order of the shards.
+    async fn in_all<'a, T, F>(&'a self, call: impl Fn(&'a RedisStore) -> F) -> Result<Vec<T>, StoreError>
+    where
+        F: Future<Output = Result<T, StoreError>>,
+    {
+        let map = self.read_map().await?;
+        each(map.used(), |shard| call(self.shard(shard))).await
+    }
+}
+
+/// Makes calls concurrently. All run to completion, even if one fails.
+async fn each<I, T, F>(
+    items: impl IntoIterator<Item = I>,
+    call: impl FnMut(I) -> F,
+) -> Result<Vec<T>, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    join_all(items.into_iter().map(call)).await.into_iter().collect()
+}
+
+/// Makes one call for the items of each shard. The answers are in the order of the items.
+async fn by_shard<I, T, F>(
+    items: Vec<(usize, I)>,
+    call: impl Fn(usize, Vec<I>) -> F,
+) -> Result<Vec<T>, StoreError>
+where
+    F: Future<Output = Result<Vec<T>, StoreError>>,
+{
+    let order: Vec<usize> = items.iter().map(|(shard, _)| *shard).collect();
+    let groups = grouped(items);
+    let shards: Vec<usize> = groups.keys().copied().collect();
+    let answers = each(groups, |(shard, items)| call(shard, items)).await?;
+    let mut answers: BTreeMap<_, _> =
+        shards.into_iter().zip(answers.into_iter().map(Vec::into_iter)).collect();
+    Ok(order.iter().filter_map(|shard| answers.get_mut(shard)?.next()).collect())
+}
+
+/// Groups items by shard, and keeps their order within each shard.
+fn grouped<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Vec<I>> {
+    let mut groups: BTreeMap<usize, Vec<I>> = BTreeMap::new();
+    items.into_iter().for_each(|(shard, item)| groups.entry(shard).or_default().push(item));
+    groups
+}
+
+/// The record id that callers see: the shard's number, then the record id within the shard.
+fn with_shard(shard: usize, record: u64) -> u64 {
+    shard as u64 * RECORDS + record
+}
+
+/// Pairs each item with its shard, and strips the shard's number from the record id in its lease.
+fn in_shards<I: Clone>(items: &[I], lease: fn(&mut I) -> &mut Lease) -> Vec<(usize, I)> {
+    let inside = |mut item| {
+        let lease = lease(&mut item);
+        let shard = (lease.record / RECORDS).min(SHARDS_MAX as u64 - 1);
+        lease.record -= shard * RECORDS;
+        (shard as usize, item)
+    };
+    items.iter().cloned().map(inside).collect()
+}
+
+#[async_trait]
+impl Store for ClusterStore {
+    fn describe(&self) -> String {
+        self.home().describe()
+    }
+
+    fn address(&self) -> String {
+        self.home().address()
+    }
+
+    fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
+        self.map().used().into_iter().filter_map(|shard| self.shard(shard).alive_until(silence)).max()
+    }
+
+    async fn identity(&self) -> Result<String, StoreError> {
+        self.home().identity().await
+    }
+}
+
+/// A program that imports [`Store`] alone can call every method of a store.
+impl Deref for ClusterStore {
+    type Target = dyn Store;
+
+    fn deref(&self) -> &Self::Target {
+        self
+    }
+}

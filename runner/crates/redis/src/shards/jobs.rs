@@ -1,0 +1,143 @@
+//! Finds and changes single jobs, with their logs and journals, in whichever shard they are.
+
+use async_trait::async_trait;
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::checks::check_logs;
+use hourhand_store::journals::check_journals;
+use hourhand_store::{
+    AttemptLog, Change, ChangeJobs, FindJobs, JobIds, JobLogs, JobRef, JournalWrite, Journals, KeptId,
+    ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
+};
+
+use super::{ClusterStore, HOME, by_shard, in_shards};
+use crate::RedisStore;
+use crate::list::list_of;
+
+impl ClusterStore {
+    /// The shard that holds this job; shard 0 if there is no such job.
+    async fn shard_with(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
+        for shard in self.read_map().await?.others() {
+            if self.shard(shard).locate(std::slice::from_ref(job)).await?.iter().any(Option::is_some) {
+                return Ok(self.shard(shard));
+            }
+        }
+        Ok(self.home())
+    }
+
+    /// Applies the change in this shard to the jobs that were not found so far, and updates their verdicts.
+    async fn change_in(
+        &self,
+        shard: usize,
+        jobs: &[JobRef],
+        (change, by): (Change, &str),
+        verdicts: &mut [Verdict],
+    ) -> Result<(), StoreError> {
+        let left: Vec<usize> = (0..jobs.len()).filter(|n| verdicts[*n] == Verdict::NotFound).collect();
+        let some: Vec<JobRef> = left.iter().map(|n| jobs[*n].clone()).collect();
+        if !some.is_empty() {
+            let answers = self.shard(shard).change(&some, change, by).await?;
+            left.into_iter().zip(answers).for_each(|(n, verdict)| verdicts[n] = verdict);
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl FindJobs for ClusterStore {
+    async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
+        let mut found = self.in_all(|shard| shard.find(queue, id)).await?.concat();
+        if found.is_empty() && !self.map().is_single() {
+            self.relay_all().await?;
+            found = self.in_all(|shard| shard.find(queue, id)).await?.concat();
+        }
+        // A job that is moving between shards may be found in both.
+        found.sort_by(|a, b| a.job.queue.cmp(&b.job.queue));
+        found.dedup_by(|a, b| a.job == b.job);
+        Ok(found)
+    }
+
+    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
+        let used = self.read_map().await?.used();
+        let shards: Vec<_> = used.into_iter().map(|shard| (shard, self.shard(shard))).collect();
+        list_of(&shards, query).await
+    }
+}
+
+#[async_trait]
+impl ChangeJobs for ClusterStore {
+    /// Searches in the order in which a job can move, so that none is missed: from an outbox into its shard, then through
+    /// that shard's outbox into shard 0.
+    async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError> {
+        let mut verdicts = vec![Verdict::NotFound; jobs.len()];
+        let mut relayed = self.relay_all().await;
+        if self.map().is_single() {
+            relayed?;
+            return self.home().change(jobs, change, by).await;
+        }
+        let changed: Result<(), StoreError> = async {
+            for shard in self.map().others() {
+                self.change_in(shard, jobs, (change, by), &mut verdicts).await?;
+            }
+            if relayed.is_ok() && verdicts.contains(&Verdict::NotFound) {
+                relayed = self.relay_all().await;
+            }
+            self.change_in(HOME, jobs, (change, by), &mut verdicts).await?;
+            // A job that was not found may be in an outbox.
+            if verdicts.contains(&Verdict::NotFound) { relayed } else { Ok(()) }
+        }
+        .await;
+        match changed {
+            Ok(()) => Ok(verdicts),
+            Err(error) if verdicts.iter().all(|verdict| *verdict == Verdict::NotFound) => Err(error),
+            Err(error) => Err(StoreError::Unreachable(format!(
+                "not all shards have changed their jobs: {}",
+                error.text()
+            ))),
+        }
+    }
+}
+
+#[async_trait]
+impl JobIds for ClusterStore {
+    async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError> {
+        let mut kept = self.in_all(|shard| shard.kept_ids(queue, id)).await?.concat();
+        kept.sort_by(|a, b| a.queue.cmp(&b.queue));
+        Ok(kept)
+    }
+
+    async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError> {
+        let freed = self.in_all(|shard| shard.free_ids(ids)).await?;
+        Ok((0..ids.len()).map(|n| freed.iter().any(|in_shard| in_shard[n])).collect())
+    }
+}
+
+#[async_trait]
+impl JobLogs for ClusterStore {
+    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
+        check_logs(logs)?;
+        let write = |shard, some: Vec<_>| async move { self.shard(shard).write_logs(&some).await };
+        by_shard(in_shards(logs, |log| &mut log.lease), write).await
+    }
+
+    async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
+        self.shard_with(job).await?.marked_logs(job).await
+    }
+}
+
+#[async_trait]
+impl Journals for ClusterStore {
+    async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
+        check_journals(journals)?;
+        let write = |shard, some: Vec<_>| async move { self.shard(shard).write_journals(&some).await };
+        by_shard(in_shards(journals, |journal| &mut journal.lease), write).await
+    }
+
+    async fn copy_journal(&self, job: &JobRef, journal: &StoredJournal) -> Result<bool, StoreError> {
+        self.shard_with(job).await?.copy_journal(job, journal).await
+    }
+
+    async fn journal(&self, job: &JobRef, attempt: Option<u32>) -> Result<Option<StoredJournal>, StoreError> {
+        self.shard_with(job).await?.journal(job, attempt).await
+    }
+}

@@ -1,0 +1,190 @@
+//! The shard map of a namespace: which shard a new job goes to, and which shards may hold an older one. Does no IO.
+//!
+//! The map is a set of facts, each with the version at which it was last set: `shards 4`, `buckets 2 orders`, `used 3`.
+//! Each shard stores a copy. No fact is ever removed, so any two copies can be merged. Of two values for one setting, the
+//! newer one applies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hourhand_core::names::{JobId, Name};
+
+use super::{HOME, SHARDS_MAX};
+
+/// Facts with their versions.
+pub(super) type Facts = BTreeMap<String, u64>;
+
+#[derive(Debug, Default)]
+pub(super) struct Map {
+    pub(super) facts: Facts,
+    /// The version of the newest fact; 0 for an empty map.
+    pub(super) version: u64,
+    shards: Numbers,
+    buckets: BTreeMap<Name, Numbers>,
+    /// The shards other than shard 0 that have ever had jobs.
+    used: BTreeSet<usize>,
+}
+
+/// All values that a setting has had, the current one last. The default is 1.
+#[derive(Debug, Default)]
+struct Numbers(Vec<usize>);
+
+impl Numbers {
+    fn now(&self) -> usize {
+        self.0.last().copied().unwrap_or(1)
+    }
+
+    fn ever(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().copied().chain([1])
+    }
+}
+
+impl Map {
+    /// Builds the map from its facts. Invalid facts are ignored.
+    pub(super) fn of(facts: Facts) -> Self {
+        let mut stated: Vec<(u64, &str)> = facts.iter().map(|(fact, version)| (*version, &**fact)).collect();
+        stated.sort_unstable();
+        let mut map = Self::default();
+        for (version, fact) in stated {
+            map.version = version;
+            let mut words = fact.split(' ');
+            match (words.next(), words.next().map(str::parse), words.next().map(Name::new)) {
+                (Some("shards"), Some(Ok(n @ 1..=SHARDS_MAX)), None) => map.shards.0.push(n),
+                (Some("buckets"), Some(Ok(n @ 1..=SHARDS_MAX)), Some(Ok(queue))) => {
+                    map.buckets.entry(queue).or_default().0.push(n);
+                }
+                (Some("used"), Some(Ok(shard @ 1..SHARDS_MAX)), None) => _ = map.used.insert(shard),
+                _ => {}
+            }
+        }
+        Self { facts, ..map }
+    }
+
+    /// Merges this map with the facts of another copy.
+    pub(super) fn with(&self, others: &Facts) -> Self {
+        let mut facts = self.facts.clone();
+        for (fact, version) in others {
+            let known = facts.entry(fact.clone()).or_default();
+            *known = (*known).max(*version);
+        }
+        Self::of(facts)
+    }
+
+    pub(super) fn shards(&self) -> usize {
+        self.shards.now()
+    }
+
+    /// The most shards that there ever were.
+    pub(super) fn most_shards(&self) -> usize {
+        self.shards.ever().max().unwrap_or(1)
+    }
+
+    pub(super) fn buckets_of(&self, queue: &Name) -> usize {
+        self.buckets.get(queue).map_or(1, Numbers::now)
+    }
+
+    /// The queues with more than one bucket.
+    pub(super) fn buckets(&self) -> BTreeMap<Name, usize> {
+        let all =
+            self.buckets.iter().map(|(queue, numbers)| (queue.clone(), numbers.now().min(self.shards())));
+        all.filter(|(_, buckets)| *buckets > 1).collect()
+    }
+
+    /// The shards that have ever had jobs, in order. Claims, lists and counts skip the others.
+    pub(super) fn used(&self) -> Vec<usize> {
+        [HOME].into_iter().chain(self.others()).collect()
+    }
+
+    /// Like `used`, without shard 0.
+    pub(super) fn others(&self) -> Vec<usize> {
+        self.used.iter().copied().collect()
+    }
+
+    pub(super) fn is_used(&self, shard: usize) -> bool {
+        shard == HOME || self.used.contains(&shard)
+    }
+
+    /// Whether all jobs are in shard 0.
+    pub(super) fn is_single(&self) -> bool {
+        self.used.is_empty()
+    }
+
+    /// The shard of a new job. The hash of its id selects its bucket; without an id, the random number `chance` does.
+    pub(super) fn place(&self, queue: &Name, id: Option<&JobId>, chance: u64) -> usize {
+        let within = id.map_or(chance, |id| hash(id.as_str().as_bytes()));
+        shard_of(queue, within, self.shards(), self.buckets_of(queue))
+    }
+
+    /// The shards in which this map or an earlier one may have placed a job with this id. Shard 0 is among them.
+    pub(super) fn places(&self, queue: &Name, id: &JobId) -> Vec<usize> {
+        let (within, one) = (hash(id.as_str().as_bytes()), Numbers::default());
+        let buckets = self.buckets.get(queue).unwrap_or(&one);
+        let all = self
+            .shards
+            .ever()
+            .flat_map(|shards| buckets.ever().map(move |n| shard_of(queue, within, shards, n)));
+        all.filter(|shard| self.is_used(*shard)).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+}
+
+fn shard_of(queue: &Name, within: u64, shards: usize, buckets: usize) -> usize {
+    let first = hash(queue.as_str().as_bytes()) % shards as u64;
+    (first + within % buckets.min(shards) as u64) as usize % shards
+}
+
+/// FNV-1a, mixed once more so that its low bits depend on all others. Changing this function changes the data layout.
+pub(super) fn hash(bytes: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, step);
+    (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn map(facts: &[&str]) -> Map {
+        Map::of(facts.iter().map(|fact| (*fact).to_owned()).zip(1..).collect())
+    }
+
+    fn orders() -> (Name, Vec<JobId>) {
+        let ids = (0..4_000).map(|n| JobId::new(&format!("order-{n}")).expect("an id"));
+        (Name::new("orders").expect("a name"), ids.collect())
+    }
+
+    #[test]
+    fn ids_are_spread_evenly_and_as_in_every_other_version() {
+        let (map, (queue, ids)) = (map(&["shards 4", "buckets 4 orders"]), orders());
+        let mut jobs = [0; 4];
+        ids.iter().for_each(|id| jobs[map.place(&queue, Some(id), 0)] += 1);
+        assert_eq!(jobs, [978, 989, 1036, 997]);
+    }
+
+    #[test]
+    fn the_places_of_an_id_are_those_of_all_earlier_maps() {
+        let facts = [
+            "used 1",
+            "used 2",
+            "used 3",
+            "shards 3",
+            "buckets 2 orders",
+            "shards 4",
+            "buckets 4 orders",
+            "shards 2",
+        ];
+        let (last, (queue, ids)) = (map(&facts), orders());
+        for earlier in (0..=facts.len()).map(|n| map(&facts[..n])) {
+            assert!(ids.iter().all(|id| last.places(&queue, id).contains(&earlier.place(
+                &queue,
+                Some(id),
+                0
+            ))));
+        }
+    }
+
+    #[test]
+    fn of_two_copies_the_newer_numbers_hold_and_invalid_facts_say_nothing() {
+        let other = map(&["used 2", "used 16", "shards 3", "shards 0", "shards 17", "buckets 0 q", ""]);
+        let merged = map(&["used 1", "shards 4"]).with(&other.facts);
+        assert_eq!((merged.shards(), merged.most_shards(), merged.used()), (3, 4, vec![0, 1, 2]));
+    }
+}

@@ -1,0 +1,123 @@
+//! Counts, pauses, resumes and purges queues across all shards.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+use hourhand_core::names::Name;
+use hourhand_store::{CountJobs, Counted, Counts, ManageQueues, Purged, QueueCounts, StoreError};
+
+use super::{ClusterStore, HOME, each};
+
+#[async_trait]
+impl CountJobs for ClusterStore {
+    async fn counts_of(&self, which: Counted<'_>) -> Result<Counts, StoreError> {
+        let mut shards = self.in_all(|shard| shard.counts_of(which)).await?;
+        if which == Counted::Busy && shards.len() > 1 && shards.iter().any(|counts| counts.left_out) {
+            // A queue that is busy in one shard may be idle in another, which leaves it out but holds part of its totals.
+            // So count again.
+            let busy: Vec<Name> =
+                shards.iter().flat_map(|counts| &counts.queues).map(|it| it.queue.clone()).collect();
+            shards = self.in_all(|shard| shard.counts_with(which, &busy)).await?;
+        }
+        let mut queues: BTreeMap<&Name, QueueCounts> = BTreeMap::new();
+        for queue in shards.iter().flat_map(|counts| &counts.queues) {
+            queues.entry(&queue.queue).and_modify(|sum| sum.add(queue)).or_insert_with(|| queue.clone());
+        }
+        let sum = |of: fn(&Counts) -> u64| shards.iter().map(of).sum();
+        Ok(Counts {
+            queues: queues.into_values().collect(),
+            now_ms: shards[HOME].now_ms,
+            stale_total: sum(|counts| counts.stale_total),
+            orphans: sum(|counts| counts.orphans),
+            quarantined: sum(|counts| counts.quarantined),
+            left_out: shards.iter().any(|counts| counts.left_out),
+        })
+    }
+}
+
+#[async_trait]
+impl ManageQueues for ClusterStore {
+    // Pause shard 0 before reading the map: a concurrent `set_shards` copies the paused queues from shard 0.
+    async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
+        self.home().pause(queue).await?;
+        let others = 1..self.read_map().await?.most_shards();
+        each(others, |shard| self.shard(shard).pause(queue)).await.map(drop).map_err(in_part)
+    }
+
+    async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
+        self.home().resume(queue).await?;
+        let others = 1..self.read_map().await?.most_shards();
+        each(others, |shard| self.shard(shard).resume(queue)).await.map(drop).map_err(in_part)
+    }
+
+    /// The caller passes the purge mark of shard 0. This store keeps the marks of the other shards between steps.
+    async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
+        let marks: Vec<(usize, Option<u64>)> = match mark {
+            None => {
+                self.relay_all().await?;
+                self.map().used().into_iter().map(|shard| (shard, None)).collect()
+            }
+            Some(_) => {
+                let others = self.0.purges.lock().get(queue).cloned().unwrap_or_default();
+                [(HOME, mark)]
+                    .into_iter()
+                    .chain(others.into_iter().map(|(shard, mark)| (shard, Some(mark))))
+                    .collect()
+            }
+        };
+        let steps = each(marks.clone(), |(shard, mark)| self.shard(shard).purge_step(queue, mark)).await;
+        let steps = if marks.len() > 1 { steps.map_err(in_part)? } else { steps? };
+        let more = steps.iter().any(|step| step.more);
+        let others = marks.iter().zip(&steps).skip(1).map(|((shard, _), step)| (*shard, step.mark));
+        match more {
+            true => self.0.purges.lock().insert(queue.clone(), others.collect()),
+            false => self.0.purges.lock().remove(queue),
+        };
+        Ok(Purged { jobs: steps.iter().map(|step| step.jobs).sum(), more, mark: steps[HOME].mark })
+    }
+}
+
+fn in_part(error: StoreError) -> StoreError {
+    StoreError::Unreachable(format!("not done in all shards, so repeat it: {}", error.text()))
+}
+
+impl ClusterStore {
+    /// Copies the paused queues from the other shards to a shard that is new or has lost data.
+    pub(super) async fn restore_pauses(&self, shard: usize) -> Result<(), StoreError> {
+        let from = if shard == HOME { self.map().others() } else { vec![HOME] };
+        // Read this shard's pauses first: a resume reaches shard 0 first, so this order doesn't undo it.
+        let own = self.paused_in(shard).await?;
+        for from in from {
+            for queue in &self.paused_in(from).await? - &own {
+                self.shard(shard).pause(&queue).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the first `shards` shards pause exactly the queues that are paused in shard 0.
+    pub(super) async fn copy_pauses(&self, shards: usize) -> Result<(), StoreError> {
+        let mut wanted = self.paused_in(HOME).await?;
+        loop {
+            for shard in 1..shards {
+                for queue in self.paused_in(shard).await?.symmetric_difference(&wanted) {
+                    let store = self.shard(shard);
+                    if wanted.contains(queue) {
+                        store.pause(queue).await?
+                    } else {
+                        store.resume(queue).await?
+                    }
+                }
+            }
+            // A pause or resume during the copy may have been overwritten: then copy again.
+            let copied = std::mem::replace(&mut wanted, self.paused_in(HOME).await?);
+            if copied == wanted {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(super) async fn paused_in(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
+        Ok(self.shard(shard).paused_queues().await?.into_iter().collect())
+    }
+}

@@ -1,0 +1,209 @@
+//! Reads and changes the shard map in the store: the Rust side of lua/shard_map.lua.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_util::future::join_all;
+use hourhand_core::names::Name;
+use hourhand_store::{QueueCounts, StoreError};
+use serde::Serialize;
+
+use super::map::{Facts, Map};
+use super::{ClusterStore, HOME, SHARDS_MAX, each};
+use crate::connection::Repeat;
+use crate::layout::WITH_SHARDS;
+use crate::reply::Items;
+use crate::slot::TAGS;
+
+/// Most distinct bucket settings in the map. Every program keeps all of them in memory.
+const SETTINGS_MAX: usize = 1_000;
+
+/// How the jobs of a namespace are spread over shards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Sharding {
+    /// The number of shards that get new jobs.
+    pub shards: usize,
+    /// The queues with more than one bucket.
+    pub buckets: BTreeMap<Name, usize>,
+    /// The shards that get new jobs, and those that have had jobs before.
+    pub items: Vec<ShardSeen>,
+}
+
+/// One shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ShardSeen {
+    /// Its number, from 0.
+    pub shard: usize,
+    /// Its slot in the cluster.
+    pub slot: u16,
+    /// Host and port of the primary with this slot.
+    pub node: String,
+    /// Scheduled, ready and blocked jobs.
+    pub waiting: u64,
+    /// Jobs that run.
+    pub running: u64,
+    /// Jobs on their way to another shard.
+    pub outbox: u64,
+    /// Jobs ever enqueued here.
+    pub enqueued_total: u64,
+}
+
+impl ClusterStore {
+    /// Spreads new jobs over this many shards. Safe to repeat.
+    ///
+    /// # Errors
+    /// When the number is not 1 to [`SHARDS_MAX`], or a shard is unavailable or refuses.
+    pub async fn set_shards(&self, shards: usize) -> Result<(), StoreError> {
+        if !(1..=SHARDS_MAX).contains(&shards) {
+            return Err(StoreError::Invalid(format!("{shards} shards: expected 1 to {SHARDS_MAX}")));
+        }
+        self.recover_map().await?;
+        // Check that each shard can be used before changing anything.
+        each(0..shards, |shard| self.exchange(shard, &[])).await?;
+        let map = self.read_map().await?;
+        self.copy_pauses(shards).await?;
+        if map.shards() != shards {
+            self.add_fact(format!("shards {shards}")).await?;
+            // A queue that was paused meanwhile is not paused in the new shards yet.
+            self.copy_pauses(shards).await?;
+        }
+        self.spread_map().await.map(drop)
+    }
+
+    /// Spreads the new jobs of a queue over this many shards. Safe to repeat.
+    ///
+    /// # Errors
+    /// When the namespace has fewer shards, or one is unavailable or refuses.
+    pub async fn set_buckets(&self, queue: &Name, buckets: usize) -> Result<(), StoreError> {
+        let map = self.read_map().await?;
+        if !(1..=map.shards()).contains(&buckets) {
+            return Err(StoreError::Invalid(format!(
+                "{buckets} buckets: expected at least 1, and at most the number of shards, which is {} (`hourhand shards set`)",
+                map.shards()
+            )));
+        }
+        let fact = format!("buckets {buckets} {queue}");
+        let settings = map.facts.keys().filter(|known| known.starts_with("buckets ") && **known != fact);
+        if buckets > 1 && settings.count() >= SETTINGS_MAX {
+            return Err(StoreError::Invalid(format!(
+                "this namespace has had {SETTINGS_MAX} different settings of buckets, which is the limit: use one of them"
+            )));
+        }
+        if map.buckets_of(queue) != buckets {
+            self.add_fact(fact).await?;
+        }
+        self.spread_map().await.map(drop)
+    }
+
+    /// How the namespace is spread now.
+    ///
+    /// # Errors
+    /// When a shard is unavailable or refuses.
+    pub async fn sharding(&self) -> Result<Sharding, StoreError> {
+        let map = self.read_map().await?;
+        let shown: BTreeSet<usize> = (0..map.shards()).chain(map.used()).collect();
+        let items = each(shown, |shard| self.look_at(shard)).await?;
+        Ok(Sharding { shards: map.shards(), buckets: map.buckets(), items })
+    }
+
+    async fn look_at(&self, shard: usize) -> Result<ShardSeen, StoreError> {
+        let store = self.shard(shard);
+        let queues = store.counts().await?.queues;
+        let sum = |of: fn(&QueueCounts) -> u64| queues.iter().map(of).sum();
+        Ok(ShardSeen {
+            shard,
+            slot: TAGS[shard].1,
+            node: store.connection.server().await?.addr().to_string(),
+            waiting: sum(|queue| queue.scheduled + queue.ready + queue.blocked),
+            running: sum(|queue| queue.running),
+            outbox: self.exchange(shard, &[]).await?.0,
+            enqueued_total: sum(|queue| queue.enqueued_total),
+        })
+    }
+
+    /// Merges the maps of all reachable shards. If shard 0 has lost part of the map, restores that part and the paused
+    /// queues. Returns whether anything was lost.
+    pub(super) async fn recover_map(&self) -> Result<bool, StoreError> {
+        join_all((1..SHARDS_MAX).map(|shard| self.exchange(shard, &[]))).await;
+        let found = self.map();
+        let (_, at_home) = self.exchange(HOME, &[]).await?;
+        let is_lost = at_home.is_some_and(|facts| found.facts.keys().any(|fact| !facts.contains_key(fact)));
+        if is_lost {
+            self.restore_pauses(HOME).await?;
+            self.copy_pauses(found.most_shards()).await?;
+            self.share_map(HOME).await?;
+        }
+        Ok(is_lost)
+    }
+
+    /// The current map.
+    pub(super) async fn read_map(&self) -> Result<Arc<Map>, StoreError> {
+        self.share_map(HOME).await?;
+        Ok(self.map())
+    }
+
+    /// Sends the current map to all shards that have had jobs. Returns the shards whose outboxes have entries.
+    pub(super) async fn spread_map(&self) -> Result<Vec<usize>, StoreError> {
+        let at_home = self.share_map(HOME).await?;
+        let others = self.map().others();
+        let entries = each(others.clone(), |shard| self.share_map(shard)).await?;
+        let all = others.into_iter().zip(entries).chain([(HOME, at_home)]);
+        Ok(all.filter(|(_, entries)| *entries > 0).map(|(shard, _)| shard).collect())
+    }
+
+    /// Makes sure that a shard refuses callers whose maps are older than this one.
+    pub(super) async fn fence(&self, shard: usize, map: &Map) -> Result<(), StoreError> {
+        if self.0.shards[shard].has_map.load(Relaxed) < map.version {
+            self.share_map(shard).await?;
+        }
+        Ok(())
+    }
+
+    /// Merges this program's map with a shard's copy, in both directions. Returns the number of entries in the shard's outbox.
+    pub(super) async fn share_map(&self, shard: usize) -> Result<u64, StoreError> {
+        let before = self.map();
+        let (outbox, theirs) = self.exchange(shard, &[]).await?;
+        let mut version = before.version;
+        if let Some(theirs) = theirs {
+            let map = self.map();
+            let lacks = map.facts.iter().filter(|(fact, version)| theirs.get(*fact) < Some(version));
+            let lacks: Vec<String> =
+                lacks.flat_map(|(fact, version)| [fact.clone(), version.to_string()]).collect();
+            if !lacks.is_empty() {
+                self.exchange(shard, &lacks).await?;
+            }
+            version = map.version;
+        }
+        self.0.shards[shard].has_map.fetch_max(version, Relaxed);
+        Ok(outbox)
+    }
+
+    /// Adds a fact to the map in shard 0, which assigns its version.
+    pub(super) async fn add_fact(&self, fact: String) -> Result<(), StoreError> {
+        self.exchange(HOME, &[fact, String::new()]).await.map(drop)
+    }
+
+    /// Adds facts to a shard's copy of the map, and merges that copy into this program's map. Returns the number of entries
+    /// in the shard's outbox, and the shard's facts if they differed.
+    async fn exchange(&self, shard: usize, added: &[String]) -> Result<(u64, Option<Facts>), StoreError> {
+        let (store, map) = (self.shard(shard), self.map());
+        let keys = [&store.keys.some(&["meta"])[..], &store.keys.of_shards()].concat();
+        let args =
+            [&[map.version, map.facts.len() as u64, WITH_SHARDS].map(|n| n.to_string()), added].concat();
+        // Use the heartbeat connection: heartbeats wait for this call, so it must not queue behind payloads.
+        let reply = store.heartbeats.script(&store.scripts.shard_map, &keys, &args, Repeat::Once).await;
+        store.connection.follow(&store.heartbeats, reply.is_err());
+        let mut reply = Items::of(reply?)?;
+        let outbox = reply.number()?;
+        if reply.is_empty() {
+            return Ok((outbox, None));
+        }
+        let (mut list, mut facts) = (reply.list()?, Facts::new());
+        while !list.is_empty() {
+            facts.insert(list.text()?, list.text()?.parse::<f64>().unwrap_or(0.0) as u64);
+        }
+        self.0.map.send_modify(|map| *map = Arc::new(map.with(&facts)));
+        Ok((outbox, Some(facts)))
+    }
+}

@@ -1,0 +1,357 @@
+//! Records the inputs of a run, or replays them from a journal.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use hourhand_core::effects::{JOURNAL_BYTES_MAX, Progress, StateFound, StateValue};
+use hourhand_core::names::Name;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use parking_lot::Mutex;
+
+use super::clocks::Readings;
+use super::{Answer, Asked, Blob, Chance, Did, FORMAT, Given, JobGiven, Journal, Scrub, StateGiven};
+use crate::{GuestJob, HostServices, RunReport};
+
+/// The maximum number of HTTP requests in a journal.
+const REQUESTS_MAX: usize = 1_000;
+
+/// The recorder or replayer of one run's inputs.
+#[derive(Debug)]
+pub struct Tape {
+    module: String,
+    job: JobGiven,
+    seed: [u8; 32],
+    pub(super) wall: Mutex<Readings>,
+    pub(super) monotonic: Mutex<Readings>,
+    /// The run's deadline, in milliseconds since 1970; 0 until first requested.
+    deadline_ms: AtomicU64,
+    talk: Mutex<Talk>,
+    state: Mutex<Vec<StateGiven>>,
+    /// The total size of the recorded bodies and state values, in bytes.
+    bytes: AtomicUsize,
+    /// The inputs that the replay needed but the journal lacked.
+    missing: Mutex<Vec<String>>,
+    /// Whether this is a replay.
+    is_again: bool,
+    /// The redaction rules of the replayed journal.
+    scrub: Scrub,
+}
+
+/// The HTTP requests of a run, and their responses.
+#[derive(Debug, Default)]
+struct Talk {
+    asked: Vec<Asked>,
+    answers: Vec<Answer>,
+    /// The sent and the received body of each request.
+    bodies: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The journal's requests and responses. Each is taken out when it is replayed.
+    known: Vec<Option<(Asked, Answer)>>,
+}
+
+impl Talk {
+    /// All requests and responses, with their bodies.
+    fn complete(&self) -> (Vec<Asked>, Vec<Answer>) {
+        let (mut asked, mut answers) = (self.asked.clone(), self.answers.clone());
+        for ((asked, answer), (sent, received)) in asked.iter_mut().zip(&mut answers).zip(&self.bodies) {
+            (asked.body, answer.body) = (Blob::of(sent), Blob::of(received));
+        }
+        (asked, answers)
+    }
+}
+
+/// How the body of a response ends.
+pub(crate) enum BodyEnd<Failure> {
+    /// It is complete.
+    Whole,
+    /// The body fails partway.
+    Failed(Failure),
+    /// The body stalls forever.
+    Never,
+}
+
+/// A response replayed from a journal.
+pub(crate) enum Played {
+    /// A response.
+    Response(Response<Bytes>, BodyEnd<(String, String)>),
+    /// The request failed, with this error code and message.
+    Failure(String, String),
+    /// The recorded run ended before a response arrived.
+    Never,
+}
+
+impl Tape {
+    /// Starts recording a run of this module; `None` if the system provides no random seed.
+    pub fn record(module: &str, job: &GuestJob) -> Option<Arc<Self>> {
+        let mut seed = [0; 32];
+        getrandom::fill(&mut seed).ok()?;
+        Some(Arc::new(Self::new(module.to_owned(), JobGiven::of(job), seed)))
+    }
+
+    /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
+    pub fn again(journal: &Journal, scrub: Scrub) -> Arc<Self> {
+        let Given { seed, deadline_ms, wall, monotonic, answers, state } = journal.given.clone();
+        let known = journal.did.requests.iter().cloned().zip(answers).map(Some).collect();
+        Arc::new(Self {
+            wall: Mutex::new(Readings::again(wall)),
+            monotonic: Mutex::new(Readings::again(monotonic)),
+            deadline_ms: AtomicU64::new(deadline_ms),
+            talk: Mutex::new(Talk { known, ..Talk::default() }),
+            state: Mutex::new(state),
+            is_again: true,
+            scrub,
+            ..Self::new(journal.module.clone(), journal.job.clone(), bytes_of(&seed))
+        })
+    }
+
+    fn new(module: String, job: JobGiven, seed: [u8; 32]) -> Self {
+        Self {
+            module,
+            job,
+            seed,
+            wall: Mutex::new(Readings::new()),
+            monotonic: Mutex::new(Readings::new()),
+            deadline_ms: AtomicU64::new(0),
+            talk: Mutex::default(),
+            state: Mutex::default(),
+            bytes: AtomicUsize::new(0),
+            missing: Mutex::default(),
+            is_again: false,
+            scrub: Scrub::default(),
+        }
+    }
+
+    /// Whether this is a replay. A replay has no side effects.
+    pub(crate) fn is_again(&self) -> bool {
+        self.is_again
+    }
+
+    /// A seeded random generator. Each `name` gives an independent stream.
+    pub(crate) fn chance(&self, name: &'static str) -> Chance {
+        Chance::new(self.seed, name)
+    }
+
+    /// The run's deadline: the recorded one if there is one, otherwise `real`, which is then recorded.
+    pub(crate) fn deadline_ms(&self, real: u64) -> u64 {
+        match self.deadline_ms.compare_exchange(0, real, Relaxed, Relaxed) {
+            Ok(_) => real,
+            Err(known) => known,
+        }
+    }
+
+    /// The inputs that the replay needed but the journal lacked.
+    pub fn missing(&self) -> Vec<String> {
+        self.missing.lock().clone()
+    }
+
+    /// The journal of the run that has ended.
+    ///
+    /// # Errors
+    /// A message that explains why there is no journal.
+    pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, String> {
+        let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len();
+        if bytes > JOURNAL_BYTES_MAX {
+            return Err(format!(
+                "the attempt was given {bytes} bytes, over the limit of {JOURNAL_BYTES_MAX}"
+            ));
+        }
+        let (wall, monotonic) = (self.wall.lock(), self.monotonic.lock());
+        let mut left_out = Vec::new();
+        if wall.is_full() || monotonic.is_full() {
+            left_out.push("readings of the clock after the first ones".to_owned());
+        }
+        let (asked, answers) = self.talk.lock().complete();
+        let given = Given {
+            seed: self.seed.iter().map(|byte| format!("{byte:02x}")).collect(),
+            deadline_ms: self.deadline_ms.load(Relaxed),
+            wall: wall.differences.clone(),
+            monotonic: monotonic.differences.clone(),
+            answers,
+            state: self.state.lock().clone(),
+        };
+        let did = Did::of(&report.end, report.effects.as_deref(), asked);
+        Ok(Journal {
+            size: bytes + did.size(),
+            format: FORMAT,
+            module: self.module.clone(),
+            job: self.job.clone(),
+            given,
+            did,
+            duration_us: duration.as_micros() as u64,
+            memory_bytes: report.memory_bytes_peak,
+            left_out,
+        })
+    }
+
+    fn count(&self, bytes: usize) -> bool {
+        self.bytes.fetch_add(bytes, Relaxed) + bytes <= JOURNAL_BYTES_MAX
+    }
+}
+
+fn bytes_of(hex: &str) -> [u8; 32] {
+    std::array::from_fn(|i| {
+        hex.get(2 * i..2 * i + 2).and_then(|it| u8::from_str_radix(it, 16).ok()).unwrap_or(0)
+    })
+}
+
+/// One HTTP request on the tape.
+#[derive(Clone)]
+pub(crate) struct Exchange {
+    tape: Arc<Tape>,
+    place: usize,
+}
+
+impl Exchange {
+    /// Records the start of a request; `None` after [`REQUESTS_MAX`].
+    pub(crate) fn begin(tape: &Arc<Tape>, method: &Method, url: String, headers: &HeaderMap) -> Option<Self> {
+        let mut talk = tape.talk.lock();
+        if talk.asked.len() >= REQUESTS_MAX {
+            tape.count(JOURNAL_BYTES_MAX);
+            return None;
+        }
+        let (method, headers) = (method.to_string(), texts(headers));
+        talk.asked.push(Asked { method, url, headers, body: Blob::default() });
+        talk.answers.push(Answer { unfinished: true, ..Answer::default() });
+        talk.bodies.push(<(Vec<u8>, Vec<u8>)>::default());
+        Some(Self { tape: Arc::clone(tape), place: talk.asked.len() - 1 })
+    }
+
+    pub(crate) fn sent(&self, bytes: &[u8]) {
+        if self.tape.count(bytes.len()) {
+            self.tape.talk.lock().bodies[self.place].0.extend_from_slice(bytes);
+        }
+    }
+
+    pub(crate) fn responded(&self, status: StatusCode, headers: &HeaderMap) {
+        let mut talk = self.tape.talk.lock();
+        let answer = &mut talk.answers[self.place];
+        (answer.status, answer.headers) = (status.as_u16(), texts(headers));
+    }
+
+    pub(crate) fn received(&self, bytes: &[u8]) {
+        if self.tape.count(bytes.len()) {
+            self.tape.talk.lock().bodies[self.place].1.extend_from_slice(bytes);
+        }
+    }
+
+    /// Records the end of the exchange, with an error code and a message if it failed.
+    pub(crate) fn ended(&self, failure: Option<(String, String)>) {
+        let mut talk = self.tape.talk.lock();
+        let answer = &mut talk.answers[self.place];
+        (answer.failure, answer.unfinished) = (failure, false);
+    }
+
+    /// Records that the guest dropped the response before its end, without waiting for more.
+    pub(crate) fn left(&self) {
+        let why = "the recorded attempt did not read the rest of this response";
+        self.ended(Some(("HttpResponseIncomplete".to_owned(), why.to_owned())));
+    }
+
+    /// The recorded response to this request, whose body must be complete. Another version may send other requests, or
+    /// in another order. So this takes the first unused response with the same method, URL and body, or else with the
+    /// same method and URL.
+    pub(crate) fn answer(&self) -> Played {
+        let mut talk = self.tape.talk.lock();
+        let sent = Blob::of(&talk.bodies[self.place].0);
+        let now = self.tape.scrub.request(Asked { body: sent, ..talk.asked[self.place].clone() });
+        let is_like = |known: &Option<(Asked, Answer)>| {
+            known.as_ref().is_some_and(|(asked, _)| (&asked.method, &asked.url) == (&now.method, &now.url))
+        };
+        let is_same = |known: &Option<(Asked, Answer)>| {
+            is_like(known) && known.as_ref().is_some_and(|(asked, _)| asked.body == now.body)
+        };
+        let place = talk.known.iter().position(is_same).or_else(|| talk.known.iter().position(is_like));
+        let Some((_, answer)) = place.and_then(|place| talk.known[place].take()) else {
+            let why = format!("the recorded attempt got no answer to {} {}", now.method, now.url);
+            self.tape.missing.lock().push(why.clone());
+            return Played::Failure("DestinationNotFound".to_owned(), why);
+        };
+        talk.bodies[self.place].1 = answer.body.bytes().to_vec();
+        talk.answers[self.place] = answer.clone();
+        match (answer.status, answer.failure) {
+            (0, Some((code, why))) => Played::Failure(code, why),
+            (0, None) => Played::Never,
+            (status, failure) => {
+                let end = match failure {
+                    Some(failure) => BodyEnd::Failed(failure),
+                    None if answer.unfinished => BodyEnd::Never,
+                    None => BodyEnd::Whole,
+                };
+                let mut response = Response::new(answer.body.bytes());
+                *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
+                for (name, value) in answer.headers {
+                    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
+                    {
+                        response.headers_mut().append(name, value);
+                    }
+                }
+                Played::Response(response, end)
+            }
+        }
+    }
+}
+
+fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
+    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect()
+}
+
+/// Wraps the runner's services to record or replay state reads.
+pub(crate) struct TapedServices {
+    pub(crate) tape: Arc<Tape>,
+    pub(crate) inner: Option<Arc<dyn HostServices>>,
+}
+
+impl TapedServices {
+    fn known(&self, keys: &[String]) -> Option<StateFound> {
+        let state = self.tape.state.lock();
+        let mut found = StateFound::default();
+        for key in keys {
+            let given = state.iter().find(|given| given.key == *key)?;
+            let value =
+                given.value.as_ref().map(|value| StateValue { value: value.bytes(), version: given.version });
+            found.values.push(value);
+            (found.entries, found.bytes) = (given.entries, given.bytes);
+        }
+        Some(found)
+    }
+}
+
+#[async_trait]
+impl HostServices for TapedServices {
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
+        if self.tape.is_again
+            && let Some(found) = self.known(keys)
+        {
+            return Ok(found);
+        }
+        let none = || "there is no store here to keep state".to_owned();
+        let inner = self.inner.as_ref().ok_or_else(none)?;
+        if self.tape.is_again {
+            // Fall back to the store. Reading has no side effects, and the recorded attempt can't have changed an entry that it never read.
+            let missing = format!("state entry {}: it has its value of now", keys.join(", "));
+            self.tape.missing.lock().push(missing);
+            return inner.read_state(bucket, keys).await;
+        }
+        let found = inner.read_state(bucket, keys).await?;
+        for (key, value) in keys.iter().zip(&found.values) {
+            self.tape.count(value.as_ref().map_or(0, |value| value.value.len()));
+            self.tape.state.lock().push(StateGiven {
+                key: key.clone(),
+                version: value.as_ref().map_or(0, |value| value.version),
+                value: value.as_ref().map(|value| Blob::of(&value.value)),
+                entries: found.entries,
+                bytes: found.bytes,
+            });
+        }
+        Ok(found)
+    }
+
+    fn progress(&self, progress: Progress) {
+        if let Some(inner) = self.inner.as_ref().filter(|_| !self.tape.is_again) {
+            inner.progress(progress);
+        }
+    }
+}

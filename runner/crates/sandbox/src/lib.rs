@@ -1,0 +1,326 @@
+//! The sandbox: compiles modules, limits what they may use, and runs each job in a fresh instance.
+//!
+//! Only this module imports wasmtime. A process has one [`Sandbox`], a version of a handler one [`Module`], and a job
+//! one instance, which is dropped after the job whatever happened.
+
+mod bindings;
+mod cache;
+mod check;
+mod classify;
+mod code;
+mod command;
+mod compile;
+mod compile_process;
+mod cpu_slots;
+mod direct;
+mod dirs;
+mod engine;
+mod enqueued_jobs;
+mod file_calls;
+mod file_type;
+pub mod grants;
+mod guest;
+mod handler_metadata;
+mod host_access;
+mod host_calls;
+mod host_usage;
+mod http;
+mod imports;
+pub mod inspect;
+mod journal;
+mod kernel;
+mod limiter;
+mod load;
+mod log;
+mod module_info;
+mod output;
+mod preview1;
+mod run;
+mod sections;
+mod size_limits;
+mod state_buffer;
+mod stop;
+mod ticker;
+mod world;
+mod wrap;
+
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::BootTime;
+use hourhand_util::loop_monitor::LoopMonitor;
+
+use cache::CodeCache;
+use cpu_slots::CpuSlots;
+use engine::Allocation;
+use file_calls::FileCalls;
+use limiter::Meter;
+use load::Loader;
+use run::SharedEngine;
+use ticker::Ticker;
+
+pub use compile::compile_with;
+pub use compile_process::{COMMAND as COMPILE_COMMAND, compile_child};
+pub use enqueued_jobs::RunId;
+pub use enqueued_jobs::has_made_id;
+pub use handler_metadata::{Asks, HandlerMetadata};
+pub use host_access::{HostAccess, HostServices, HttpAnswers};
+pub use host_calls::HOST_CALLS_MAX;
+pub use http::Resolver;
+pub use inspect::{INTERFACE_VERSION, Inspection, declared_in, inspect};
+pub use journal::{Did, Journal, Scrub, Tape};
+pub use kernel::has_pagemap_scan;
+pub use load::{Build, LoadError, Module, sha256_of};
+pub use log::JobLog;
+pub use module_info::{Form, Role};
+pub use run::{GuestJob, RunReport};
+pub use stop::{Stop, StopSignal};
+
+/// The maximum number of concurrent background runs (replays), in addition to the runs of jobs.
+pub const BACKGROUND_RUNS_MAX: usize = 4;
+/// Background runs get an extra memory budget: the budget of all jobs divided by this number.
+pub const BACKGROUND_MEMORY_PART: u64 = 4;
+/// The memory that a handler may be given, in bytes.
+pub const MEMORY_BYTES: RangeInclusive<u64> = (64 << 10)..=(4 << 30);
+/// The memory of a handler, in bytes, unless its manifest or the operator names another size.
+const MEMORY_BYTES_DEFAULT: u64 = 128 << 20;
+
+/// Settings of a sandbox.
+#[derive(Debug, Clone)]
+pub struct SandboxConfig {
+    /// Jobs that run at once. The pool of instances is made for as many.
+    pub concurrency: u32,
+    /// The largest memory that any handler may have, in bytes.
+    pub memory_bytes_max: u64,
+    /// Memory of all jobs together, in bytes.
+    pub memory_bytes_total: u64,
+    /// Where compiled code is kept between starts; `None` for nowhere.
+    pub cache_dir: Option<PathBuf>,
+    /// How long a module may take to compile.
+    pub compile_time_max: Duration,
+    /// Memory of the compile process, in bytes ([`compile_with`]).
+    pub compile_memory_bytes_max: u64,
+    /// Where HTTP requests of guests run; `None` for the threads of the guests.
+    pub io: Option<tokio::runtime::Handle>,
+    /// Resolves the names in HTTP requests; `None` for the resolver of this machine.
+    pub resolver: Option<Arc<dyn Resolver>>,
+    /// The monitor to which the epoch thread reports that it is alive.
+    pub loops: LoopMonitor,
+}
+
+/// The resource limits of one job.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Limits {
+    /// Wall time from instantiation to the end, waiting included, in milliseconds.
+    pub timeout_ms: u64,
+    /// All memories and tables together, in bytes.
+    pub memory_bytes: u64,
+    /// The result, in bytes.
+    pub output_bytes: usize,
+    /// stdout, stderr and log lines together, in bytes. More is cut from the middle.
+    pub log_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            timeout_ms: hourhand_core::job::TIMEOUT_MS_DEFAULT,
+            memory_bytes: MEMORY_BYTES_DEFAULT,
+            output_bytes: 1 << 20,
+            log_bytes: 64 << 10,
+        }
+    }
+}
+
+impl Default for SandboxConfig {
+    fn default() -> Self {
+        Self {
+            concurrency: 128,
+            memory_bytes_max: MEMORY_BYTES_DEFAULT,
+            memory_bytes_total: 4 << 30,
+            cache_dir: None,
+            // The compile process has low priority: 10 s of work were seen to take over two minutes on a busy machine.
+            compile_time_max: Duration::from_secs(600),
+            compile_memory_bytes_max: 4 << 30,
+            io: None,
+            resolver: None,
+            loops: LoopMonitor::default(),
+        }
+    }
+}
+
+/// Why the sandbox cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum SandboxError {
+    /// The engine or one of its threads could not be made.
+    #[error("the sandbox could not be set up: {0}")]
+    Engine(String),
+    /// A setting is out of range.
+    #[error("{0}")]
+    Setting(String),
+    /// The check at start could not stop an endless loop.
+    #[error("the sandbox cannot stop an endless loop on this machine: no handler may run")]
+    NotInterrupted,
+}
+
+/// The sandbox of this process.
+pub struct Sandbox {
+    shared: SharedEngine,
+    loader: Loader,
+    pooled: bool,
+    memory_bytes_max: u64,
+}
+
+/// The number of guest threads: one per core.
+pub fn guest_threads() -> usize {
+    std::thread::available_parallelism().map_or(2, usize::from)
+}
+
+impl Sandbox {
+    /// Builds the engine and its pool, and checks that an endless loop is stopped.
+    ///
+    /// # Errors
+    /// [`SandboxError`] when a setting is out of range or the machine lacks a resource.
+    pub fn new(config: SandboxConfig) -> Result<Arc<Self>, SandboxError> {
+        check_memory(&config)?;
+        let (engine, settings) = engine::build(&config)?;
+        let pooled = settings.allocation != Allocation::OnDemand;
+        let http = Arc::new(http::Client::new(config.io.clone(), config.resolver.clone()));
+        let of_ticker = Arc::clone(&http);
+        let ticker = Ticker::start(&engine, &config.loops, move || of_ticker.check_time())?;
+        engine::check_interruption(&engine)?;
+        let cache = config.cache_dir.clone().and_then(|dir| match CodeCache::open(dir.clone(), &engine) {
+            Ok(cache) => Some(cache),
+            Err(error) => {
+                tracing::warn!(
+                    dir = %dir.display(), %error,
+                    "no cache for compiled code: each start compiles all handlers again"
+                );
+                None
+            }
+        });
+        let loader = Loader::new(&engine, settings, cache, &config, pooled).map_err(SandboxError::Engine)?;
+        Ok(Arc::new(Self {
+            shared: SharedEngine {
+                engine,
+                meter: Arc::new(Meter::new(config.memory_bytes_total)),
+                file_calls: FileCalls::default(),
+                files: Arc::new(Meter::new(kernel::files_of_all_jobs())),
+                cpu_slots: CpuSlots::new(guest_threads()),
+                background: CpuSlots::new(1),
+                background_memory: Arc::new(Meter::in_background(
+                    config.memory_bytes_total / BACKGROUND_MEMORY_PART,
+                    config.memory_bytes_total,
+                )),
+                ticker,
+                http,
+            },
+            loader,
+            pooled,
+            memory_bytes_max: config.memory_bytes_max,
+        }))
+    }
+
+    /// Checks, compiles and links a module; `name` is its file name without `.wasm`. Compiled code is taken from the
+    /// cache if it is there. Blocks for seconds where the module is large: call it outside the async runtimes. Modules
+    /// are compiled one at a time. Cached ones do not wait for that.
+    ///
+    /// # Errors
+    /// [`LoadError`] with the cause and the fix.
+    pub fn load(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
+        self.loader.load(name, bytes)
+    }
+
+    /// Whether the compiled code of the module with this hash is cached.
+    pub fn has_code(&self, sha256: &str) -> bool {
+        self.loader.has_code(sha256)
+    }
+
+    /// Removes old code from the cache. Blocking: call it when no module is waiting to be loaded.
+    pub fn trim_cache(&self) {
+        self.loader.trim_cache();
+    }
+
+    /// Allows HTTP requests until `until`. After that deadline, other runners may have reclaimed the jobs. The deadline
+    /// is in boot time because this machine may be suspended when it passes.
+    pub fn allow_calls_until(&self, until: BootTime) {
+        self.shared.http.allow_until(until);
+    }
+
+    /// Memory that running jobs use, in bytes.
+    pub fn memory_in_use(&self) -> u64 {
+        self.shared.meter.in_use()
+    }
+
+    /// The memory limit of all running jobs together, in bytes.
+    pub fn memory_cap(&self) -> u64 {
+        self.shared.meter.cap()
+    }
+
+    /// Files that running jobs may still open.
+    pub fn files_left(&self) -> u64 {
+        self.shared.files.cap().saturating_sub(self.shared.files.in_use())
+    }
+
+    /// False when the address space is too small for a pool. Jobs are slower then.
+    pub fn pooled(&self) -> bool {
+        self.pooled
+    }
+
+    /// The largest memory that any handler may have, in bytes.
+    pub fn memory_bytes_max(&self) -> u64 {
+        self.memory_bytes_max
+    }
+}
+
+fn check_memory(config: &SandboxConfig) -> Result<(), SandboxError> {
+    for (what, bytes) in
+        [("memory of a handler", config.memory_bytes_max), ("memory of all jobs", config.memory_bytes_total)]
+    {
+        if bytes < *MEMORY_BYTES.start() {
+            return Err(SandboxError::Setting(format!(
+                "{what}: expected 64 KiB or more, got {}",
+                size(bytes)
+            )));
+        }
+    }
+    if config.memory_bytes_max > *MEMORY_BYTES.end() {
+        let got = size(config.memory_bytes_max);
+        return Err(SandboxError::Setting(format!("memory of a handler: expected at most 4 GiB, got {got}")));
+    }
+    Ok(())
+}
+
+/// Formats `bytes` without rounding: `64 MiB`, `1.5 MiB`, `1048577 bytes`. Two sizes that differ never look the same.
+fn size(bytes: u64) -> String {
+    for (unit, name) in [(1_u64 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
+        // At most one digit after the point.
+        if bytes >= unit && u128::from(bytes) * 10 % u128::from(unit) == 0 {
+            return format!("{} {name}", bytes as f64 / unit as f64);
+        }
+    }
+    format!("{bytes} bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_said_exactly() {
+        for (bytes, said) in [
+            (0, "0 bytes"),
+            (1_000, "1000 bytes"),
+            (1 << 20, "1 MiB"),
+            ((1 << 20) + 1, "1048577 bytes"),
+            ((128 << 20) + (64 << 10), "131136 KiB"),
+            (3 << 19, "1.5 MiB"),
+            (4 << 30, "4 GiB"),
+            (u64::MAX, "18446744073709551615 bytes"),
+        ] {
+            assert_eq!(size(bytes), said);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests of the state buffer against an in-memory bucket.
+
+use std::collections::HashMap;
+
+use async_trait::async_trait;
+use hourhand_core::effects::Progress;
+use hourhand_core::names::Name;
+use parking_lot::Mutex;
+
+use super::*;
+
+/// An in-memory bucket that records which keys are read.
+#[derive(Default)]
+struct Bucket {
+    entries: HashMap<String, (Vec<u8>, u64)>,
+    asked: Mutex<Vec<String>>,
+    away: bool,
+}
+
+#[async_trait]
+impl HostServices for Bucket {
+    async fn read_state(&self, _bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
+        self.asked.lock().extend(keys.iter().cloned());
+        if self.away {
+            return Err("away".to_owned());
+        }
+        let value = |key: &String| {
+            let (value, version) = self.entries.get(key)?.clone();
+            Some(StateValue { value: value.into(), version })
+        };
+        Ok(StateFound {
+            values: keys.iter().map(value).collect(),
+            entries: self.entries.len() as u64,
+            bytes: self.entries.iter().map(|(key, (value, _))| (key.len() + value.len()) as u64).sum(),
+        })
+    }
+
+    fn progress(&self, _progress: Progress) {}
+}
+
+struct Fixture {
+    services: Arc<dyn HostServices>,
+    bucket: Arc<Bucket>,
+    seen: StateBuffer,
+}
+
+fn fixture(entries: &[(&str, &str)]) -> Fixture {
+    let entries = entries
+        .iter()
+        .enumerate()
+        .map(|(n, (key, value))| ((*key).to_owned(), (value.as_bytes().to_vec(), n as u64 + 1)));
+    let bucket = Arc::new(Bucket { entries: entries.collect(), ..Bucket::default() });
+    let grant = StateGrant { bucket: Name::new("b").unwrap(), entries_max: 3, bytes_max: 100 };
+    Fixture { services: Arc::<Bucket>::clone(&bucket), bucket, seen: StateBuffer::new(grant) }
+}
+
+impl Fixture {
+    async fn get(&mut self, key: &str) -> Result<Option<String>, Refusal> {
+        let value = self.seen.get(key, Some(&self.services)).await?;
+        Ok(value.map(|bytes| String::from_utf8(bytes).unwrap()))
+    }
+
+    async fn set(&mut self, key: &str, value: &str) -> Result<(), Refusal> {
+        self.seen.set(key, value.as_bytes().to_vec(), Some(&self.services)).await
+    }
+
+    async fn add(&mut self, key: &str, by: i64) -> Result<i64, Refusal> {
+        self.seen.increment(key, by, Some(&self.services)).await
+    }
+
+    async fn delete(&mut self, key: &str) -> Result<(), Refusal> {
+        self.seen.delete(key, Some(&self.services)).await
+    }
+}
+
+fn set(value: &str) -> StateChange {
+    StateChange::Set(Bytes::copy_from_slice(value.as_bytes()))
+}
+
+fn is_limit<T>(answer: &Result<T, Refusal>) -> bool {
+    matches!(answer, Err(Refusal::Limit(_)))
+}
+
+#[tokio::test]
+async fn what_is_read_is_asked_once_and_what_was_changed_is_seen() {
+    let mut fixture = fixture(&[("a", "1"), ("b", "2")]);
+    assert_eq!(fixture.get("a").await.unwrap().as_deref(), Some("1"));
+    assert_eq!(fixture.get("a").await.unwrap().as_deref(), Some("1"));
+    fixture.set("b", "x").await.unwrap();
+    assert_eq!(fixture.get("b").await.unwrap().as_deref(), Some("x"));
+    fixture.delete("b").await.unwrap();
+    assert_eq!(fixture.get("b").await.unwrap(), None);
+    assert_eq!(fixture.get("none").await.unwrap(), None);
+    assert_eq!(*fixture.bucket.asked.lock(), ["a", "b", "none"]);
+    let effects = fixture.seen.into_effects();
+    // An entry that was written before it was read is not in the read set.
+    assert_eq!(effects.reads, [("a".to_owned(), 1), ("none".to_owned(), 0)]);
+    assert_eq!(effects.changes, [("b".to_owned(), StateChange::Delete)]);
+}
+
+#[tokio::test]
+async fn an_increment_is_blind_until_somebody_looks() {
+    let mut fixture = fixture(&[("n", "40"), ("text", "4 0"), ("padded", "007")]);
+    fixture.seen.grant.entries_max = 10;
+    assert_eq!((fixture.add("n", 1).await.unwrap(), fixture.add("n", 1).await.unwrap()), (41, 42));
+    assert_eq!(fixture.add("new", -1).await.unwrap(), -1);
+    assert!(matches!(fixture.add("text", 1).await, Err(Refusal::Invalid(_))));
+    assert_eq!(fixture.add("padded", 1).await.unwrap(), 8);
+    assert!(matches!(fixture.add("n", i64::MAX).await, Err(Refusal::Invalid(_))));
+    fixture.set("text", "1").await.unwrap();
+    assert_eq!(fixture.add("text", 1).await.unwrap(), 2);
+    fixture.delete("padded").await.unwrap();
+    assert_eq!(fixture.add("padded", 5).await.unwrap(), 5);
+    assert_eq!(fixture.get("new").await.unwrap().as_deref(), Some("-1"));
+    let effects = fixture.seen.into_effects();
+    assert_eq!(effects.reads, [("new".to_owned(), 0)]);
+    let wanted =
+        [("n", StateChange::Add(2)), ("new", StateChange::Add(-1)), ("padded", set("5")), ("text", set("2"))];
+    assert_eq!(effects.changes, wanted.map(|(key, change)| (key.to_owned(), change)));
+}
+
+#[tokio::test]
+async fn a_bucket_keeps_its_bounds_and_one_that_is_full_may_shrink() {
+    let mut fixture = fixture(&[("a", "1"), ("b", "2")]);
+    fixture.set("c", "3").await.unwrap();
+    assert!(is_limit(&fixture.set("d", "4").await));
+    assert!(is_limit(&fixture.add("d", 1).await));
+    assert!(is_limit(&fixture.set("c", &"x".repeat(100)).await));
+    assert_eq!(fixture.get("c").await.unwrap().as_deref(), Some("3"), "what was refused changed nothing");
+    fixture.delete("a").await.unwrap();
+    fixture.set("d", "4").await.unwrap();
+    assert_eq!(fixture.seen.into_effects().changes.len(), 3);
+}
+
+#[tokio::test]
+async fn keys_values_and_their_number_are_bounded() {
+    let mut fixture = fixture(&[]);
+    for key in ["", "a\nb", &"x".repeat(STATE_KEY_BYTES_MAX + 1)] {
+        assert!(matches!(fixture.get(key).await, Err(Refusal::Invalid(_))), "{key:?}");
+    }
+    assert!(is_limit(&fixture.set("a", &"x".repeat(STATE_VALUE_BYTES_MAX + 1)).await));
+    for n in 0..STATE_ENTRIES_MAX {
+        fixture.get(&n.to_string()).await.unwrap();
+    }
+    assert!(is_limit(&fixture.get("one more").await));
+    fixture.get("7").await.unwrap();
+}
+
+#[tokio::test]
+async fn what_a_run_has_in_its_hands_is_bounded() {
+    let mut fixture = fixture(&[]);
+    fixture.seen.grant = StateGrant { bytes_max: u64::MAX, entries_max: u64::MAX, ..fixture.seen.grant };
+    let large = "x".repeat(STATE_VALUE_BYTES_MAX);
+    let fit = STATE_BYTES_MAX / STATE_VALUE_BYTES_MAX;
+    for n in 0..fit {
+        fixture.set(&n.to_string(), &large).await.unwrap();
+    }
+    assert!(is_limit(&fixture.set("one more", &large).await));
+    fixture.set("0", "").await.unwrap();
+    fixture.set("one more", &large).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_store_that_is_away_is_asked_again_and_not_for_ever() {
+    let mut fixture = fixture(&[]);
+    let away: Arc<dyn HostServices> = Arc::new(Bucket { away: true, ..Bucket::default() });
+    fixture.services = away;
+    for _ in 0..FETCHES_MAX {
+        assert!(matches!(fixture.get("a").await, Err(Refusal::Unavailable(text)) if text == "away"));
+    }
+    assert!(is_limit(&fixture.get("a").await));
+    assert!(fixture.seen.into_effects().is_empty());
+}

@@ -1,0 +1,219 @@
+//! The embedded store: an SQLite file that several processes share. Every method of [`Store`] is one transaction, so it
+//! is atomic.
+//!
+//! Only this module and those below it have SQL. `database` opens the file and runs calls, `writer` is the one thread
+//! that writes, `tx` is a call's view of its transaction, `rows` has the rows of a job (schema.sql).
+//!
+//! Commands that add something (`run`, `enqueue`, `queue pause`, `state set`) create the file. Read-only commands
+//! reject a missing file: an empty store would look healthy.
+
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hourhand_core::clock::{HostClock, SystemClock};
+use hourhand_core::names::Name;
+use hourhand_core::words;
+use hourhand_store::checks::random_text;
+use hourhand_store::{IdMemory, Store, StoreError};
+
+use self::database::{Database, Durable};
+use self::tx::IDENTITY_LENGTH;
+
+mod canaries;
+mod change;
+mod claim;
+mod clock_correction;
+mod commit;
+mod copy_marks;
+mod counts;
+mod database;
+mod disk;
+mod doctor;
+mod enqueue;
+mod errors;
+mod examine;
+mod export;
+mod fair_share;
+mod files;
+mod finish;
+mod gates;
+mod heartbeat;
+mod ids;
+mod import;
+mod journals;
+mod lane_heads;
+mod lanes;
+mod list;
+mod logs;
+mod minutes;
+mod offer;
+mod open;
+mod prune;
+mod queues;
+mod reclaim;
+mod rows;
+mod schedules;
+mod settle;
+pub mod spool;
+mod state;
+mod subscriber;
+mod time;
+mod tokens;
+mod tx;
+mod view;
+mod writer;
+
+/// Which failures an acknowledged enqueue or settle survives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Durability {
+    /// Survives a power failure: the call returns only after the disk has the data.
+    #[default]
+    Full,
+    /// Survives the crash of any program, `kill -9` included. A power failure may lose the latest writes.
+    Normal,
+}
+
+impl Durability {
+    /// Its name in settings, flags and reports.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Normal => "normal",
+        }
+    }
+}
+
+impl FromStr for Durability {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        words::named(&[Self::Full, Self::Normal], Self::as_str, text)
+            .ok_or_else(|| format!("invalid durability {text:?}: expected full or normal"))
+    }
+}
+
+/// A deliberate fault in the SQL, for tests/mutants.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SqlEdit {
+    /// The text to replace, in the first statement that has it.
+    pub find: String,
+    /// The new text.
+    pub replace: String,
+}
+
+/// Settings of a [`SqliteStore`].
+#[derive(Clone)]
+pub struct SqliteOptions {
+    /// The timeout of a call, including the wait for other programs' locks.
+    pub call_timeout: Duration,
+    /// What an acknowledged call survives.
+    pub durability: Durability,
+    /// How long the ids of jobs that this program ends stay reserved, and the size limit of all remembered ids.
+    pub id_memory: IdMemory,
+    /// How long a runner on this store may miss heartbeats before other runners reclaim its jobs. It is sent with each
+    /// heartbeat. With `None`, other runners wait for a minute.
+    pub lease: Option<Duration>,
+    /// The machine's clocks.
+    #[doc(hidden)]
+    pub clock: Arc<dyn HostClock>,
+    /// Faults to put into the SQL, for tests/mutants.
+    #[doc(hidden)]
+    pub sql_edits: Vec<SqlEdit>,
+}
+
+impl Default for SqliteOptions {
+    /// A 10 s timeout, full durability, and the default `IdMemory`.
+    fn default() -> Self {
+        Self {
+            call_timeout: Duration::from_secs(10),
+            durability: Durability::Full,
+            id_memory: IdMemory::default(),
+            lease: None,
+            clock: Arc::new(SystemClock),
+            sql_edits: Vec::new(),
+        }
+    }
+}
+
+/// The jobs of one namespace in an SQLite file. Cheap to clone; all clones share one writer.
+#[derive(Clone)]
+pub struct SqliteStore {
+    database: Arc<Database>,
+    /// The progress of the current pruning pass over all lanes.
+    prune_round: Arc<parking_lot::Mutex<prune::Round>>,
+}
+
+/// The path in a store URL: `sqlite://jobs.db` is in the working directory, `sqlite:///var/lib/jobs.db` is absolute.
+///
+/// # Errors
+/// What is wrong with the URL.
+pub fn path_of(url: &str) -> Result<PathBuf, &'static str> {
+    match url.strip_prefix("sqlite://") {
+        None => Err("expected sqlite://path"),
+        Some("") => Err("expected the path of a file behind sqlite://"),
+        Some(path) if path.ends_with('/') => Err("expected the path of a file, not of a directory"),
+        Some(path) if path.contains(['?', '#', '\0']) => {
+            Err("expected a plain path: it may not hold ?, # or a zero byte")
+        }
+        Some(path) => Ok(PathBuf::from(path)),
+    }
+}
+
+impl SqliteStore {
+    /// A store in this file. It is opened at its first use, and created if it does not exist.
+    ///
+    /// # Errors
+    /// If the path is a directory, or its parent directory does not exist. Other problems of the file show at the first call.
+    pub fn open(path: &Path, namespace: &Name, options: SqliteOptions) -> Result<Self, StoreError> {
+        errors::check_place(path)?;
+        let database = Database::new(path.to_owned(), namespace.clone(), options);
+        Ok(Self { database: Arc::new(database), prune_round: Arc::default() })
+    }
+}
+
+#[async_trait]
+impl Store for SqliteStore {
+    fn describe(&self) -> String {
+        let shared = &self.database.shared;
+        format!(
+            "sqlite://{} (namespace {}, durability {})",
+            files::settled(&shared.path).display(),
+            shared.namespace,
+            shared.options.durability.as_str()
+        )
+    }
+
+    fn address(&self) -> String {
+        let shared = &self.database.shared;
+        format!("sqlite://{} (namespace {})", files::settled(&shared.path).display(), shared.namespace)
+    }
+
+    async fn identity(&self) -> Result<String, StoreError> {
+        let name = random_text(IDENTITY_LENGTH)?;
+        self.database
+            .write(Durable::No, move |tx| {
+                tx.exec(
+                    "UPDATE namespaces SET identity = ifnull(identity, ?2) WHERE ns = ?1",
+                    (tx.ns, name),
+                )?;
+                let id =
+                    tx.row("SELECT identity FROM namespaces WHERE ns = ?1", [tx.ns], |row| row.get(0))?;
+                id.ok_or_else(|| StoreError::Refused("a name that was made is not there".to_owned()))
+            })
+            .await
+    }
+}
+
+/// A program that imports [`Store`] alone can call every method of a store.
+impl Deref for SqliteStore {
+    type Target = dyn Store;
+
+    fn deref(&self) -> &Self::Target {
+        self
+    }
+}

@@ -1,0 +1,210 @@
+//! Converts a job to a row of the spool, and back.
+
+use std::fmt::Write as _;
+
+use hourhand_core::clock::HostClock;
+use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::BATCH_MAX;
+use hourhand_store::batch::CallSize;
+use rusqlite::{Row, Transaction, params_from_iter};
+
+/// The overhead counted for a job in addition to its payload and texts, in bytes.
+const ROW_COST: usize = 256;
+
+/// Identifies a row. Its place alone is not enough: the file may be replaced, and another job may have the place there.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct RowKey {
+    place: u64,
+    store: String,
+    queue: String,
+    id: String,
+    source: String,
+}
+
+/// The condition for this row alone, with parameters 1 to 5.
+pub(super) const IS_ROW: &str = "place = ?1 AND store = ?2 AND queue = ?3 AND id = ?4 AND source = ?5";
+
+impl RowKey {
+    /// Its place in the order.
+    pub fn place(&self) -> u64 {
+        self.place
+    }
+
+    /// The parameters of [`IS_ROW`].
+    pub(super) fn params(&self) -> (u64, &str, &str, &str, &str) {
+        (self.place, &self.store, &self.queue, &self.id, &self.source)
+    }
+}
+
+/// A job that waits for its store.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Waiting {
+    /// Its row.
+    pub key: RowKey,
+    /// The job with its id and age, or what is wrong with the row.
+    pub job: Result<NewJob, String>,
+    /// Whether the store may have it already.
+    pub unsure: bool,
+    /// The `source` of each later job with the same queue and id that replaces or reschedules, and that the store may
+    /// already have. One of those jobs may have replaced this job in the store.
+    pub later: Vec<String>,
+}
+
+/// The size of a job for the limit, in bytes.
+pub(super) fn cost(job: &NewJob) -> u64 {
+    let meta: usize = job.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let id = job.id.as_ref().map_or(0, |id| id.as_str().len());
+    let texts = id
+        + job.queue.as_str().len()
+        + job.kind.as_str().len()
+        + job.source.len()
+        + job.traceparent.as_deref().map_or(0, str::len);
+    (ROW_COST + job.payload.len() + meta + texts) as u64
+}
+
+pub(super) fn insert(
+    tx: &Transaction<'_>,
+    store: &str,
+    job: &NewJob,
+    unsure: bool,
+    clock: &dyn HostClock,
+) -> rusqlite::Result<()> {
+    let (delay_ms, at_ms) = match job.due {
+        Due::In(ms) => (Some(ms), None),
+        Due::At(ms) => (None, Some(ms)),
+    };
+    let meta = (!job.meta.is_empty()).then(|| serde_json::to_string(&job.meta).unwrap_or_default());
+    tx.prepare_cached(
+        "INSERT INTO jobs (store, queue, kind, id, priority, delay_ms, at_ms, max_attempts, timeout_ms, meta, traceparent, \
+         source, on_conflict, boot, boot_us, wall_ms, age_ms, unsure, bytes, payload) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20)",
+    )?
+    .execute(rusqlite::params![
+        store,
+        job.queue.as_str(),
+        job.kind.as_str(),
+        job.id.as_ref().map(JobId::as_str),
+        job.priority.as_str(),
+        delay_ms,
+        at_ms,
+        job.max_attempts,
+        job.timeout_ms,
+        meta,
+        job.traceparent,
+        job.source,
+        job.on_conflict.as_str(),
+        clock.boot_id(),
+        clock.boot_us(),
+        clock.wall_us() / 1_000,
+        job.age_ms,
+        unsure,
+        cost(job),
+        &job.payload[..],
+    ])
+    .map(drop)
+}
+
+/// The next jobs for these stores after a position: at most `most`, and no more than fit into one store call.
+pub(super) fn next(
+    tx: &Transaction<'_>,
+    stores: &[String],
+    after: u64,
+    most: usize,
+    clock: &dyn HostClock,
+) -> rusqlite::Result<Vec<Waiting>> {
+    // For one store, an index provides the order. For several, `+` disables that index, and SQLite scans the table in order.
+    let mut of = if stores.len() == 1 { "store IN (?" } else { "+store IN (?" }.to_owned();
+    for _ in 1..stores.len() {
+        of.push_str(", ?");
+    }
+    let most = most.min(BATCH_MAX);
+    // Writing to a string does not fail.
+    let _ = write!(of, ") AND aside IS NULL AND place > {after} ORDER BY place LIMIT {most}");
+    let mut statement = tx.prepare(&format!("SELECT * FROM jobs WHERE {of}"))?;
+    let mut rows = statement.query(params_from_iter(stores))?;
+    let (mut batch, mut call) = (Vec::new(), CallSize::default());
+    while let Some(row) = rows.next()? {
+        let key = RowKey {
+            place: row.get("place")?,
+            store: row.get("store")?,
+            queue: row.get("queue")?,
+            id: row.get("id")?,
+            source: row.get("source")?,
+        };
+        let job = job_of(row, clock)?;
+        if !call.add(1, job.as_ref().map_or(0, |job| job.payload.len())) {
+            break;
+        }
+        let later = match &job {
+            Ok(job) if job.on_conflict != OnConflict::Keep => later(tx, &key)?,
+            _ => Vec::new(),
+        };
+        batch.push(Waiting { key, job, unsure: row.get("unsure")?, later });
+    }
+    Ok(batch)
+}
+
+/// Finds [`Waiting::later`]. One batch of rows is enough, because one call sends no more.
+fn later(tx: &Transaction<'_>, key: &RowKey) -> rusqlite::Result<Vec<String>> {
+    let mut statement = tx.prepare_cached(
+        "SELECT source FROM jobs WHERE id = ?1 AND queue = ?2 AND place > ?3 AND unsure AND aside IS NULL \
+         AND on_conflict <> 'keep' ORDER BY place LIMIT ?4",
+    )?;
+    let rows = statement.query_map((&key.id, &key.queue, key.place, BATCH_MAX), |row| row.get(0))?;
+    rows.collect()
+}
+
+/// Reads the job of a row. The inner error describes an invalid row, such as after a manual edit.
+fn job_of(row: &Row<'_>, clock: &dyn HostClock) -> rusqlite::Result<Result<NewJob, String>> {
+    let text = |name: &str| row.get::<_, String>(name);
+    let (delay_ms, at_ms): (Option<u64>, Option<u64>) = (row.get("delay_ms")?, row.get("at_ms")?);
+    let (kind, queue, id) = (text("kind")?, text("queue")?, text("id")?);
+    let (priority, on_conflict) = (text("priority")?, text("on_conflict")?);
+    let meta: Option<String> = row.get("meta")?;
+    let parts = || -> Result<NewJob, String> {
+        let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
+        let kind = name(&kind)?;
+        Ok(NewJob {
+            id: Some(JobId::new(&id).map_err(|error| error.to_string())?),
+            queue: name(&queue)?,
+            priority: priority.parse()?,
+            due: match (delay_ms, at_ms) {
+                (Some(ms), None) => Due::In(ms),
+                (None, Some(ms)) => Due::At(ms),
+                _ => return Err("expected either a delay or an instant".to_owned()),
+            },
+            on_conflict: on_conflict.parse()?,
+            meta: match &meta {
+                Some(meta) => serde_json::from_str(meta).map_err(|error| format!("meta: {error}"))?,
+                None => Vec::new(),
+            },
+            ..NewJob::new(kind)
+        })
+    };
+    let facts = NewJob {
+        age_ms: age_ms(row, clock)?.min(AGE_MS_MAX),
+        payload: row.get::<_, Vec<u8>>("payload")?.into(),
+        max_attempts: row.get("max_attempts")?,
+        timeout_ms: row.get("timeout_ms")?,
+        traceparent: row.get("traceparent")?,
+        source: text("source")?,
+        ..match parts() {
+            Ok(job) => job,
+            Err(problem) => return Ok(Err(problem)),
+        }
+    };
+    Ok(facts.validate().map(|()| facts))
+}
+
+/// A job's age, measured with the monotonic boot clock. After a reboot it falls back to the wall clock, which may have
+/// been set back.
+fn age_ms(row: &Row<'_>, clock: &dyn HostClock) -> rusqlite::Result<u64> {
+    let (boot, before): (String, u64) = (row.get("boot")?, row.get("age_ms")?);
+    let here = if boot == clock.boot_id() {
+        clock.boot_us().saturating_sub(row.get("boot_us")?) / 1_000
+    } else {
+        (clock.wall_us() / 1_000).saturating_sub(row.get("wall_ms")?)
+    };
+    Ok(here.saturating_add(before))
+}

@@ -1,0 +1,174 @@
+//! Detects that the store has lost data: by a restart with a truncated log, a failover to a lagging replica, or
+//! replacement with a backup or an empty store. No IO.
+//!
+//! Detection uses three values, and no clock. Only a session's own heartbeats and claims increment its *beat*: if one
+//! of them is lost, the beat is lower than the store reported before. If the session itself is lost, the store's
+//! identity differs, or its sequence (which each heartbeat increments) has not advanced. Without such proof the runner
+//! does nothing, because it would recreate in-flight jobs that may have ended. One case stays undetected: a backup of
+//! the same store from before this runner's start, whose sequence other clients have since advanced past the last value
+//! seen.
+
+use crate::Pulse;
+
+#[derive(Debug, Default)]
+pub struct RollbackDetector {
+    seen: Watermark,
+    identity: String,
+}
+
+/// The highest numbers that the store had reported when a call was sent.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Watermark {
+    /// The session's beat; 0 before the first heartbeat.
+    pub beat: u64,
+    sequence: u64,
+}
+
+/// What a heartbeat shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Continuity {
+    /// Nothing that the store reported is lost.
+    Intact,
+    /// The session is no longer registered: other runners declared it lost, or its entry was deleted. The store has lost no data.
+    Forgotten,
+    /// The store has lost data. The text names the evidence.
+    RolledBack(&'static str),
+}
+
+impl RollbackDetector {
+    /// The values reported so far, to compare with the reply to a call that is sent now.
+    pub fn watermark(&self) -> Watermark {
+        self.seen
+    }
+
+    /// Records the beat that a claim has returned.
+    pub fn claimed(&mut self, beat: u64) {
+        self.seen.beat = self.seen.beat.max(beat);
+    }
+
+    /// Sets the identity that the store is expected to have from now on.
+    pub fn set_identity(&mut self, identity: &str) {
+        identity.clone_into(&mut self.identity);
+    }
+
+    /// Checks the reply to a heartbeat. `before` is the watermark from when the heartbeat was sent.
+    pub fn check(&mut self, before: Watermark, pulse: &Pulse) -> Continuity {
+        let continuity = self.judge(before, pulse);
+        if continuity == Continuity::Intact {
+            self.claimed(pulse.beat);
+            self.seen.sequence = self.seen.sequence.max(pulse.mark);
+        } else {
+            self.seen = Watermark { beat: pulse.beat, sequence: pulse.mark };
+        }
+        if self.identity.is_empty() {
+            self.set_identity(&pulse.identity);
+        }
+        continuity
+    }
+
+    fn judge(&self, before: Watermark, pulse: &Pulse) -> Continuity {
+        if before == Watermark::default() {
+            return Continuity::Intact;
+        }
+        if !self.identity.is_empty() && pulse.identity != self.identity {
+            return Continuity::RolledBack("it is another store");
+        }
+        if pulse.mark <= before.sequence {
+            return Continuity::RolledBack("its sequence is lower than it was");
+        }
+        match pulse.beat_before {
+            Some(beat) if beat < before.beat => Continuity::RolledBack("it has lost calls of this runner"),
+            Some(_) => Continuity::Intact,
+            None => Continuity::Forgotten,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pulse(beat_before: Option<u64>, mark: u64, identity: &str) -> Pulse {
+        Pulse {
+            now_us: 0,
+            beat: beat_before.map_or(1_000, |beat| beat + 1),
+            beat_before,
+            mark,
+            identity: identity.to_owned(),
+            sessions: Vec::new(),
+            recalls: Vec::new(),
+            next_due_ms: None,
+            leased: false,
+            lanes: 0,
+            schedules_ms: None,
+            away: None,
+            canaries: 0,
+        }
+    }
+
+    /// A detector that has seen store `a` at sequence 50, with beat 1,000 and one later claim.
+    fn detector() -> RollbackDetector {
+        let mut detector = RollbackDetector::default();
+        assert_eq!(
+            detector.check(Watermark::default(), &pulse(None, 50, "a")),
+            Continuity::Intact,
+            "the first one"
+        );
+        detector.claimed(1_001);
+        detector
+    }
+
+    #[test]
+    fn an_intact_store_shows_no_loss_whatever_others_do() {
+        let mut detector = detector();
+        for mark in [51, 52, 5_000] {
+            let seen = detector.watermark();
+            assert_eq!(detector.check(seen, &pulse(Some(seen.beat), mark, "a")), Continuity::Intact);
+        }
+        // Two other calls incremented the beat: one whose reply was lost, and one that was answered in between.
+        let seen = detector.watermark();
+        detector.claimed(seen.beat + 1);
+        assert_eq!(detector.check(seen, &pulse(Some(seen.beat + 3), 5_001, "a")), Continuity::Intact);
+    }
+
+    #[test]
+    fn a_lost_claim_shows_although_no_heartbeat_is_lost() {
+        let mut detector = detector();
+        let seen = detector.watermark();
+        let continuity = detector.check(seen, &pulse(Some(1_000), 51, "a"));
+        assert!(matches!(continuity, Continuity::RolledBack(_)), "{continuity:?}");
+        let seen = detector.watermark();
+        assert_eq!(detector.check(seen, &pulse(Some(1_001), 52, "a")), Continuity::Intact, "reported once");
+    }
+
+    #[test]
+    fn an_emptied_store_and_an_older_one_show_although_others_have_beaten_meanwhile() {
+        for (mark, identity) in [(700, ""), (700, "b"), (50, "a"), (3, "a")] {
+            let mut detector = detector();
+            let seen = detector.watermark();
+            let continuity = detector.check(seen, &pulse(None, mark, identity));
+            assert!(
+                matches!(continuity, Continuity::RolledBack(_)),
+                "{mark} of {identity:?}: {continuity:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_session_that_others_ended_is_no_loss() {
+        let mut detector = detector();
+        let seen = detector.watermark();
+        assert_eq!(detector.check(seen, &pulse(None, 51, "a")), Continuity::Forgotten);
+        let seen = detector.watermark();
+        assert_eq!(seen.beat, 1_000, "it starts again");
+        assert_eq!(detector.check(seen, &pulse(Some(1_000), 52, "a")), Continuity::Intact);
+    }
+
+    #[test]
+    fn a_store_that_gets_its_name_later_is_the_same() {
+        let mut detector = RollbackDetector::default();
+        detector.check(Watermark::default(), &pulse(None, 1, ""));
+        let seen = detector.watermark();
+        assert_eq!(detector.check(seen, &pulse(Some(1_000), 2, "a")), Continuity::Intact);
+    }
+}

@@ -1,0 +1,32 @@
+//! The answer to an enqueue.
+
+use hourhand_core::job::State;
+use hourhand_core::names::JobId;
+
+/// The answer for one job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Enqueued {
+    /// The job's id, chosen or generated.
+    pub id: JobId,
+    /// What was done.
+    pub disposition: Disposition,
+    /// The job's state now. If the old job was kept, its state.
+    pub state: State,
+    /// Its due time, in milliseconds since 1970.
+    pub due_ms: u64,
+}
+
+/// What an enqueue did with a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Disposition {
+    /// The job is new.
+    Created,
+    /// A job had the id already: nothing changed.
+    Kept,
+    /// A job had the id already: the new job replaced it.
+    Replaced,
+    /// A job had the id already: its due time changed.
+    Rescheduled,
+    /// A job had the id already, and its state does not allow the caller's `on_conflict`: nothing changed.
+    Conflict,
+}

@@ -1,0 +1,9 @@
+//! Helpers of the runner that programs which only enqueue don't need: units, text files, TOML documents, the loop monitor.
+
+pub mod document;
+pub mod loop_monitor;
+pub mod own_dir;
+pub mod problems;
+pub mod terminal;
+pub mod text;
+pub mod units;

@@ -1,0 +1,138 @@
+//! Directories that only this user may write: for modules and compiled code.
+
+use std::fs::{self, DirBuilder, File, Metadata};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// Bits of a mode: others may write; only owners may remove files.
+const OTHERS_WRITE: u32 = 0o022;
+const STICKY: u32 = 0o1000;
+
+/// Creates the directory and those above it. Refuses one that other users may write or replace. Returns its path
+/// without links: use that one.
+///
+/// # Errors
+/// When it cannot be created, belongs to another user, or other users may write it or a directory above it.
+pub fn make(dir: &Path) -> io::Result<PathBuf> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    check(dir)
+}
+
+/// Refuses a directory that other users may write or replace. Returns its path without links: use that one, because no
+/// other user can change where it leads.
+///
+/// # Errors
+/// When it is missing, belongs to another user, or other users may write it or a directory above it.
+pub fn check(dir: &Path) -> io::Result<PathBuf> {
+    let real = fs::canonicalize(dir)?;
+    let us = own_user();
+    let metadata = fs::metadata(&real)?;
+    if metadata.uid() != us || metadata.mode() & OTHERS_WRITE != 0 {
+        return Err(denied(
+            "expected a directory that belongs to this user and that no other user may write".to_owned(),
+        ));
+    }
+    for above in real.ancestors().skip(1) {
+        let metadata = fs::metadata(above)?;
+        if let Some(why) = distrust(&metadata, us) {
+            let above = above.display();
+            let fix = if metadata.uid() == us { format!("`chmod go-w {above}`, or ") } else { String::new() };
+            return Err(denied(format!(
+                "{above} {why}, so that another user could replace what is kept below it: {fix}choose another cache \
+                 directory"
+            )));
+        }
+    }
+    Ok(real)
+}
+
+/// Writes a file atomically, under a temporary name, so that neither a reader nor a crash finds half of it. `finish` is called
+/// before the rename.
+///
+/// # Errors
+/// When the directory cannot be written.
+pub fn write_whole(
+    path: &Path,
+    bytes: &[u8],
+    finish: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<()> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    // A random number, because runners in containers may share a process id. No other user can have planted a link under this name.
+    let number = getrandom::u64().map_err(io::Error::other)?;
+    let temporary = path.with_file_name(format!(".{}.{number:016x}.tmp", name.trim_start_matches('.')));
+    let mut file = File::create_new(&temporary)?;
+    let written =
+        file.write_all(bytes).and_then(|()| finish(&file)).and_then(|()| fs::rename(&temporary, path));
+    if written.is_err() {
+        // If this fails too, the file stays until its directory is trimmed.
+        let _ = fs::remove_file(&temporary);
+    }
+    written
+}
+
+/// Why another user could replace a directory below this one.
+fn distrust(metadata: &Metadata, us: u32) -> Option<String> {
+    let (owner, mode) = (metadata.uid(), metadata.mode());
+    if owner != 0 && owner != us {
+        return Some(format!("belongs to user {owner}, who is neither root nor the runner's user {us}"));
+    }
+    (mode & OTHERS_WRITE != 0 && mode & STICKY == 0)
+        .then(|| format!("may be written by others (mode {:03o})", mode & 0o777))
+}
+
+fn denied(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
+}
+
+/// The user id of this process.
+pub fn own_user() -> u32 {
+    // SAFETY: geteuid has no preconditions and cannot fail.
+    unsafe { libc::geteuid() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    use super::*;
+
+    #[test]
+    fn what_others_may_put_in_its_place_is_not_trusted() {
+        let root = tempfile::tempdir().unwrap();
+        let root = fs::canonicalize(root.path()).unwrap();
+        let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        let code = root.join("a/b/code");
+        assert_eq!(make(&code).unwrap(), code);
+        for mode in [0o777, 0o775, 0o757] {
+            set(&root.join("a"), mode);
+            let error = make(&code).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+            let named = format!("{} may be written by others (mode {mode:03o})", root.join("a").display());
+            assert!(error.to_string().contains(&named), "{error}");
+        }
+        // Like the system's directory for temporary files.
+        set(&root.join("a"), 0o1777);
+        assert_eq!(check(&code).unwrap(), code);
+        set(&root.join("a"), 0o755);
+
+        // A link is followed once. Its target is checked and used.
+        symlink(root.join("a"), root.join("link")).unwrap();
+        assert_eq!(check(&root.join("link/b/code")).unwrap(), code);
+        set(&root.join("a"), 0o777);
+        assert!(check(&root.join("link/b/code")).is_err());
+    }
+
+    #[test]
+    fn a_folder_of_somebody_else_above_it_is_named() {
+        let root = fs::metadata("/").unwrap();
+        assert!(distrust(&root, own_user()).is_none_or(|why| why.contains("belongs to user")));
+        let mine = tempfile::tempdir().unwrap();
+        let metadata = fs::metadata(mine.path()).unwrap();
+        assert_eq!(distrust(&metadata, metadata.uid()), None);
+        if metadata.uid() != 0 {
+            let why = distrust(&metadata, metadata.uid() + 1).unwrap();
+            assert!(why.contains(&format!("belongs to user {}", metadata.uid())), "{why}");
+        }
+    }
+}

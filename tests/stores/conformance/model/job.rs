@@ -1,0 +1,296 @@
+//! A job of the model, and its comparison with the store's view.
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use hourhand_core::effects::Progress;
+use hourhand_core::job::{CRASHES_MAX, Job, JobView, MAX_ATTEMPTS_DEFAULT, NewJob, State};
+use hourhand_core::names::JobId;
+use hourhand_store::{ClaimedJob, Lane, Lease, RecallAction, SessionId};
+
+use super::history::Life;
+use super::window::Window;
+
+/// Jobs with this many crashes are claimed one at a time.
+pub(super) const SUSPECT_CRASHES: u32 = CRASHES_MAX - 1;
+/// Attempts of which the log is kept.
+const LOGS_KEPT: usize = 20;
+
+/// Where a job is.
+#[derive(Debug, Clone)]
+pub(super) enum Spot {
+    Waiting,
+    Leased(Taken),
+    Finished(Finished),
+}
+
+/// A lease with the data of its claim.
+#[derive(Debug, Clone)]
+pub(super) struct Taken {
+    pub(super) lease: Lease,
+    pub(super) attempt: u32,
+    pub(super) max: u32,
+    pub(super) claimed_ms: u64,
+    /// An operator's request to its runner.
+    pub(super) recall: Option<RecallAction>,
+    /// It may have been prefetched, and so recalled, when its queue was paused or purged. The next heartbeat shows it.
+    pub(super) maybe_recalled: bool,
+}
+
+/// The end of a job, and how long it is kept. All in milliseconds since 1970.
+#[derive(Debug, Clone)]
+pub(super) struct Finished {
+    pub(super) state: State,
+    pub(super) ended: Window,
+    /// `None` for never.
+    pub(super) expire: Option<Window>,
+    pub(super) forget: Window,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct ModelJob {
+    pub(super) job: Job,
+    enqueued: Window,
+    /// Whether the caller chose the id.
+    pub(super) explicit: bool,
+    /// The id that its handler sees. A newer job may have it by now, and this one another name.
+    pub(super) own_id: JobId,
+    /// Whether it has such a name.
+    pub(super) followed: bool,
+    /// Known since the first claim.
+    pub(super) record: Option<u64>,
+    /// Its place among jobs that are due at the same time.
+    pub(super) order: u64,
+    pub(super) spot: Spot,
+    due: Window,
+    /// The requested time of day. It is due then, unless that had passed.
+    pub(super) at: Option<u64>,
+    /// Attempts used.
+    pub(super) attempt: u32,
+    /// The attempts by the last claim.
+    pub(super) max: Option<u32>,
+    pub(super) crashes: u32,
+    /// The last settled lease, which may settle again.
+    pub(super) last: Option<(SessionId, u64)>,
+    /// Conflicts in a row until then.
+    pub(super) conflicts: u32,
+    /// The last reported progress, with its lease.
+    pub(super) progress: Option<(Progress, u32, (SessionId, u64))>,
+    pub(super) life: Life,
+    pub(super) result: Option<Bytes>,
+    /// Number of requeues, attempt and text of each.
+    pub(super) logs: Vec<(u32, u32, String)>,
+    /// Counts the requeues that have logs before them.
+    log_life: u32,
+}
+
+impl ModelJob {
+    /// A new job that the store took at `now`, due at `due_ms`.
+    pub(super) fn new(asked: &NewJob, id: &JobId, due_ms: u64, order: u64, now: Window) -> Self {
+        let job = Job {
+            id: id.clone(),
+            kind: asked.kind.clone(),
+            queue: asked.queue.clone(),
+            priority: asked.priority,
+            enqueued_ms: now.lo,
+            max_attempts: asked.max_attempts,
+            timeout_ms: asked.timeout_ms,
+            meta: asked.meta.clone(),
+            traceparent: asked.traceparent.clone(),
+            source: asked.source.clone(),
+            payload: asked.payload.clone(),
+        };
+        Self {
+            job,
+            enqueued: now,
+            explicit: asked.id.is_some(),
+            own_id: id.clone(),
+            followed: false,
+            record: None,
+            order,
+            spot: Spot::Waiting,
+            due: Window::exact(due_ms),
+            at: None,
+            attempt: 0,
+            max: None,
+            crashes: 0,
+            last: None,
+            conflicts: 0,
+            progress: None,
+            life: Life::new(now),
+            result: None,
+            logs: Vec::new(),
+            log_life: 1,
+        }
+    }
+
+    /// A job that a runner had in flight and the store did not know any more.
+    pub(super) fn made_again(offered: &ClaimedJob, record: u64, order: u64, now: Window) -> Self {
+        let asked = NewJob::new(offered.job.kind.clone());
+        let enqueued = Window::exact(offered.job.enqueued_ms);
+        let mut job = Self::new(&asked, &offered.job.id, offered.due_ms, order, enqueued);
+        job.job = offered.job.clone();
+        let made = format!("{record}-");
+        job.explicit = !offered.job.id.as_str().starts_with(&made);
+        (job.attempt, job.max) = (offered.attempt - 1, Some(offered.max_attempts));
+        job.crashes = offered.crashes;
+        job.life.restored(job.attempt, now);
+        job
+    }
+
+    /// Its name once a newer job has its id.
+    pub(super) fn follow(&mut self, record: u64) {
+        let name = format!("{}~{record}", self.own_id);
+        self.job.id = JobId::new(&name).expect("an id");
+        (self.explicit, self.followed, self.record) = (false, true, Some(record));
+    }
+
+    /// The job as its handler gets it.
+    pub(super) fn handed_out(&self) -> Job {
+        Job { id: self.own_id.clone(), ..self.job.clone() }
+    }
+
+    pub(super) fn lane(&self) -> Lane {
+        Lane { queue: self.job.queue.clone(), kind: self.job.kind.clone() }
+    }
+
+    /// Its due time, in milliseconds since 1970.
+    pub(super) fn due(&self) -> u64 {
+        self.due.lo
+    }
+
+    /// Moves it to the end of a delay; the store's view has the exact time.
+    pub(super) fn set_due(&mut self, due: Window) {
+        (self.due, self.at) = (due, None);
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.crashes >= SUSPECT_CRASHES
+    }
+
+    pub(super) fn waits(&self) -> bool {
+        matches!(self.spot, Spot::Waiting)
+    }
+
+    pub(super) fn taken(&self) -> Option<&Taken> {
+        if let Spot::Leased(taken) = &self.spot { Some(taken) } else { None }
+    }
+
+    pub(super) fn finished(&self) -> Option<&Finished> {
+        if let Spot::Finished(finished) = &self.spot { Some(finished) } else { None }
+    }
+
+    /// Whether this lease may settle it.
+    pub(super) fn is_under(&self, lease: &Lease) -> bool {
+        self.taken().is_some_and(|taken| taken.lease == *lease)
+    }
+
+    /// The store has corrected its clock: durations keep their length.
+    pub(super) fn correct(&mut self, by_ms: i64) {
+        if self.at != Some(self.due()) && self.finished().is_none() {
+            self.due = self.due.moved(by_ms);
+        }
+        match &mut self.spot {
+            Spot::Waiting => {}
+            Spot::Leased(taken) => taken.claimed_ms = taken.claimed_ms.saturating_add_signed(by_ms),
+            Spot::Finished(finished) => {
+                finished.ended = finished.ended.moved(by_ms);
+                finished.expire = finished.expire.map(|expire| expire.moved(by_ms));
+                finished.forget = finished.forget.moved(by_ms);
+            }
+        }
+    }
+
+    /// Whether its due time has come, for a moment at which that is certain.
+    pub(super) fn is_due(&self, now: Window) -> bool {
+        now.reached(self.due()).unwrap_or(true)
+    }
+
+    /// The states in which it may show itself at a moment.
+    pub(super) fn states(&self, now: Window) -> Vec<State> {
+        let mut states = Vec::new();
+        if let Spot::Finished(finished) = &self.spot {
+            return vec![finished.state];
+        }
+        let due = Window::reached(now, self.due());
+        if due != Some(false) {
+            states.push(if self.waits() { State::Ready } else { State::Running });
+        }
+        if due != Some(true) {
+            states.push(State::Scheduled);
+        }
+        states
+    }
+
+    /// The progress that is shown at this attempt.
+    fn shown_progress(&self, attempt: u32, running: bool) -> Option<(u8, &str, u32)> {
+        let (progress, of, by) = self.progress.as_ref()?;
+        let current = match (self.taken().filter(|_| running), &self.last) {
+            (Some(taken), _) => *by == (taken.lease.session.clone(), taken.lease.token),
+            (None, Some(last)) => by == last && self.conflicts == 0,
+            (None, None) => true,
+        };
+        (current && *of == attempt).then_some((progress.percent, progress.message.as_str(), *of))
+    }
+
+    pub(super) fn write_log(&mut self, attempt: u32, text: &str) {
+        if self.last_logged().is_some_and(|last| attempt < last) {
+            self.log_life += 1;
+        }
+        let life = self.log_life;
+        match self.logs.iter_mut().find(|(in_life, of, _)| (*in_life, *of) == (life, attempt)) {
+            Some((.., kept)) => text.clone_into(kept),
+            None => self.logs.push((life, attempt, text.to_owned())),
+        }
+        if self.logs.len() > LOGS_KEPT {
+            self.logs.remove(0);
+        }
+    }
+
+    /// The last attempt that has logged anything since the last requeue.
+    fn last_logged(&self) -> Option<u32> {
+        self.logs.last().filter(|(life, ..)| *life == self.log_life).map(|(_, attempt, _)| *attempt)
+    }
+
+    /// A requeue: attempts are reset, and later logs follow the earlier ones.
+    pub(super) fn begin_anew(&mut self) {
+        (self.attempt, self.crashes, self.result, self.progress) = (0, 0, None, None);
+        self.log_life += u32::from(self.last_logged().is_some());
+    }
+
+    /// Whether the store's view at some moment of `now` is as expected. Exact times that were unknown are known
+    /// afterwards. `runner` is the name of the runner with the lease.
+    pub(super) fn agree(&mut self, seen: &JobView, runner: Option<&str>, now: Window) -> Result<()> {
+        self.enqueued.pin("the time of the enqueue", seen.job.enqueued_ms)?;
+        self.job.enqueued_ms = seen.job.enqueued_ms;
+        ensure!(self.job == seen.job, "the job is {:?}, expected {:?}", seen.job, self.job);
+        self.due.pin("the due time", seen.due_ms)?;
+        let states = self.states(now);
+        ensure!(states.contains(&seen.state), "the state is {}, expected {states:?}", seen.state);
+        let running = seen.state == State::Running;
+        let own = self.max.or(self.job.max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
+        let (attempt, maxes) = match self.taken() {
+            Some(taken) if running => (taken.attempt, [taken.max; 2]),
+            Some(taken) => (self.attempt, [own, taken.max]),
+            None => (self.attempt, [own; 2]),
+        };
+        ensure!(seen.attempt == attempt, "the attempt is {}, expected {attempt}", seen.attempt);
+        ensure!(
+            maxes.contains(&seen.max_attempts),
+            "max_attempts is {}, not of {maxes:?}",
+            seen.max_attempts
+        );
+        ensure!(seen.crashes == self.crashes, "crashes are {}, expected {}", seen.crashes, self.crashes);
+        ensure!(seen.result == self.result, "the result is {:?}, expected {:?}", seen.result, self.result);
+        let told = seen.progress.as_ref().map(|told| (told.percent, told.message.as_str(), told.attempt));
+        let expected = self.shown_progress(seen.attempt, running);
+        ensure!(told == expected, "the progress is {told:?}, expected {expected:?}");
+        if let Some(taken) = self.taken().filter(|_| running) {
+            let started_us = taken.claimed_ms.max(self.due()) * 1_000;
+            let got = (seen.started_us, seen.ended_us, seen.lateness_us, seen.runner.as_deref());
+            let expected = (Some(started_us), None, None, runner);
+            ensure!(got == expected, "start, end, lateness, runner are {got:?}, expected {expected:?}");
+            ensure!(seen.handler.is_none(), "a handler is named before the run has ended");
+        }
+        self.life.agree(seen, running).with_context(|| format!("in {}", seen.state))
+    }
+}

@@ -1,0 +1,108 @@
+//! The model's offers: jobs in flight are leased again, or made again if the store does not know them.
+
+use anyhow::{Context, Result, ensure};
+use hourhand_store::{ClaimedJob, Lease, LeaseSeen, Offered};
+
+use super::job::{ModelJob, Spot, Taken};
+use super::state::{Key, Model};
+use super::window::Window;
+
+impl Model {
+    /// `leases` are those that the store listed a moment later.
+    pub(super) fn offer(
+        &mut self,
+        jobs: &[ClaimedJob],
+        answers: &[Offered],
+        leases: &[LeaseSeen],
+        now: Window,
+    ) -> Result<()> {
+        ensure!(jobs.len() == answers.len(), "{} answers to {} offers", answers.len(), jobs.len());
+        for (i, (job, answer)) in jobs.iter().zip(answers).enumerate() {
+            self.offer_one(job, *answer, leases, now)
+                .with_context(|| format!("offer {i}, {}: {answer:?}", job.job.id))?;
+        }
+        Ok(())
+    }
+
+    fn offer_one(
+        &mut self,
+        offered: &ClaimedJob,
+        answer: Offered,
+        leases: &[LeaseSeen],
+        now: Window,
+    ) -> Result<()> {
+        let key = self.key_of(offered);
+        if let Some(record) = self.has(offered) {
+            ensure!(answer == Offered::Kept { record }, "expected it to be kept as {record}");
+            return Ok(());
+        }
+        let expected = self.fate(&key, offered, answer, now);
+        let record = match (expected, answer) {
+            (false, Offered::Taken) => return Ok(()),
+            (true, Offered::Restored { record }) => record,
+            _ => anyhow::bail!("expected that it was restored: {expected}"),
+        };
+        let lease = Lease { record, ..offered.lease.clone() };
+        let seen = leases.iter().find(|seen| seen.lease == lease).context("its lease is not listed")?;
+        let listed = Window { lo: now.lo, hi: now.hi };
+        ensure!(listed.holds(seen.claimed_ms), "leased at {}, and not in {now:?}", seen.claimed_ms);
+        let taken = Taken {
+            lease,
+            attempt: offered.attempt,
+            max: offered.max_attempts,
+            claimed_ms: seen.claimed_ms,
+            recall: None,
+            maybe_recalled: false,
+        };
+        if self.jobs.get(&key).is_none_or(|job| came_before(job, offered)) {
+            let order = self.next_order();
+            self.remembered.remove(&key);
+            let made = ModelJob::made_again(offered, record, order, now);
+            if let Some(old) = self.jobs.insert(key.clone(), made) {
+                self.followed.push((key.clone(), old));
+            }
+            let job = &self.jobs[&key];
+            self.lanes.insert(job.lane());
+            self.totals.entry(key.0.clone()).or_default().enqueued += 1;
+        }
+        let job = self.jobs.get_mut(&key).context("it is there by now")?;
+        ensure!(job.record.is_none_or(|known| known == record), "record {record}, was {:?}", job.record);
+        job.record = Some(record);
+        // Whether it was due after a delay or at a time of day is unknown now.
+        (job.crashes, job.at) = (offered.crashes, Some(job.due()));
+        job.spot = Spot::Leased(taken);
+        Ok(())
+    }
+
+    /// The record of the job with this lease, if there is one.
+    fn has(&self, offered: &ClaimedJob) -> Option<u64> {
+        let Lease { session, token, .. } = &offered.lease;
+        let lease = &self.jobs.get(&self.key_of(offered))?.taken()?.lease;
+        (lease.session == *session && lease.token == *token).then_some(lease.record)
+    }
+
+    /// Whether an offer is accepted. If it depends on the exact moment whether an id is remembered, the store's answer
+    /// counts.
+    fn fate(&self, key: &Key, offered: &ClaimedJob, said: Offered, now: Window) -> bool {
+        match (self.jobs.get(key), self.remembered.get(key)) {
+            (Some(job), _) if came_before(job, offered) => true,
+            (Some(job), _) => {
+                let same =
+                    (&job.job.kind, job.job.enqueued_ms) == (&offered.job.kind, offered.job.enqueued_ms);
+                same && job.waits() && job.attempt < offered.attempt
+            }
+            (None, Some(old)) if old.due_ms < offered.job.enqueued_ms => true,
+            (None, Some(old)) => match (now.reached(old.forget.lo), now.reached(old.forget.hi)) {
+                (_, Some(true)) => true,
+                (Some(false), _) if !old.maybe_gone => false,
+                _ => said != Offered::Taken,
+            },
+            (None, None) => true,
+        }
+    }
+}
+
+/// Whether a job had ended before the offered one with its id was enqueued.
+fn came_before(job: &ModelJob, offered: &ClaimedJob) -> bool {
+    job.finished().is_some() && job.job.enqueued_ms < offered.job.enqueued_ms
+}

@@ -1,0 +1,186 @@
+//! The model's retention: how long finished jobs and their ids are kept (rule 14).
+
+use std::collections::{BTreeSet, HashSet};
+
+use anyhow::{Context, Result, ensure};
+use hourhand_core::job::State;
+use hourhand_core::names::Name;
+use hourhand_store::{IdMemory, Lane, Retention};
+
+use super::job::{Finished, ModelJob, Spot};
+use super::ops::Op;
+use super::state::{Index, Key, Model, Remembered, Seen, key_of};
+use super::window::Window;
+
+/// The most bytes of a record beyond its payload and result, for a job and for an event.
+const RECORD_BYTES: usize = 1_000;
+
+impl Model {
+    /// The end of a job.
+    pub(super) fn finish(&mut self, key: &Key, state: State, kept: Retention, memory: IdMemory, now: Window) {
+        let Some(job) = self.jobs.get_mut(key) else { return };
+        let lane = job.lane();
+        job.spot = Spot::Finished(Finished {
+            state,
+            ended: now,
+            expire: kept.age_ms.map(|age_ms| now.plus(age_ms)),
+            forget: now.plus(memory.age_ms),
+        });
+        if [kept.age_ms, kept.count, kept.bytes].contains(&Some(0)) {
+            if state == State::Dead && kept.age_ms != Some(0) {
+                self.dropped(&key.0, 1, 1);
+            }
+            self.drop_finished(key, now);
+            return;
+        }
+        let added = self.added.entry((lane, state)).or_insert((0, kept));
+        added.0 += 1;
+    }
+
+    /// Removes the record of a finished job. A chosen id is remembered until it expires.
+    pub(super) fn drop_finished(&mut self, key: &Key, now: Window) {
+        let Some(job) = self.jobs.remove(key) else { return };
+        let due_ms = job.due();
+        let Some(finished) = job.finished().filter(|_| job.explicit) else { return };
+        let (state, forget) = (finished.state, finished.forget);
+        if forget.hi > now.lo {
+            let old = Remembered { state, due_ms, forget, maybe_gone: forget.lo <= now.hi };
+            self.remembered.insert(key.clone(), old);
+        }
+    }
+
+    /// The finished indexes to read after a step. Only the store knows what its limits remove: it depends on the size
+    /// of a record, and on the order within one millisecond.
+    pub(super) fn watched(&self, op: &Op) -> HashSet<Index> {
+        let limited = |kept: &Retention| kept.count.is_some() || kept.bytes.is_some();
+        let ends = [State::Completed, State::Dead, State::Cancelled];
+        let indexes = |lanes: Vec<Lane>, states: &[State]| {
+            let of = |lane: Lane| states.iter().map(|state| (lane.clone(), *state)).collect::<Vec<_>>();
+            lanes.into_iter().flat_map(of).collect()
+        };
+        match op {
+            // The name of a job whose id a new one gets. Only the store knows the record of a job that was never
+            // claimed.
+            Op::Enqueue(jobs) => {
+                let old = jobs.iter().filter_map(|job| self.jobs.get(&(job.queue.clone(), job.id.clone()?)));
+                let ended = old
+                    .filter(|old| old.record.is_none())
+                    .filter_map(|old| Some((old.lane(), old.finished()?.state)));
+                ended.collect()
+            }
+            Op::Settle(settlements) => {
+                let some = settlements.iter().filter(|s| limited(&s.retention));
+                indexes(some.map(|s| s.lane.clone()).collect(), &ends)
+            }
+            Op::Reclaim(leases, _) => {
+                indexes(leases.iter().map(|seen| seen.lane.clone()).collect(), &ends[1..])
+            }
+            Op::Cancel(jobs, kept) if limited(kept) => {
+                let jobs = jobs.iter().filter_map(|job| self.jobs.get(&key_of(job)));
+                indexes(jobs.map(ModelJob::lane).collect(), &ends[2..])
+            }
+            Op::Prune => indexes(self.lanes.iter().cloned().collect(), &ends),
+            _ => HashSet::new(),
+        }
+    }
+
+    /// The jobs of a finished index.
+    fn index(&self, lane: &Lane, state: State) -> impl Iterator<Item = (&Key, &ModelJob, &Finished)> {
+        let all = self.jobs.iter().filter(move |(_, job)| job.lane() == *lane);
+        let finished = all.filter_map(|(key, job)| Some((key, job, job.finished()?)));
+        finished.filter(move |(_, _, finished)| finished.state == state)
+    }
+
+    /// Removes what limits in number and bytes have removed in a step.
+    pub(super) fn trim(&mut self, seen: &Seen, now: Window) -> Result<()> {
+        for ((lane, state), (added, kept)) in std::mem::take(&mut self.added) {
+            if kept.count.is_none() && kept.bytes.is_none() {
+                continue;
+            }
+            let left = seen.kept.get(&(lane.clone(), state)).context("an index that nobody looked at")?;
+            let gone = self
+                .trimmed(&lane, state, left, added, kept)
+                .with_context(|| format!("retention of {state} jobs of {lane:?} by {kept:?}"))?;
+            for key in gone {
+                let expire = self.jobs.get(&key).and_then(|job| job.finished()?.expire);
+                let early = |at: fn(Window) -> u64, now: u64| u64::from(expire.is_none_or(|e| at(e) > now));
+                if state == State::Dead {
+                    self.dropped(&lane.queue, early(|e| e.lo, now.hi), early(|e| e.hi, now.lo));
+                }
+                self.drop_finished(&key, now);
+            }
+        }
+        Ok(())
+    }
+
+    fn dropped(&mut self, queue: &Name, least: u64, most: u64) {
+        let dropped = &mut self.totals.entry(queue.clone()).or_default().dropped;
+        *dropped = (dropped.0 + least, dropped.1 + most);
+    }
+
+    fn trimmed(
+        &self,
+        lane: &Lane,
+        state: State,
+        left: &BTreeSet<Key>,
+        added: usize,
+        kept: Retention,
+    ) -> Result<Vec<Key>> {
+        let all: Vec<_> = self.index(lane, state).collect();
+        let gone: Vec<_> = all.iter().filter(|(key, ..)| !left.contains(*key)).collect();
+        let stay: Vec<_> = all.iter().filter(|(key, ..)| left.contains(*key)).collect();
+        ensure!(stay.len() == left.len(), "there is what should not be: {left:?}");
+        let over = kept.count.map_or(0, |count| all.len().saturating_sub(count as usize));
+        // One call is limited, but it removes at least as many as it adds.
+        ensure!(gone.len() >= over.min(added), "{} of {over} went", gone.len());
+        let least: usize = stay.iter().map(|(_, job, _)| least_bytes(job)).sum();
+        let bytes_max = kept.bytes.map_or(usize::MAX, |bytes| bytes as usize);
+        ensure!(least <= bytes_max || gone.len() > added, "{least} bytes and more stay");
+        if gone.len() > over {
+            let last = gone.iter().map(|(_, job, _)| most_bytes(job)).max().unwrap_or(0);
+            let most = stay.iter().map(|(_, job, _)| most_bytes(job)).sum::<usize>() + last;
+            ensure!(most > bytes_max, "{} went, of {over} too many, and {most} bytes fit", gone.len());
+        }
+        let newest = gone.iter().map(|(_, _, finished)| finished.ended.lo).max().unwrap_or(0);
+        let oldest = stay.iter().map(|(_, _, finished)| finished.ended.hi).min().unwrap_or(u64::MAX);
+        ensure!(newest <= oldest, "one that ended at {newest} went before one of {oldest}");
+        Ok(gone.into_iter().map(|(key, ..)| (*key).clone()).collect())
+    }
+
+    /// Checks that everything expired is gone, and nothing else.
+    pub(super) fn prune(&mut self, seen: &Seen, pruned: u64, now: Window) -> Result<()> {
+        let mut all_gone = Vec::new();
+        for ((lane, state), left) in &seen.kept {
+            for (key, _, finished) in self.index(lane, *state) {
+                let stays = left.contains(key);
+                match finished.expire {
+                    Some(expire) if expire.hi <= now.lo => {
+                        ensure!(!stays, "{key:?} stays, although its time was over at {expire:?}");
+                    }
+                    Some(expire) if expire.lo <= now.hi => {}
+                    expire => ensure!(stays, "{key:?} is gone, although it may stay until {expire:?}"),
+                }
+                if !stays {
+                    all_gone.push(key.clone());
+                }
+            }
+        }
+        ensure!(pruned == all_gone.len() as u64, "it says {pruned}, and {} went", all_gone.len());
+        for key in all_gone {
+            self.drop_finished(&key, now);
+        }
+        self.remembered.retain(|_, old| {
+            old.maybe_gone |= old.forget.lo <= now.hi;
+            old.forget.hi > now.lo
+        });
+        Ok(())
+    }
+}
+
+fn least_bytes(job: &ModelJob) -> usize {
+    job.job.payload.len() + job.result.as_ref().map_or(0, |result| result.len())
+}
+
+fn most_bytes(job: &ModelJob) -> usize {
+    least_bytes(job) + RECORD_BYTES + job.life.bytes_max()
+}

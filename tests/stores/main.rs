@@ -1,0 +1,24 @@
+//! Tests of the stores: what all of them do (`conformance`), and what concerns only one of them. They are one program,
+//! because each program links all of the runner.
+
+#![allow(unreachable_pub, reason = "modules that the end-to-end tests share")]
+
+#[path = "../harness/cluster.rs"]
+mod cluster;
+#[path = "../harness/disk.rs"]
+mod disk;
+#[path = "../harness/proxy.rs"]
+mod proxy;
+#[path = "../harness/redis_server.rs"]
+mod redis_server;
+#[allow(dead_code, reason = "the end-to-end tests use the rest")]
+#[path = "../harness/waiting.rs"]
+mod waiting;
+
+mod conformance;
+mod protocol_python;
+mod redis_access;
+mod redis_faults;
+mod redis_late_repeats;
+mod redis_scale;
+mod sqlite;
