@@ -4,7 +4,7 @@ set -eu
 cd "$(dirname "$0")/.."
 typescript=$(scripts/npm-package.sh typescript 7.1.2)
 "$typescript/bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 --lib es2022,dom,dom.iterable \
-    --types '' runner/src/dashboard/assets/script.js
+    --types '' runner/src/web/dashboard/assets/script.js
 
 pyright=$(scripts/npm-package.sh pyright 1.1.414)
 node "$pyright/index.js" --pythonversion 3.11 scripts/peers/compare_builds.py scripts/peers/processes.py scripts/peers/shards.py scripts/native.py

@@ -13,8 +13,8 @@ use hourhand_handlers::manifest::OperatorSettings;
 use hourhand_store::{LEASE_MIN, Retention};
 use hourhand_util::units::{self, limit, whole};
 
-use crate::telemetry;
-pub use crate::telemetry::{LogFormat, LogSettings};
+use crate::observe::telemetry;
+pub use crate::observe::telemetry::{LogFormat, LogSettings};
 pub use hourhand_util::problems::Problems;
 
 pub mod alerts;

@@ -15,19 +15,15 @@ pub mod queue;
 pub use hourhand_core::{clock, effects, job, names, outcome, throttled};
 
 #[cfg(feature = "runner")]
-pub mod alerts;
-#[cfg(feature = "runner")]
 mod aliases;
-#[cfg(feature = "runner")]
-pub mod api;
 #[cfg(feature = "runner")]
 pub mod cli;
 #[cfg(feature = "runner")]
 pub mod config;
 #[cfg(feature = "runner")]
-pub mod dashboard;
+pub mod json;
 #[cfg(feature = "runner")]
-pub mod metrics;
+mod observe;
 #[cfg(feature = "runner")]
 mod operate;
 #[cfg(feature = "runner")]
@@ -35,11 +31,7 @@ pub mod runner;
 #[cfg(feature = "runner")]
 pub mod setup;
 #[cfg(feature = "runner")]
-pub mod status;
-#[cfg(feature = "runner")]
-pub mod telemetry;
-#[cfg(feature = "runner")]
-pub mod wire;
+mod web;
 
 #[cfg(feature = "runner")]
 pub use aliases::*;

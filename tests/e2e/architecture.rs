@@ -106,8 +106,8 @@ fn nothing_outside_of_a_crate_is_included() {
 
 #[test]
 fn only_the_dashboard_makes_html() {
-    only_in("maud", &["dashboard"]);
-    only_in("crate::dashboard", &["cli"]);
+    only_in("maud", &["web/dashboard"]);
+    only_in("web::dashboard", &["cli/", "web/dashboard"]);
 }
 
 #[test]

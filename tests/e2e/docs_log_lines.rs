@@ -215,8 +215,10 @@ fn every_text_that_is_explained_is_in_the_source() {
 #[test]
 fn every_check_of_the_doctor_is_explained() {
     let sources = sources();
-    let source =
-        sources.iter().find(|source| source.name == "queue/finding.rs").expect("the file with the checks");
+    let source = sources
+        .iter()
+        .find(|source| source.name == "store/maintain/finding.rs")
+        .expect("the file with the checks");
     let lists = source.code.split("CHECKS: [&str;").skip(1).filter_map(|list| list.split("];").next());
     let checks: BTreeSet<String> =
         lists.flat_map(|list| source.literals_in(list)).map(str::to_owned).collect();

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use hourhand_store::{Store, StoreError};
 
-use super::exit::CliError;
-use super::output::{Out, note};
+use super::print::output::{Out, note};
 use crate::client::Client;
 use crate::config::layers::FILE_DEFAULT;
 use crate::config::machine::Machine;
 use crate::config::{Layers, NAMESPACE_DEFAULT, SpoolSettings, StoreSettings};
+use crate::operate::exit::CliError;
 use crate::setup;
 
 /// The settings, the output and the machine of a command.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use hourhand_core::names::Name;
 use hourhand_handlers::{Registry, Status};
 
-use super::exit::CliError;
-use super::run::code_of;
+use super::runners::run::code_of;
 use crate::config::RunSettings;
+use crate::operate::exit::CliError;
 use crate::runner::{Runner, RunnerEvents, RunnerHandle};
 
 /// A runner in this process. Dropping it stops the runner, and waits until it has ended.

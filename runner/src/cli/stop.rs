@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::exit::CliError;
+use crate::operate::exit::CliError;
 
 /// SIGINT (Ctrl-C), SIGTERM, and SIGHUP unless `nohup` has started the command.
 pub(super) struct Stop {

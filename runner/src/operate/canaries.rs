@@ -6,8 +6,8 @@ use hourhand_store::{CandidateSeen, Counted, KindMinute, RunnerInfo, SessionSeen
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
+use crate::json::stats_out::serving;
 use crate::operate::exit::CliError;
-use crate::wire::stats_out::serving;
 
 /// How often a change is tried when runners change the record too.
 const TRIES: usize = 10;

@@ -9,7 +9,7 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::CliError;
-use crate::wire::waits_out::{WaitOut, waits_for};
+use crate::json::waits_out::{WaitOut, waits_for};
 
 /// What is known of a job whose record was removed, while its id is taken.
 #[derive(Debug, Serialize)]

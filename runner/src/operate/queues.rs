@@ -5,7 +5,7 @@ use hourhand_store::{Counted, Counts, QueueCounts, SessionSeen, Store};
 use serde::Serialize;
 
 use super::exit::CliError;
-use crate::wire::stats_out::{QueueOut, by_attention};
+use crate::json::stats_out::{QueueOut, by_attention};
 
 /// A queue in lists of queues: as in `stats`, with more keys.
 #[derive(Debug, Serialize)]

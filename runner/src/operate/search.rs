@@ -179,7 +179,7 @@ pub(crate) async fn search_each(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::job_out::tests::sample;
+    use crate::json::job_out::tests::sample;
 
     #[test]
     fn a_text_is_found_in_id_metadata_and_payload() {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use hourhand_core::job::{Due, JobView, NewJob, Priority, State};
 use hourhand_core::outcome::Reason;
-use hourhand_store::copy::{IMPORT_BYTES_MAX, RememberedId};
+use hourhand_store::maintain::copy::{IMPORT_BYTES_MAX, RememberedId};
 use hourhand_store::{
     AttemptLog, Disposition, Exported, Imported, JobRef, ListQuery, Source, Store, StoreError,
 };
@@ -52,7 +52,7 @@ pub(crate) async fn import_all(
 
 /// Begins a copy.
 pub(crate) async fn begin(from: &dyn Store, to: &dyn Store) -> Source {
-    hourhand_store::copy::begin(from, to).await.expect("it begins").expect("two stores").0
+    hourhand_store::maintain::copy::begin(from, to).await.expect("it begins").expect("two stores").0
 }
 
 /// Copies one store into another, completely.

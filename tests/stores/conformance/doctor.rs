@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hourhand_core::effects::Progress;
 use hourhand_core::job::{Due, Key, NewJob, Priority, State};
-use hourhand_store::examination::Value;
+use hourhand_store::maintain::examination::Value;
 use hourhand_store::{Finding, IdMemory, LogWrite, Retention, Settlement, Store};
 
 use crate::conformance::concurrency;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_store::minutes::{BUCKETS, MINUTE_KINDS_MAX, OTHERS, REPORT_MAX};
+use hourhand_store::records::minutes::{BUCKETS, MINUTE_KINDS_MAX, OTHERS, REPORT_MAX};
 use hourhand_store::store_view::StoreView;
 use hourhand_store::{KindMinute, MINUTES_KEPT, SessionId, Store, StoreError};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hourhand_core::job::{Due, JobView, NewJob, State};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::Outcome;
-use hourhand_store::schedules::{AWAY_MS, SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
+use hourhand_store::records::schedules::{AWAY_MS, SCHEDULE_BYTES_MAX, SCHEDULES_MAX};
 use hourhand_store::{
     BATCH_MAX, Lane, ScheduleChange, ScheduleChanged, ScheduleText, Settled, Settlement, Store, StoreError,
     StoredSchedule,

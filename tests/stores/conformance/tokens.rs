@@ -1,7 +1,7 @@
 //! Tokens of the HTTP API.
 
 use hourhand_core::names::Name;
-use hourhand_store::copy::{self, Line};
+use hourhand_store::maintain::copy::{self, Line};
 use hourhand_store::{Source, Store, StoreError, StoredToken, TOKENS_MAX};
 
 use crate::conformance::fixture::*;

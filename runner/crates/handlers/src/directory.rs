@@ -7,11 +7,20 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 
-use super::candidate::stable_of;
-use super::entry::Entry;
-use super::loader::LoadOrder;
-use super::restore::RestoreOrder;
-use super::scan::{FileId, ScannedName};
+use crate::directory::entry::Entry;
+use crate::files::loader::LoadOrder;
+use crate::files::scan::{FileId, ScannedName};
+use crate::versions::candidate::stable_of;
+use crate::versions::restore::RestoreOrder;
+
+pub(crate) mod entry;
+pub(crate) mod file_check;
+pub(crate) mod manifest_file;
+pub(crate) mod module_file;
+pub(crate) mod pairing;
+pub(crate) mod problem;
+pub(crate) mod retries;
+pub(crate) mod when_to_load;
 
 /// The entries of the directory, keyed by the path of their module file.
 #[derive(Debug)]

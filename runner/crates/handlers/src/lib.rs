@@ -16,41 +16,23 @@
 //! | What is a pin? | `pins`, `pinned_version` |
 
 pub mod canary;
-pub mod candidate;
 mod directory;
-mod entry;
-mod file_check;
-pub mod history;
-mod history_file;
-mod kept_versions;
-mod loader;
+pub mod files;
 pub mod manifest;
-mod manifest_file;
-mod module_file;
-mod pairing;
-mod pinned_version;
-pub mod pins;
-mod problem;
 mod publish;
-mod read;
 mod registry;
-mod restore;
-mod retries;
-mod scan;
 pub mod schedule;
 pub mod schedules_file;
 mod snapshot;
 pub mod survey;
-pub mod version;
-pub mod watch;
-mod when_to_load;
+pub mod versions;
 pub mod which_serves;
 
-pub use file_check::{FileCheck, check_file};
+pub use directory::file_check::{FileCheck, check_file};
 pub use hourhand_sandbox::sha256_of;
-pub use kept_versions::{VERSIONS_KEPT, Version, Versions};
 pub use registry::{FOLLOW, Registry, RegistryConfig, RegistryError};
 pub use snapshot::{Handler, HandlerStatus, PinStatus, Snapshot, Status};
+pub use versions::kept_versions::{VERSIONS_KEPT, Version, Versions};
 
 /// The largest module that a runner loads, in bytes.
 const MODULE_BYTES_MAX: u64 = 64 << 20;

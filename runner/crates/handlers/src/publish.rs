@@ -9,16 +9,17 @@ use hourhand_core::names::Name;
 use hourhand_sandbox::Sandbox;
 use hourhand_util::problems::Problems;
 
-use super::candidate::{manifest_of, served_stem, stable_stem, without_stable};
 use super::directory::Directory;
-use super::entry::Entry;
-use super::history_file::{HistoryChange, HistoryUpdate};
 use super::manifest::{self, Operator};
-use super::problem::Problem;
 use super::snapshot::one_line;
-use super::version::{LoadedVersion, VersionKey};
 use super::which_serves::{Candidate, Candidates, Decision, Source, decide};
-use super::{Handler, HandlerStatus, PinStatus, Snapshot, Status, file_check};
+use super::{Handler, HandlerStatus, PinStatus, Snapshot, Status};
+use crate::directory::entry::Entry;
+use crate::directory::file_check;
+use crate::directory::problem::Problem;
+use crate::versions::candidate::{manifest_of, served_stem, stable_stem, without_stable};
+use crate::versions::history_file::{HistoryChange, HistoryUpdate};
+use crate::versions::version::{LoadedVersion, VersionKey};
 
 /// The contents of the last snapshot, and the replaced handlers that are still draining.
 #[derive(Debug, Default)]

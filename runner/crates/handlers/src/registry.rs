@@ -18,14 +18,15 @@ use hourhand_util::loop_monitor::{LoopMonitor, MonitoredLoop};
 use parking_lot::Mutex;
 
 use super::directory::Directory;
-use super::loader::{self, LoadOrder, Task};
 use super::manifest::Operator;
 use super::publish::Published;
-use super::scan::{self, ScannedName};
 use super::schedules_file::{FileSchedules, SchedulesFile};
-use super::watch::Watch;
-use super::when_to_load::SCAN_PAUSE;
-use super::{MODULE_BYTES_MAX, Snapshot, Versions, manifest_file};
+use super::{MODULE_BYTES_MAX, Snapshot, Versions};
+use crate::directory::manifest_file;
+use crate::directory::when_to_load::SCAN_PAUSE;
+use crate::files::loader::{self, LoadOrder, Task};
+use crate::files::scan::{self, ScannedName};
+use crate::files::watch::Watch;
 
 /// How long to wait for the second file when only a module or only its manifest has changed, so that both begin to serve together.
 pub const FOLLOW: Duration = Duration::from_secs(5);

@@ -16,7 +16,7 @@ use serde_json::Value;
 use toml::de::DeValue;
 
 use super::manifest::MANIFEST_BYTES_MAX;
-use super::scan::{FileId, PathState};
+use crate::files::scan::{FileId, PathState};
 use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted};
 
 /// The debounce delay: the file is read once it has been unchanged for this long, because it may still be being written.
@@ -88,7 +88,7 @@ impl SchedulesFile {
 
 /// Reads and parses the file; `None` if it has changed since the scan.
 fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
-    let text = match super::read::unchanged(path, id, FileId::eq) {
+    let text = match crate::files::read::unchanged(path, id, FileId::eq) {
         _ if id.len > MANIFEST_BYTES_MAX => {
             Err(format!("{SCHEDULES_FILE}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len))
         }

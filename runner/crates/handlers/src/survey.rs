@@ -10,14 +10,16 @@ use std::path::{Path, PathBuf};
 
 use hourhand_core::names::Name;
 
-use super::candidate::{manifest_of, served_stem, stable_stem};
-use super::history::History;
 use super::manifest::MANIFEST_BYTES_MAX;
-use super::pins::{self, Pin, StoredManifest, StoredVersion};
-use super::scan::PathState;
-use super::version::{ManifestKey, VersionKey};
 use super::which_serves::{Candidate, Candidates, Decision, decide};
-use super::{MODULE_BYTES_MAX, Version, Versions, file_check, manifest_file, read, sha256_of};
+use super::{MODULE_BYTES_MAX, Version, Versions, sha256_of};
+use crate::directory::{file_check, manifest_file};
+use crate::files::read;
+use crate::files::scan::PathState;
+use crate::versions::candidate::{manifest_of, served_stem, stable_stem};
+use crate::versions::history::History;
+use crate::versions::pins::{self, Pin, StoredManifest, StoredVersion};
+use crate::versions::version::{ManifestKey, VersionKey};
 
 /// A handlers directory at one moment.
 #[derive(Debug)]

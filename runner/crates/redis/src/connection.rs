@@ -16,15 +16,27 @@ use redis::{Cmd, ConnectionInfo, RedisError, Value};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
-use super::connect::dial;
-use super::errors::{Consequence, IS_MOVING, consequence, is_foreign_data, store_error};
-use super::keys::Keys;
-use super::primary::Finder;
-use super::scripts::Script;
-use super::traffic::{Traffic, in_time};
+use crate::connection::connect::dial;
+use crate::connection::errors::{Consequence, IS_MOVING, consequence, is_foreign_data, store_error};
+use crate::connection::primary::Finder;
+use crate::connection::traffic::{Traffic, in_time};
+use crate::format::keys::Keys;
+use crate::format::scripts::Script;
 
+pub(crate) mod address;
+pub(crate) mod cluster_address;
+pub(crate) mod connect;
+pub(crate) mod errors;
 mod foreign_data;
+pub(crate) mod login;
 mod lone;
+pub(crate) mod no_connection;
+pub(crate) mod primary;
+pub(crate) mod replicas;
+pub(crate) mod sentinel_address;
+pub(crate) mod slot;
+pub(crate) mod stream;
+pub(crate) mod traffic;
 
 use lone::Lone;
 pub(super) use lone::OnceCall;

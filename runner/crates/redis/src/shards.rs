@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use self::map::Map;
 pub(super) use self::placing::Guard;
 pub use self::setting::{ShardSeen, Sharding};
-use super::slot::TAGS;
 use super::{RedisOptions, RedisStore, is_cluster, load_scripts};
+use crate::connection::slot::TAGS;
 
 mod claim;
 mod enqueue;

@@ -25,7 +25,7 @@ use self::errors::sql;
 pub use self::list::{SpoolDeleted, SpoolEntry, SpoolRest};
 use self::rows::IS_ROW;
 pub use self::rows::{RowKey, Waiting};
-use super::files::has_longer_name;
+use crate::file::files::has_longer_name;
 
 mod errors;
 mod file;

@@ -10,7 +10,7 @@ use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State};
 use hourhand_core::outcome::{Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome, Reason};
 
 use super::RunFacts;
-use super::change::CANCELLING;
+use crate::operate::change::CANCELLING;
 
 /// Separates the parts of an event.
 const UNIT: char = '\u{1f}';

@@ -14,66 +14,48 @@ use hourhand_core::names::{JobId, Name};
 use tokio::sync::mpsc;
 
 pub use self::batch::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX};
-pub use self::canaries::StoredCanaries;
-pub use self::change::Change;
-pub use self::claim::{
+pub use self::error::StoreError;
+pub use self::error::{HAS_TAKEN, NO_TLS, WANTS_PASSWORD, WRONG_PASSWORD};
+pub use self::lane::Lane;
+pub use self::lane::served_kind;
+pub use self::maintain::copy::{Exported, Imported, Source};
+use self::maintain::copy::{Line, Origin};
+pub use self::maintain::examination::Examination;
+pub use self::maintain::finding::{Finding, SetAside, Severity};
+pub use self::operate::change::Change;
+pub use self::operate::counts::{Counted, Counts, LISTED_MAX, QueueCounts};
+pub use self::operate::listing::{ListQuery, Page};
+pub use self::operate::verdict::{JobRef, Purged, Verdict};
+pub use self::records::canaries::StoredCanaries;
+pub use self::records::journals::{JournalWrite, StoredJournal};
+pub use self::records::minutes::{KindMinute, MINUTES_KEPT, quantile_us};
+pub use self::records::schedules::{Away, ScheduleChange, ScheduleChanged, ScheduleText, StoredSchedule};
+pub use self::records::tokens::{StoredToken, TOKENS_MAX};
+pub use self::work::claim::{
     CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey, LaneClaim, LaneHead, Lease,
     Limits, Rate,
 };
-pub use self::copy::{Exported, Imported, Source};
-use self::copy::{Line, Origin};
-pub use self::counts::{Counted, Counts, LISTED_MAX, QueueCounts};
-pub use self::enqueued::{Disposition, Enqueued};
-pub use self::error::StoreError;
-pub use self::error::{HAS_TAKEN, NO_TLS, WANTS_PASSWORD, WRONG_PASSWORD};
-pub use self::examination::Examination;
-pub use self::finding::{Finding, SetAside, Severity};
-pub use self::journals::{JournalWrite, StoredJournal};
-pub use self::lane::Lane;
-pub use self::lane::served_kind;
-pub use self::listing::{ListQuery, Page};
-pub use self::logs::{AttemptLog, LogWrite};
-pub use self::minutes::{KindMinute, MINUTES_KEPT, quantile_us};
-pub use self::recovery::{LeaseSeen, Offered, Reclaimed};
-pub use self::retention::{IdMemory, KeptId, Pruned, Retention};
-pub use self::schedules::{Away, ScheduleChange, ScheduleChanged, ScheduleText, StoredSchedule};
-pub use self::session::{
+pub use self::work::enqueued::{Disposition, Enqueued};
+pub use self::work::logs::{AttemptLog, LogWrite};
+pub use self::work::recovery::{LeaseSeen, Offered, Reclaimed};
+pub use self::work::retention::{IdMemory, KeptId, Pruned, Retention};
+pub use self::work::session::{
     BrokenModule, CandidateSeen, Pulse, Recall, RecallAction, RunnerInfo, SessionId, SessionSeen,
 };
-pub use self::session::{LEASE_DEFAULT, LEASE_MIN};
-pub use self::settlement::{RunFacts, Settled, Settlement};
-pub use self::tokens::{StoredToken, TOKENS_MAX};
-pub use self::verdict::{JobRef, Purged, Verdict};
-pub use self::wake::Wake;
+pub use self::work::session::{LEASE_DEFAULT, LEASE_MIN};
+pub use self::work::settlement::{RunFacts, Settled, Settlement};
+pub use self::work::wake::Wake;
 
 pub mod batch;
-pub mod canaries;
-pub mod change;
 pub mod checks;
-mod claim;
-pub mod continuity;
-pub mod copy;
-pub mod counts;
-mod enqueued;
 mod error;
-pub mod examination;
-pub mod finding;
 pub mod history;
-pub mod journals;
 mod lane;
-pub mod listing;
-pub mod logs;
-pub mod minutes;
-pub mod recovery;
-mod retention;
-pub mod schedules;
-pub mod session;
-mod settlement;
-pub mod skipped_children;
+pub mod maintain;
+pub mod operate;
+pub mod records;
 pub mod store_view;
-pub mod tokens;
-mod verdict;
-mod wake;
+pub mod work;
 
 /// What holds the jobs of one namespace.
 ///

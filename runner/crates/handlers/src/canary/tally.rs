@@ -1,7 +1,7 @@
 //! Counts the runs of a canary's two sides: the stable version and the candidate.
 
 use hourhand_store::KindMinute;
-use hourhand_store::minutes::{FINE_BUCKETS, fine_buckets};
+use hourhand_store::records::minutes::{FINE_BUCKETS, fine_buckets};
 use serde::{Deserialize, Serialize};
 
 /// The runs of one side. Only first attempts count: a failure of the candidate is retried on the stable version.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use hourhand_core::clock;
 use hourhand_sandbox::LoadError;
 
-use super::super::loader::Loaded;
-use super::super::manifest_file::{self, ManifestFile, ManifestRead};
-use super::super::pairing::FileState;
-use super::super::problem::Problem;
-use super::super::scan::PathState;
+use super::manifest_file::{self, ManifestFile, ManifestRead};
+use super::pairing::FileState;
+use super::problem::Problem;
 use super::*;
+use crate::files::loader::Loaded;
+use crate::files::scan::PathState;
 
 const WALL_MS: u64 = 1_000_000;
 

@@ -1,7 +1,7 @@
 //! Plans which slots of a schedule get a job, and when a runner must update the schedule next.
 
 use hourhand_store::Away;
-use hourhand_store::schedules::AWAY_MS;
+use hourhand_store::records::schedules::AWAY_MS;
 
 use super::{Record, Schedule, Times};
 

@@ -6,7 +6,7 @@ use redis::{Arg, Cmd};
 use tokio::time::timeout;
 
 use super::{SharedConnection, left};
-use crate::errors::FOREIGN_FIX;
+use crate::connection::errors::FOREIGN_FIX;
 
 /// The arguments of a command, with its keys.
 pub(super) fn words(cmd: &Cmd) -> impl Iterator<Item = &[u8]> {

@@ -18,9 +18,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::{REPEAT_WITHIN, Repeat, SharedConnection, Target, call};
-use crate::connect::dial_lone;
-use crate::scripts::Script;
-use crate::stream::Stream;
+use crate::connection::connect::dial_lone;
+use crate::connection::stream::Stream;
+use crate::format::scripts::Script;
 
 /// Initial size of the reply buffer in bytes: enough for the enqueue of one job.
 const REPLY: usize = 512;

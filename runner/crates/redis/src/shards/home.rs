@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hourhand_core::effects::{BucketSeen, StateEntry, StateFound};
 use hourhand_core::names::Name;
-use hourhand_store::copy::{Line, Origin};
+use hourhand_store::maintain::copy::{Line, Origin};
 use hourhand_store::{
     ApiTokens, Canaries, ExportJobs, Exported, HandlerState, ImportJobs, Imported, KindMinute, MinuteCounts,
     Page, ScheduleChange, ScheduleChanged, Schedules, SessionId, Source, Store, StoreError, StoredCanaries,

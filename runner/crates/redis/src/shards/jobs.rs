@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::check_logs;
-use hourhand_store::journals::check_journals;
+use hourhand_store::records::journals::check_journals;
 use hourhand_store::{
     AttemptLog, Change, ChangeJobs, FindJobs, JobIds, JobLogs, JobRef, JournalWrite, Journals, KeptId,
     ListQuery, LogWrite, Page, Settled, StoreError, StoredJournal, Verdict,
@@ -12,7 +12,7 @@ use hourhand_store::{
 
 use super::{ClusterStore, HOME, by_shard, in_shards};
 use crate::RedisStore;
-use crate::list::list_of;
+use crate::operate::list::list_of;
 
 impl ClusterStore {
     /// The shard that holds this job; shard 0 if there is no such job.

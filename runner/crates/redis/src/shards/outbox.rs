@@ -11,16 +11,17 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::Job;
 use hourhand_core::throttled::Throttled;
 use hourhand_store::checks::random_text;
-use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Lane, StoreError, skipped_children};
+use hourhand_store::work::skipped_children;
+use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Lane, StoreError};
 use parking_lot::Mutex;
 
 use super::placing::{Guard, TRIES, Wish};
 use super::{ClusterStore, HOME, SHARDS_MAX, grouped};
 use crate::connection::{OnceCall, Repeat};
-use crate::lanes::{Lanes, push_lanes};
-use crate::record::{lane_in, read_record_with};
-use crate::reply::{Items, text, unexpected};
-use crate::settle::ONCE_SECONDS;
+use crate::format::lanes::{Lanes, push_lanes};
+use crate::format::record::{lane_in, read_record_with};
+use crate::format::reply::{Items, text, unexpected};
+use crate::work::settle::ONCE_SECONDS;
 
 /// Limits the log lines about outboxes that can't be relayed.
 static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());

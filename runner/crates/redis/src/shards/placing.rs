@@ -20,10 +20,10 @@ use super::map::Map;
 use super::{ClusterStore, HOME, by_shard, each};
 use crate::RedisStore;
 use crate::connection::Repeat;
-use crate::errors::ELSEWHERE;
-use crate::keys::Keys;
-use crate::record::rid_text;
-use crate::reply::{Items, text, unexpected};
+use crate::connection::errors::ELSEWHERE;
+use crate::format::keys::Keys;
+use crate::format::record::rid_text;
+use crate::format::reply::{Items, text, unexpected};
 
 /// Most tries to choose the shards for one call. The first job of each shard changes the map, which can force another try.
 pub(super) const TRIES: usize = 2 * super::SHARDS_MAX;

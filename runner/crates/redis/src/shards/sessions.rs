@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use hourhand_store::checks::{check_heartbeat, check_offer, too_many};
-use hourhand_store::continuity::{Continuity, RollbackDetector};
-use hourhand_store::listing::invalid_cursor;
+use hourhand_store::operate::listing::invalid_cursor;
+use hourhand_store::work::continuity::{Continuity, RollbackDetector};
 use hourhand_store::{
     BATCH_MAX, ClaimRequest, ClaimedJob, Lane, LeaseSeen, Offered, Page, Pulse, ReclaimJobs, Reclaimed,
     RestoreJobs, Retention, RunnerInfo, RunnerSessions, SessionId, SessionSeen, StoreError,

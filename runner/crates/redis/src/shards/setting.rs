@@ -12,9 +12,9 @@ use serde::Serialize;
 use super::map::{Facts, Map};
 use super::{ClusterStore, HOME, SHARDS_MAX, each};
 use crate::connection::Repeat;
-use crate::layout::WITH_SHARDS;
-use crate::reply::Items;
-use crate::slot::TAGS;
+use crate::connection::slot::TAGS;
+use crate::format::layout::WITH_SHARDS;
+use crate::format::reply::Items;
 
 /// Most distinct bucket settings in the map. Every program keeps all of them in memory.
 const SETTINGS_MAX: usize = 1_000;

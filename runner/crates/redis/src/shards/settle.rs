@@ -7,7 +7,7 @@ use hourhand_store::{SettleJobs, Settled, Settlement, StoreError};
 
 use super::placing::{Guard, TRIES, Wish};
 use super::{ClusterStore, HOME, by_shard, in_shards};
-use crate::commit::together;
+use crate::work::commit::together;
 
 #[async_trait]
 impl SettleJobs for ClusterStore {

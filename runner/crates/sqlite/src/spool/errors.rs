@@ -6,7 +6,7 @@ use hourhand_store::StoreError;
 use rusqlite::ErrorCode;
 
 use super::Spool;
-use crate::errors::store_error;
+use crate::file::errors::store_error;
 
 /// Why a call of the spool failed. Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 use super::errors::{SpoolError, of};
-use crate::files::bytes_of;
-use crate::open::{make, version_of, wait_for_locks};
+use crate::file::files::bytes_of;
+use crate::file::open::{make, version_of, wait_for_locks};
 
 /// Marks the file as ours, in its header: "HoSp".
 const APPLICATION_ID: i32 = 0x486f_5370;

@@ -1,0 +1,105 @@
+//! Checks whether a runner would serve a module file, by its name, size, contents and manifest. Used both for the
+//! watched directory and for `handler check`.
+
+use std::path::Path;
+
+use hourhand_core::names::Name;
+use hourhand_sandbox::inspect;
+use hourhand_sandbox::{Inspection, declared_in};
+
+use super::manifest_file::manifest_beside;
+use crate::MODULE_BYTES_MAX;
+use crate::manifest::{self, Effective, Manifest, Operator};
+use crate::versions::candidate::{served_stem, stable_of, stable_stem, without_stable};
+
+/// The result of checking a module file as a runner would.
+#[derive(Debug)]
+pub struct FileCheck {
+    /// The description of the module.
+    pub inspection: Inspection,
+    /// The kinds that it serves, or would serve without the refusal.
+    pub kinds: Vec<Name>,
+    /// The limits and grants of each kind. Empty if module, manifest and operator settings conflict.
+    pub effective: Vec<(Name, Effective)>,
+    /// Why a runner does not serve it.
+    pub refusal: Option<String>,
+}
+
+/// Checks the file `path` with these bytes, and the manifest beside it, for a runner with these settings. Runs no
+/// handler. Blocking: it compiles the module.
+pub fn check_file(path: &Path, bytes: &[u8], operator: &Operator, memory_bytes_max: u64) -> FileCheck {
+    let stem = stem_of(path);
+    let inspection = inspect(&stem, bytes, memory_bytes_max);
+    let unseen = || "a runner looks at *.wasm only, and at no file whose name begins with a dot".to_owned();
+    let is_seen = path.file_name().is_some_and(|name| self::stem(&name.to_string_lossy()).is_some());
+    let refusal = refused_unread(&stem, bytes.len() as u64, MODULE_BYTES_MAX)
+        .or_else(|| inspection.refusal.as_ref().map(ToString::to_string))
+        .or_else(|| (!is_seen).then(unseen));
+    let mut check = FileCheck { inspection, kinds: Vec::new(), effective: Vec::new(), refusal };
+    if is_reserved(&stem) {
+        return check;
+    }
+    let declared = &check.inspection.declared;
+    let served = manifest_beside(path).and_then(|manifest| {
+        check.kinds = manifest::kinds(served_stem(&stem), declared, manifest.as_ref())?;
+        manifest::effective_of(&check.kinds, declared, manifest.as_ref(), operator)
+    });
+    match served {
+        Ok(effective) => check.effective = effective,
+        Err(problems) => check.refusal = check.refusal.or(Some(problems.to_string())),
+    }
+    if let Some(stable) = stable_of(path) {
+        let served = kinds_of_file(&stable).unwrap_or_default();
+        let unserved = check.kinds.iter().find(|kind| !served.contains(kind));
+        check.refusal = check.refusal.or_else(|| unserved.map(|kind| without_stable(path, kind)));
+    }
+    check
+}
+
+/// The kinds that another module of the directory would serve.
+fn kinds_of_file(path: &Path) -> Option<Vec<Name>> {
+    let (bytes, manifest) = (std::fs::read(path).ok()?, manifest_beside(path).ok()?);
+    kinds_of(&stem_of(path), &bytes, manifest.as_ref()).ok()
+}
+
+/// The name of a module file without `.wasm`; `None` for a file that runners ignore.
+pub(crate) fn stem(name: &str) -> Option<&str> {
+    name.strip_suffix(".wasm").filter(|_| !name.starts_with('.'))
+}
+
+/// Like `stem`, for any path. For a file that runners ignore, returns the whole file name.
+pub(crate) fn stem_of(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    stem(&name).unwrap_or(&name).to_owned()
+}
+
+fn is_reserved(stem: &str) -> bool {
+    let of_stable = stable_stem(stem);
+    stem == "schedules" || of_stable.is_some_and(|stable| stable_stem(stable).is_some())
+}
+
+/// Why a file is refused by its name or size alone, without reading it.
+pub(crate) fn refused_unread(stem: &str, len: u64, bytes_max: u64) -> Option<String> {
+    if is_reserved(stem) {
+        Some(format!("the name {stem:?} is reserved"))
+    } else if len > bytes_max {
+        Some(format!(
+            "it is over the module limit of {bytes_max} bytes; build it with strip = true and lto = true"
+        ))
+    } else {
+        None
+    }
+}
+
+/// The kinds that a module would serve, by its metadata, its manifest and its name. The module is not compiled here, so
+/// it may still fail to load.
+///
+/// # Errors
+/// Why it serves none.
+pub(crate) fn kinds_of(stem: &str, bytes: &[u8], manifest: Option<&Manifest>) -> Result<Vec<Name>, String> {
+    if let Some(refusal) = refused_unread(stem, bytes.len() as u64, MODULE_BYTES_MAX) {
+        return Err(refusal);
+    }
+    let declared = declared_in(bytes).map_err(|error| error.to_string())?;
+    manifest::kinds(served_stem(stem), &declared, manifest).map_err(|error| error.to_string())
+}

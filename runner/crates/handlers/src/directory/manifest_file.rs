@@ -1,0 +1,225 @@
+//! Tracks the manifest file of one entry: when to read it, and the result. Only [`read`] and [`manifest_beside`] do IO.
+//!
+//! A manifest is small, so the scan thread reads it directly. A change never waits for the compiler.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::Monotonic;
+use hourhand_util::problems::Problems;
+use hourhand_util::text;
+
+use super::pairing::FileState;
+use super::problem::{Problem, UnreadablePath};
+use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY};
+use crate::files::scan::{FileId, PathState};
+use crate::manifest::{self, MANIFEST_BYTES_MAX, Manifest};
+use crate::versions::candidate::manifest_of;
+use crate::versions::version::ParsedManifest;
+
+/// The state of one manifest file.
+#[derive(Debug)]
+pub(crate) struct ManifestFile {
+    timing: LoadTiming,
+    /// The last manifest that was valid.
+    good: Option<Arc<ParsedManifest>>,
+    problem: Option<Problem>,
+    /// The file is invalid but may still be being written, so the error is not reported yet.
+    is_held: bool,
+    unreadable: Option<UnreadablePath>,
+}
+
+/// The result of reading a manifest.
+#[derive(Debug)]
+pub(crate) enum ManifestRead {
+    /// It is valid.
+    Good(Arc<ParsedManifest>),
+    /// The manifest is invalid, for these reasons.
+    Broken(String),
+    Unreadable(String),
+    /// It has changed since the scan.
+    Changed,
+}
+
+impl ManifestFile {
+    pub(crate) fn new(now: Monotonic) -> Self {
+        Self { timing: LoadTiming::new(now), good: None, problem: None, is_held: false, unreadable: None }
+    }
+
+    /// The state of the manifest in the directory. It is `Ready` with `None` if there is no file.
+    pub(crate) fn state(&self, now: Monotonic) -> FileState<Option<Arc<ParsedManifest>>> {
+        let is_pending = self.unreadable.is_some() || self.timing.is_missing() || self.is_held;
+        match self.timing.id {
+            _ if self.problem(now).is_some() => FileState::Broken,
+            _ if is_pending => FileState::Pending,
+            None => FileState::Ready(None, None),
+            Some(id) if self.timing.read == Some(id) => FileState::Ready(self.good.clone(), Some(id)),
+            Some(_) => FileState::Pending,
+        }
+    }
+
+    /// What is wrong with the newest contents.
+    pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
+        self.unreadable.as_ref().map_or(self.problem.as_ref(), |unreadable| unreadable.problem(now))
+    }
+
+    pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
+        matches!(self.state(now), FileState::Pending) && self.timing.unread_for(now) < RESTLESS
+    }
+
+    /// Applies what a scan saw of the manifest of the module at `path`.
+    pub(crate) fn take_in(&mut self, path: &Path, seen: &PathState, now: Monotonic, wall_ms: u64) {
+        if let PathState::Unreadable(why) = seen {
+            let path = manifest_of(path);
+            self.unreadable
+                .get_or_insert_with(|| UnreadablePath::new(&path, why, now, wall_ms))
+                .new_problem(now);
+            return;
+        }
+        self.unreadable = None;
+        match seen {
+            PathState::File(id) => {
+                self.timing.is_there();
+                if self.timing.id != Some(*id) {
+                    self.is_held = false;
+                    self.timing.changed(*id, now, wall_ms);
+                }
+            }
+            _ if self.timing.id.is_some() && self.timing.is_deleted(now) => *self = Self::new(now),
+            _ => {}
+        }
+    }
+
+    /// Clears the error, so that the same contents are read again.
+    pub(crate) fn try_again(&mut self) {
+        if self.problem.take().is_some() {
+            self.timing.forget();
+        }
+    }
+
+    /// The file state to read now, if a read is due.
+    pub(crate) fn due(&self, now: Monotonic) -> Option<FileId> {
+        let id = self.timing.id.filter(|id| self.timing.read != Some(*id) && !self.timing.is_missing())?;
+        self.timing.is_due(RETRY, true, true, now).then_some(id)
+    }
+
+    /// Applies the result of a read.
+    pub(crate) fn read(&mut self, id: FileId, read: ManifestRead, now: Monotonic, wall_ms: u64) {
+        self.timing.tried(now);
+        self.is_held = false;
+        match read {
+            ManifestRead::Good(manifest) => {
+                self.good = Some(manifest);
+                self.problem = None;
+                self.timing.read = Some(id);
+            }
+            ManifestRead::Broken(_) if self.is_young(&id, now, wall_ms) => self.is_held = true,
+            ManifestRead::Broken(message) => {
+                self.report(message, wall_ms);
+                self.timing.read = Some(id);
+            }
+            ManifestRead::Unreadable(message) => self.report(message, wall_ms),
+            ManifestRead::Changed => self.timing.not_tried(),
+        }
+    }
+
+    /// Whether the file may still be being written. The modification time may be in the future, so this also checks when
+    /// the change was seen and how long the file has kept changing.
+    fn is_young(&self, id: &FileId, now: Monotonic, wall_ms: u64) -> bool {
+        Duration::from_millis(id.age_ms(wall_ms)) < HOLD_BACK
+            && now.duration_since(self.timing.changed_at) < HOLD_BACK
+            && self.timing.unread_for(now) < RESTLESS
+    }
+
+    fn report(&mut self, message: String, since_ms: u64) {
+        if self.problem.as_ref().is_none_or(|before| before.message != message) {
+            self.problem = Some(Problem { sha256: None, message, since_ms });
+        }
+    }
+
+    /// The time until this file needs a rescan that no file system event will trigger.
+    pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
+        let missing = self.timing.next_look_if_missing();
+        missing.or_else(|| match &self.unreadable {
+            Some(unreadable) => unreadable.next_check(now),
+            None => self.timing.next_read(RETRY, now),
+        })
+    }
+}
+
+/// Reads the manifest of the module at `path`, if it is the one that the scan saw.
+pub(crate) fn read(path: &Path, id: &FileId) -> ManifestRead {
+    let path = manifest_of(path);
+    let shown = path.file_name().unwrap_or_default().to_string_lossy();
+    if id.len > MANIFEST_BYTES_MAX {
+        let message = format!("{shown}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len);
+        return ManifestRead::Broken(message);
+    }
+    let text = match crate::files::read::unchanged(&path, id, FileId::eq) {
+        Ok(Some(bytes)) => text::decoded(&bytes).map_err(|message| format!("{shown}: {message}")),
+        Ok(None) => return ManifestRead::Changed,
+        // Deleted since the scan: the next scan sees that.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return ManifestRead::Changed,
+        Err(error) => return ManifestRead::Unreadable(format!("{shown}: cannot be read: {error}")),
+    };
+    match text.and_then(|text| parsed(&shown, text).map_err(|problems| problems.to_string())) {
+        Ok(parsed) => ManifestRead::Good(Arc::new(parsed)),
+        Err(message) => ManifestRead::Broken(message),
+    }
+}
+
+/// The manifest of the module at `path` as it is now, for commands that do not watch the directory. Blocking.
+///
+/// # Errors
+/// All errors in the manifest, or why it can't be read.
+pub(crate) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, Problems> {
+    let toml = manifest_of(path);
+    let id = match PathState::at(&toml) {
+        PathState::File(id) => id,
+        PathState::Missing => return Ok(None),
+        PathState::Unreadable(why) => {
+            return Err(Problems::one(format!("{}: cannot be accessed: {why}", toml.display())));
+        }
+    };
+    match read(path, &id) {
+        ManifestRead::Good(parsed) => Ok(Some(parsed.manifest.clone())),
+        ManifestRead::Broken(message) | ManifestRead::Unreadable(message) => Err(Problems::one(message)),
+        ManifestRead::Changed => {
+            Err(Problems::one(format!("{}: it has just changed: try again", toml.display())))
+        }
+    }
+}
+
+/// Parses a manifest; `shown` is the name of its file in messages.
+///
+/// # Errors
+/// All errors in the manifest.
+pub(crate) fn parsed(shown: &str, text: String) -> Result<ParsedManifest, Problems> {
+    let mut manifest = manifest::parse(shown, &text)?;
+    for dir in &mut manifest.allow.dirs {
+        // Resolve symlinks, as for the operator's directories, so that no link leads outside those. A missing directory is left unchanged.
+        if let Ok(real) = fs::canonicalize(&dir.host) {
+            dir.host = real;
+        }
+    }
+    Ok(ParsedManifest { text, manifest })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_may_be_utf_16_and_another_encoding_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let (module, manifest) = (dir.path().join("k.wasm"), dir.path().join("k.toml"));
+        let text = "\u{feff}timeout = '3s'\r\n";
+        fs::write(&manifest, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
+        assert_eq!(manifest_beside(&module).unwrap().unwrap().timeout_ms, Some(3_000));
+        fs::write(&manifest, b"# f\xfcr Zo\xeb\n").unwrap();
+        let problems = manifest_beside(&module).unwrap_err().to_string();
+        assert!(problems.starts_with("k.toml: line 1: expected UTF-8, got Windows-1252"), "{problems}");
+    }
+}

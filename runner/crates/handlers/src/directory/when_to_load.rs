@@ -1,0 +1,141 @@
+//! Decides when a new or changed module or manifest is complete and can be read (debouncing). It does no IO and reads no clock.
+//!
+//! | what a scan sees | when the file is read |
+//! |---|---|
+//! | a file with an old modification time: it was moved in | at once |
+//! | a file that is being written | after [`QUIET`] without a change |
+//! | a file that keeps changing | every [`RETRY`] |
+//! | no file in [`MISSING_SCANS`] scans | never: it was deleted |
+
+use std::time::Duration;
+
+use hourhand_core::clock::Monotonic;
+
+use crate::files::scan::FileId;
+
+/// A file that did not change for this long is complete.
+pub(crate) const QUIET: Duration = Duration::from_millis(250);
+/// The shortest pause between two scans.
+pub(crate) const SCAN_PAUSE: Duration = Duration::from_millis(50);
+/// A file older than this (in milliseconds) when first seen counts as moved in, and so as complete.
+const OLD_MS: u64 = 2_000;
+/// The pause between two reads of a file that keeps changing.
+pub(crate) const RETRY: Duration = Duration::from_secs(2);
+/// A file younger than this may still be being written, so its errors are not reported yet.
+pub(crate) const HOLD_BACK: Duration = Duration::from_secs(2);
+/// The start of a runner waits no longer than this for a file that keeps changing.
+pub(crate) const RESTLESS: Duration = Duration::from_secs(10);
+/// A file counts as deleted once it has been missing for this many scans and for this long.
+const MISSING_SCANS: u32 = 2;
+const MISSING: Duration = Duration::from_millis(500);
+
+/// Tracks the changes of one file across scans, and which of its states was read.
+#[derive(Debug)]
+pub(crate) struct LoadTiming {
+    /// The state that the last scan saw.
+    pub(crate) id: Option<FileId>,
+    /// The state whose contents are known.
+    pub(crate) read: Option<FileId>,
+    pub(crate) changed_at: Monotonic,
+    /// When the file first changed after its last read.
+    unread_since: Monotonic,
+    pub(crate) moved_in: bool,
+    tried_at: Option<Monotonic>,
+    /// The number of consecutive scans that missed the file, and the time of the first.
+    missing: Option<(u32, Monotonic)>,
+}
+
+impl LoadTiming {
+    pub(crate) fn new(now: Monotonic) -> Self {
+        Self {
+            id: None,
+            read: None,
+            changed_at: now,
+            unread_since: now,
+            moved_in: false,
+            tried_at: None,
+            missing: None,
+        }
+    }
+
+    /// Records a file state that differs from that of the previous scan.
+    pub(crate) fn changed(&mut self, id: FileId, now: Monotonic, wall_ms: u64) {
+        if self.id == self.read {
+            self.unread_since = now;
+        }
+        if self.read == Some(id) {
+            // An earlier file is back, but the known contents may be those of the file in between. Read it again.
+            self.forget();
+        }
+        self.moved_in = id.age_ms(wall_ms) >= OLD_MS;
+        self.id = Some(id);
+        self.changed_at = now;
+    }
+
+    /// Records that a scan found the file.
+    pub(crate) fn is_there(&mut self) {
+        self.missing = None;
+    }
+
+    /// Records that a scan missed the file. Returns true once it counts as deleted.
+    pub(crate) fn is_deleted(&mut self, now: Monotonic) -> bool {
+        let (scans, since) = self.missing.unwrap_or((0, now));
+        self.missing = Some((scans + 1, since));
+        scans + 1 >= MISSING_SCANS && now.duration_since(since) >= MISSING
+    }
+
+    pub(crate) fn is_missing(&self) -> bool {
+        self.missing.is_some()
+    }
+
+    /// Forces another read, whether or not the file changes.
+    pub(crate) fn forget(&mut self) {
+        (self.read, self.tried_at) = (None, None);
+    }
+
+    /// Records the start of a read.
+    pub(crate) fn tried(&mut self, now: Monotonic) {
+        self.tried_at = Some(now);
+    }
+
+    /// Discards the last attempt because the file changed during the read. The next scan decides.
+    pub(crate) fn not_tried(&mut self) {
+        self.tried_at = None;
+    }
+
+    /// Whether the file was moved in, or has been unchanged for `QUIET`.
+    pub(crate) fn is_quiet(&self, now: Monotonic) -> bool {
+        self.moved_in || now.duration_since(self.changed_at) >= QUIET
+    }
+
+    pub(crate) fn unread_for(&self, now: Monotonic) -> Duration {
+        now.duration_since(self.unread_since)
+    }
+
+    /// Whether the file should be read now. `pause` is the time between two reads. `again` allows reading an unchanged
+    /// file again, and `restless` allows reading a file that keeps changing.
+    pub(crate) fn is_due(&self, pause: Duration, again: bool, restless: bool, now: Monotonic) -> bool {
+        let rested = self.tried_at.is_none_or(|tried| now.duration_since(tried) >= pause);
+        let retries = rested && restless && self.unread_for(now) >= RETRY;
+        self.is_quiet(now) && (!self.tried_this() || rested && again) || retries
+    }
+
+    fn tried_this(&self) -> bool {
+        self.tried_at.is_some_and(|tried| tried >= self.changed_at)
+    }
+
+    /// The time until a missing file is checked again.
+    pub(crate) fn next_look_if_missing(&self) -> Option<Duration> {
+        self.missing.map(|_| MISSING)
+    }
+
+    /// The time until the next read, if one is needed.
+    pub(crate) fn next_read(&self, pause: Duration, now: Monotonic) -> Option<Duration> {
+        self.id.filter(|id| self.read != Some(*id))?;
+        let at = match self.tried_at.filter(|_| self.tried_this()) {
+            Some(tried) => tried + pause,
+            None => self.changed_at + QUIET,
+        };
+        Some(at.saturating_duration_since(now))
+    }
+}

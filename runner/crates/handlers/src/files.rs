@@ -1,0 +1,6 @@
+//! The IO of the handlers directory: scans, events of the file system, and the threads that load.
+
+pub(crate) mod loader;
+pub(crate) mod read;
+pub(crate) mod scan;
+pub mod watch;

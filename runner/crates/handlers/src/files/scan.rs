@@ -1,0 +1,132 @@
+//! One scan of the handlers directory. It reads names, the metadata of modules and manifests, and pins. It reads no
+//! other contents, and looks at no other files.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::versions::candidate::manifest_of;
+use crate::versions::pins::{self, Pin};
+
+/// A fingerprint of a file's metadata. It changes whenever the file changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FileId {
+    device: u64,
+    inode: u64,
+    pub(crate) len: u64,
+    modified_ns: i128,
+    /// The ctime. Programs can't set it, so it reveals a change that kept the length and restored the modification time.
+    changed_ns: i128,
+}
+
+impl FileId {
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        let ns = |seconds: i64, ns: i64| i128::from(seconds) * 1_000_000_000 + i128::from(ns);
+        Self {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            len: metadata.len(),
+            modified_ns: ns(metadata.mtime(), metadata.mtime_nsec()),
+            changed_ns: ns(metadata.ctime(), metadata.ctime_nsec()),
+        }
+    }
+
+    /// Whether both are the same inode, whatever the contents.
+    pub(crate) fn same_file(&self, other: &Self) -> bool {
+        (self.device, self.inode) == (other.device, other.inode)
+    }
+
+    /// Whether both are the same inode with the same length. The timestamps may differ.
+    pub(crate) fn same_length(&self, other: &Self) -> bool {
+        (self.device, self.inode, self.len) == (other.device, other.inode, other.len)
+    }
+
+    /// When it was written, in milliseconds since 1970.
+    pub(crate) fn modified_ms(&self) -> u64 {
+        u64::try_from(self.modified_ns / 1_000_000).unwrap_or(0)
+    }
+
+    /// How long ago it was written, in milliseconds; 0 for a time in the future.
+    pub(crate) fn age_ms(&self, wall_ms: u64) -> u64 {
+        wall_ms.saturating_sub(self.modified_ms())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn fake(inode: u64, len: u64, modified_ms: u64) -> Self {
+        let modified_ns = i128::from(modified_ms) * 1_000_000;
+        Self { device: 1, inode, len, modified_ns, changed_ns: modified_ns }
+    }
+}
+
+/// What exists at a path, following symlinks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PathState {
+    Missing,
+    File(FileId),
+    /// Its metadata cannot be read, for this reason. That is not the same as no file.
+    Unreadable(String),
+}
+
+impl PathState {
+    pub(crate) fn at(path: &Path) -> Self {
+        let error = match fs::metadata(path) {
+            Ok(metadata) if metadata.is_file() => return Self::File(FileId::of(&metadata)),
+            Ok(_) => return Self::Missing,
+            Err(error) => error,
+        };
+        if error.kind() != io::ErrorKind::NotFound {
+            return Self::Unreadable(error.to_string());
+        }
+        match fs::symlink_metadata(path) {
+            Ok(_) => Self::Unreadable("it is a link to a missing file".to_owned()),
+            Err(_) => Self::Missing,
+        }
+    }
+}
+
+/// One entry of the directory, as a scan saw it.
+#[derive(Debug, Clone)]
+pub(crate) struct ScannedName {
+    /// The path of the module file, links not resolved.
+    pub(crate) path: PathBuf,
+    /// The name without `.wasm`.
+    pub(crate) stem: String,
+    /// The module file; missing where there is only a pin.
+    pub(crate) module: PathState,
+    /// The manifest file.
+    pub(crate) manifest: PathState,
+    pub(crate) pin: Option<Pin>,
+}
+
+/// Lists all entries of the directory that have a module file or a pin.
+pub(crate) fn scan(dir: &Path) -> io::Result<Vec<ScannedName>> {
+    let mut seen = Vec::new();
+    let mut pins = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if let Some(pin) = pins::stem(&name).and_then(|stem| Some((stem.to_owned(), pins::read(dir, stem)?)))
+        {
+            pins.extend([pin]);
+        }
+        let Some(stem) = crate::directory::file_check::stem(&name) else { continue };
+        let path = entry.path();
+        let module = PathState::at(&path);
+        if module != PathState::Missing {
+            let manifest = PathState::at(&manifest_of(&path));
+            seen.push(ScannedName { stem: stem.to_owned(), path, module, manifest, pin: None });
+        }
+    }
+    for file in &mut seen {
+        file.pin = pins.remove(&file.stem);
+    }
+    for (stem, pin) in pins {
+        let path = dir.join(format!("{stem}.wasm"));
+        let manifest = PathState::at(&manifest_of(&path));
+        seen.push(ScannedName { stem, path, module: PathState::Missing, manifest, pin: Some(pin) });
+    }
+    Ok(seen)
+}

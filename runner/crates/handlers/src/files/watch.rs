@@ -1,0 +1,187 @@
+//! Watches the handlers directory for file system events, which trigger scans.
+//!
+//! The directory is watched, not its files: editors and deployments replace files, and a watch stays with the old one.
+//! Where there are no events (network file systems, no inotify watch left), only scans find changes.
+
+use std::ffi::CString;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::SyncSender;
+use std::time::Duration;
+
+use hourhand_core::clock::{self, Monotonic};
+use notify::event::{AccessKind, AccessMode, ModifyKind};
+use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
+
+use crate::RegistryConfig;
+
+/// The delay between two attempts to set up the watch.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// The watch on the handlers directory. It is renewed when another directory replaces the one at the path.
+pub(crate) struct Watch {
+    dir: PathBuf,
+    scan_every: Duration,
+    events: bool,
+    hint: SyncSender<()>,
+    watching: Option<(u64, u64)>,
+    /// Events stop when this is dropped.
+    watcher: Option<RecommendedWatcher>,
+    /// The directory was moved or deleted. Another one may take its path, and even its inode number.
+    lost: Arc<AtomicBool>,
+    refused_at: Option<Monotonic>,
+    is_reported: bool,
+}
+
+impl Watch {
+    /// Watches the directory, and sends a hint for each relevant event. Logs how changes are detected.
+    pub(crate) fn new(config: &RegistryConfig, hint: SyncSender<()>) -> Self {
+        let mut watch = Self {
+            dir: config.dir.clone(),
+            scan_every: config.scan_every,
+            events: config.events,
+            hint,
+            watching: None,
+            watcher: None,
+            lost: Arc::default(),
+            refused_at: None,
+            is_reported: false,
+        };
+        watch.follow();
+        watch.log();
+        watch
+    }
+
+    fn log(&self) {
+        let (dir, every_ms) = (self.dir.display(), self.scan_every.as_millis() as u64);
+        if !self.events {
+            tracing::info!(
+                %dir, every_ms,
+                "file system events are off: scanning the handlers directory for changes"
+            );
+        } else if let Some(kind) = network_file_system(&self.dir) {
+            tracing::info!(
+                %dir, every_ms, file_system = kind,
+                "the file system does not report changes made on other machines: scanning the handlers \
+                 directory for changes"
+            );
+        } else if self.watcher.is_some() {
+            tracing::info!(%dir, every_ms, "watching the handlers directory");
+        }
+    }
+
+    /// Renews the watch if the directory at the path was replaced, or if a retry is due.
+    pub(crate) fn follow(&mut self) {
+        if !self.events {
+            return;
+        }
+        let Ok(metadata) = fs::metadata(&self.dir) else { return };
+        let id = (metadata.dev(), metadata.ino());
+        let lost = self.lost.swap(false, Ordering::AcqRel);
+        let now = clock::monotonic();
+        let is_waiting = self.refused_at.is_none_or(|at| now.duration_since(at) < RETRY);
+        if self.watching == Some(id) && !lost && is_waiting {
+            return;
+        }
+        self.watching = Some(id);
+        match self.start() {
+            Ok(watcher) => {
+                self.watcher = Some(watcher);
+                self.refused_at = None;
+                if self.is_reported {
+                    self.is_reported = false;
+                    tracing::info!(
+                        dir = %self.dir.display(),
+                        "file system events for the handlers directory are back"
+                    );
+                }
+            }
+            Err(error) => {
+                self.watcher = None;
+                self.refused_at = Some(now);
+                if !self.is_reported {
+                    self.is_reported = true;
+                    let every_ms = self.scan_every.as_millis() as u64;
+                    tracing::warn!(
+                        dir = %self.dir.display(), %error, every_ms,
+                        "no file system events for the handlers directory: scanning it for changes"
+                    );
+                }
+            }
+        }
+    }
+
+    fn start(&self) -> notify::Result<RecommendedWatcher> {
+        let (hint, lost, dir) = (self.hint.clone(), Arc::clone(&self.lost), self.dir.clone());
+        let mut watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
+            if event.as_ref().is_ok_and(|event| ends_the_watch(event, &dir)) {
+                lost.store(true, Ordering::Release);
+            }
+            if event.map_or(true, |event| may_be_change(&event)) {
+                // If the channel is full, a hint is already pending.
+                let _ = hint.try_send(());
+            }
+        })?;
+        watcher.watch(&self.dir, RecursiveMode::NonRecursive)?;
+        Ok(watcher)
+    }
+}
+
+/// Whether the event shows that the directory itself was moved or deleted.
+fn ends_the_watch(event: &Event, dir: &Path) -> bool {
+    let of_dir = event.paths.iter().any(|path| path == dir);
+    of_dir && matches!(event.kind, EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_)))
+}
+
+/// Whether an event may be a change. Reading files causes events too, which must not trigger another scan.
+pub fn may_be_change(event: &Event) -> bool {
+    event.need_rescan()
+        || match event.kind {
+            EventKind::Access(AccessKind::Close(AccessMode::Write)) => true,
+            EventKind::Access(_) => false,
+            _ => true,
+        }
+}
+
+/// File systems that report no changes made by other machines, by their numbers in `statfs(2)` (`magic.h` of the
+/// kernel).
+const NETWORK_FILE_SYSTEMS: [(i64, &str); 8] = [
+    (0x6969, "NFS"),
+    (0x517b, "SMB"),
+    (0xfe53_4d42, "SMB"),
+    (0xff53_4d42, "CIFS"),
+    (0x0102_1997, "9p"),
+    (0x6573_5546, "FUSE"),
+    (0x00c3_6400, "Ceph"),
+    (0x7461_636f, "OCFS2"),
+];
+
+/// The name of the network file system that `path` is on, if it is on one.
+fn network_file_system(path: &Path) -> Option<&'static str> {
+    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
+    let mut facts = std::mem::MaybeUninit::<libc::statfs>::uninit();
+    // SAFETY: the path is a C string and the pointer is to a statfs of ours, which the call fills.
+    if unsafe { libc::statfs(path.as_ptr(), facts.as_mut_ptr()) } != 0 {
+        return None;
+    }
+    // SAFETY: the call has succeeded, so it has initialised the struct.
+    let kind = unsafe { facts.assume_init() }.f_type;
+    #[allow(clippy::useless_conversion, reason = "the field has another type on other systems")]
+    let kind = i64::from(kind);
+    NETWORK_FILE_SYSTEMS.iter().find(|(number, _)| *number == kind).map(|(_, name)| *name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_file_system_is_no_network_file_system_and_a_missing_one_is_not_either() {
+        assert_eq!(network_file_system(Path::new("/proc")), None);
+        assert_eq!(network_file_system(Path::new("/no/such/folder")), None);
+    }
+}

@@ -1,0 +1,254 @@
+//! The deployment history of one module name: the versions that have served, in order. `handler rollback` goes to the
+//! previous one. No IO, no clock.
+//!
+//! Each version appears once, at its latest deployment. A rollback marks the newer versions as rolled back. They stay in
+//! the list, but later rollbacks skip them.
+
+use super::version::{ManifestKey, VersionKey, is_sha256};
+
+/// The maximum number of versions in the list. Up to as many rolled-back versions are kept in addition.
+const LENGTH_MAX: usize = crate::VERSIONS_KEPT;
+/// The line in the history file that marks the module as removed from the handlers directory.
+const REMOVED: &str = "removed";
+/// The last word in the line of a version that was rolled back.
+const LEFT: &str = "left";
+
+/// A version that has served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedVersion {
+    /// The hashes that identify the version.
+    pub version: VersionKey,
+    /// When it began to serve, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// Whether a rollback has replaced it by an older one.
+    pub rolled_back: bool,
+}
+
+/// The versions that have served, the oldest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct History {
+    served: Vec<ServedVersion>,
+    removed: bool,
+}
+
+impl History {
+    /// Builds a history from versions of which only the order is known.
+    pub(crate) fn of(served: Vec<ServedVersion>) -> Self {
+        Self { served, removed: false }
+    }
+
+    /// Parses what [`text`](Self::text) wrote. Other lines are skipped.
+    pub(crate) fn parse(text: &str) -> Self {
+        let mut history = Self::default();
+        for line in text.lines() {
+            let words: Vec<&str> = line.split(' ').collect();
+            let (version, rolled_back) = match words[..] {
+                [REMOVED] => {
+                    history.removed = true;
+                    continue;
+                }
+                [sha256, manifest, since_ms] => ((sha256, manifest, since_ms), false),
+                [sha256, manifest, since_ms, LEFT] => ((sha256, manifest, since_ms), true),
+                _ => continue,
+            };
+            let (sha256, manifest, Ok(since_ms)) = (version.0, version.1, version.2.parse()) else {
+                continue;
+            };
+            let manifest = match manifest {
+                "-" => ManifestKey::None,
+                hash if is_sha256(hash) => ManifestKey::Hash(hash.to_owned()),
+                _ => ManifestKey::Directory,
+            };
+            if is_sha256(sha256) {
+                let version = VersionKey { sha256: sha256.to_owned(), manifest };
+                history.served.push(ServedVersion { version, since_ms, rolled_back });
+            }
+        }
+        history
+    }
+
+    /// A line for each version: the hash of its module, the hash of its manifest (`-` for none, `?` if it is not
+    /// known), the time since when it served, and `left` if it was rolled back.
+    pub(crate) fn text(&self) -> String {
+        let line = |ServedVersion { version, since_ms, rolled_back }: &ServedVersion| {
+            let manifest = match &version.manifest {
+                ManifestKey::None => "-",
+                ManifestKey::Hash(hash) => hash,
+                ManifestKey::Directory => "?",
+            };
+            let mark = if *rolled_back { format!(" {LEFT}") } else { String::new() };
+            format!("{} {manifest} {since_ms}{mark}\n", version.sha256)
+        };
+        let removed = if self.removed { format!("{REMOVED}\n") } else { String::new() };
+        self.served.iter().map(line).chain([removed]).collect()
+    }
+
+    /// The versions that have served, the oldest first.
+    pub fn served(&self) -> &[ServedVersion] {
+        &self.served
+    }
+
+    /// The version that served last, even if its module was removed.
+    pub fn newest(&self) -> Option<&ServedVersion> {
+        self.served.iter().rfind(|served| !served.rolled_back)
+    }
+
+    /// The version that served last; `None` when its module was removed.
+    pub fn last(&self) -> Option<&ServedVersion> {
+        self.newest().filter(|_| !self.removed)
+    }
+
+    /// Records that a version from the handlers directory has begun to serve.
+    pub(crate) fn deployed(&mut self, version: VersionKey, since_ms: u64) {
+        self.removed = false;
+        if self.newest().is_some_and(|newest| newest.version == version) {
+            return;
+        }
+        // An entry with the same module and an unknown manifest counts as the same version.
+        let same = |served: &ServedVersion| served.version == version || served.version.is_half_of(&version);
+        self.served.retain(|served| !same(served));
+        self.served.push(ServedVersion { version, since_ms, rolled_back: false });
+        for rolled_back in [true, false] {
+            let all = self.served.iter().filter(|served| served.rolled_back == rolled_back).count();
+            let mut beyond = all.saturating_sub(LENGTH_MAX);
+            self.served.retain(|served| {
+                let goes = served.rolled_back == rolled_back && beyond > 0;
+                beyond -= usize::from(goes);
+                !goes
+            });
+        }
+    }
+
+    /// Records that a pinned version has begun to serve, and marks newer versions as rolled back.
+    pub(crate) fn pinned(&mut self, version: VersionKey, since_ms: u64) {
+        let Some(place) = self.place(&version) else { return self.deployed(version, since_ms) };
+        self.removed = false;
+        let served = &mut self.served[place];
+        served.rolled_back = false;
+        if served.version.is_half_of(&version) {
+            served.version = version;
+        }
+        self.served[place + 1..].iter_mut().for_each(|served| served.rolled_back = true);
+    }
+
+    pub(crate) fn removed(&mut self) {
+        self.removed = !self.served.is_empty();
+    }
+
+    /// The rollback target for `version`: the newest earlier version that was not rolled back.
+    pub fn before(&self, version: &VersionKey) -> Option<&ServedVersion> {
+        self.served[..self.place(version)?].iter().rfind(|served| !served.rolled_back)
+    }
+
+    /// The rollback target for the version in the handlers directory, which may not have served yet.
+    pub fn before_folder(&self, version: Option<&VersionKey>) -> Option<&ServedVersion> {
+        let newest = self.newest()?;
+        match version {
+            Some(version) if newest.version == *version && !self.removed => self.before(version),
+            _ => Some(newest),
+        }
+    }
+
+    /// The index of `version` in the list. Falls back to the module hash alone, because a pin may pair a module with another manifest.
+    fn place(&self, version: &VersionKey) -> Option<usize> {
+        let exact = self.served.iter().rposition(|served| served.version == *version);
+        exact.or_else(|| self.served.iter().rposition(|served| served.version.sha256 == version.sha256))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn version(n: u8) -> VersionKey {
+        VersionKey { sha256: format!("{n:064x}"), manifest: ManifestKey::None }
+    }
+
+    fn deployed(versions: &[u8]) -> History {
+        let mut history = History::default();
+        for n in versions {
+            history.deployed(version(*n), u64::from(*n));
+        }
+        history
+    }
+
+    fn number(served: Option<&ServedVersion>) -> Option<u8> {
+        served.map(|served| u8::from_str_radix(&served.version.sha256[62..], 16).unwrap())
+    }
+
+    /// The whole list as numbers. Rolled-back versions have 100 added.
+    fn all(history: &History) -> Vec<u8> {
+        history
+            .served
+            .iter()
+            .map(|served| number(Some(served)).unwrap() + 100 * u8::from(served.rolled_back))
+            .collect()
+    }
+
+    #[test]
+    fn going_back_goes_back_always() {
+        let mut history = deployed(&[1, 2]);
+        assert_eq!(number(history.before_folder(Some(&version(2)))), Some(1));
+        history.pinned(version(1), 3);
+        assert_eq!(number(history.before(&version(1))), None, "nothing served before, and 2 was rolled back");
+        // Versions copied in during the pin never served. So the version that serves after the pin directly follows 1.
+        history.deployed(version(7), 7);
+        assert_eq!(all(&history), [1, 102, 7]);
+        assert_eq!(number(history.before_folder(Some(&version(7)))), Some(1));
+        // From a version that has not served, a rollback goes to the one that served last.
+        assert_eq!(number(history.before_folder(Some(&version(8)))), Some(7));
+        assert_eq!(number(history.before_folder(None)), Some(7));
+        assert_eq!(number(history.before(&version(8))), None);
+    }
+
+    #[test]
+    fn a_version_that_was_rolled_back_and_is_pinned_again_has_its_old_place() {
+        let mut history = deployed(&[1, 2, 3]);
+        history.pinned(version(2), 4);
+        history.pinned(version(1), 5);
+        assert_eq!(all(&history), [1, 102, 103]);
+        // Unpinned, then pinned to the middle version.
+        history.deployed(version(3), 6);
+        history.pinned(version(2), 7);
+        assert_eq!((all(&history), number(history.before(&version(2)))), (vec![1, 2, 103], Some(1)));
+    }
+
+    #[test]
+    fn an_old_version_that_is_deployed_again_is_the_newest() {
+        let history = deployed(&[1, 2, 3, 1]);
+        assert_eq!(number(history.before_folder(Some(&version(1)))), Some(3));
+        assert_eq!(number(history.before(&version(3))), Some(2));
+        assert_eq!(number(history.before(&version(2))), None);
+        assert_eq!(all(&deployed(&[1, 2, 3, 4, 5, 6, 7])), [3, 4, 5, 6, 7]);
+    }
+
+    #[test]
+    fn another_manifest_makes_another_version() {
+        let with = |manifest| VersionKey { manifest, ..version(1) };
+        let (one, two) = (ManifestKey::Hash("a".repeat(64)), ManifestKey::Hash("b".repeat(64)));
+        let mut history = deployed(&[1]);
+        history.deployed(with(one.clone()), 2);
+        assert_eq!(history.before(&with(one.clone())).unwrap().version, version(1));
+        // Pinned by hand, with the manifest in the directory: no new deployment.
+        history.deployed(version(2), 3);
+        history.pinned(with(two), 4);
+        assert_eq!((all(&history), number(history.before(&with(one.clone())))), (vec![1, 1, 102], Some(1)));
+        // Written by an older hourhand: only the module is known.
+        let half = ServedVersion { version: with(ManifestKey::Directory), since_ms: 1, rolled_back: false };
+        let mut history = History::of(vec![half]);
+        history.pinned(with(one.clone()), 2);
+        assert_eq!(history.served[0].version, with(one));
+    }
+
+    #[test]
+    fn what_was_removed_does_not_serve_again_by_itself() {
+        let mut history = deployed(&[1, 2, 3]);
+        history.pinned(version(2), 4);
+        history.removed();
+        assert_eq!((number(history.last()), number(history.before_folder(None))), (None, Some(2)));
+        assert_eq!(History::parse(&history.text()), history);
+        history.deployed(version(2), 9);
+        assert_eq!(number(history.last()), Some(2));
+        assert_eq!(History::parse("x\n1 2 3\nremoved 1\n\n"), History::default());
+    }
+}

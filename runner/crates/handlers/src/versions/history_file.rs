@@ -1,0 +1,177 @@
+//! Persists the [`History`] of each module and the manifests of its versions across restarts. The files are beside the
+//! modules that `kept_versions` stores.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use hourhand_core::clock;
+use hourhand_util::own_dir;
+
+use super::history::{History, ServedVersion};
+use super::kept_versions::{file_in, put};
+use super::pins::{self, StoredManifest, StoredVersion};
+use super::version::{LoadedVersion, ManifestKey, VersionKey};
+use crate::{MODULE_BYTES_MAX, VERSIONS_KEPT, Version, Versions, sha256_of};
+
+const HISTORY: &str = "served";
+
+/// A change to write into a module's history file.
+#[derive(Debug, Clone)]
+pub(crate) struct HistoryUpdate {
+    pub(crate) path: PathBuf,
+    pub(crate) stem: String,
+    pub(crate) change: HistoryChange,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum HistoryChange {
+    /// A version in the handlers directory begins to serve.
+    Deployed(LoadedVersion),
+    Pinned(LoadedVersion),
+    Removed,
+}
+
+impl Versions {
+    /// Which versions of a module have served.
+    ///
+    /// # Errors
+    /// When the directory cannot be read, or other users may write it.
+    pub fn history(&self, stem: &str) -> io::Result<History> {
+        let dir = match own_dir::check(&self.dir().join(stem)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(History::default()),
+            checked => checked?,
+        };
+        match fs::read_to_string(dir.join(HISTORY)) {
+            Ok(text) => Ok(History::parse(&text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                // Written by an older hourhand, which kept modules and no history.
+                let of_version = |Version { sha256, since_ms, .. }| {
+                    let version = VersionKey { sha256, manifest: ManifestKey::Directory };
+                    ServedVersion { version, since_ms, rolled_back: false }
+                };
+                let newest = self.list(stem)?.into_iter().take(VERSIONS_KEPT);
+                Ok(History::of(newest.rev().map(of_version).collect()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates the history file of a module if it is missing. Without the file, every kept version would count as having served.
+    pub(crate) fn begin_history(&self, stem: &str, dir: &Path) -> io::Result<()> {
+        let path = dir.join(HISTORY);
+        if path.exists() { Ok(()) } else { put(&path, self.history(stem)?.text().as_bytes()) }
+    }
+
+    /// A version with its manifest, if both are there and undamaged.
+    ///
+    /// # Errors
+    /// When they cannot be read.
+    pub fn stored(&self, stem: &str, version: &VersionKey) -> io::Result<Option<StoredVersion>> {
+        let Some(bytes) = self.bytes(stem, &version.sha256)? else { return Ok(None) };
+        let manifest = match &version.manifest {
+            ManifestKey::None => StoredManifest::None,
+            ManifestKey::Directory => StoredManifest::Unknown,
+            ManifestKey::Hash(hash) => match fs::read_to_string(manifest_in(&self.dir().join(stem), hash)) {
+                Ok(text) if sha256_of(text.as_bytes()) == *hash => StoredManifest::Text(text),
+                Ok(_) => return Ok(None),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                Err(error) => return Err(error),
+            },
+        };
+        Ok(Some(StoredVersion { bytes, manifest }))
+    }
+
+    /// The version of a module that served last.
+    pub(crate) fn last(&self, stem: &str) -> Result<Option<StoredVersion>, String> {
+        let last = self.history(stem).and_then(|history| match history.last() {
+            Some(last) => self.stored(stem, &last.version),
+            None => Ok(None),
+        });
+        last.map_err(|error| format!("{} cannot be read: {error}", self.dir().join(stem).display()))
+    }
+
+    /// Writes a change into the history, for the next runner and for `handler rollback`. Failures are logged.
+    pub(crate) fn remember(&self, update: &HistoryUpdate) {
+        if !self.writes() {
+            return;
+        }
+        if let Err(error) = self.try_remember(update) {
+            tracing::warn!(
+                dir = %self.dir().display(), file = %update.path.display(), %error,
+                "cannot write the history: after a restart, the runner may not know which version served"
+            );
+        }
+    }
+
+    fn try_remember(&self, HistoryUpdate { path, stem, change }: &HistoryUpdate) -> io::Result<()> {
+        let dir = own_dir::make(&self.dir().join(stem))?;
+        // Another runner may use the same directories.
+        let lock = File::open(&dir)?;
+        lock.lock()?;
+        let before = self.history(stem)?;
+        let mut history = before.clone();
+        let since_ms = clock::wall_ms();
+        match change {
+            HistoryChange::Deployed(version) => history.deployed(kept(&dir, path, version)?, since_ms),
+            HistoryChange::Pinned(version) => history.pinned(kept(&dir, path, version)?, since_ms),
+            HistoryChange::Removed => history.removed(),
+        }
+        if history == before {
+            return Ok(());
+        }
+        put(&dir.join(HISTORY), history.text().as_bytes())?;
+        let is_named = |manifest: &Path| {
+            let hash = manifest.file_stem().and_then(|hash| hash.to_str()).unwrap_or_default();
+            history
+                .served()
+                .iter()
+                .any(|served| served.version.manifest == ManifestKey::Hash(hash.to_owned()))
+        };
+        for entry in fs::read_dir(&dir)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "toml") && !is_named(&path) {
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records which modules were removed while no runner watched the directory. `is_there` returns whether a name still exists.
+    pub(crate) fn note_removed(&self, is_there: impl Fn(&str) -> bool) {
+        for stem in self.stems().unwrap_or_default() {
+            if !is_there(&stem) && self.history(&stem).is_ok_and(|history| history.last().is_some()) {
+                self.remember(&HistoryUpdate {
+                    path: PathBuf::from(&stem),
+                    stem,
+                    change: HistoryChange::Removed,
+                });
+            }
+        }
+    }
+}
+
+/// The hash of the module that served last, read from the history file in `dir`.
+pub(crate) fn last_served_in(dir: &Path) -> Option<String> {
+    let history = History::parse(&fs::read_to_string(dir.join(HISTORY)).ok()?);
+    history.newest().map(|newest| newest.version.sha256.clone())
+}
+
+fn manifest_in(dir: &Path, hash: &str) -> PathBuf {
+    dir.join(format!("{hash}.toml"))
+}
+
+/// Stores the manifest of a version, and its module too if that is missing from `dir`. `path` is the module file.
+fn kept(dir: &Path, path: &Path, version: &LoadedVersion) -> io::Result<VersionKey> {
+    let key = version.key();
+    if let (ManifestKey::Hash(hash), Some(parsed)) = (&key.manifest, &version.manifest) {
+        put(&manifest_in(dir, hash), parsed.text.as_bytes())?;
+    }
+    let module = file_in(dir, &key.sha256);
+    if !module.exists()
+        && let Ok(found) = pins::find(path, &key.sha256, None, MODULE_BYTES_MAX)
+    {
+        put(&module, &found.bytes)?;
+    }
+    Ok(key)
+}

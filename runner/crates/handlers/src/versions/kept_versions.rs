@@ -1,0 +1,312 @@
+//! Stores the modules of recent versions for rollbacks and restarts. They are at
+//! `versions/HANDLERS-DIRECTORY/NAME/HASH.wasm` in the cache directory, which no other user may write.
+//!
+//! A file is valid only if its contents match the hash in its name. Its modification time is when the module last
+//! replaced another one. `history_file` records which versions have served.
+
+use std::fs;
+use std::io;
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use hourhand_core::clock;
+use hourhand_util::own_dir;
+
+use super::history_file;
+use super::version::is_sha256;
+use crate::sha256_of;
+
+/// How many versions of one module are kept: this many that have served, plus this many that were loaded most recently.
+pub const VERSIONS_KEPT: usize = 5;
+/// Limits of all versions in the cache directory, in bytes and in number. The oldest are removed first.
+const BYTES_MAX: u64 = 1 << 30;
+const FILES_MAX: usize = 5_000;
+const EXTENSION: &str = "wasm";
+
+/// The kept versions of one handlers directory.
+#[derive(Debug, Clone)]
+pub struct Versions {
+    /// The directory with the versions of all handlers directories.
+    root: PathBuf,
+    /// The subdirectory for this handlers directory.
+    dir: PathBuf,
+    writes: bool,
+}
+
+/// A module that is kept.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Version {
+    /// The hash of its bytes: 64 hex digits.
+    pub sha256: String,
+    /// When it last replaced another one, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// Its size, in bytes.
+    pub size_bytes: u64,
+}
+
+impl Versions {
+    /// The versions of the handlers directory `handlers`, below `cache_dir`. Does no IO yet.
+    pub fn of_folder(cache_dir: &Path, handlers: &Path) -> Self {
+        // One key for all ways to write the path. Links are not resolved: a deployment may replace the directory under
+        // the same name.
+        let mut way = PathBuf::new();
+        for part in std::path::absolute(handlers).unwrap_or_else(|_| handlers.to_owned()).components() {
+            match part {
+                Component::ParentDir => drop(way.pop()),
+                part => way.push(part),
+            }
+        }
+        let handlers = way;
+        let key = sha256_of(handlers.as_os_str().as_encoded_bytes());
+        let root = cache_dir.join("versions");
+        Self { dir: root.join(&key[..16]), root, writes: true }
+    }
+
+    /// Disables writing: no versions are added or removed.
+    pub fn read_only(self) -> Self {
+        Self { writes: false, ..self }
+    }
+
+    pub(crate) fn writes(&self) -> bool {
+        self.writes
+    }
+
+    /// The directory of the versions.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The kept versions of a module, newest first.
+    ///
+    /// # Errors
+    /// When the directory cannot be read, or other users may write it.
+    pub fn list(&self, stem: &str) -> io::Result<Vec<Version>> {
+        let dir = match own_dir::check(&self.dir.join(stem)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            checked => checked?,
+        };
+        let mut found: Vec<(Duration, Version)> = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            let (name, metadata) = (entry.file_name(), entry.metadata()?);
+            let Some(sha256) = name.to_str().and_then(hash_in) else { continue };
+            let served = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let since_ms = served.as_millis() as u64;
+            let version = Version { sha256: sha256.to_owned(), since_ms, size_bytes: metadata.len() };
+            found.push((served, version));
+        }
+        found.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.sha256.cmp(&b.1.sha256)));
+        Ok(found.into_iter().map(|(_, version)| version).collect())
+    }
+
+    /// The names of the modules of which versions are kept.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub fn stems(&self) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut stems: Vec<String> =
+            entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
+        stems.sort();
+        Ok(stems)
+    }
+
+    /// The bytes of a version, if it is there and undamaged.
+    ///
+    /// # Errors
+    /// When they cannot be read.
+    pub fn bytes(&self, stem: &str, sha256: &str) -> io::Result<Option<Vec<u8>>> {
+        let dir = own_dir::check(&self.dir.join(stem))?;
+        match fs::read(file_in(&dir, sha256)) {
+            Ok(bytes) => Ok((sha256_of(&bytes) == sha256).then_some(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Keeps a version that was loaded. Failures are logged.
+    pub(crate) fn keep(&self, stem: &str, sha256: &str, bytes: &[u8]) {
+        if !self.writes {
+            return;
+        }
+        if let Err(error) = self.try_keep(stem, sha256, bytes) {
+            tracing::warn!(
+                dir = %self.dir.display(), handler = stem, hash = &sha256[..12], %error,
+                "cannot keep this version: no rollback to it is possible"
+            );
+        }
+    }
+
+    /// Removes old versions. It reads all directories, so call it only when no more loads are pending.
+    pub(crate) fn trim(&self) {
+        if self.writes {
+            trim(&self.root, BYTES_MAX, FILES_MAX);
+        }
+    }
+
+    /// Keeps a version that another machine may have loaded. A version that is already kept stays at its position in the order.
+    pub(crate) fn keep_if_new(&self, stem: &str, sha256: &str, bytes: &[u8]) {
+        let is_here = |all: Vec<Version>| all.iter().any(|version| version.sha256 == sha256);
+        if !self.list(stem).is_ok_and(is_here) {
+            self.keep(stem, sha256, bytes);
+        }
+    }
+
+    fn try_keep(&self, stem: &str, sha256: &str, bytes: &[u8]) -> io::Result<()> {
+        let before = self.list(stem)?;
+        if before.first().is_some_and(|version| version.sha256 == sha256) {
+            return Ok(());
+        }
+        let dir = own_dir::make(&self.dir.join(stem))?;
+        self.begin_history(stem, &dir)?;
+        put(&file_in(&dir, sha256), bytes)?;
+        let history = self.history(stem)?;
+        let served = |old: &Version| history.served().iter().any(|s| s.version.sha256 == old.sha256);
+        for old in self.list(stem)?.iter().skip(VERSIONS_KEPT).filter(|old| !served(old)) {
+            fs::remove_file(file_in(&dir, &old.sha256))?;
+        }
+        Ok(())
+    }
+}
+
+/// The file of a version, in the directory of its module.
+pub(crate) fn file_in(dir: &Path, sha256: &str) -> PathBuf {
+    dir.join(format!("{sha256}.{EXTENSION}"))
+}
+
+/// Writes a file with a modification time of now.
+pub(crate) fn put(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let now = UNIX_EPOCH + Duration::from_micros(clock::wall_us());
+    own_dir::write_whole(path, bytes, |file| file.set_modified(now))
+}
+
+fn hash_in(name: &str) -> Option<&str> {
+    let hash = name.strip_suffix(EXTENSION)?.strip_suffix('.')?;
+    is_sha256(hash).then_some(hash)
+}
+
+/// Removes the oldest versions below `root` until the rest is within the limits. The version of each module that served
+/// last is removed after all others.
+fn trim(root: &Path, bytes_max: u64, files_max: usize) {
+    let below = |dir: &Path| -> Vec<PathBuf> {
+        fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    };
+    let of_module = |dir: &PathBuf| -> Vec<(bool, Duration, u64, PathBuf)> {
+        let last = history_file::last_served_in(dir).map(|last| file_in(dir, &last));
+        let version = |path: PathBuf| {
+            let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
+            let loaded = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+            let is_one =
+                path.extension().is_some_and(|extension| extension == EXTENSION || extension == "tmp");
+            is_one.then(|| (last.as_ref() == Some(&path), loaded, metadata.len(), path))
+        };
+        below(dir).into_iter().filter_map(version).collect()
+    };
+    let modules: Vec<PathBuf> = below(root).iter().flat_map(|folder| below(folder)).collect();
+    let mut files: Vec<_> = modules.iter().flat_map(of_module).collect();
+    files.sort();
+    let mut total: u64 = files.iter().map(|(_, _, size, _)| size).sum();
+    let mut number = files.len();
+    for (serves, _, size, path) in files {
+        if total <= bytes_max && number <= files_max {
+            return;
+        }
+        if fs::remove_file(&path).is_ok() {
+            total -= size;
+            number -= 1;
+        }
+        // Remove the module's directory with its last version, and the parent directory if that is then empty.
+        if let Some(module) =
+            path.parent().filter(|module| serves || of_module(&module.to_path_buf()).is_empty())
+        {
+            let _ = fs::remove_dir_all(module);
+            let _ = module.parent().map(fs::remove_dir);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    fn versions(cache: &Path) -> Versions {
+        Versions::of_folder(cache, Path::new("/srv/handlers"))
+    }
+
+    fn hashes(versions: &Versions) -> Vec<String> {
+        versions.list("k").unwrap().into_iter().map(|version| version.sha256).collect()
+    }
+
+    #[test]
+    fn the_last_five_are_kept_and_one_that_serves_again_is_the_last() {
+        let cache = tempfile::tempdir().unwrap();
+        let versions = versions(cache.path());
+        assert_eq!(versions.list("k").unwrap(), []);
+        let all: Vec<String> = (0..7_u8).map(|n| sha256_of(&[n])).collect();
+        for (n, sha256) in (0..7_u8).zip(&all) {
+            versions.keep("k", sha256, &[n]);
+            versions.keep("k", sha256, &[n]);
+        }
+        let newest_first: Vec<String> = all.iter().rev().take(5).cloned().collect();
+        assert_eq!(hashes(&versions), newest_first);
+        versions.keep("k", &all[3], &[3]);
+        assert_eq!(hashes(&versions)[..2], [all[3].clone(), all[6].clone()]);
+        assert_eq!(versions.bytes("k", &all[3]).unwrap(), Some(vec![3]));
+        assert_eq!(versions.bytes("k", &all[0]).unwrap(), None);
+        assert_eq!(versions.stems().unwrap(), ["k"]);
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        assert_eq!((mode(versions.dir()), mode(&versions.dir().join("k"))), (0o700, 0o700));
+        let same = Versions::of_folder(cache.path(), Path::new("/srv/x/.././/handlers/"));
+        assert_eq!(same.dir(), versions.dir());
+        // Another directory has no versions.
+        let other = Versions::of_folder(cache.path(), Path::new("/srv/other"));
+        assert_eq!(other.list("k").unwrap(), []);
+    }
+
+    #[test]
+    fn what_is_damaged_is_not_there_and_a_folder_that_others_may_write_is_not_trusted() {
+        let cache = tempfile::tempdir().unwrap();
+        let versions = versions(cache.path());
+        let sha256 = sha256_of(b"module");
+        versions.keep("k", &sha256, b"module");
+        fs::write(file_in(&versions.dir().join("k"), &sha256), b"mOdule").unwrap();
+        assert_eq!(versions.bytes("k", &sha256).unwrap(), None);
+        fs::set_permissions(versions.dir().join("k"), fs::Permissions::from_mode(0o777)).unwrap();
+        let error = versions.list("k").unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+        assert!(versions.bytes("k", &sha256).is_err());
+    }
+
+    #[test]
+    fn who_only_looks_keeps_nothing() {
+        let cache = tempfile::tempdir().unwrap();
+        let versions = versions(cache.path()).read_only();
+        versions.keep("k", &sha256_of(b"module"), b"module");
+        assert!(!versions.dir().exists());
+    }
+
+    #[test]
+    fn all_together_are_bounded_and_the_oldest_go_first() {
+        let cache = tempfile::tempdir().unwrap();
+        let versions = versions(cache.path());
+        for (stem, byte) in [("a", 1), ("b", 2), ("c", 3)] {
+            let bytes = vec![byte; 100];
+            versions.keep(stem, &sha256_of(&bytes), &bytes);
+        }
+        // The oldest version serves, so it outlives the old versions of another module.
+        let served = format!("{} - 1\n", sha256_of(&[1; 100]));
+        fs::write(versions.dir().join("a").join("served"), served).unwrap();
+        trim(&versions.root, 250, 10);
+        assert_eq!(versions.stems().unwrap(), ["a", "c"]);
+        fs::write(versions.dir().join("a").join("served"), "").unwrap();
+        trim(&versions.root, 250, 1);
+        assert_eq!(versions.stems().unwrap(), ["c"]);
+        trim(&versions.root, 0, 1);
+        assert!(!versions.dir().exists() && versions.root.exists());
+    }
+}

@@ -1,0 +1,305 @@
+//! Reads and writes pins. The file `NAME.pin` beside `NAME.wasm` holds the hash of the version that must serve. A pin
+//! applies to every runner of the handlers directory, across restarts, until it is removed.
+//!
+//! The pinned module and manifest are copied beside the pin, under names that scans ignore. The copies are needed
+//! because each runner keeps its own versions, and may lack this one. A pin that was written by hand has no copies, and
+//! uses the manifest in the directory.
+
+use std::fs;
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use hourhand_util::own_dir;
+use hourhand_util::text::{self, TextReader};
+
+use crate::directory::file_check;
+use crate::files::read;
+use crate::manifest::MANIFEST_BYTES_MAX;
+use crate::{MODULE_BYTES_MAX, Versions, sha256_of};
+
+/// The minimum and maximum number of hex digits that identify a version. Records of runs hold twelve.
+const DIGITS_MIN: usize = 12;
+const DIGITS_MAX: usize = 64;
+/// The prefix of the first line of the manifest's copy. The hash of its module follows.
+const FIRST_WORDS: &str = "# manifest of ";
+/// The longest pin, in bytes.
+const FILE_BYTES_MAX: u64 = 4_096;
+
+/// The contents of a pin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pin {
+    /// The hash or hash prefix of the pinned version, or the error in the pin file.
+    pub wanted: Result<String, String>,
+    /// When the pin was written, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// When the copy of the manifest was written. A new copy means a new version.
+    manifest_ms: Option<u64>,
+}
+
+/// The name of a pin without `.pin`; `None` for other files.
+pub(crate) fn stem(name: &str) -> Option<&str> {
+    name.strip_suffix(".pin").filter(|stem| !stem.is_empty() && !name.starts_with('.'))
+}
+
+/// The pin of the module `stem` in the handlers directory `dir`.
+pub fn pin_file(dir: &Path, stem: &str) -> PathBuf {
+    dir.join(format!("{stem}.pin"))
+}
+
+/// The copy of the pinned module.
+pub fn copy_file(dir: &Path, stem: &str) -> PathBuf {
+    dir.join(format!(".{stem}.pinned.wasm"))
+}
+
+/// The copy of its manifest. The first line names the module that it belongs to.
+fn manifest_file(dir: &Path, stem: &str) -> PathBuf {
+    dir.join(format!(".{stem}.pinned.toml"))
+}
+
+fn first_line(sha256: &str) -> String {
+    format!("{FIRST_WORDS}{sha256}\n")
+}
+
+/// A module with its manifest, not loaded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredVersion {
+    /// The module.
+    pub bytes: Vec<u8>,
+    /// Its manifest.
+    pub manifest: StoredManifest,
+}
+
+/// The manifest of a stored version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StoredManifest {
+    /// There is none.
+    None,
+    /// It has this text.
+    Text(String),
+    /// Unknown: the manifest in the handlers directory applies.
+    Unknown,
+}
+
+/// Reads the pin of a module; `None` when it has none.
+pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
+    let path = pin_file(dir, stem);
+    let mut text = String::new();
+    let written_ms = |metadata: fs::Metadata| {
+        let modified = metadata.modified()?;
+        Ok::<_, io::Error>(modified.duration_since(UNIX_EPOCH).map_or(0, |at| at.as_millis() as u64))
+    };
+    let read = (|| {
+        let file = read::open(&path)?;
+        let since_ms = written_ms(file.metadata()?)?;
+        TextReader::new(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
+        Ok::<_, io::Error>(since_ms)
+    })();
+    let manifest_ms = fs::metadata(manifest_file(dir, stem)).and_then(written_ms).ok();
+    match read {
+        Ok(since_ms) => Some(Pin { wanted: wanted(&text), since_ms, manifest_ms }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        // An unreadable pin is still a pin, so no other version may begin to serve.
+        Err(error) => Some(Pin { wanted: Err(format!("cannot be read: {error}")), since_ms: 0, manifest_ms }),
+    }
+}
+
+/// Parses the hash or hash prefix in `text`, and returns it in lower case.
+///
+/// # Errors
+/// A message with the expected form and a description of the input.
+pub fn wanted(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let digits = text.bytes().all(|b| b.is_ascii_hexdigit());
+    if digits && (DIGITS_MIN..=DIGITS_MAX).contains(&text.len()) {
+        return Ok(text.to_ascii_lowercase());
+    }
+    // Not quoted: a pin may be a link to a secret file.
+    Err(format!(
+        "expected {DIGITS_MIN} to {DIGITS_MAX} hex digits of a module's sha256, got {} bytes of {}text",
+        text.len(),
+        if digits { "" } else { "other " }
+    ))
+}
+
+/// Pins the module `stem` to a version. The copies are written before the pin, so that a runner that sees the pin finds
+/// them.
+///
+/// # Errors
+/// When the directory cannot be written.
+pub fn write(dir: &Path, stem: &str, version: &StoredVersion) -> io::Result<()> {
+    let sha256 = sha256_of(&version.bytes);
+    // The same users may read these files and the module, whatever the umask is.
+    let module = fs::metadata(dir.join(format!("{stem}.wasm")));
+    let mode = module.map_or(0o644, |module| module.permissions().mode() & 0o777);
+    put(&copy_file(dir, stem), &version.bytes, mode)?;
+    match &version.manifest {
+        StoredManifest::Unknown => drop(gone(&manifest_file(dir, stem))?),
+        StoredManifest::None => put(&manifest_file(dir, stem), first_line(&sha256).as_bytes(), mode)?,
+        StoredManifest::Text(text) => {
+            put(&manifest_file(dir, stem), (first_line(&sha256) + text).as_bytes(), mode)?;
+        }
+    }
+    put(&pin_file(dir, stem), format!("{sha256}\n").as_bytes(), mode)
+}
+
+/// Removes the pin of a module, and the copies. False when there was no pin.
+///
+/// # Errors
+/// When the directory cannot be written.
+pub fn remove(dir: &Path, stem: &str) -> io::Result<bool> {
+    let was_pinned = gone(&pin_file(dir, stem))?;
+    gone(&copy_file(dir, stem))?;
+    gone(&manifest_file(dir, stem))?;
+    Ok(was_pinned)
+}
+
+/// Removes a file. False when there was none.
+fn gone(path: &Path) -> io::Result<bool> {
+    match fs::remove_file(path) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+fn put(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
+    own_dir::write_whole(path, bytes, |file| {
+        file.set_permissions(fs::Permissions::from_mode(mode))?;
+        file.sync_all()
+    })
+}
+
+/// Finds the version whose hash begins with `wanted`, and the manifest that was pinned with it. Searches the kept
+/// versions, the copy beside the pin, and the module file.
+///
+/// # Errors
+/// The places that were searched.
+pub(crate) fn find(
+    file: &Path,
+    wanted: &str,
+    versions: Option<&Versions>,
+    bytes_max: u64,
+) -> Result<StoredVersion, String> {
+    let (dir, stem) = (file.parent().unwrap_or(Path::new("")), &file_check::stem_of(file));
+    let stored = |bytes: Vec<u8>| {
+        let manifest = own_manifest(dir, stem, &sha256_of(&bytes))?;
+        Ok(StoredVersion { bytes, manifest })
+    };
+    let mut looked = Vec::new();
+    if let Some(versions) = versions {
+        match kept(versions, stem, wanted) {
+            Ok(Some(bytes)) => return stored(bytes),
+            Ok(None) => looked.push(format!("the versions kept in {}", versions.dir().display())),
+            Err(error) => looked.push(format!("the versions kept in {} ({error})", versions.dir().display())),
+        }
+    }
+    for path in [copy_file(dir, stem), file.to_owned()] {
+        match read::whole(&path, bytes_max) {
+            Ok(bytes) if sha256_of(&bytes).starts_with(wanted) => return stored(bytes),
+            Ok(_) => looked.push(path.display().to_string()),
+            Err(error) => looked.push(format!("{} ({error})", path.display())),
+        }
+    }
+    Err(format!(
+        "it is pinned to {wanted}, which is in none of: {}; pin it to an existing version, or unpin it",
+        looked.join(", ")
+    ))
+}
+
+/// The copy beside the pin, if its hash begins with `wanted`.
+pub fn copy(dir: &Path, stem: &str, wanted: &str) -> Option<StoredVersion> {
+    let bytes = read::whole(&copy_file(dir, stem), MODULE_BYTES_MAX).ok()?;
+    let sha256 = sha256_of(&bytes);
+    let manifest = own_manifest(dir, stem, &sha256).ok()?;
+    sha256.starts_with(wanted).then_some(StoredVersion { bytes, manifest })
+}
+
+/// The copy of the manifest, if it belongs to this module.
+fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, String> {
+    let path = manifest_file(dir, stem);
+    let unreadable = |error: io::Error| format!("{} cannot be read: {error}", path.display());
+    let text = match read::whole(&path, MANIFEST_BYTES_MAX + FILE_BYTES_MAX) {
+        Ok(bytes) => text::decoded(&bytes).map_err(|message| unreadable(io::Error::other(message)))?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoredManifest::Unknown),
+        Err(error) => return Err(unreadable(error)),
+    };
+    let text = match text.strip_prefix(&first_line(sha256)) {
+        Some(text) => text,
+        // It belongs to another version, which was pinned before or is about to be.
+        None if text.starts_with(FIRST_WORDS) => return Ok(StoredManifest::Unknown),
+        // It was written by hand.
+        None => &text,
+    };
+    Ok(if text.is_empty() { StoredManifest::None } else { StoredManifest::Text(text.to_owned()) })
+}
+
+fn kept(versions: &Versions, stem: &str, wanted: &str) -> Result<Option<Vec<u8>>, String> {
+    let all = versions.list(stem).map_err(|error| error.to_string())?;
+    let mut of_it = all.iter().filter(|version| version.sha256.starts_with(wanted));
+    let Some(first) = of_it.next() else { return Ok(None) };
+    if let Some(second) = of_it.next() {
+        return Err(format!("{} and {} both begin with it", first.sha256, second.sha256));
+    }
+    versions.bytes(stem, &first.sha256).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pin_is_hex_digits_and_nothing_else() {
+        let hash = sha256_of(b"module");
+        assert_eq!(wanted(&format!(" {}\n", hash.to_uppercase())), Ok(hash.clone()));
+        assert_eq!(wanted(&hash[..12]), Ok(hash[..12].to_owned()));
+        for text in ["", "latest", &hash[..11], &format!("{hash}0"), "0123456789ag"] {
+            assert!(wanted(text).unwrap_err().contains("expected 12 to 64 hex digits"), "{text}");
+        }
+        // It may be a link to a secret.
+        let secret = wanted("hunter2-of-the-root-user").unwrap_err();
+        assert!(secret.contains("got 24 bytes") && !secret.contains("hunter2"), "{secret}");
+    }
+
+    #[test]
+    fn a_pin_and_its_copy_come_and_go_together() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        assert_eq!(read(dir, "a.b"), None);
+        let version = |bytes: &[u8], manifest| StoredVersion { bytes: bytes.to_vec(), manifest };
+        let text = || StoredManifest::Text("timeout = '1s'\n".to_owned());
+        write(dir, "a.b", &version(b"one", StoredManifest::None)).unwrap();
+        write(dir, "a.b", &version(b"two", text())).unwrap();
+        let hash = sha256_of(b"two");
+        assert_eq!(read(dir, "a.b").unwrap().wanted, Ok(hash.clone()));
+        assert_eq!(fs::read(copy_file(dir, "a.b")).unwrap(), b"two");
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 3, "nothing else is left");
+        let file = dir.join("a.b.wasm");
+        assert_eq!(find(&file, &hash[..12], None, 10), Ok(version(b"two", text())));
+        let none = find(&file, &sha256_of(b"one"), None, 10).unwrap_err();
+        assert!(none.contains(".a.b.pinned.wasm") && none.contains("unpin it"), "{none}");
+        fs::write(&file, b"one").unwrap();
+        // The manifest belongs to another version.
+        assert_eq!(find(&file, &sha256_of(b"one"), None, 10), Ok(version(b"one", StoredManifest::Unknown)));
+        assert!(find(&file, &sha256_of(b"one"), None, 2).unwrap_err().contains("too large"));
+        assert!(remove(dir, "a.b").unwrap());
+        assert!(!remove(dir, "a.b").unwrap());
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_pin_that_cannot_be_read_is_still_one() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("k.pin"), [0xff; 12]).unwrap();
+        assert!(read(dir.path(), "k").unwrap().wanted.unwrap_err().contains("cannot be read"));
+        fs::create_dir(dir.path().join("d.pin")).unwrap();
+        assert!(read(dir.path(), "d").unwrap().wanted.is_err());
+        // A FIFO without a writer: a blocking read would wait forever.
+        let pipe = dir.path().join("p.pin");
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        let refusal = read(dir.path(), "p").unwrap().wanted.unwrap_err();
+        assert!(refusal.contains("expected a regular file"), "{refusal}");
+        assert!(read::whole(&pipe, 10).unwrap_err().to_string().contains("expected a regular file"));
+    }
+}

@@ -1,0 +1,107 @@
+//! Identifies versions. A version is a module with its manifest, and is named by their hashes.
+
+use std::sync::Arc;
+
+use hourhand_core::names::Name;
+use hourhand_sandbox::Module;
+
+use crate::manifest::Manifest;
+use crate::{Handler, sha256_of};
+
+/// The placeholder for the manifest hash in the name of a version without a manifest.
+pub const NO_MANIFEST: &str = "none";
+
+/// The hashes that identify a version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VersionKey {
+    /// The hash of the module: 64 hex digits.
+    pub sha256: String,
+    /// The manifest.
+    pub manifest: ManifestKey,
+}
+
+/// Identifies the manifest of a version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ManifestKey {
+    /// There is none.
+    None,
+    /// The manifest whose text has this hash.
+    Hash(String),
+    /// Unknown: the manifest in the handlers directory applies.
+    Directory,
+}
+
+impl VersionKey {
+    /// The name `MODULE+MANIFEST` in short hashes. It distinguishes versions that share a module.
+    pub fn full_name(&self) -> String {
+        let short = |hash: &str| hash.chars().take(12).collect::<String>();
+        match &self.manifest {
+            ManifestKey::None => format!("{}+{NO_MANIFEST}", short(&self.sha256)),
+            ManifestKey::Hash(hash) => format!("{}+{}", short(&self.sha256), short(hash)),
+            ManifestKey::Directory => short(&self.sha256),
+        }
+    }
+
+    /// Whether this key has the same module as `other` and an unknown manifest.
+    pub(crate) fn is_half_of(&self, other: &Self) -> bool {
+        self.manifest == ManifestKey::Directory && self.sha256 == other.sha256
+    }
+}
+
+impl ManifestKey {
+    /// The hash of the manifest, if there is one and it is known.
+    pub fn hash(&self) -> Option<&str> {
+        match self {
+            Self::Hash(hash) => Some(hash),
+            Self::None | Self::Directory => None,
+        }
+    }
+
+    /// The key of a manifest with this text. An empty one counts as none.
+    pub(crate) fn of(text: Option<&str>) -> Self {
+        match text {
+            None | Some("") => Self::None,
+            Some(text) => Self::Hash(sha256_of(text.as_bytes())),
+        }
+    }
+}
+
+/// Whether `text` is a full SHA-256 hash in hex digits.
+pub(crate) fn is_sha256(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+/// A manifest with its text.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ParsedManifest {
+    pub(crate) text: String,
+    pub manifest: Manifest,
+}
+
+/// A version whose module is loaded.
+#[derive(Debug, Clone)]
+pub(crate) struct LoadedVersion {
+    pub(crate) module: Arc<Module>,
+    pub manifest: Option<Arc<ParsedManifest>>,
+    pub(crate) since_ms: u64,
+    /// Its handlers, once they are made, each with the notes on its limits and grants.
+    pub(crate) handlers: Arc<[(Handler, Vec<String>)]>,
+    /// The kinds of the handlers.
+    pub(crate) kinds: Arc<[Name]>,
+}
+
+impl LoadedVersion {
+    pub(crate) fn new(module: Arc<Module>, manifest: Option<Arc<ParsedManifest>>, since_ms: u64) -> Self {
+        Self { module, manifest, since_ms, handlers: Arc::default(), kinds: Arc::default() }
+    }
+
+    pub(crate) fn key(&self) -> VersionKey {
+        let manifest = ManifestKey::of(self.manifest.as_ref().map(|parsed| parsed.text.as_str()));
+        VersionKey { sha256: self.module.sha256().to_owned(), manifest }
+    }
+
+    /// Whether both have the same contents.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        self.module.sha256() == other.module.sha256() && self.manifest == other.manifest
+    }
+}

@@ -1,0 +1,102 @@
+//! Parses the URL of a Redis Cluster. Errors name the mistake and never show a password.
+
+use super::address::{Address, ESCAPES};
+use super::primary::{Guides, Question};
+
+const PATH_FORM: &str = "a cluster has database 0 alone: end the URL after the hosts";
+const ONE_USER: &str = "user and password stand once, before the first host, and an @ in them is written %40";
+const HOSTS_FORM: &str = "expected only hosts with their ports, separated by commas";
+
+/// Whether a URL names the nodes of a cluster.
+pub fn is_cluster(url: &str) -> bool {
+    scheme_of(url).is_some()
+}
+
+/// The scheme for the servers, and the text after `://`.
+fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
+    match url.split_once("://")? {
+        ("redis+cluster", rest) => Some(("redis", rest)),
+        ("rediss+cluster", rest) => Some(("rediss", rest)),
+        _ => None,
+    }
+}
+
+/// Parses `redis+cluster://[user:password@]host[:port][,host[:port]…]`. A few seed nodes are enough: the others are
+/// discovered from them. User and password apply to all nodes. `rediss+cluster://` uses TLS.
+///
+/// # Errors
+/// The reason why the URL is invalid. The message quotes no part of the URL.
+pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
+    let (scheme, rest) = scheme_of(url).ok_or("expected a URL of a cluster")?;
+    // Ignore `?protocol=`, as for a single server: other programs that share the URL may need it.
+    let rest = rest.split_once("?protocol=").map_or(rest, |(rest, _)| rest);
+    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+    // The password contains an unescaped `/`, `?` or `#`.
+    if rest.contains(['#', '?']) || path.contains('@') {
+        return Err(ESCAPES);
+    }
+    if !matches!(path, "" | "0") {
+        return Err(PATH_FORM);
+    }
+    let (user, hosts) = match authority.rsplit_once('@') {
+        Some((user, _)) if user.contains('@') => return Err(ONE_USER),
+        Some((user, hosts)) => (format!("{user}@"), hosts),
+        None => (String::new(), authority),
+    };
+    // Such text may be a misplaced password, which messages would show as a host name.
+    if hosts.contains(['&', ';', '=']) {
+        return Err(HOSTS_FORM);
+    }
+    let hosts: Vec<Address> = hosts
+        .split(',')
+        .map(|host| Address::read(&format!("{scheme}://{user}{host}")))
+        .collect::<Result<_, _>>()?;
+    let listed: Vec<&str> = hosts.iter().map(Address::host_and_port).collect();
+    let place = format!("{scheme}+cluster://{}", listed.join(","));
+    let server = Address::read(&format!("{scheme}://{user}host"))?;
+    Ok(Guides { hosts, question: Question::Cluster, server: server.info, tls: server.tls, place })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_read_and_shown_without_user_and_password() {
+        for (url, place) in [
+            ("redis+cluster://a", "redis+cluster://a:6379"),
+            ("redis+cluster://a:1,b,[::1]:3/", "redis+cluster://a:1,b:6379,[::1]:3"),
+            ("rediss+cluster://u:p%2F@a:1,b:2/0", "rediss+cluster://a:1,b:2"),
+            ("redis+cluster://a,b?protocol=resp3", "redis+cluster://a:6379,b:6379"),
+        ] {
+            assert_eq!(read(url).map(|guides| guides.place).as_deref(), Ok(place), "{url}");
+        }
+        let guides = read("rediss+cluster://u:p%40@a,b").unwrap_or_else(|problem| panic!("{problem}"));
+        assert!(guides.tls);
+        for info in guides.hosts.iter().map(|host| &host.info).chain([&guides.server]) {
+            let settings = info.redis_settings();
+            assert_eq!((settings.username(), settings.password()), (Some("u"), Some("p@")));
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_is_said() {
+        for (url, part) in [
+            ("redis+cluster://", "no host"),
+            ("redis+cluster://a,,b", "no host"),
+            ("redis+cluster://a:x,b", "the port"),
+            ("redis+cluster://::1", "in brackets"),
+            ("redis+cluster://a/1", "database 0 alone"),
+            ("redis+cluster://a/mymaster", "database 0 alone"),
+            ("redis+cluster://:S3cr3t/x@a", "%2F"),
+            ("redis+cluster://:S3cr3t#x@a", "%23"),
+            ("redis+cluster://:S3cr3t?x@a", "%3F"),
+            ("redis+cluster://a?password=S3cr3t", "%3F"),
+            ("redis+cluster://:S3cr3t@a,:S3cr3t@b", "once, before the first host"),
+            ("redis+cluster://a&password=S3cr3t", "only hosts"),
+        ] {
+            let problem = read(url).map(|guides| guides.place).expect_err(url);
+            assert!(problem.contains(part) && !problem.contains("S3cr3t"), "{url}: {problem}");
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Classifies errors from Redis: what happens to the connection, and which error the caller gets.
+
+use hourhand_store::{StoreError, WANTS_PASSWORD, WRONG_PASSWORD};
+use redis::{ErrorKind, RedisError, ServerError};
+
+use crate::format::layout;
+
+/// The meaning of an error for its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Consequence {
+    /// The server has not cached the script: send its full text.
+    SendWhole,
+    /// The connection is fine.
+    Keep,
+    /// The server is not, or no longer, the right one. The next call reconnects, which after a failover leads to the
+    /// new primary.
+    Reconnect,
+    /// In a cluster, our slot has moved or is moving to another node. The call did not run, and can be sent again.
+    Moved,
+    /// The connection broke. The call may or may not have taken effect.
+    Lost,
+}
+
+/// Error codes of a server that is not a usable primary, or is still starting.
+const RECONNECT: [&str; 7] =
+    ["READONLY", "LOADING", "MASTERDOWN", "UNBLOCKED", "CLUSTERDOWN", "NOREPLICAS", "NOMASTERLINK"];
+/// Error codes of a node whose slots are migrating. A script gets TRYAGAIN while only some of its keys are on the node,
+/// even if the other keys simply don't exist.
+const MOVED: [&str; 3] = ["MOVED", "ASK", "TRYAGAIN"];
+/// Error codes of a busy server. The connection is fine.
+const BUSY: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
+/// The error code that a script returns when the data has a newer layout than this program supports.
+const NEWER_LAYOUT: &str = "HOURHAND_LAYOUT";
+/// Error codes that an operator must act on. Until then, reconnecting doesn't help.
+const REFUSED: [&str; 6] = ["WRONGPASS", "NOAUTH", "NOPERM", "NOPROTO", "DENIED", NEWER_LAYOUT];
+
+/// Part of the error message for a call that did not run because its slot is migrating. The connection sends such a call again.
+pub(crate) const IS_MOVING: &str = ": the slot of Hourhand's keys is moving to another node";
+
+/// The end of the error message for a call that lua/includes/guard.lua rejected.
+pub(crate) const ELSEWHERE: &str = ": the shard of these jobs has just changed";
+
+/// The servers that Hourhand works with.
+pub(crate) const SUPPORTED: &str = "expected Redis 7.0 or newer, or Valkey";
+
+/// The advice for one of our keys that holds another program's data.
+pub(crate) const FOREIGN_FIX: &str =
+    "`hourhand doctor --repair` quarantines it; the program that wrote it needs another prefix";
+
+/// Whether Redis rejected a command because a key has the wrong type. The error doesn't name the key.
+pub(crate) fn is_foreign_data(error: &RedisError) -> bool {
+    error.code() == Some("WRONGTYPE")
+}
+
+pub(crate) fn consequence(error: &RedisError) -> Consequence {
+    let Some(error) = inner(error) else { return Consequence::Lost };
+    match error.code() {
+        "NOSCRIPT" => Consequence::SendWhole,
+        code if MOVED.contains(&code) => Consequence::Moved,
+        code if RECONNECT.contains(&code) || REFUSED.contains(&code) => Consequence::Reconnect,
+        _ => Consequence::Keep,
+    }
+}
+
+/// The error for the caller. `place` is host, port and database, never the password.
+pub(crate) fn store_error(error: &RedisError, place: &str) -> StoreError {
+    if let Some(error) = inner(error) {
+        return answered(error.code(), error.details().unwrap_or_default(), place);
+    }
+    if error.kind() == ErrorKind::Parse {
+        // A reply may also have been cut off, so a repeat may help.
+        return StoreError::Unreachable(format!("{place} does not answer like Redis: {}", one_line(error)));
+    }
+    StoreError::Unreachable(format!(
+        "{place} closed the connection before its answer came ({}): it may have been restarted",
+        one_line(error)
+    ))
+}
+
+/// The error that the server returned, if any. For a transaction, this is the error that aborted it.
+fn inner(error: &RedisError) -> Option<ServerError> {
+    error.clone().into_server_errors()?.first().map(|(_, error)| error.clone())
+}
+
+/// The error for the caller when the server refused a command with this line.
+pub(crate) fn refusal(line: &str, place: &str) -> StoreError {
+    let (code, detail) = line.split_once(' ').unwrap_or((line, ""));
+    answered(code, detail, place)
+}
+
+fn answered(code: &str, detail: &str, place: &str) -> StoreError {
+    use StoreError::{Full, Invalid, NotReady, Refused};
+    // Cut off the command's arguments, which Redis appends and which may contain a password.
+    let detail = without_script(detail).split(", with args beginning with").next().unwrap_or_default();
+    match code {
+        "HOURHAND_INVALID" => Invalid(invalid_text(detail)),
+        "HOURHAND_WRONGTYPE" => Refused(format!("{place}: key {detail}; {FOREIGN_FIX}")),
+        "HOURHAND_ELSEWHERE" => NotReady(format!("{place}{ELSEWHERE}")),
+        NEWER_LAYOUT => Refused(layout::newer(place, detail)),
+        "WRONGTYPE" => Refused(format!(
+            "{place}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"
+        )),
+        "OOM" => Full(format!(
+            "{place} has reached its memory limit (maxmemory), and takes no new jobs: raise it, or keep finished jobs for a \
+             shorter time"
+        )),
+        "NOAUTH" => {
+            let fix = match place.starts_with("sentinel ") {
+                true => "end the store's URL with ?sentinel_password=PASSWORD",
+                false => "write :PASSWORD@ before the host in the store's URL",
+            };
+            Refused(format!("{place}{WANTS_PASSWORD}: {fix}"))
+        }
+        "WRONGPASS" => Refused(format!("{place}{WRONG_PASSWORD} in the store's URL ({detail})")),
+        // Inside a script, a missing permission comes as ERR, with one of these two messages.
+        "NOPERM" | "ERR"
+            if code == "NOPERM"
+                || detail.starts_with("The user executing the script can't")
+                || detail.starts_with("ACL failure in script") =>
+        {
+            Refused(format!(
+                "{place}: the user lacks a permission ({code} {detail}): `hourhand doctor` names the rule that grants it"
+            ))
+        }
+        "DENIED" => Refused(format!(
+            "{place} is in protected mode: without a password it accepts clients of its own machine alone. Set `requirepass` \
+             there, and write the password into the URL: redis://:PASSWORD@host:port"
+        )),
+        "ERR" if detail.starts_with("max number of clients") => NotReady(format!(
+            "{place} has as many clients as it accepts (maxclients): raise the number, or end clients that nobody needs \
+             (`redis-cli CLIENT LIST`)"
+        )),
+        "ERR" if detail.contains("compiling script") => {
+            Refused(format!("{place} cannot run Hourhand's scripts ({detail}): {SUPPORTED}"))
+        }
+        "ERR" if detail.starts_with("unknown command") => {
+            Refused(format!("{place} lacks a command of Redis ({detail}): {SUPPORTED}"))
+        }
+        "READONLY" => NotReady(format!(
+            "{place} is a replica, which takes no writes: expected the primary, or its sentinels \
+             (redis+sentinel://host:port/master-name)"
+        )),
+        "LOADING" => NotReady(format!("{place} is still loading its data (LOADING): wait until it has")),
+        "BUSY" => NotReady(format!(
+            "{place} is busy with a long script (BUSY): wait, or end the script (`redis-cli SCRIPT KILL`)"
+        )),
+        "MISCONF" => NotReady(format!(
+            "{place} cannot save its data, and takes no writes until it can: look at its log and its disk (MISCONF)"
+        )),
+        "NOREPLICAS" => NotReady(format!(
+            "{place} takes no writes without enough replicas (NOREPLICAS): bring them back, or lower \
+             `min-replicas-to-write`"
+        )),
+        "MASTERDOWN" => NotReady(format!(
+            "{place} is a replica that has lost its primary (MASTERDOWN): expected the primary, or its sentinels"
+        )),
+        "CLUSTERDOWN" => NotReady(format!(
+            "{place}: CLUSTERDOWN {detail}; another node may have failed: `redis-cli CLUSTER NODES` lists all"
+        )),
+        code if MOVED.contains(&code) => {
+            NotReady(format!("{place}{IS_MOVING} ({code}): wait until it is there"))
+        }
+        code if RECONNECT.contains(&code) || BUSY.contains(&code) => {
+            NotReady(format!("{place}: {code} {detail}"))
+        }
+        code => Refused(format!("{place}: {code} {detail}")),
+    }
+}
+
+/// Strips the source location from a script's error: ` script: <sha>, on @user_script:<line>.`
+fn without_script(detail: &str) -> &str {
+    detail.rsplit_once(" script: ").map_or(detail, |(text, _)| text)
+}
+
+/// The library's message in one line. A server that is not Redis may answer with several.
+fn one_line(error: &RedisError) -> String {
+    error.to_string().split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Turns a script's `index message` into `job index: message`, with the caller's index.
+fn invalid_text(detail: &str) -> String {
+    match detail.split_once(' ') {
+        Some((index, message)) if index.parse::<usize>().is_ok() => format!("job {index}: {message}"),
+        _ => detail.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_store::NO_TLS;
+
+    fn answer(text: &str) -> RedisError {
+        let line = format!("-{text}\r\n");
+        let value = redis::parse_redis_value(line.as_bytes()).expect("an answer");
+        value.extract_error().expect_err("an error")
+    }
+
+    #[test]
+    fn a_server_that_is_the_wrong_one_now_is_left_and_the_call_may_be_tried_again() {
+        for text in [
+            "READONLY You can't write against a read only replica.",
+            "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
+            "NOREPLICAS Not enough good replicas to write.",
+            "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
+            "LOADING Redis is loading the dataset in memory",
+            "CLUSTERDOWN The cluster is down",
+            "NOMASTERLINK Can't SYNC while not connected with my master",
+        ] {
+            let error = answer(text);
+            assert_eq!(consequence(&error), Consequence::Reconnect, "{text}");
+            let told = store_error(&error, "redis://h:6379/0");
+            assert!(
+                matches!(&told, StoreError::NotReady(said) if said.contains("redis://h:6379/0")),
+                "{told:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn while_our_slot_moves_calls_are_sent_again() {
+        for text in [
+            "TRYAGAIN Multiple keys request during rehashing of slot",
+            "MOVED 13907 127.0.0.1:6381",
+            "ASK 13907 127.0.0.1:6381",
+        ] {
+            assert_eq!(consequence(&answer(text)), Consequence::Moved, "{text}");
+            assert!(store_error(&answer(text), "redis+cluster://h:6379").is_passing(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_cannot_now_is_kept() {
+        for text in [
+            "OOM command not allowed when used memory > 'maxmemory'.",
+            "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk.",
+            "BUSY Redis is busy running a script.",
+            "EXECABORT Transaction discarded because of previous errors.",
+        ] {
+            let error = answer(text);
+            assert_eq!(consequence(&error), Consequence::Keep, "{text}");
+            assert!(store_error(&error, "redis://h:6379/0").is_passing(), "{text}");
+        }
+        assert_eq!(consequence(&answer("NOSCRIPT No matching script.")), Consequence::SendWhole);
+        assert_eq!(consequence(&answer("NOPERM this user has no permissions")), Consequence::Reconnect);
+    }
+
+    #[test]
+    fn who_is_not_let_in_is_told_from_who_meets_foreign_data() {
+        for text in ["NOAUTH Authentication required.", "WRONGPASS invalid username-password pair"] {
+            let told = store_error(&answer(text), "redis://h:6379/0");
+            assert!(told.is_locked_out() && told.text().contains("password"), "{told:?}");
+        }
+        for text in [
+            "HOURHAND_WRONGTYPE hourhand:{0}:q:password_reset:ready holds a string, expected a zset",
+            "NOPERM this user has no permissions to access the channel certificate_password",
+        ] {
+            let told = store_error(&answer(text), "redis://h:6379/0");
+            assert!(matches!(told, StoreError::Refused(_)) && !told.is_locked_out(), "{told:?}");
+        }
+        let in_script = "ERR The user executing the script can't run this command or subcommand";
+        assert!(refusal(in_script, "redis://h:6379/0").text().contains("lacks a permission"));
+        assert!(StoreError::Refused(format!("h{NO_TLS}invalid peer certificate: Expired")).is_locked_out());
+        assert!(!StoreError::Refused(format!("h{NO_TLS}corrupt message")).is_locked_out());
+    }
+
+    #[test]
+    fn where_in_a_script_it_was_is_cut() {
+        let raised = "0 invalid id script: 1f2e, on @user_script:54.";
+        assert_eq!(invalid_text(without_script(raised)), "job 0: invalid id");
+        assert_eq!(without_script("a plain answer"), "a plain answer");
+    }
+}

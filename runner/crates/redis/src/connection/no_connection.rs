@@ -1,0 +1,191 @@
+//! Turns a failed attempt to connect into an error message with advice for the operator. No call was sent to the store, so
+//! none took effect.
+
+use std::io;
+
+use hourhand_store::{NO_TLS, StoreError};
+
+use super::errors::refusal;
+
+/// The stage at which an attempt to connect failed, and why.
+#[derive(Debug)]
+pub(crate) enum NoConnection {
+    /// The host name did not resolve.
+    Unknown(io::Error),
+    /// The host did not accept a connection.
+    Refused(io::Error),
+    /// The TLS handshake failed.
+    Tls(io::Error),
+    /// The server closed the connection before its first answer.
+    Closed(io::Error),
+    /// The server sent this error, and then closed the connection.
+    Dismissed(String),
+    /// The server closed the connection without an error, and expects TLS.
+    WantsTls,
+    /// The first bytes of a reply that does not come from Redis.
+    Foreign(Vec<u8>),
+}
+
+/// The advice for a URL whose scheme doesn't match the server's use of TLS.
+const WRITE_TLS: &str = "it expects TLS: begin its URL with rediss instead of redis";
+const WRITE_PLAIN: &str = "the server answers without TLS: begin its URL with redis instead of rediss";
+
+impl NoConnection {
+    /// The error for the caller. `place` is host, port and database, never the password.
+    pub(crate) fn error(&self, place: &str) -> StoreError {
+        use StoreError::{NotReady, Refused};
+        match self {
+            Self::Unknown(error) => {
+                let error = error.to_string();
+                let why = error.strip_prefix("failed to lookup address information: ").unwrap_or(&error);
+                NotReady(format!(
+                    "{place}: the host name has no address here ({why}): correct it in the store's URL, or look at this \
+                     machine's DNS"
+                ))
+            }
+            Self::Refused(error) => NotReady(format!("{place}: {}", refused(error))),
+            Self::Tls(error) => tls(error, place),
+            Self::Closed(error) => NotReady(format!(
+                "{place} accepted the connection and closed it without an answer ({error}): look at the server's log; a \
+                 proxy without a server behind it does so too"
+            )),
+            Self::Dismissed(reason) => refusal(reason, place),
+            Self::WantsTls => Refused(format!("{place}: {WRITE_TLS}")),
+            // Not a permanent error: the peer may be a proxy whose server is restarting.
+            Self::Foreign(bytes) => NotReady(format!(
+                "{place} is no Redis server: {}; correct host and port in the store's URL",
+                kind_of(bytes)
+            )),
+        }
+    }
+
+    /// Whether a TLS server answered, and only its certificate was refused.
+    pub(crate) fn is_about_certificates(&self) -> bool {
+        let Self::Tls(error) = self else { return false };
+        matches!(cause(error), Some(rustls::Error::InvalidCertificate(_)))
+    }
+}
+
+fn refused(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => {
+            "no server listens there (connection refused): start it, or correct host and \
+             port in the store's URL"
+                .to_owned()
+        }
+        _ => format!(
+            "no way to the server ({error}): look at the host in the store's URL, the network and firewalls"
+        ),
+    }
+}
+
+fn tls(error: &io::Error, place: &str) -> StoreError {
+    use rustls::{AlertDescription, CertificateError, Error};
+    let refused = |why: String| StoreError::Refused(format!("{place}{NO_TLS}{why}"));
+    match cause(error) {
+        Some(Error::InvalidMessage(_)) => refused(WRITE_PLAIN.to_owned()),
+        Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => refused(
+            "it accepts only clients that identify themselves by TLS, and Hourhand cannot: set `tls-auth-clients no` there"
+                .to_owned(),
+        ),
+        Some(cause @ Error::InvalidCertificate(why)) => {
+            let fix = match why {
+                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                    "add its authority to those that this machine trusts, or name a file with it in SSL_CERT_FILE"
+                }
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                    "name the server as its certificate does"
+                }
+                _ => "renew it, and look at this machine's clock",
+            };
+            refused(format!("{cause}: {fix}"))
+        }
+        Some(cause) => refused(cause.to_string()),
+        // A server that has reached `maxclients` closes the connection before the TLS handshake.
+        None if is_end(error) => StoreError::NotReady(format!(
+            "{place} closed the connection instead of beginning with TLS: it has as many clients as it accepts \
+             (maxclients), or speaks no TLS"
+        )),
+        None => refused(error.to_string()),
+    }
+}
+
+/// Whether the other side has ended the connection.
+pub(crate) fn is_end(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)
+}
+
+/// The error of the TLS library, if it is one.
+pub(crate) fn cause(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Describes a server that is not Redis, by the first bytes of its reply.
+fn kind_of(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let line = text.lines().next().unwrap_or_default();
+    let shown: String = line.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).take(60).collect();
+    match () {
+        () if line.starts_with("HTTP/") => format!("a web server answers ({shown})"),
+        () if line.starts_with("SSH-") => format!("an SSH server answers ({shown})"),
+        () => format!("it answers {shown:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{CertificateError, Error, InvalidMessage};
+
+    use super::*;
+
+    fn said(error: &NoConnection) -> StoreError {
+        error.error("redis://h:6379/0")
+    }
+
+    #[test]
+    fn who_could_not_connect_learns_what_to_change() {
+        let tls = |error: Error| NoConnection::Tls(io::Error::new(io::ErrorKind::InvalidData, error));
+        let end = || io::Error::from(io::ErrorKind::UnexpectedEof);
+        for (error, passing, locked_out, part) in [
+            (NoConnection::Unknown(io::Error::other("no such name")), true, false, "DNS"),
+            (
+                NoConnection::Refused(io::ErrorKind::ConnectionRefused.into()),
+                true,
+                false,
+                "no server listens",
+            ),
+            (NoConnection::Refused(io::ErrorKind::HostUnreachable.into()), true, false, "firewalls"),
+            (NoConnection::Closed(end()), true, false, "log"),
+            (
+                NoConnection::Dismissed("ERR max number of clients reached".to_owned()),
+                true,
+                false,
+                "maxclients",
+            ),
+            (
+                NoConnection::Dismissed("DENIED Redis is running in protected mode.".to_owned()),
+                false,
+                false,
+                "requirepass",
+            ),
+            (NoConnection::Tls(end()), true, false, "maxclients"),
+            (NoConnection::WantsTls, false, false, "rediss instead of redis"),
+            (
+                tls(Error::InvalidMessage(InvalidMessage::InvalidContentType)),
+                false,
+                false,
+                "redis instead of rediss",
+            ),
+            (tls(Error::InvalidCertificate(CertificateError::UnknownIssuer)), false, true, "SSL_CERT_FILE"),
+            (tls(Error::InvalidCertificate(CertificateError::Expired)), false, true, "renew it"),
+            (NoConnection::Foreign(b"HTTP/1.1 400 Bad Request\r\n".to_vec()), true, false, "a web server"),
+            (NoConnection::Foreign(b"J\0\0\0\x0a8.0.36".to_vec()), true, false, "it answers"),
+        ] {
+            let said = said(&error);
+            assert_eq!((said.is_passing(), said.is_locked_out()), (passing, locked_out), "{said}");
+            assert!(!said.is_unsure(), "nothing was sent: {said}");
+            assert!(said.text().contains("redis://h:6379/0") && said.text().contains(part), "{said}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Opens the transport to a server: TCP, TLS over TCP, or a Unix socket. Its traffic is monitored (`traffic`).
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::select_ok;
+use hourhand_core::tls;
+use redis::io::tcp::TcpSettings;
+use redis::io::tcp::socket2::SockRef;
+use redis::{ConnectionAddr, ConnectionInfo};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio_rustls::TlsConnector;
+
+use super::no_connection::NoConnection;
+use super::traffic::{Traffic, Watched};
+
+/// Any transport.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Opens a transport.
+pub(crate) async fn open(
+    server: &ConnectionInfo,
+    traffic: &Arc<Traffic>,
+) -> Result<Box<dyn Stream>, NoConnection> {
+    let settings = server.tcp_settings();
+    match server.addr() {
+        ConnectionAddr::Tcp(host, port) => {
+            Ok(Box::new(Watched::new(tcp(host, *port, settings).await?, traffic)))
+        }
+        ConnectionAddr::TcpTls { host, port, .. } => {
+            let name = ServerName::try_from(host.clone())
+                .map_err(|_| no_tls("no certificate can be for this host name".to_owned()))?;
+            let connector = TlsConnector::from(tls::config().await.map_err(no_tls)?);
+            let stream = Watched::new(tcp(host, *port, settings).await?, traffic);
+            Ok(Box::new(connector.connect(name, stream).await.map_err(NoConnection::Tls)?))
+        }
+        ConnectionAddr::Unix(path) => {
+            let stream = UnixStream::connect(path).await.map_err(NoConnection::Refused)?;
+            Ok(Box::new(Watched::new(stream, traffic)))
+        }
+        _ => Err(NoConnection::Refused(io::ErrorKind::Unsupported.into())),
+    }
+}
+
+/// Probes whether a server that the URL addresses without TLS expects TLS.
+pub(crate) async fn speaks_tls(server: &ConnectionInfo) -> bool {
+    let ConnectionAddr::Tcp(host, port) = server.addr() else { return false };
+    let (host, port) = (host.clone(), *port);
+    let secured = ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None };
+    match open(&server.clone().set_addr(secured), &Arc::default()).await {
+        Ok(_) => true,
+        Err(error) => error.is_about_certificates(),
+    }
+}
+
+fn no_tls(why: String) -> NoConnection {
+    NoConnection::Tls(io::Error::other(why))
+}
+
+/// Connects to all addresses of the host at once, and keeps the first connection that succeeds.
+async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> Result<TcpStream, NoConnection> {
+    let addresses: Vec<_> = lookup_host((host, port)).await.map_err(NoConnection::Unknown)?.collect();
+    if addresses.is_empty() {
+        return Err(NoConnection::Unknown(io::Error::other("the name has no address")));
+    }
+    let tries = addresses.into_iter().map(|address| Box::pin(TcpStream::connect(address)));
+    let (stream, _) = select_ok(tries).await.map_err(NoConnection::Refused)?;
+    set(&stream, settings).map_err(NoConnection::Refused)?;
+    Ok(stream)
+}
+
+fn set(stream: &TcpStream, settings: &TcpSettings) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_nodelay(settings.nodelay())?;
+    if let Some(alive) = settings.keepalive() {
+        socket.set_tcp_keepalive(alive)?;
+    }
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(settings.user_timeout())?;
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! The arguments of a script in one buffer, for scripts that are called often with many arguments.
+
+use std::fmt::Arguments as Text;
+use std::io::Write as _;
+
+/// The bytes of all arguments, and the offset at which each argument ends.
+#[derive(Debug)]
+pub(crate) struct Arguments {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Arguments {
+    /// Reserves memory for this many arguments of usual size.
+    pub(crate) fn with_capacity(count: usize) -> Self {
+        Self { bytes: Vec::with_capacity(32 * count), ends: Vec::with_capacity(count) }
+    }
+
+    pub(crate) fn push(&mut self, argument: impl AsRef<[u8]>) {
+        self.go_on(argument);
+        self.ends.push(self.bytes.len());
+    }
+
+    pub(crate) fn push_text(&mut self, text: Text<'_>) {
+        self.begin(text);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Begins an argument. The next push ends it.
+    pub(crate) fn begin(&mut self, text: Text<'_>) {
+        // Writing to a `Vec` cannot fail.
+        let _ = self.bytes.write_fmt(text);
+    }
+
+    /// Appends to the current argument without ending it.
+    pub(crate) fn go_on(&mut self, part: impl AsRef<[u8]>) {
+        self.bytes.extend_from_slice(part.as_ref());
+    }
+
+    /// One slice per argument.
+    pub(crate) fn slices(&self) -> Vec<&[u8]> {
+        let mut from = 0;
+        self.ends.iter().map(|end| &self.bytes[std::mem::replace(&mut from, *end)..*end]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_come_out_as_they_went_in() {
+        let mut args = Arguments::with_capacity(3);
+        args.push("one");
+        args.push("");
+        args.begin(format_args!("{}:", 2));
+        args.go_on(b"\x00\xff");
+        args.push_text(format_args!(",{}", 3));
+        assert_eq!(args.slices(), [&b"one"[..], b"", b"2:\x00\xff,3"]);
+    }
+}

@@ -1,0 +1,491 @@
+//! The names of all Redis keys of a shard. No other file builds a key name.
+//!
+//! Keys are `<namespace>:{<shard>}:<name>`. The hash tag keeps a shard's keys in one slot (rule 9). Names have no `:`
+//! or `{`, so two namespaces never share a key (rule 10). Only the key of the tokens has no hash tag, unless the server is in a cluster.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use hourhand_core::names::Name;
+use hourhand_store::Lane;
+
+use crate::connection::slot::TAGS;
+
+/// The keys that every shard has, with their types. Scripts refer to them by their position in this list
+/// (lua/includes/globals.lua).
+const GLOBALS: [(&str, &str); 20] = [
+    ("seq", "string"),    // the last sequence number used
+    ("jobs", "hash"),     // record id -> record, written once
+    ("past", "hash"),     // record id -> the job's history, absent before the first settle
+    ("running", "hash"),  // record id -> lease
+    ("recalls", "hash"),  // record id -> session, token, requested action (cancel or release)
+    ("ids", "hash"),      // queue/id -> record id, or what is remembered of a finished job
+    ("memory", "zset"),   // queue/id, scored by the time at which the id is forgotten
+    ("lanes", "set"), // queue:kind of every lane that ever had a job; with very many lanes, idle ones are left out (lua/prune.lua)
+    ("paused", "set"), // paused queues, which claims skip
+    ("totals", "hash"), // queue:enqueued, :completed, :failed, :dropped forever, and :running now
+    ("sizes", "hash"), // a finished index without `done:` -> bytes of its jobs; :age -> their retention
+    ("sessions", "hash"), // session -> beat and the runner's metadata
+    ("holders", "hash"), // session -> how many leases it has
+    ("logs", "hash"), // record id:number -> text; record id -> its numbers and its progress
+    ("orphans", "zset"), // quarantined index entries without a record
+    ("dirt", "zset"), // quarantined index entries that are malformed
+    ("meta", "hash"), // store_id, stale, record_max, id_bytes, made_bytes, lookalikes, layout (see layout.rs), unlisted: 1 once a lane was left out, canaries and their version
+    ("buckets", "zset"), // the non-empty buckets of state, all with the score 0
+    ("holdings", "hash"), // bucket -> its entries, bytes of their keys and values
+    ("made", "zset"), // like memory, for ids that clients generated; these are evicted first
+];
+
+/// The keys of gates, with their types. Scripts get them after the keys above (lua/includes/gates.lua). They have a prefix
+/// of their own, `<namespace>:keyed:{<shard>}:<name>`, for two reasons. The doctors of earlier versions would quarantine
+/// unknown keys under the usual prefix. And a Redis user who only enqueues jobs without keys needs no permission for gates.
+const GATES: [(&str, &str); 7] = [
+    ("lines", "zset"),   // waiting jobs with a key, in the order of each key
+    ("open", "zset"),    // for each key, the job that may start next
+    ("gates", "hash"),   // gate -> its entry in `open`
+    ("holds", "hash"),   // record id -> the gates in which it has a place
+    ("places", "zset"),  // gate, record id
+    ("rests", "zset"),   // gate, scored by the time when its rate limit allows a full burst again
+    ("members", "hash"), // record id -> batch
+];
+
+/// The positions in `GATES` of the keys that lua/enqueue.lua takes.
+const ENQUEUE_GATES: [usize; 6] = [0, 1, 2, 5, 4, 6];
+
+/// Sorted sets that exist only with several shards.
+const OF_SHARDS: [&str; 3] = [
+    "shards",   // the shard map: facts by version. `meta` has the highest version under `shards`
+    "outbox",   // lua/includes/outbox.lua. `meta` has its last number under `posted`
+    "reserved", // lua/includes/reserved.lua
+];
+
+/// The keys that lua/enqueue.lua takes, in its order.
+const ENQUEUE: [&str; 9] = ["seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs"];
+
+/// The position of the key for the stored reply, right after the `ENQUEUE` keys.
+pub(crate) const ONCE_KEY: usize = ENQUEUE.len();
+
+/// A hash of the values that the doctor has quarantined. A whole key is quarantined by renaming it to `quarantine:<name>`.
+const QUARANTINE: &str = "quarantine";
+
+/// A hash of the tokens of the HTTP API: name -> record. Its key is `<namespace>:tokens`. A Redis user who may only enqueue
+/// (`~<namespace>:{0}:*`) can't add a token there, and the doctors of earlier versions don't quarantine it.
+const TOKENS: &str = "tokens";
+
+/// Run counts: one expiring string for each minute. Their keys are `<namespace>:minutes:{<shard>}:<minute>`, with the hash
+/// tag after the name. The doctors of earlier versions scan `<namespace>:{<shard>}:*`, and would quarantine them there.
+const MINUTES: &str = "minutes";
+
+/// Schedules: a hash of all, and an index by next wake-up time. Their keys are `<namespace>:schedules:{<shard>}:all` and
+/// `:due`, which the doctors of earlier versions don't scan.
+const SCHEDULES: &str = "schedules";
+
+/// Journals of attempts: a hash of all, and their index by age. Their keys are `<namespace>:journals:{<shard>}:all` and
+/// `:age`. The doctors of earlier versions don't scan this prefix, and it needs its own permission, because journals may
+/// contain credentials.
+const JOURNALS: &str = "journals";
+
+/// The four due indexes of a lane: by priority, and suspects.
+const DUE_PARTS: [char; 4] = ['h', 'n', 'l', 's'];
+/// The three finished indexes of a queue: completed, cancelled, dead.
+const DONE_STATES: [char; 3] = ['c', 'x', 'd'];
+
+/// The meaning of a key, by its name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum KeyName {
+    /// A key that every shard has, the quarantine, the tokens or schedules; with its type.
+    Global(&'static str),
+    /// A due index of a lane, with its position among the lane's keys, from 1.
+    Due(Lane, usize),
+    /// A finished index of a lane, with its position among the lane's keys, from 5.
+    Done(Lane, usize),
+    /// The entries of a bucket of state.
+    State(Name),
+    /// The reply to a call, stored for a retry.
+    Once,
+    /// The counts of runs of a minute.
+    Minute,
+    /// A whole key in quarantine.
+    Aside,
+    /// An unknown key.
+    Unknown,
+}
+
+impl KeyName {
+    /// The Redis type that the key must have; `None` for a quarantined or unknown key.
+    pub(crate) fn expected_type(&self) -> Option<&'static str> {
+        match self {
+            Self::Global(kind) => Some(kind),
+            Self::Due(..) | Self::Done(..) => Some("zset"),
+            Self::State(_) => Some("hash"),
+            Self::Once | Self::Minute => Some("string"),
+            Self::Aside | Self::Unknown => None,
+        }
+    }
+}
+
+/// The keys of one shard of one namespace.
+#[derive(Debug)]
+pub(crate) struct Keys {
+    namespace: Name,
+    prefix: String,
+    /// The keys of `GLOBALS`, followed by the keys of `GATES`.
+    globals: Vec<String>,
+    /// Like `globals`, with the key `seq` as a placeholder for each key of gates.
+    without_gates: Vec<String>,
+    /// Whether this store has seen a job with a key, or a kind with a limit over all runners. Until then, its Redis user
+    /// needs no permission for gates.
+    uses_gates: AtomicBool,
+    /// The keys that lua/enqueue.lua takes, in its order.
+    enqueue: Vec<String>,
+    tokens: String,
+    /// The hash tag, with its braces.
+    tag: String,
+    shard: Option<usize>,
+}
+
+impl Keys {
+    /// `shard` is `None` for a store without shard support, which uses the keys of shard 0.
+    pub(crate) fn new(namespace: &Name, in_cluster: bool, shard: Option<usize>) -> Self {
+        let tag = format!("{{{}}}", TAGS[shard.unwrap_or(0)].0);
+        let prefix = format!("{namespace}:{tag}:");
+        let mut globals: Vec<String> = GLOBALS.iter().map(|(name, _)| format!("{prefix}{name}")).collect();
+        globals.extend(GATES.iter().map(|(name, _)| format!("{namespace}:keyed:{tag}:{name}")));
+        let mut without_gates = globals.clone();
+        without_gates[GLOBALS.len()..].fill(globals[0].clone());
+        let enqueue = ENQUEUE.map(|name| format!("{prefix}{name}")).to_vec();
+        Self {
+            namespace: namespace.clone(),
+            prefix,
+            globals,
+            without_gates,
+            uses_gates: AtomicBool::new(false),
+            enqueue,
+            // In a cluster, a key without our hash tag would be on another node.
+            tokens: if in_cluster { format!("{TOKENS}:{tag}") } else { TOKENS.to_owned() },
+            tag,
+            shard,
+        }
+    }
+
+    /// The namespace, which the keys begin with.
+    pub(crate) fn namespace(&self) -> &Name {
+        &self.namespace
+    }
+
+    /// A key that every shard has, by name.
+    pub(crate) fn global(&self, name: &str) -> &str {
+        let place = GLOBALS.iter().position(|(known, _)| *known == name);
+        debug_assert!(place.is_some(), "no key is called {name}");
+        place.map_or("", |i| &self.globals[i])
+    }
+
+    /// The global keys with these names, for scripts that need only a few.
+    pub(crate) fn some(&self, names: &[&str]) -> Vec<String> {
+        names.iter().map(|name| self.global(name).to_owned()).collect()
+    }
+
+    /// All keys that every shard has, in the order of the scripts.
+    pub(crate) fn globals(&self) -> &[String] {
+        if self.uses_gates.load(Relaxed) { &self.globals } else { &self.without_gates }
+    }
+
+    /// From now on, scripts get the keys of gates.
+    pub(crate) fn use_gates(&self) {
+        self.uses_gates.store(true, Relaxed);
+    }
+
+    /// The keys that every shard has, without the keys of gates, for scripts that only read jobs.
+    pub(crate) fn of_jobs(&self) -> &[String] {
+        &self.globals[..GLOBALS.len()]
+    }
+
+    /// The keys of gates.
+    pub(crate) fn of_gates(&self) -> &[String] {
+        &self.globals[GLOBALS.len()..]
+    }
+
+    /// A pattern for all keys of gates, for messages.
+    pub(crate) fn gates_pattern(&self) -> String {
+        format!("{}:keyed:{}:*", self.namespace, self.tag)
+    }
+
+    /// The key of the hash of gates.
+    pub(crate) fn gates(&self) -> &str {
+        self.of_gates_named("gates")
+    }
+
+    /// The key of the hash from record id to the gates in which the job has a place.
+    pub(crate) fn holds(&self) -> &str {
+        self.of_gates_named("holds")
+    }
+
+    /// The key of the hash from record id to the job's batch.
+    pub(crate) fn members(&self) -> &str {
+        self.of_gates_named("members")
+    }
+
+    fn of_gates_named(&self, name: &str) -> &str {
+        GATES.iter().position(|(known, _)| *known == name).map_or("", |place| &self.of_gates()[place])
+    }
+
+    /// The keys for lua/enqueue.lua, with an empty slot at [`ONCE_KEY`] for the key of the stored reply. `keyed` adds the
+    /// keys of gates.
+    pub(crate) fn for_enqueue(&self, keyed: bool) -> Vec<String> {
+        let mut keys = self.enqueue.clone();
+        keys.push(String::new());
+        if keyed {
+            keys.extend(ENQUEUE_GATES.map(|place| self.of_gates()[place].clone()));
+        }
+        keys
+    }
+
+    /// Whether scripts get the keys of gates.
+    pub(crate) fn are_gates_used(&self) -> bool {
+        self.uses_gates.load(Relaxed)
+    }
+
+    /// A lane's due indexes: high, normal, low, suspects.
+    pub(crate) fn due(&self, lane: &Lane) -> [String; 4] {
+        DUE_PARTS.map(|part| self.due_part(lane, part))
+    }
+
+    /// One due index of a lane, by its letter.
+    pub(crate) fn due_part(&self, lane: &Lane, part: impl std::fmt::Display) -> String {
+        format!("{}due:{}:{}:{part}", self.prefix, lane.queue, lane.kind)
+    }
+
+    /// A lane's finished indexes: completed, cancelled, dead. See [`done_name`].
+    pub(crate) fn done(&self, lane: &Lane) -> [String; 3] {
+        let name = done_name(lane);
+        DONE_STATES.map(|state| format!("{}done:{name}:{state}", self.prefix))
+    }
+
+    /// The finished index whose bytes this field of `sizes` counts.
+    pub(crate) fn done_counted_by(&self, counter: &str) -> String {
+        format!("{}done:{counter}", self.prefix)
+    }
+
+    /// A bucket's entries: key -> version, value.
+    pub(crate) fn state(&self, bucket: &Name) -> String {
+        self.state_named(bucket.as_str())
+    }
+
+    /// Like `state`, for a bucket name that may be invalid.
+    pub(crate) fn state_named(&self, bucket: &str) -> String {
+        format!("{}state:{bucket}", self.prefix)
+    }
+
+    /// The key that stores a call's reply for a retry.
+    pub(crate) fn once(&self, token: &str) -> String {
+        format!("{}once:{token}", self.prefix)
+    }
+
+    /// The shard's number; `None` for a store without shard support.
+    pub(crate) fn shard(&self) -> Option<usize> {
+        self.shard
+    }
+
+    /// The keys of the map, the outbox and the reserved ids.
+    pub(crate) fn of_shards(&self) -> [String; 3] {
+        OF_SHARDS.map(|name| format!("{}{name}", self.prefix))
+    }
+
+    /// The key of the tokens.
+    pub(crate) fn tokens(&self) -> String {
+        format!("{}:{}", self.namespace, self.tokens)
+    }
+
+    /// The keys of schedules: a hash of all, and their index by next wake-up time.
+    pub(crate) fn schedules(&self) -> [String; 2] {
+        ["all", "due"].map(|name| format!("{}:{SCHEDULES}:{}:{name}", self.namespace, self.tag))
+    }
+
+    /// A pattern for the keys of schedules.
+    pub(crate) fn schedules_pattern(&self) -> String {
+        format!("{}:{SCHEDULES}:{}:*", self.namespace, self.tag)
+    }
+
+    /// The keys of journals: a hash of all, and their index by age.
+    pub(crate) fn journals(&self) -> [String; 2] {
+        ["all", "age"].map(|name| format!("{}:{JOURNALS}:{}:{name}", self.namespace, self.tag))
+    }
+
+    /// A pattern for the keys of journals.
+    pub(crate) fn journals_pattern(&self) -> String {
+        format!("{}:{JOURNALS}:{}:*", self.namespace, self.tag)
+    }
+
+    /// The key of a minute's counts of runs.
+    pub(crate) fn minute(&self, minute: u64) -> String {
+        format!("{}:{MINUTES}:{}:{minute}", self.namespace, self.tag)
+    }
+
+    /// A pattern for the keys of all minutes.
+    pub(crate) fn minutes(&self) -> String {
+        format!("{}:{MINUTES}:{}:*", self.namespace, self.tag)
+    }
+
+    /// The key of the quarantine.
+    pub(crate) fn quarantine(&self) -> String {
+        format!("{}{QUARANTINE}", self.prefix)
+    }
+
+    /// The name that a whole key gets in quarantine. The caller increments `again` while the name is taken.
+    pub(crate) fn aside(&self, key: &[u8], again: usize) -> Vec<u8> {
+        let mut aside = format!("{}{QUARANTINE}:", self.prefix).into_bytes();
+        aside.extend_from_slice(self.rest(key).unwrap_or(key));
+        if again > 0 {
+            aside.extend_from_slice(format!(":{again}").as_bytes());
+        }
+        aside
+    }
+
+    /// A key without the shard's prefix; `None` for the key of another program.
+    pub(crate) fn rest<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        key.strip_prefix(self.prefix.as_bytes())
+    }
+
+    /// A pattern for all keys with the shard's prefix, and no others. Names contain no glob characters.
+    pub(crate) fn pattern(&self) -> String {
+        format!("{}*", self.prefix)
+    }
+
+    /// The meaning of a key.
+    pub(crate) fn read(&self, key: &[u8]) -> KeyName {
+        if key == self.tokens().as_bytes() {
+            return KeyName::Global("hash");
+        }
+        if let Some(place) = self.schedules().iter().position(|known| key == known.as_bytes()) {
+            return KeyName::Global(["hash", "zset"][place]);
+        }
+        if let Some(place) = self.journals().iter().position(|known| key == known.as_bytes()) {
+            return KeyName::Global(["hash", "zset"][place]);
+        }
+        if let Some(place) = self.of_gates().iter().position(|known| key == known.as_bytes()) {
+            return KeyName::Global(GATES[place].1);
+        }
+        let minute = key.strip_prefix(format!("{}:{MINUTES}:{}:", self.namespace, self.tag).as_bytes());
+        if minute.is_some_and(|minute| !minute.is_empty() && minute.iter().all(u8::is_ascii_digit)) {
+            return KeyName::Minute;
+        }
+        self.rest(key)
+            .and_then(|rest| std::str::from_utf8(rest).ok())
+            .and_then(read_rest)
+            .unwrap_or(KeyName::Unknown)
+    }
+
+    /// The channel of wake-ups.
+    pub(crate) fn wake_channel(&self) -> String {
+        format!("{}wake", self.prefix)
+    }
+}
+
+/// The name of a lane's finished indexes and their counters: the queue alone if the kind has the same name, otherwise
+/// both.
+///
+/// The earliest versions with this layout keep the finished jobs of all kinds under the queue's name alone, and look
+/// nowhere else. So a job whose kind differs from its queue may be in either index (`Lanes::with_namesakes`).
+pub(crate) fn done_name(lane: &Lane) -> String {
+    if lane.kind == lane.queue { lane.queue.to_string() } else { format!("{}:{}", lane.queue, lane.kind) }
+}
+
+/// Parses a lane from its name in `lanes`.
+pub(crate) fn listed_lane(member: &[u8]) -> Option<Lane> {
+    let (queue, kind) = std::str::from_utf8(member).ok()?.split_once(':')?;
+    Some(Lane { queue: Name::new(queue).ok()?, kind: Name::new(kind).ok()? })
+}
+
+/// The lane of a counter in `sizes`; `None` for other counters.
+pub(crate) fn finished_lane(counter: &str) -> Option<Lane> {
+    match read_rest(&format!("done:{counter}"))? {
+        KeyName::Done(lane, _) => Some(lane),
+        _ => None,
+    }
+}
+
+fn read_rest(rest: &str) -> Option<KeyName> {
+    if let Some((_, kind)) = GLOBALS.iter().find(|(known, _)| *known == rest) {
+        return Some(KeyName::Global(kind));
+    }
+    let place = |letter: &str, letters: &[char]| letters.iter().position(|l| l.to_string() == letter);
+    let done = |queue: &str, kind: &str, place: usize| {
+        let lane = Lane { queue: Name::new(queue).ok()?, kind: Name::new(kind).ok()? };
+        Some(KeyName::Done(lane, DUE_PARTS.len() + place + 1))
+    };
+    let parts: Vec<&str> = rest.split(':').collect();
+    Some(match parts[..] {
+        [name] if OF_SHARDS.contains(&name) => KeyName::Global("zset"),
+        [QUARANTINE] => KeyName::Global("hash"),
+        [QUARANTINE, ..] => KeyName::Aside,
+        ["once", _] => KeyName::Once,
+        ["state", bucket] => KeyName::State(Name::new(bucket).ok()?),
+        ["due", queue, kind, part] => {
+            let lane = Lane { queue: Name::new(queue).ok()?, kind: Name::new(kind).ok()? };
+            KeyName::Due(lane, place(part, &DUE_PARTS)? + 1)
+        }
+        ["done", queue, state] => done(queue, queue, place(state, &DONE_STATES)?)?,
+        ["done", queue, kind, state] if kind != queue => done(queue, kind, place(state, &DONE_STATES)?)?,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_two_namespaces_never_meet() {
+        let name = |text: &str| Name::new(text).expect("a name");
+        let lane = Lane { queue: name("b.c"), kind: name("d") };
+        let one = Keys::new(&name("a"), false, None);
+        let two = Keys::new(&name("a.b"), false, None);
+        assert_eq!(one.due(&lane)[0], "a:{0}:due:b.c:d:h");
+        assert_eq!(two.due(&lane)[3], "a.b:{0}:due:b.c:d:s");
+        assert_eq!(one.global("seq"), "a:{0}:seq");
+    }
+
+    #[test]
+    fn a_name_reads_back_as_what_it_is() {
+        let name = |text: &str| Name::new(text).expect("a name");
+        let lane = Lane { queue: name("q.1"), kind: name("k-2") };
+        let keys = Keys::new(&name("a"), false, None);
+        keys.use_gates();
+        for (key, kind) in keys.globals().iter().zip(GLOBALS.into_iter().chain(GATES)) {
+            assert_eq!(keys.read(key.as_bytes()), KeyName::Global(kind.1));
+        }
+        for (i, key) in keys.due(&lane).iter().enumerate() {
+            assert_eq!(keys.read(key.as_bytes()), KeyName::Due(lane.clone(), i + 1));
+        }
+        for (i, key) in keys.done(&lane).iter().enumerate() {
+            assert_eq!(keys.read(key.as_bytes()), KeyName::Done(lane.clone(), i + 5));
+        }
+        assert_eq!(keys.read(keys.once("t0").as_bytes()), KeyName::Once);
+        assert_eq!(keys.read(keys.state(&lane.queue).as_bytes()), KeyName::State(lane.queue.clone()));
+        assert_eq!(keys.read(keys.quarantine().as_bytes()), KeyName::Global("hash"));
+        assert_eq!(keys.read(keys.tokens().as_bytes()), KeyName::Global("hash"));
+        assert_eq!(
+            keys.schedules().map(|key| keys.read(key.as_bytes())),
+            ["hash", "zset"].map(KeyName::Global)
+        );
+        assert_eq!(
+            keys.journals().map(|key| keys.read(key.as_bytes())),
+            ["hash", "zset"].map(KeyName::Global)
+        );
+        assert_eq!(keys.read(keys.minute(29_000_000).as_bytes()), KeyName::Minute);
+        assert_eq!(keys.read(&keys.aside(b"a:{0}:odd", 2)), KeyName::Aside);
+        for odd in [
+            "a:{0}:",
+            "a:{0}:state:a b",
+            "a:{0}:due:q:k:x",
+            "a:{0}:due:q:k",
+            "a:{0}:done:q q:c",
+            "a:{0}:done:q:q:c",
+            "a:{0}:job",
+            "b:{0}:jobs",
+            "a:minutes:{0}:",
+            "a:minutes:{0}:now",
+        ] {
+            assert_eq!(keys.read(odd.as_bytes()), KeyName::Unknown, "{odd}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Lists the lanes of the store, and turns the lanes of a call into keys and arguments for scripts.
+
+use std::collections::BTreeSet;
+
+use hourhand_core::names::Name;
+use hourhand_store::{Lane, StoreError};
+use redis::Value;
+
+use super::keys::finished_lane;
+use super::reply::{Items, number};
+use super::scan::step_of;
+use crate::RedisStore;
+use crate::connection::Repeat;
+
+/// Counters in one step of the search for idle lanes.
+const SIZES_STEP: usize = 5_000;
+
+impl RedisStore {
+    /// The keys of a call for most scripts: those that every shard has, and seven for each lane.
+    pub(crate) async fn lane_keys(&self, lanes: &Lanes) -> Vec<String> {
+        self.learn_lanes(&lanes.list);
+        if lanes.list.iter().any(Lane::is_for_keys) {
+            self.look_for_gates().await;
+        }
+        let mut keys = self.keys.globals().to_vec();
+        for lane in &lanes.list {
+            keys.extend(self.keys.due(lane));
+            keys.extend(self.keys.done(lane));
+        }
+        keys
+    }
+
+    /// Remembers the keyed lanes (lanes for jobs with keys) among these.
+    pub(crate) fn learn_lanes<'a>(&self, lanes: impl IntoIterator<Item = &'a Lane>) {
+        self.with_keys.learn(lanes);
+    }
+
+    /// The indexes of the given lanes that also have a keyed lane. Empty while this store doesn't use gates.
+    pub(crate) fn beside<'a>(&self, lanes: impl Iterator<Item = &'a Lane>) -> Vec<usize> {
+        if self.keys.are_gates_used() { self.with_keys.beside(lanes) } else { Vec::new() }
+    }
+
+    /// Whether this lane also has a keyed lane.
+    pub(crate) fn has_keys_in(&self, lane: &Lane) -> bool {
+        !self.beside([lane].into_iter()).is_empty()
+    }
+
+    /// Starts using gates if another program uses them in this namespace. Does nothing if the Redis user lacks permission
+    /// for gates.
+    pub(crate) async fn look_for_gates(&self) {
+        if self.keys.are_gates_used() {
+            return;
+        }
+        if self.has_gates().await.is_ok_and(|has_gates| has_gates) {
+            self.keys.use_gates();
+        }
+    }
+
+    /// Uses gates from now on.
+    ///
+    /// # Errors
+    /// When the Redis user lacks permission for gates. Then nothing changes.
+    pub(crate) async fn need_gates(&self) -> Result<(), StoreError> {
+        if !self.keys.are_gates_used() {
+            self.has_gates().await?;
+            self.keys.use_gates();
+        }
+        Ok(())
+    }
+
+    /// Whether any program uses gates in this namespace.
+    pub(crate) async fn has_gates(&self) -> Result<bool, StoreError> {
+        let mut cmd = redis::cmd("EXISTS");
+        cmd.arg(self.keys.of_gates());
+        Ok(number::<u64>(self.connection.command(&cmd, Repeat::Once).await?)? > 0)
+    }
+
+    /// The lanes that may have waiting, running or dead jobs.
+    pub(crate) async fn listed_lanes(&self) -> Result<Vec<Lane>, StoreError> {
+        let mut cmd = redis::cmd("SMEMBERS");
+        cmd.arg(self.keys.global("lanes"));
+        read_lanes(self.connection.command(&cmd, Repeat::Once).await?)
+    }
+
+    /// Whether there are idle lanes that are not listed.
+    pub(crate) async fn has_unlisted_lanes(&self) -> Result<bool, StoreError> {
+        let mut cmd = redis::cmd("HEXISTS");
+        cmd.arg(self.keys.global("meta")).arg("unlisted");
+        Ok(number::<u64>(self.connection.command(&cmd, Repeat::Once).await?)? > 0)
+    }
+
+    /// All lanes, in order.
+    pub(crate) async fn all_lanes(&self) -> Result<Vec<Lane>, StoreError> {
+        let mut lanes = self.listed_lanes().await?;
+        if self.has_unlisted_lanes().await? {
+            let mut cursor = Some("0".to_owned());
+            while let Some(from) = cursor {
+                let mut cmd = redis::cmd("HSCAN");
+                cmd.arg(self.keys.global("sizes")).arg(from).arg("COUNT").arg(SIZES_STEP);
+                let (next, mut items) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
+                while !items.is_empty() {
+                    lanes.extend(finished_lane(&items.text()?));
+                    items.value()?;
+                }
+                cursor = next;
+            }
+            lanes.sort_unstable();
+            lanes.dedup();
+        }
+        Ok(lanes)
+    }
+
+    pub(crate) async fn lanes_of(&self, queue: &Name) -> Result<Lanes, StoreError> {
+        let lanes: Vec<Lane> =
+            self.all_lanes().await?.into_iter().filter(|lane| lane.queue == *queue).collect();
+        Ok(Lanes::of(lanes))
+    }
+
+    /// Every queue that a job was ever enqueued to.
+    pub(crate) async fn queues(&self) -> Result<Vec<Name>, StoreError> {
+        let mut queues: BTreeSet<Name> =
+            self.listed_lanes().await?.into_iter().map(|lane| lane.queue).collect();
+        if self.has_unlisted_lanes().await? {
+            let mut cmd = redis::cmd("HKEYS");
+            cmd.arg(self.keys.global("totals"));
+            let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+            while !items.is_empty() {
+                let total = items.text()?;
+                queues.extend(total.strip_suffix(":enqueued").and_then(|queue| Name::new(queue).ok()));
+            }
+        }
+        Ok(queues.into_iter().collect())
+    }
+}
+
+/// The distinct lanes of a call, with their numbers.
+#[derive(Debug, Default)]
+pub(crate) struct Lanes {
+    pub(crate) list: Vec<Lane>,
+    places: std::collections::HashMap<Lane, usize>,
+}
+
+impl Lanes {
+    pub(crate) fn of(lanes: impl IntoIterator<Item = Lane>) -> Self {
+        let mut all = Self::default();
+        for lane in lanes {
+            all.place(&lane);
+        }
+        all
+    }
+
+    /// Adds, for each queue, the lane whose kind equals the queue's name. That lane's finished indexes may hold jobs of
+    /// other kinds (`keys::done_name`).
+    pub(crate) fn with_namesakes(mut self) -> Self {
+        for lane in self.list.clone() {
+            self.place(&Lane { kind: lane.queue.clone(), queue: lane.queue });
+        }
+        self
+    }
+
+    /// The lane's number, from 1. Adds the lane if it is new.
+    pub(crate) fn place(&mut self, lane: &Lane) -> usize {
+        if let Some(place) = self.places.get(lane) {
+            return *place;
+        }
+        self.list.push(lane.clone());
+        self.places.insert(lane.clone(), self.list.len());
+        self.list.len()
+    }
+
+    /// The lane's number; 0 if it is not among them.
+    pub(crate) fn number(&self, lane: &Lane) -> usize {
+        self.places.get(lane).copied().unwrap_or(0)
+    }
+}
+
+/// Appends the lanes as arguments: their count, then queue and kind of each.
+pub(crate) fn push_lanes(args: &mut Vec<Vec<u8>>, lanes: &Lanes) {
+    args.push(lanes.list.len().to_string().into());
+    for lane in &lanes.list {
+        args.extend([lane.queue.as_str().into(), lane.kind.as_str().into()]);
+    }
+}
+
+/// Parses the set `lanes`.
+fn read_lanes(reply: Value) -> Result<Vec<Lane>, StoreError> {
+    let mut list = Items::of(reply)?;
+    let mut lanes = Vec::with_capacity(list.len());
+    while !list.is_empty() {
+        let text = list.text()?;
+        // An invalid name is skipped. The doctor reports it.
+        let lane = text
+            .split_once(':')
+            .and_then(|(queue, kind)| Some(Lane { queue: queue.parse().ok()?, kind: kind.parse().ok()? }));
+        lanes.extend(lane);
+    }
+    lanes.sort_unstable();
+    Ok(lanes)
+}

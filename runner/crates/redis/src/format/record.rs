@@ -1,0 +1,456 @@
+//! Parses jobs as the scripts store them.
+//!
+//! A record is written once, at the enqueue. A claim writes token and attempt into the lease (`running`), and `past`
+//! has the job's history, if there is any. So a scheduled job costs one hash field and one index entry.
+//!
+//! Data written by another program never makes reading fail: unreadable parts are left out.
+
+use bytes::Bytes;
+use hourhand_core::effects::ProgressSeen;
+use hourhand_core::job::{Job, JobView, Priority, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::history::{
+    History, LeaseFacts, Owner, ReportedProgress, StoredJob, finished_state, netstring, read_event, view,
+};
+use hourhand_store::{Lane, served_kind};
+
+/// Separates the parts of a record.
+pub(crate) const UNIT: u8 = 0x1f;
+/// Separates the options of a record, and marks a generated id.
+pub(crate) const MARK: char = '\u{1e}';
+
+/// A record id in Redis, with 14 digits: the value of the sequence at the enqueue.
+pub(crate) fn rid_text(record: u64) -> String {
+    format!("{record:014}")
+}
+
+/// Whether `text` is the id of this record.
+pub(crate) fn is_rid_of(text: &str, record: u64) -> bool {
+    text.len() == 14 && text.parse() == Ok(record)
+}
+
+/// Parses a record. Returns the job and its first due time.
+pub(crate) fn read_record(rid: u64, bytes: &[u8]) -> Option<(Job, u64)> {
+    let name = |text: &str| Name::new(text).ok();
+    read_record_with(rid, bytes, name, |from| Bytes::copy_from_slice(&bytes[from..]))
+}
+
+/// The lane in which the job of a record waits.
+pub(crate) fn lane_in(record: &[u8]) -> Option<Lane> {
+    let mut names = record.splitn(4, |b| *b == UNIT).skip(1).map(|name| std::str::from_utf8(name).ok());
+    let (queue, kind) = (Name::new(names.next()??).ok()?, names.next()??);
+    let kind = if kind.is_empty() { queue.clone() } else { Name::new(kind).ok()? };
+    Some(Lane { queue, kind })
+}
+
+/// Like `read_record`, with two callbacks: `name` looks up a queue or kind name, and `payload` returns the record's bytes
+/// from an offset on.
+pub(crate) fn read_record_with(
+    rid: u64,
+    bytes: &[u8],
+    mut name: impl FnMut(&str) -> Option<Name>,
+    payload: impl FnOnce(usize) -> Bytes,
+) -> Option<(Job, u64)> {
+    // A program in another language may have written invalid UTF-8.
+    let mut parts = bytes.splitn(8, |b| *b == UNIT);
+    let mut part = || parts.next().map(String::from_utf8_lossy);
+    let max_attempts = part()?;
+    let queue = name(&part()?)?;
+    let kind = part()?;
+    let kind = if kind.is_empty() { queue.clone() } else { served_kind(&name(&kind)?).into_owned() };
+    let id = part()?;
+    let id = match id.strip_prefix(MARK) {
+        Some(random) => JobId::new(&format!("{rid}-{random}")).ok()?,
+        // An invalid id is replaced by the record's number.
+        None => JobId::new(&id).or_else(|_| JobId::new(&rid_text(rid))).ok()?,
+    };
+    let enqueued_ms = u64::from_str_radix(&part()?, 36).ok()?;
+    let delay = part()?;
+    let delay_ms = if delay.is_empty() { 0 } else { u64::from_str_radix(&delay, 36).ok()? };
+    let options = part()?;
+    let payload = payload(bytes.len() - parts.next()?.len());
+    let mut job = Job {
+        id,
+        kind,
+        queue,
+        priority: Priority::Normal,
+        enqueued_ms,
+        max_attempts: max_attempts.parse().ok(),
+        timeout_ms: None,
+        meta: Vec::new(),
+        traceparent: None,
+        source: String::new(),
+        payload,
+    };
+    for option in options.split(MARK) {
+        read_option(&mut job, option);
+    }
+    Some((job, enqueued_ms + delay_ms))
+}
+
+/// Replaces the job's id with `name`, the `<id>~<record>` of lua/includes/name.lua. An empty `name` leaves the id as it is.
+pub(crate) fn called(mut job: Job, name: &str) -> Job {
+    if let Ok(name) = JobId::new(name) {
+        job.id = name;
+    }
+    job
+}
+
+/// The letter of a priority in scripts.
+pub(crate) fn priority_letter(priority: Priority) -> &'static str {
+    match priority {
+        Priority::High => "h",
+        Priority::Normal => "n",
+        Priority::Low => "l",
+    }
+}
+
+/// The record of a job with an id, as lua/enqueue.lua writes it: the reverse of [`read_record`].
+pub(crate) fn record_text(job: &Job, due_ms: u64) -> Vec<u8> {
+    let (mut text, rest) = record_around_id(job, &Lane::from(job), due_ms);
+    text.extend_from_slice(job.id.as_str().as_bytes());
+    text.extend(rest);
+    text
+}
+
+/// Like `record_text`, but returns the parts before and after the id.
+pub(crate) fn record_around_id(job: &Job, lane: &Lane, due_ms: u64) -> (Vec<u8>, Vec<u8>) {
+    let meta = match job.meta.is_empty() {
+        true => Vec::new(),
+        false => serde_json::to_vec(&job.meta).unwrap_or_default(),
+    };
+    let head = Head {
+        max_attempts: job.max_attempts,
+        lane,
+        priority: job.priority,
+        timeout_ms: job.timeout_ms,
+        traceparent: job.traceparent.as_deref(),
+        meta,
+        source: &job.source,
+    };
+    let (before, after) = head.text();
+    let delay = match due_ms.saturating_sub(job.enqueued_ms) {
+        0 => String::new(),
+        ms => base36(ms),
+    };
+    let (unit, enqueued) = (char::from(UNIT), base36(job.enqueued_ms));
+    let mut rest = format!("{unit}{enqueued}{unit}{delay}").into_bytes();
+    rest.extend(after);
+    rest.extend_from_slice(&job.payload);
+    (before, rest)
+}
+
+/// The parts of a record, without id, times and payload.
+#[derive(PartialEq)]
+pub(crate) struct Head<'a> {
+    pub(crate) max_attempts: Option<u32>,
+    pub(crate) lane: &'a Lane,
+    pub(crate) priority: Priority,
+    pub(crate) timeout_ms: Option<u64>,
+    pub(crate) traceparent: Option<&'a str>,
+    /// A JSON array of pairs, empty when there is none.
+    pub(crate) meta: Vec<u8>,
+    pub(crate) source: &'a str,
+}
+
+impl Head<'_> {
+    /// Two parts of the record: the bytes before the id, and the bytes between the timestamps and the payload.
+    pub(crate) fn text(&self) -> (Vec<u8>, Vec<u8>) {
+        let unit = char::from(UNIT);
+        let max = self.max_attempts.map(|max| max.to_string()).unwrap_or_default();
+        let Lane { queue, kind } = self.lane;
+        let kind = if kind == queue { "" } else { kind.as_str() };
+        let before = format!("{max}{unit}{queue}{unit}{kind}{unit}");
+        let mut options: Vec<Vec<u8>> = Vec::new();
+        match self.priority {
+            Priority::High => options.push(b"ph".to_vec()),
+            Priority::Low => options.push(b"pl".to_vec()),
+            Priority::Normal => {}
+        }
+        options.extend(self.timeout_ms.map(|ms| format!("t{ms}").into_bytes()));
+        options.extend(self.traceparent.map(|text| format!("w{text}").into_bytes()));
+        if !self.meta.is_empty() {
+            options.push([b"m", &self.meta[..]].concat());
+        }
+        if !self.source.is_empty() {
+            options.push(format!("s{}", self.source).into_bytes());
+        }
+        let mut after = vec![UNIT];
+        after.extend(options.join(MARK.to_string().as_bytes()));
+        after.push(UNIT);
+        (before.into_bytes(), after)
+    }
+}
+
+fn base36(mut number: u64) -> String {
+    let mut digits = Vec::new();
+    loop {
+        digits.push(b"0123456789abcdefghijklmnopqrstuvwxyz"[(number % 36) as usize]);
+        number /= 36;
+        if number == 0 {
+            break;
+        }
+    }
+    digits.iter().rev().map(|digit| char::from(*digit)).collect()
+}
+
+fn read_option(job: &mut Job, option: &str) {
+    let mut letters = option.chars();
+    let letter = letters.next();
+    let value = letters.as_str();
+    match letter {
+        Some('p') if value == "h" => job.priority = Priority::High,
+        Some('p') => job.priority = Priority::Low,
+        Some('t') => job.timeout_ms = value.parse().ok(),
+        Some('w') => job.traceparent = Some(value.to_owned()),
+        Some('m') => job.meta = serde_json::from_str(value).unwrap_or_default(),
+        Some('s') => job.source = value.to_owned(),
+        _ => {}
+    }
+}
+
+/// A lease of the `running` hash: see lua/includes/lease.lua.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LeaseParts<'a> {
+    pub(crate) session: &'a str,
+    pub(crate) token: u64,
+    pub(crate) attempt: u32,
+    pub(crate) max_attempts: u32,
+    pub(crate) crashes: u32,
+    pub(crate) due_ms: u64,
+    pub(crate) order: u64,
+    pub(crate) claimed_ms: u64,
+    pub(crate) member: &'a str,
+    pub(crate) queue: &'a str,
+    pub(crate) kind: &'a str,
+    pub(crate) record_bytes: usize,
+    /// The job's id; empty if it was generated.
+    pub(crate) id: &'a str,
+}
+
+/// Parses a lease. `None` if it is not one of ours.
+pub(crate) fn lease_parts(text: &str) -> Option<LeaseParts<'_>> {
+    // The parts are short, so splitting on a set of characters is faster than splitting on a single `char`.
+    let mut parts = text.splitn(14, [' ']);
+    let mut part = || parts.next();
+    let session = part()?;
+    let token = part()?.parse().ok()?;
+    let attempt = part()?.parse().ok()?;
+    let max_attempts = part()?.parse().ok()?;
+    let crashes = part()?.parse().ok()?;
+    let due_ms = part()?.parse().ok()?;
+    let order = part()?.parse().ok()?;
+    let claimed_ms = part()?.parse().ok()?;
+    let (member, queue, kind, _priority) = (part()?, part()?, part()?, part()?);
+    let record_bytes = part()?.parse().ok()?;
+    let id = part()?;
+    Some(LeaseParts {
+        session,
+        token,
+        attempt,
+        max_attempts,
+        crashes,
+        due_ms,
+        order,
+        claimed_ms,
+        member,
+        queue,
+        kind,
+        record_bytes,
+        id,
+    })
+}
+
+/// A lease with valid names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LeaseText {
+    pub(crate) session: String,
+    pub(crate) token: u64,
+    pub(crate) attempt: u32,
+    pub(crate) max_attempts: u32,
+    pub(crate) crashes: u32,
+    pub(crate) claimed_ms: u64,
+    pub(crate) due_ms: u64,
+    pub(crate) order: u64,
+    pub(crate) queue: Name,
+    pub(crate) kind: Name,
+}
+
+pub(crate) fn read_lease(bytes: &[u8]) -> Option<LeaseText> {
+    let text = String::from_utf8_lossy(bytes);
+    let parts = lease_parts(&text)?;
+    Some(LeaseText {
+        session: parts.session.to_owned(),
+        token: parts.token,
+        attempt: parts.attempt,
+        max_attempts: parts.max_attempts,
+        crashes: parts.crashes,
+        claimed_ms: parts.claimed_ms,
+        due_ms: parts.due_ms,
+        order: parts.order,
+        queue: Name::new(parts.queue).ok()?,
+        kind: Name::new(parts.kind).ok()?,
+    })
+}
+
+/// The `past` of a job: see lua/includes/past.lua.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PastText<'a> {
+    /// `None` while the job waits.
+    pub(crate) state: Option<State>,
+    pub(crate) attempt: u32,
+    pub(crate) max_attempts: u32,
+    pub(crate) crashes: u32,
+    pub(crate) due_ms: u64,
+    pub(crate) order: u64,
+    pub(crate) expire_ms: u64,
+    pub(crate) forget_ms: u64,
+    /// The session of the last settled lease; `-` for none.
+    pub(crate) session: &'a str,
+    pub(crate) token: u64,
+    pub(crate) events: u32,
+    pub(crate) result: &'a [u8],
+    /// Netstrings: see queue/history.rs.
+    pub(crate) history: &'a [u8],
+}
+
+pub(crate) fn read_past(bytes: &[u8]) -> Option<PastText<'_>> {
+    let line = bytes.iter().position(|b| *b == b'\n')?;
+    let header = std::str::from_utf8(&bytes[..line]).ok()?;
+    let parts: Vec<&str> = header.split(' ').collect();
+    let [state, attempt, max, crashes, due, order, _bytes, expire, forget, session, token, events] =
+        parts[..]
+    else {
+        return None;
+    };
+    let mut history = &bytes[line + 1..];
+    let result = netstring(&mut history)?;
+    Some(PastText {
+        state: finished_state(state),
+        attempt: attempt.parse().ok()?,
+        max_attempts: max.parse().ok()?,
+        crashes: crashes.parse().ok()?,
+        due_ms: due.parse().ok()?,
+        order: order.parse().ok()?,
+        expire_ms: expire.parse().ok()?,
+        forget_ms: forget.parse().ok()?,
+        session,
+        token: token.parse().ok()?,
+        events: events.parse().ok()?,
+        result,
+        history,
+    })
+}
+
+impl PastText<'_> {
+    /// The lease that was settled last.
+    pub(crate) fn settled(&self) -> Option<Owner> {
+        (self.session != "-").then(|| Owner { session: self.session.to_owned(), token: self.token })
+    }
+
+    fn history(&self) -> History {
+        let mut rest = self.history;
+        let events = std::iter::from_fn(|| netstring(&mut rest)).filter_map(read_event).collect();
+        History {
+            state: self.state,
+            attempt: self.attempt,
+            max_attempts: self.max_attempts,
+            crashes: self.crashes,
+            due_ms: self.due_ms,
+            settled: self.settled(),
+            result: Bytes::copy_from_slice(self.result),
+            events,
+        }
+    }
+}
+
+/// The reply of view.lua for one job. Missing parts are empty.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Raw<'a> {
+    pub(crate) record: &'a [u8],
+    pub(crate) past: &'a [u8],
+    pub(crate) lease: &'a [u8],
+    /// The name of the runner that has the lease.
+    pub(crate) runner: &'a str,
+    pub(crate) progress: &'a [u8],
+    /// The job's lasting name (`<id>~<record>`), if a newer job has taken its id.
+    pub(crate) name: &'a str,
+}
+
+/// Parses the progress that a job has reported: see lua/logs.lua.
+pub(crate) fn read_progress(bytes: &[u8]) -> Option<ReportedProgress> {
+    let text = String::from_utf8_lossy(bytes);
+    let mut parts = text.splitn(6, ' ');
+    let mut part = || parts.next();
+    let by = Owner { session: part()?.to_owned(), token: part()?.parse().ok()? };
+    let (attempt, at_us) = (part()?.parse().ok()?, part()?.parse().ok()?);
+    let percent = part()?.parse().ok()?;
+    Some(ReportedProgress { by, seen: ProgressSeen { percent, message: part()?.to_owned(), attempt, at_us } })
+}
+
+/// A job as it is at `now_ms`. `None` when there is no record.
+pub(crate) fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
+    let (job, due_ms) = read_record(rid, raw.record)?;
+    let job = called(job, raw.name);
+    let lease = read_lease(raw.lease).map(|lease| LeaseFacts {
+        owner: Owner { session: lease.session, token: lease.token },
+        attempt: lease.attempt,
+        max_attempts: lease.max_attempts,
+        crashes: lease.crashes,
+        claimed_ms: lease.claimed_ms,
+        due_ms: lease.due_ms,
+    });
+    let past = read_past(raw.past).map(|past| past.history());
+    let reported = read_progress(raw.progress);
+    Some(view(StoredJob { job, due_ms, past, lease, runner: raw.runner, reported }, now_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_that_are_no_utf_8_are_read_as_far_as_they_go() {
+        let record = b"\x1fq\x1f\x1f7\xfc\x1fa\x1f\x1fsM\xfcller\x1e\x1f\xff\x1f";
+        let (job, _) = read_record(9, record).expect("a job");
+        assert_eq!(
+            (job.id.as_str(), &*job.source, &job.payload[..]),
+            ("7\u{fffd}", "M\u{fffd}ller", &b"\xff\x1f"[..])
+        );
+        let (job, _) = read_record(9, b"\x1fq\x1f\x1f \x1fa\x1f\x1f\x1f").expect("a job");
+        assert_eq!(job.id.as_str(), "00000000000009", "no id can be of white space");
+    }
+
+    #[test]
+    fn a_record_reads_back_as_what_was_written() {
+        let name = |text: &str| Name::new(text).expect("a name");
+        let plain = Job {
+            id: JobId::new("7-abcde").expect("an id"),
+            kind: name("k"),
+            queue: name("k"),
+            priority: Priority::Normal,
+            enqueued_ms: 0,
+            max_attempts: None,
+            timeout_ms: None,
+            meta: Vec::new(),
+            traceparent: None,
+            source: String::new(),
+            payload: Bytes::new(),
+        };
+        let full = Job {
+            queue: name("q"),
+            priority: Priority::Low,
+            enqueued_ms: 1_796_000_000_123,
+            max_attempts: Some(7),
+            timeout_ms: Some(1),
+            meta: vec![("a".to_owned(), "\u{1e}".to_owned()), ("a".to_owned(), "b".to_owned())],
+            traceparent: Some("00-x".to_owned()),
+            source: "somebody".to_owned(),
+            payload: Bytes::from_static(b"\x1f\x00 as it is"),
+            ..plain.clone()
+        };
+        for (job, due_ms) in [(plain, 35), (full, 1_796_000_000_123)] {
+            assert_eq!(read_record(9, &record_text(&job, due_ms)), Some((job, due_ms)));
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! The Lua scripts, embedded in the binary. Each file in lua/ is one command; lua/includes/ has the shared parts. A line
+//! `--- @include name` is replaced by that part, once per script. Some parts are in enqueue.lua, between `--- @begin name`
+//! and `--- @end name`, because other programs copy enqueue.lua as a single file.
+
+/// A script for Redis, with the digest by which it is called.
+#[derive(Debug)]
+pub(crate) struct Script {
+    pub(crate) name: &'static str,
+    pub(crate) body: String,
+    pub(crate) sha: String,
+}
+
+/// A deliberate change of a Lua file, for tests/mutants. Users can't configure it.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct ScriptEdit {
+    /// The file's name below lua/, without `.lua`: `settle`, `includes/past`.
+    pub file: String,
+    /// The text to replace. It must occur.
+    pub find: String,
+    /// The new text.
+    pub replace: String,
+}
+
+/// Why a script could not be assembled.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ScriptError {
+    /// No file has this name.
+    #[error("include {0:?} is missing")]
+    Missing(String),
+    /// The file includes itself, through others.
+    #[error("include {0:?} includes itself")]
+    Circular(String),
+    /// The text of an edit does not occur.
+    #[error("the edit of {0:?} does not apply: its text does not occur there")]
+    Edit(String),
+}
+
+macro_rules! lua {
+    ($($name:ident),*) => {
+        /// Every script by its command's name.
+        #[derive(Debug)]
+        pub(crate) struct Scripts { $(pub(crate) $name: Script),* }
+
+        impl Scripts {
+            pub(crate) fn load(edits: &[ScriptEdit]) -> Result<Self, ScriptError> {
+                let mut files: Vec<(String, String)> = vec![
+                    $((stringify!($name).to_owned(),
+                       include_str!(concat!("../../lua/", stringify!($name), ".lua")).to_owned())),*];
+                files.extend(INCLUDES.iter().map(|(name, text)| (format!("includes/{name}"), (*text).to_owned())));
+                apply(edits, &mut files)?;
+                for name in ["facts", "keys", "id_until", "limits", "order", "permissions"] {
+                    let shared = lookup("enqueue", &files).and_then(|text| part(text, name)).map(str::to_owned);
+                    files.extend(shared.map(|text| (format!("includes/{name}"), text)));
+                }
+                Ok(Self { $($name: Script::new(stringify!($name), &files)?),* })
+            }
+
+            /// The text of each script.
+            #[cfg(test)]
+            pub(crate) fn bodies(&self) -> Vec<&str> {
+                vec![$(&self.$name.body),*]
+            }
+        }
+    };
+}
+
+lua!(
+    add_token,
+    arrive,
+    ask_ids,
+    blocked,
+    cancel,
+    change_canaries,
+    change_schedules,
+    check_permissions,
+    check_references,
+    check_sequence,
+    claim,
+    claim_lane,
+    commit,
+    complete,
+    copy_mark,
+    count_jobs,
+    count_runs,
+    counts,
+    delete,
+    depart,
+    enqueue,
+    enqueue_lane,
+    examine,
+    export,
+    free_ids,
+    give_keys,
+    has_room,
+    heartbeat,
+    identity,
+    import,
+    kept_ids,
+    key_types,
+    list,
+    locate,
+    logs,
+    mend_gates,
+    offer,
+    pause,
+    prune,
+    prune_journals,
+    purge,
+    quarantine_key,
+    read_outbox,
+    recall,
+    reclaim,
+    requeue,
+    reschedule,
+    resume,
+    runs_since,
+    scan,
+    settle,
+    shard_map,
+    state_delete,
+    state_read,
+    state_set,
+    trim,
+    view,
+    withdraw_schedules,
+    write_journals
+);
+
+macro_rules! includes {
+    ($($name:literal),*) => {
+        const INCLUDES: &[(&str, &str)] =
+            &[$(($name, include_str!(concat!("../../lua/includes/", $name, ".lua")))),*];
+    };
+}
+
+includes!(
+    "base36",
+    "clock",
+    "finding",
+    "finish",
+    "gates",
+    "globals",
+    "ids",
+    "job",
+    "lanes",
+    "lease",
+    "leased",
+    "logs",
+    "member",
+    "name",
+    "outbox",
+    "past",
+    "record",
+    "reserved",
+    "schedules",
+    "stage",
+    "state",
+    "waiting"
+);
+
+impl Scripts {
+    /// Prepends lua/includes/guard.lua to the scripts that create jobs.
+    pub(crate) fn guarded(mut self) -> Self {
+        let guard = concat!("\n", include_str!("../../lua/includes/guard.lua"));
+        for script in [&mut self.enqueue, &mut self.enqueue_lane, &mut self.commit, &mut self.arrive] {
+            // The shebang stays the first line.
+            *script = Script::of(script.name, script.body.replacen('\n', guard, 1));
+        }
+        self
+    }
+}
+
+impl Script {
+    fn new(name: &'static str, files: &[(String, String)]) -> Result<Self, ScriptError> {
+        let mut body = String::with_capacity(32 << 10);
+        let source = lookup(name, files).ok_or_else(|| ScriptError::Missing(name.to_owned()))?;
+        expand(source, files, &mut Vec::new(), &mut Vec::new(), &mut body)?;
+        Ok(Self::of(name, body))
+    }
+
+    fn of(name: &'static str, body: String) -> Self {
+        let sha = redis::Script::new(&body).get_hash().to_owned();
+        Self { name, body, sha }
+    }
+}
+
+fn apply(edits: &[ScriptEdit], files: &mut [(String, String)]) -> Result<(), ScriptError> {
+    for edit in edits {
+        let text = files.iter_mut().find(|(name, _)| *name == edit.file).map(|(_, text)| text);
+        match text {
+            Some(text) if text.contains(&edit.find) => *text = text.replace(&edit.find, &edit.replace),
+            _ => return Err(ScriptError::Edit(edit.file.clone())),
+        }
+    }
+    Ok(())
+}
+
+/// The part of a file between the lines `--- @begin name` and `--- @end name`. enqueue.lua has to stand alone, so others
+/// include parts of it.
+fn part<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = text.split_once(&format!("--- @begin {name}\n"))?;
+    rest.split_once(&format!("--- @end {name}\n")).map(|(part, _)| part)
+}
+
+fn lookup<'a>(name: &str, files: &'a [(String, String)]) -> Option<&'a str> {
+    files.iter().find(|(known, _)| known == name).map(|(_, text)| text.as_str())
+}
+
+/// Appends `source` to `body` with its includes. Each include is added once.
+fn expand<'a>(
+    source: &'a str,
+    files: &'a [(String, String)],
+    open: &mut Vec<&'a str>,
+    seen: &mut Vec<&'a str>,
+    body: &mut String,
+) -> Result<(), ScriptError> {
+    for line in source.lines() {
+        let Some(name) = line.strip_prefix("--- @include ").map(str::trim) else {
+            body.push_str(line);
+            body.push('\n');
+            continue;
+        };
+        if open.contains(&name) {
+            return Err(ScriptError::Circular(name.to_owned()));
+        }
+        if seen.contains(&name) {
+            continue;
+        }
+        let text = lookup(&format!("includes/{name}"), files)
+            .ok_or_else(|| ScriptError::Missing(name.to_owned()))?;
+        seen.push(name);
+        open.push(name);
+        expand(text, files, open, seen, body)?;
+        open.pop();
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resolve(source: &str, includes: &[(&str, &str)]) -> Result<String, ScriptError> {
+        let files: Vec<_> =
+            includes.iter().map(|(n, t)| (format!("includes/{n}"), (*t).to_owned())).collect();
+        let mut body = String::new();
+        expand(source, &files, &mut Vec::new(), &mut Vec::new(), &mut body).map(|()| body)
+    }
+
+    #[test]
+    fn every_embedded_script_resolves() {
+        let scripts = Scripts::load(&[]).expect("they resolve");
+        assert!(scripts.claim.body.starts_with("#!lua"), "the shebang stays the first line");
+        assert!(!scripts.settle.body.contains("@include"));
+    }
+
+    #[test]
+    fn outsiders_need_no_other_file_to_enqueue() {
+        assert!(!include_str!("../../lua/enqueue.lua").contains("@include"));
+    }
+
+    /// Redis 8.6 and newer check a permission only if the command has a valid number of arguments.
+    #[test]
+    fn permissions_are_asked_for_with_all_arguments_of_a_command() {
+        let scripts = Scripts::load(&[]).expect("they resolve");
+        let asks =
+            scripts.bodies().into_iter().flat_map(str::lines).filter(|line| line.contains("acl_check_cmd"));
+        let mut asked = 0;
+        for line in asks {
+            assert!(line.contains("'0'") || line.contains("unpack(arguments)"), "{line}");
+            asked += 1;
+        }
+        assert!(asked > 3);
+    }
+
+    #[test]
+    fn an_include_is_put_in_once() {
+        let includes = [("a", "--- @include b\nA"), ("b", "B")];
+        assert_eq!(resolve("--- @include b\n--- @include a\nx", &includes).as_deref(), Ok("B\nA\nx\n"));
+    }
+
+    #[test]
+    fn a_missing_and_a_circular_include_are_errors() {
+        let includes = [("a", "--- @include b"), ("b", "--- @include a")];
+        assert_eq!(resolve("--- @include c", &includes), Err(ScriptError::Missing("c".to_owned())));
+        assert_eq!(resolve("--- @include a", &includes), Err(ScriptError::Circular("a".to_owned())));
+    }
+
+    #[test]
+    fn an_edit_that_does_not_apply_is_an_error() {
+        let edit =
+            ScriptEdit { file: "settle".to_owned(), find: "no such text".to_owned(), replace: String::new() };
+        assert!(matches!(Scripts::load(&[edit]), Err(ScriptError::Edit(_))));
+    }
+}

@@ -1,0 +1,32 @@
+//! Remembers which lanes also have a keyed lane (a lane for jobs with keys), so that claims of other lanes cost nothing
+//! extra. The store learns this from the list of lanes and from signals.
+
+use std::collections::HashSet;
+
+use hourhand_store::Lane;
+use parking_lot::RwLock;
+
+/// The lanes that are known to have a keyed lane.
+#[derive(Debug, Default)]
+pub(crate) struct LanesWithKeys(RwLock<HashSet<Lane>>);
+
+impl LanesWithKeys {
+    /// Remembers the keyed lanes among these.
+    pub(crate) fn learn<'a>(&self, lanes: impl IntoIterator<Item = &'a Lane>) {
+        for lane in lanes.into_iter().filter(|lane| lane.is_for_keys()) {
+            let served = lane.clone().served();
+            if !self.0.read().contains(&served) {
+                self.0.write().insert(served);
+            }
+        }
+    }
+
+    /// The indexes of the given lanes that also have a keyed lane.
+    pub(crate) fn beside<'a>(&self, lanes: impl Iterator<Item = &'a Lane>) -> Vec<usize> {
+        let known = self.0.read();
+        if known.is_empty() {
+            return Vec::new();
+        }
+        lanes.enumerate().filter(|(_, lane)| known.contains(lane)).map(|(place, _)| place).collect()
+    }
+}

@@ -1,0 +1,213 @@
+//! Checks the server's configuration and health: the replies of INFO and CONFIG (`server`), the findings about them
+//! (`judge`), the Redis user's permissions (`permits`), and the latency of calls and claims.
+
+use async_trait::async_trait;
+use hourhand_core::clock::{monotonic, wall_us};
+use hourhand_store::maintain::examination::{CALLS_TIMED, ClockSeen, Measures, Spread, time_claims};
+use hourhand_store::{Examination, ExamineStore, Finding, StoreError};
+use redis::{Cmd, Value};
+
+use self::server::{Looked, Server};
+use crate::RedisStore;
+use crate::connection::Repeat;
+use crate::format::reply::{Items, text};
+
+mod judge;
+mod permits;
+mod server;
+
+/// The target for a round trip, in milliseconds.
+const ROUND_TRIP_MS_MAX: f64 = 10.0;
+/// The advice when round trips miss that target.
+const SLOW_WAY: &str =
+    "run the runners in the network of their Redis, and look at its load (`redis-cli --latency`)";
+/// The settings that matter to us.
+const SETTINGS: [&str; 9] = [
+    "appendfsync",
+    "auto-aof-rewrite-min-size",
+    "auto-aof-rewrite-percentage",
+    "min-replicas-to-write",
+    "no-appendfsync-on-rewrite",
+    "save",
+    "slowlog-log-slower-than",
+    "stop-writes-on-bgsave-error",
+    "maxclients",
+];
+/// Entries of the slow log that are read.
+const SLOW_LOG: usize = 128;
+
+#[async_trait]
+impl ExamineStore for RedisStore {
+    /// Leaves out missing permissions for INFO and CONFIG: the doctor reports those, so that they don't cause a warning at
+    /// each start.
+    async fn warnings(&self) -> Result<Vec<String>, StoreError> {
+        let server = self.look_at_server().await?;
+        let found = judge::set_up(&server, self.connection.place(), self.replicas_wanted());
+        Ok(found.iter().filter(|finding| finding.check != "access").map(Finding::line).collect())
+    }
+
+    async fn examine(&self) -> Result<Examination, StoreError> {
+        let place = self.connection.place();
+        let server = self.look_at_server().await?;
+        let mut examination = Examination::default();
+        let facts = &mut examination.facts;
+        facts.add("store", place);
+        facts.add("namespace", self.namespace.as_str());
+        server.tell(facts);
+        facts.add_known("keys", self.key_count().await?);
+        if let Some((slow, slowest_ms)) = self.slow_scripts().await? {
+            facts.add("slow_scripts", slow);
+            facts.add("slowest_script_ms", slowest_ms);
+        }
+        examination.findings = judge::set_up(&server, place, self.replicas_wanted());
+        examination.findings.extend(self.refusals().await?);
+        match self.measure().await {
+            Ok(measures) => {
+                measures.tell(&mut examination.facts);
+                examination.findings.extend(measures.judge(place, ROUND_TRIP_MS_MAX, SLOW_WAY));
+            }
+            // The findings already include the missing permission.
+            Err(StoreError::Refused(_)) if examination.findings.iter().any(is_refusal) => {}
+            Err(error) => examination.explain(error, "claims are refused", place)?,
+        }
+        Ok(examination)
+    }
+}
+
+impl RedisStore {
+    async fn measure(&self) -> Result<Measures, StoreError> {
+        let (clock, round_trip) = self.time_calls().await?;
+        Ok(Measures { clock, round_trip, claim: time_claims(self).await? })
+    }
+
+    async fn look_at_server(&self) -> Result<Server, StoreError> {
+        // Connect first, so that any later rejection is due to the user's permissions or to an unsupported command.
+        self.connection.reach().await?;
+        let info = match self.look(redis::cmd("INFO").arg("default")).await? {
+            Looked::There(info) => Looked::There(text(info)?),
+            Looked::Denied => Looked::Denied,
+            Looked::Unknown => Looked::Unknown,
+        };
+        let mut get = redis::cmd("CONFIG");
+        get.arg("GET").arg(&SETTINGS);
+        let settings = match self.look(&get).await? {
+            Looked::There(reply) => Looked::There(pairs(reply)?),
+            Looked::Denied => Looked::Denied,
+            Looked::Unknown => Looked::Unknown,
+        };
+        Ok(Server::read(info, settings))
+    }
+
+    /// Whether the server has finished its background work: `fsync` and rewrites of the append-only file, snapshots, and
+    /// freeing memory. Work that the server doesn't report counts as finished.
+    ///
+    /// # Errors
+    /// When the store is unavailable.
+    pub async fn is_at_rest(&self) -> Result<bool, StoreError> {
+        let server = self.look_at_server().await?;
+        let busy = [
+            "aof_pending_bio_fsync",
+            "aof_rewrite_in_progress",
+            "rdb_bgsave_in_progress",
+            "lazyfree_pending_objects",
+        ];
+        Ok(busy.iter().all(|name| server.number(name).is_none_or(|number| number == 0)))
+    }
+
+    /// The CPU time of the server's main thread, which runs all commands, in milliseconds. `None` if the server doesn't report it.
+    ///
+    /// # Errors
+    /// When the store is unavailable.
+    pub async fn cpu_ms(&self) -> Result<Option<f64>, StoreError> {
+        let server = self.look_at_server().await?;
+        let seconds = |name: &str| server.info(name)?.parse::<f64>().ok();
+        let used = seconds("used_cpu_user_main_thread").zip(seconds("used_cpu_sys_main_thread"));
+        Ok(used.map(|(user, sys)| (user + sys) * 1_000.0))
+    }
+
+    /// How many replicas an enqueue waits for.
+    fn replicas_wanted(&self) -> u32 {
+        self.replicas.as_ref().map_or(0, |replicas| replicas.wanted())
+    }
+
+    /// Sends a command that the user may lack permission for, or that the server may not support.
+    async fn look(&self, cmd: &Cmd) -> Result<Looked<Value>, StoreError> {
+        match self.connection.command(cmd, Repeat::Once).await {
+            Ok(Value::Nil) => Ok(Looked::Unknown),
+            Ok(reply) => Ok(Looked::There(reply)),
+            Err(StoreError::Refused(text)) if text.contains("NOPERM") => Ok(Looked::Denied),
+            Err(StoreError::Refused(_)) => Ok(Looked::Unknown),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn key_count(&self) -> Result<Option<u64>, StoreError> {
+        let Looked::There(reply) = self.look(&redis::cmd("DBSIZE")).await? else { return Ok(None) };
+        crate::format::reply::number(reply).map(Some)
+    }
+
+    /// How many of the last entries of the slow log are our scripts, and how long the slowest took in milliseconds.
+    async fn slow_scripts(&self) -> Result<Option<(u64, f64)>, StoreError> {
+        let mut get = redis::cmd("SLOWLOG");
+        get.arg("GET").arg(SLOW_LOG);
+        let Looked::There(reply) = self.look(&get).await? else { return Ok(None) };
+        let (mut count, mut slowest_us) = (0, 0);
+        let mut entries = Items::of(reply)?;
+        while !entries.is_empty() {
+            let mut entry = entries.list()?;
+            let (_number, _at, took_us) = (entry.value()?, entry.value()?, entry.number::<u64>()?);
+            let mut words = entry.list()?;
+            while !words.is_empty() {
+                if self.keys.rest(&words.bytes()?).is_some() {
+                    count += 1;
+                    slowest_us = slowest_us.max(took_us);
+                    break;
+                }
+            }
+        }
+        Ok(Some((count, slowest_us as f64 / 1_000.0)))
+    }
+
+    /// Times several round trips. Returns the server's clock offset, measured by the fastest one, and the spread of their
+    /// durations.
+    async fn time_calls(&self) -> Result<(ClockSeen, Spread), StoreError> {
+        let mut took = Vec::with_capacity(CALLS_TIMED);
+        let mut best: Option<ClockSeen> = None;
+        for _ in 0..CALLS_TIMED {
+            let (asked, asked_us) = (monotonic(), wall_us());
+            let there_us = self.now_us().await?;
+            let way = monotonic().saturating_duration_since(asked);
+            took.push(way);
+            let half_us = way.as_micros() as f64 / 2.0;
+            let seen = ClockSeen {
+                ahead_ms: (there_us as f64 - asked_us as f64 - half_us) / 1_000.0,
+                uncertainty_ms: half_us / 1_000.0,
+            };
+            best = best.filter(|best| best.uncertainty_ms <= seen.uncertainty_ms).or(Some(seen));
+        }
+        Ok((best.unwrap_or_default(), Spread::of(took)))
+    }
+}
+
+fn is_refusal(finding: &Finding) -> bool {
+    finding.check == "access" && finding.is_open_error()
+}
+
+/// Parses a reply of alternating names and values, or a map.
+fn pairs(reply: Value) -> Result<Vec<(String, String)>, StoreError> {
+    let mut pairs = Vec::new();
+    match reply {
+        Value::Map(entries) => {
+            for (name, value) in entries {
+                pairs.push((text(name)?, text(value)?));
+            }
+        }
+        reply => {
+            let mut items = Items::of(reply)?;
+            while !items.is_empty() {
+                pairs.push((items.text()?, items.text()?));
+            }
+        }
+    }
+    Ok(pairs)
+}

@@ -1,0 +1,8 @@
+//! An operator's verbs on jobs and queues, and their lists and counts.
+
+pub(crate) mod change;
+pub(crate) mod counts;
+pub(crate) mod ids;
+pub(crate) mod list;
+pub(crate) mod queues;
+pub(crate) mod view;

@@ -1,0 +1,73 @@
+//! Operator actions on whole queues: pause, resume, purge.
+
+use async_trait::async_trait;
+use hourhand_core::names::Name;
+use hourhand_store::{ManageQueues, Purged, StoreError};
+
+use crate::RedisStore;
+use crate::connection::Repeat;
+use crate::format::lanes::push_lanes;
+use crate::format::reply::Items;
+
+/// Most jobs that one purge deletes, and most bytes of records that it reads.
+const PURGE_JOBS: usize = 500;
+const PURGE_BYTES: usize = 4 << 20;
+/// Leases in one step of a recall.
+const RECALL_STEP: &str = "500";
+
+#[async_trait]
+impl ManageQueues for RedisStore {
+    async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
+        // Use a script, because Redis rejects a plain write at its memory limit, but not this script.
+        let args = [queue.as_str()];
+        self.connection.script(&self.scripts.pause, self.keys.globals(), &args, Repeat::Once).await?;
+        self.recall_held(queue, "").await.map(drop)
+    }
+
+    async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
+        let lanes = self.lanes_of(queue).await?;
+        let mut args: Vec<Vec<u8>> = vec![queue.as_str().into()];
+        push_lanes(&mut args, &lanes);
+        self.connection
+            .script(&self.scripts.resume, &self.lane_keys(&lanes).await, &args, Repeat::Once)
+            .await
+            .map(drop)
+    }
+
+    async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
+        self.look_for_gates().await;
+        let lanes = self.lanes_of(queue).await?;
+        let mark = mark.map(|mark| mark.to_string()).unwrap_or_default();
+        let mut args: Vec<Vec<u8>> =
+            vec![PURGE_JOBS.to_string().into(), PURGE_BYTES.to_string().into(), mark.into()];
+        push_lanes(&mut args, &lanes);
+        let reply = self
+            .connection
+            .script(&self.scripts.purge, &self.lane_keys(&lanes).await, &args, Repeat::Never)
+            .await?;
+        let mut reply = Items::of(reply)?;
+        let (jobs, mark): (u64, u64) = (reply.number()?, reply.number()?);
+        // Prefetched jobs count as scheduled. Their runners must release them first, and a later step deletes them.
+        let more = jobs > 0 || self.recall_held(queue, &mark.to_string()).await? > 0;
+        Ok(Purged { jobs, more, mark })
+    }
+}
+
+impl RedisStore {
+    /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue order; all of them if `mark`
+    /// is empty. Returns the number of these jobs.
+    async fn recall_held(&self, queue: &Name, mark: &str) -> Result<u64, StoreError> {
+        let (mut cursor, mut held) = ("0".to_owned(), 0);
+        loop {
+            let args = [queue.as_str(), &cursor, RECALL_STEP, mark];
+            let script = &self.scripts.recall;
+            let mut reply =
+                Items::of(self.connection.script(script, self.keys.globals(), &args, Repeat::Once).await?)?;
+            cursor = reply.text()?;
+            held += reply.number::<u64>()?;
+            if cursor == "0" {
+                return Ok(held);
+            }
+        }
+    }
+}

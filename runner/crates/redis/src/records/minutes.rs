@@ -1,0 +1,90 @@
+//! Stores run counts: one expiring string for each of the last minutes.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use hourhand_store::records::minutes::{
+    MINUTE_KINDS_MAX, MINUTES_KEPT, Minute, REPORTERS_MAX, check_counts, lines,
+};
+use hourhand_store::{KindMinute, MinuteCounts, SessionId, StoreError};
+
+use crate::RedisStore;
+use crate::connection::Repeat;
+use crate::format::reply::Items;
+
+/// Minutes that one script reads.
+const STEP: u64 = 20;
+
+#[async_trait]
+impl MinuteCounts for RedisStore {
+    async fn count_runs(
+        &self,
+        session: &SessionId,
+        number: u64,
+        minutes: &[KindMinute],
+    ) -> Result<(), StoreError> {
+        check_counts(session, minutes)?;
+        let mut reported: BTreeMap<u64, Vec<&KindMinute>> = BTreeMap::new();
+        for kind in minutes {
+            reported.entry(kind.minute).or_default().push(kind);
+        }
+        if reported.is_empty() {
+            return Ok(());
+        }
+        let keys: Vec<String> = reported.keys().map(|minute| self.keys.minute(*minute)).collect();
+        let numbers = [number, MINUTES_KEPT, MINUTE_KINDS_MAX as u64, REPORTERS_MAX as u64];
+        let mut args = vec![session.to_string()];
+        args.extend(numbers.map(|number| number.to_string()));
+        for (minute, kinds) in reported {
+            args.extend([minute.to_string(), lines(kinds.into_iter())]);
+        }
+        // Safe to retry: the script recognises a duplicate report by its number.
+        self.connection.script(&self.scripts.count_runs, &keys, &args, Repeat::Once).await.map(drop)
+    }
+
+    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
+        let (mut next, mut kinds) = (minute, Vec::new());
+        loop {
+            let (now, texts) = self.read_minutes(next, STEP).await?;
+            let first = now.saturating_sub(MINUTES_KEPT - 1);
+            if next < first {
+                // The store's current minute is known only from the reply. Skip ahead to the oldest minute that is kept.
+                next = first;
+                continue;
+            }
+            for text in texts {
+                if next <= now {
+                    kinds.extend(Minute::read(next, &text).into_kinds());
+                }
+                next = next.saturating_add(1);
+            }
+            if next > now {
+                return Ok(kinds);
+            }
+        }
+    }
+}
+
+impl RedisStore {
+    /// The store's current minute, and the texts of up to `count` minutes from `first` on.
+    async fn read_minutes(&self, first: u64, count: u64) -> Result<(u64, Vec<String>), StoreError> {
+        let keys: Vec<String> =
+            (0..count).map(|minute| self.keys.minute(first.saturating_add(minute))).collect();
+        let none: [&str; 0] = [];
+        let reply = self.connection.script(&self.scripts.runs_since, &keys, &none, Repeat::Once).await?;
+        let mut items = Items::of(reply)?;
+        let now = items.number()?;
+        let mut texts = Vec::with_capacity(items.len());
+        while !items.is_empty() {
+            texts.push(items.text()?);
+        }
+        Ok((now, texts))
+    }
+
+    /// The keys of all minutes that may have counts.
+    pub(crate) async fn minute_keys(&self) -> Result<Vec<String>, StoreError> {
+        let (now, _) = self.read_minutes(0, 0).await?;
+        let kept = now.saturating_sub(MINUTES_KEPT - 1)..=now + 1;
+        Ok(kept.map(|minute| self.keys.minute(minute)).collect())
+    }
+}

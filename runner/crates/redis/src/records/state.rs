@@ -1,0 +1,157 @@
+//! Reads and changes the state of handlers: the Rust side of lua/state_read.lua, lua/state_set.lua and
+//! lua/state_delete.lua. Also lists buckets and entries for operators.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use hourhand_core::effects::{BucketSeen, StateEntry, StateFound, StateValue};
+use hourhand_core::names::Name;
+use hourhand_store::checks::{check_state_entry, check_state_keys};
+use hourhand_store::operate::listing::invalid_cursor;
+use hourhand_store::{HandlerState, Page, StoreError};
+
+use crate::RedisStore;
+use crate::connection::Repeat;
+use crate::format::reply::{Items, number, unexpected};
+use crate::format::scan::step_of;
+
+/// Buckets of a page.
+const PAGE_BUCKETS: usize = 500;
+/// Entries of a page. Each may be large.
+const PAGE_ENTRIES: usize = 50;
+/// Entries that one step deletes.
+const DELETE_STEP: usize = 50;
+
+/// Parses an entry of lua/includes/state.lua: version, space, value.
+pub(crate) fn read_value(bytes: &Bytes) -> Option<StateValue> {
+    let space = bytes.iter().position(|byte| *byte == b' ')?;
+    let version = std::str::from_utf8(&bytes[..space]).ok()?.parse().ok()?;
+    Some(StateValue { version, value: bytes.slice(space + 1..) })
+}
+
+/// Parses the size of a bucket: `entries bytes`.
+pub(crate) fn read_holding(text: &str) -> Option<(u64, u64)> {
+    let (entries, bytes) = text.split_once(' ')?;
+    Some((entries.parse().ok()?, bytes.parse().ok()?))
+}
+
+#[async_trait]
+impl HandlerState for RedisStore {
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError> {
+        check_state_keys(keys)?;
+        let mut args = vec![bucket.as_str()];
+        args.extend(keys.iter().map(String::as_str));
+        let script = &self.scripts.state_read;
+        let reply = self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Once).await?;
+        let mut items = Items::of(reply)?;
+        let (entries, bytes) = (items.number()?, items.number()?);
+        let mut values = Vec::with_capacity(keys.len());
+        for _ in keys {
+            values.push(read_value(&items.bytes()?));
+        }
+        Ok(StateFound { values, entries, bytes })
+    }
+
+    async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
+        let from = match &cursor {
+            None => "-".to_owned(),
+            Some(after) => format!("({}", Name::new(after).map_err(|_| invalid_cursor(after))?),
+        };
+        let mut cmd = redis::cmd("ZRANGE");
+        cmd.arg(self.keys.global("buckets")).arg(from).arg("+").arg("BYLEX");
+        cmd.arg("LIMIT").arg(0).arg(PAGE_BUCKETS);
+        let mut names = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut buckets: Vec<Name> = Vec::with_capacity(names.len());
+        let full = names.len() == PAGE_BUCKETS;
+        while !names.is_empty() {
+            buckets.extend(Name::new(&names.text()?).ok());
+        }
+        if buckets.is_empty() {
+            return Ok(Page { items: Vec::new(), cursor: None });
+        }
+        let mut cmd = redis::cmd("HMGET");
+        cmd.arg(self.keys.global("holdings"));
+        for bucket in &buckets {
+            cmd.arg(bucket.as_str());
+        }
+        let mut holdings = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut items = Vec::with_capacity(buckets.len());
+        let cursor = buckets.last().filter(|_| full).map(Name::to_string);
+        for bucket in buckets {
+            // The bucket may have been emptied meanwhile.
+            let holding = read_holding(&holdings.text()?);
+            items.extend(holding.map(|(entries, bytes)| BucketSeen { bucket, entries, bytes }));
+        }
+        Ok(Page { items, cursor })
+    }
+
+    async fn state_page(
+        &self,
+        bucket: &Name,
+        cursor: Option<String>,
+    ) -> Result<Page<StateEntry>, StoreError> {
+        let from = cursor.as_deref().unwrap_or("0");
+        if from.parse::<u64>().is_err() {
+            return Err(invalid_cursor(from));
+        }
+        let mut cmd = redis::cmd("HSCAN");
+        cmd.arg(self.keys.state(bucket)).arg(from).arg("COUNT").arg(PAGE_ENTRIES);
+        let (cursor, mut fields) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut items = Vec::with_capacity(fields.len() / 2);
+        while !fields.is_empty() {
+            let (key, value) = (fields.text()?, fields.bytes()?);
+            // A damaged entry is skipped. The doctor reports it.
+            items.extend(read_value(&value).map(|found| StateEntry { key, found }));
+        }
+        Ok(Page { items, cursor })
+    }
+
+    async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError> {
+        check_state_entry(key, value)?;
+        let args = [bucket.as_str().as_bytes(), key.as_bytes(), value];
+        let script = &self.scripts.state_set;
+        // Safe to retry: a second run sets the same value again.
+        number(self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Once).await?)
+    }
+
+    async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
+        check_state_keys(&[key])?;
+        let args = [bucket.as_str(), key];
+        let script = &self.scripts.state_delete;
+        // No retry: a second run would report the entry as missing.
+        let reply = self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Never).await?;
+        Ok(Items::of(reply)?.number::<u64>()? > 0)
+    }
+
+    async fn empty_bucket(&self, bucket: &Name) -> Result<(u64, bool), StoreError> {
+        let step = DELETE_STEP.to_string();
+        let args = [bucket.as_str(), "", &step];
+        let script = &self.scripts.state_delete;
+        let reply = self.connection.script(script, &self.bucket_keys(bucket), &args, Repeat::Never).await?;
+        let mut items = Items::of(reply)?;
+        let (deleted, left): (u64, u64) = (items.number()?, items.number()?);
+        Ok((deleted, left > 0))
+    }
+}
+
+impl RedisStore {
+    /// The next bucket in order of name.
+    pub(crate) async fn bucket_behind(&self, bucket: Option<&Name>) -> Result<Option<Name>, StoreError> {
+        let from = bucket.map_or("-".to_owned(), |bucket| format!("({bucket}"));
+        let mut cmd = redis::cmd("ZRANGE");
+        cmd.arg(self.keys.global("buckets")).arg(from).arg("+").arg("BYLEX").arg("LIMIT").arg(0).arg(1);
+        let mut names = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        if names.is_empty() {
+            return Ok(None);
+        }
+        // An invalid name is an error: returning `None` would silently end the iteration early.
+        let text = names.text()?;
+        Name::new(&text).map(Some).map_err(|error| unexpected(&format!("a bucket's name: {error}")))
+    }
+
+    /// The keys that every shard has, and the bucket's entries.
+    fn bucket_keys(&self, bucket: &Name) -> Vec<String> {
+        let mut keys = self.keys.globals().to_vec();
+        keys.push(self.keys.state(bucket));
+        keys
+    }
+}

@@ -1,0 +1,238 @@
+//! Claiming: the Rust side of lua/claim.lua, and of lua/claim_lane.lua for most claims.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+
+use async_trait::async_trait;
+use hourhand_core::job::Priority;
+use hourhand_core::names::Name;
+use hourhand_store::checks::check_claim;
+use hourhand_store::{
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, FleetLimits, GetsKey, Lane,
+    LaneClaim, LaneHead, Lease, Limits, StoreError,
+};
+use redis::Value;
+
+use super::commit::part_number;
+use crate::RedisStore;
+use crate::connection::Repeat;
+use crate::format::lanes::{Lanes, push_lanes};
+use crate::format::record::{UNIT, lease_parts, read_record_with, record_around_id, rid_text};
+use crate::format::reply::{Items, number, unexpected};
+
+#[async_trait]
+impl ClaimJobs for RedisStore {
+    async fn lanes(&self) -> Result<Vec<Lane>, StoreError> {
+        self.look_for_gates().await;
+        let lanes = self.listed_lanes().await?;
+        self.learn_lanes(&lanes);
+        let served: BTreeSet<Lane> = lanes.into_iter().map(Lane::served).collect();
+        Ok(served.into_iter().collect())
+    }
+
+    async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
+        self.claim_down_to(request, Priority::Low).await
+    }
+
+    async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
+        self.need_gates().await?;
+        let lanes = Lanes::of(jobs.iter().flat_map(|gets| [gets.job.lane.clone(), gets.job.lane.for_keys()]));
+        let mut args = Vec::new();
+        push_lanes(&mut args, &lanes);
+        for GetsKey { job: ClaimedJob { job, lane, lease, due_ms, .. }, rate } in jobs {
+            let target = lane.for_keys();
+            let (head, rest) = record_around_id(job, &target, *due_ms);
+            // The record keeps its times and its payload.
+            let options = rest.split(|b| *b == UNIT).nth(3).unwrap_or_default();
+            let places = [lane, &target].map(|lane| lanes.number(lane).to_string().into_bytes());
+            args.extend(places);
+            args.extend([
+                rid_text(lease.record).into(),
+                lease.session.0.as_bytes().to_vec(),
+                lease.token.to_string().into(),
+                head,
+                [&[UNIT][..], options, &[UNIT]].concat(),
+                rate.map_or_else(Vec::new, |rate| rate.interval_us.to_string().into()),
+            ]);
+        }
+        // Safe to retry: the session no longer holds the leases by then.
+        let keys = self.lane_keys(&lanes).await;
+        number(self.connection.script(&self.scripts.give_keys, &keys, &args, Repeat::Once).await?)
+    }
+}
+
+impl RedisStore {
+    /// Claims jobs of this priority and of higher ones.
+    pub(crate) async fn claim_down_to(
+        &self,
+        request: &ClaimRequest,
+        lowest: Priority,
+    ) -> Result<Claimed, StoreError> {
+        check_claim(request)?;
+        if request.lanes.iter().any(|claim| claim.fleet.is_some()) {
+            self.need_gates().await?;
+        }
+        let mut keys = self.keys.globals().to_vec();
+        let mut args: Vec<String> = vec![
+            request.session.to_string(),
+            request.first_token.to_string(),
+            request.due_max.to_string(),
+            request.ahead_max.to_string(),
+            request.look_ahead_ms.to_string(),
+            u8::from(request.suspect).to_string(),
+            BATCH_PAYLOAD_BYTES_MAX.to_string(),
+            request.beat.to_string(),
+            u8::from(self.tells_heads.load(Relaxed)).to_string(),
+            part_number(lowest).to_owned(),
+        ];
+        // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes.
+        let beside = self.beside(request.lanes.iter().map(|claim| &claim.lane));
+        let lanes = request.lanes.iter().map(|claim| (claim, claim.lane.clone()));
+        let keyed =
+            beside.iter().map(|place| (&request.lanes[*place], request.lanes[*place].lane.for_keys()));
+        for (claim, lane) in lanes.chain(keyed) {
+            keys.extend(self.keys.due(&lane));
+            args.extend([lane.queue.to_string(), lane.kind.to_string(), policy_text(claim)]);
+        }
+        // A claim is never retried after a lost reply: it would take jobs twice. The runner finds those jobs in the list of
+        // leases and releases them, which doesn't count as an attempt.
+        let mut reply = match usual(request) {
+            Some(claim) if beside.is_empty() => self.claim_lane(request, claim, lowest).await,
+            _ => Ok(Value::Nil),
+        };
+        if reply == Ok(Value::Nil) {
+            reply = self.connection.script(&self.scripts.claim, &keys, &args, Repeat::Never).await;
+        }
+        if matches!(reply, Err(StoreError::Unreachable(_))) {
+            // The runner lists the leases over the heartbeat connection, which may be dead too.
+            self.heartbeats.let_go();
+        }
+        let claimed = read_claimed(reply?, request, &beside)?;
+        if claimed.jobs.iter().any(|claimed| claimed.job.batch().is_some()) {
+            // Settling these jobs must update their batches, which needs the Redis keys of gates.
+            self.look_for_gates().await;
+        }
+        Ok(claimed)
+    }
+
+    /// The fast path, lua/claim_lane.lua. Returns nil, and claims nothing, if the claim needs the general script.
+    async fn claim_lane(
+        &self,
+        request: &ClaimRequest,
+        claim: &LaneClaim,
+        lowest: Priority,
+    ) -> Result<Value, StoreError> {
+        let mut keys = self.keys.some(&[
+            "jobs", "running", "paused", "totals", "sessions", "holders", "meta", "past", "sizes", "recalls",
+        ]);
+        keys.extend(self.keys.due(&claim.lane));
+        let args = [
+            request.session.to_string(),
+            request.first_token.to_string(),
+            request.due_max.to_string(),
+            request.ahead_max.to_string(),
+            request.look_ahead_ms.to_string(),
+            BATCH_PAYLOAD_BYTES_MAX.to_string(),
+            request.beat.to_string(),
+            u8::from(self.tells_heads.load(Relaxed)).to_string(),
+            claim.lane.queue.to_string(),
+            claim.lane.kind.to_string(),
+            claim.max_attempts.to_string(),
+            part_number(lowest).to_owned(),
+        ];
+        self.connection.script(&self.scripts.claim_lane, &keys, &args, Repeat::Never).await
+    }
+}
+
+/// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane has no limits.
+fn usual(request: &ClaimRequest) -> Option<&LaneClaim> {
+    let [claim] = &request.lanes[..] else { return None };
+    (claim.kind_max, claim.attempts_cap, claim.fleet).eq(&(None, None, None)).then_some(claim)
+}
+
+/// The settings of a lane's kind for lua/claim.lua. Most kinds have only a number of attempts.
+fn policy_text(claim: &LaneClaim) -> String {
+    let LaneClaim { max_attempts, weight, kind_max, attempts_cap, fleet, .. } = claim;
+    if (*weight, *kind_max, *attempts_cap, *fleet) == (1, None, None, None) {
+        return max_attempts.to_string();
+    }
+    let or_dash = |number: &Option<u32>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+    let mut text =
+        format!("{max_attempts} {} {} {}", (*weight).max(1), or_dash(kind_max), or_dash(attempts_cap));
+    if let Some(FleetLimits { kind, key, dead_keeps_key }) = fleet {
+        for Limits { concurrency, rate } in [kind, key] {
+            let (interval, burst) =
+                rate.map_or(("-".to_owned(), 1), |rate| (rate.interval_us.to_string(), rate.burst));
+            text += &format!(" {} {interval} {burst}", or_dash(concurrency));
+        }
+        text += if *dead_keeps_key { " 1" } else { " 0" };
+    }
+    text
+}
+
+fn read_claimed(reply: Value, request: &ClaimRequest, beside: &[usize]) -> Result<Claimed, StoreError> {
+    let mut items = Items::of(reply)?;
+    let now_us = items.number()?;
+    let mut heads: Vec<LaneHead> = items.text()?.split_whitespace().map(read_head).collect();
+    if heads.len() != request.lanes.len() + beside.len() {
+        return Err(unexpected("a claim of other lanes"));
+    }
+    for (place, with_keys) in beside.iter().zip(heads.split_off(request.lanes.len())) {
+        heads[*place] = heads[*place].or_earlier(with_keys);
+    }
+    let (damaged, beat) = (items.number()?, items.number()?);
+    let mut jobs = Vec::with_capacity(items.len() / 3);
+    let mut names = Names { lanes: &request.lanes, last: 0 };
+    while !items.is_empty() {
+        let record: u64 = items.number()?;
+        let text = items.bytes()?;
+        let job = read_record_with(record, &text, |name| names.of(name), |from| text.slice(from..));
+        let (job, _) = job.ok_or_else(|| unexpected("a record that is none"))?;
+        let receipt = items.bytes()?;
+        let text = String::from_utf8_lossy(&receipt);
+        let lease = lease_parts(&text);
+        let lease = lease.ok_or_else(|| unexpected("a lease that is none"))?;
+        let (queue, kind) = (names.of(lease.queue), names.of(lease.kind));
+        let lane = queue.zip(kind).ok_or_else(|| unexpected("a lease of no lane"))?;
+        jobs.push(ClaimedJob {
+            job,
+            lane: Lane { queue: lane.0, kind: lane.1 },
+            lease: Lease { record, session: request.session.clone(), token: lease.token },
+            attempt: lease.attempt,
+            max_attempts: lease.max_attempts,
+            crashes: lease.crashes,
+            due_ms: lease.due_ms,
+            receipt,
+        });
+    }
+    let next_due_ms = request.next_due_ms(&jobs, &heads);
+    Ok(Claimed { jobs, now_us, answered_us: now_us, next_due_ms, heads, damaged, beat })
+}
+
+/// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no suspect.
+fn read_head(text: &str) -> LaneHead {
+    let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
+    LaneHead { due_ms: due.parse().ok(), suspect_ms: suspect.parse().ok() }
+}
+
+/// Looks up queue and kind names in the request, so that claimed jobs share them instead of allocating copies.
+struct Names<'a> {
+    lanes: &'a [LaneClaim],
+    /// The index of the lane that matched last. The search starts there, because jobs of one lane follow each other.
+    last: usize,
+}
+
+impl Names<'_> {
+    fn of(&mut self, text: &str) -> Option<Name> {
+        let (before, from) = self.lanes.split_at(self.last);
+        for (place, LaneClaim { lane, .. }) in (self.last..).zip(from).chain((0..).zip(before)) {
+            for name in [&lane.queue, &lane.kind] {
+                if name.as_str() == text {
+                    self.last = place;
+                    return Some(name.clone());
+                }
+            }
+        }
+        Name::new(text).ok()
+    }
+}

@@ -1,0 +1,139 @@
+//! Enqueueing: the Rust side of lua/enqueue.lua.
+
+use async_trait::async_trait;
+use hourhand_core::job::{Due, NewJob, OnConflict, Priority};
+use hourhand_store::checks::{check_batch, random_text};
+use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, StoreError};
+use redis::Value;
+
+use crate::RedisStore;
+use crate::connection::OnceCall;
+use crate::format::arguments::Arguments;
+use crate::format::keys::ONCE_KEY;
+use crate::format::lanes::Lanes;
+use crate::format::reply::{Items, unexpected};
+
+/// The protocol versions of lua/enqueue.lua: the first for plain jobs, the second for jobs with keys or batches.
+const PROTOCOLS: [&str; 2] = ["1", "2"];
+/// How long lua/enqueue.lua stores its reply for a retry, in seconds.
+pub(crate) const ONCE_SECONDS: u64 = 20;
+
+/// The idempotency token by which the store recognises a retried enqueue, whichever script ran the first call.
+pub(crate) struct Once<'a> {
+    pub(crate) token: &'a str,
+    /// The key of the stored reply.
+    pub(crate) key: String,
+}
+
+#[async_trait]
+impl EnqueueJobs for RedisStore {
+    async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+        if jobs.is_empty() {
+            return Ok(Vec::new());
+        }
+        check_batch(jobs)?;
+        let mut random = random_text(25)?;
+        if let Some(shard) = self.keys.shard() {
+            // Each shard has its own sequence with the same numbers. The shard's digit keeps generated ids unique.
+            random.replace_range(24.., &format!("{shard:x}"));
+        }
+        let (token, suffix) = random.split_at(20);
+        let mut once = Once { token, key: self.keys.once(token) };
+        if let Some(created) = self.enqueue_lane(jobs, &mut once, suffix).await? {
+            return Ok(created);
+        }
+        let lanes = Lanes::of(jobs.iter().map(Lane::from));
+        self.learn_lanes(&lanes.list);
+        // A job that is replaced may be in a batch.
+        let replaces = || jobs.iter().any(|job| job.on_conflict == OnConflict::Replace);
+        let uses_gates = jobs.iter().any(|job| job.key().is_some() || job.batch().is_some())
+            || self.keys.are_gates_used() && replaces();
+        let mut keys = self.keys.for_enqueue(uses_gates);
+        for lane in &lanes.list {
+            keys.extend(self.keys.due(lane));
+        }
+        let args = arguments(jobs, &lanes, PROTOCOLS[usize::from(uses_gates)], (token, suffix));
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        let call =
+            OnceCall { script: &self.scripts.enqueue, keys: &keys, once_at: ONCE_KEY, args: &args.slices() };
+        let reply = self.run_enqueue(call, &mut once.key, jobs.len() == 1).await?;
+        if uses_gates {
+            self.keys.use_gates();
+        }
+        read_reply(reply, jobs.len())
+    }
+}
+
+fn arguments(jobs: &[NewJob], lanes: &Lanes, protocol: &str, (once, suffix): (&str, &str)) -> Arguments {
+    let mut args = Arguments::with_capacity(4 + 2 * lanes.list.len() + 11 * jobs.len());
+    args.push(protocol);
+    args.push(suffix);
+    args.push(once);
+    args.push_text(format_args!("{}", lanes.list.len()));
+    for lane in &lanes.list {
+        args.push(lane.queue.as_str());
+        args.push(lane.kind.as_str());
+    }
+    let number = |args: &mut Arguments, number: Option<u64>| match number {
+        Some(number) => args.push_text(format_args!("{number}")),
+        None => args.push(""),
+    };
+    for job in jobs {
+        args.push_text(format_args!("{}", lanes.number(&Lane::from(job))));
+        args.push(job.id.as_ref().map_or("", |id| id.as_str()));
+        args.push(if job.priority == Priority::Normal { "" } else { job.priority.as_str() });
+        args.push(accepted_due_text(job));
+        number(&mut args, job.max_attempts.map(u64::from));
+        number(&mut args, job.timeout_ms);
+        args.push(job.traceparent.as_deref().unwrap_or_default());
+        args.push(meta_text(&job.meta));
+        args.push(&job.source);
+        args.push(job.on_conflict.as_str());
+        args.push(&job.payload);
+    }
+    args
+}
+
+/// A due time for a script.
+pub(crate) fn due_text(due: Due) -> Vec<u8> {
+    match due {
+        Due::In(ms) => format!("+{ms}").into(),
+        Due::At(ms) => format!("@{ms}").into(),
+    }
+}
+
+/// The due time of a job, with its age if it was accepted earlier.
+fn accepted_due_text(job: &NewJob) -> Vec<u8> {
+    let mut text = due_text(job.due);
+    if job.age_ms > 0 {
+        text.extend(format!("~{}", job.age_ms).bytes());
+    }
+    text
+}
+
+/// Metadata as the record has it: a JSON array of pairs, which keeps order and repeated keys.
+pub(crate) fn meta_text(meta: &[(String, String)]) -> Vec<u8> {
+    if meta.is_empty() {
+        return Vec::new();
+    }
+    serde_json::to_vec(meta).unwrap_or_default()
+}
+
+fn read_reply(reply: Value, jobs: usize) -> Result<Vec<Enqueued>, StoreError> {
+    let mut items = Items::of(reply)?;
+    let mut enqueued = Vec::with_capacity(jobs);
+    while !items.is_empty() {
+        let disposition = match &items.bytes()?[..] {
+            b"created" => Disposition::Created,
+            b"kept" => Disposition::Kept,
+            b"replaced" => Disposition::Replaced,
+            b"rescheduled" => Disposition::Rescheduled,
+            b"conflict" => Disposition::Conflict,
+            _ => return Err(unexpected("an unknown disposition")),
+        };
+        let id = items.text()?.parse().map_err(|_| unexpected("an invalid id"))?;
+        let state = items.text()?.parse().map_err(|_| unexpected("an unknown state"))?;
+        enqueued.push(Enqueued { id, disposition, state, due_ms: items.number()? });
+    }
+    if enqueued.len() == jobs { Ok(enqueued) } else { Err(unexpected("answers for other jobs")) }
+}

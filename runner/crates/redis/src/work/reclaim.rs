@@ -1,0 +1,98 @@
+//! Lists leases, and reclaims the jobs of lost runners: the Rust side of lua/reclaim.lua.
+//!
+//! All leases are in one hash. There are only as many as all runners have slots, so it is cheap to list.
+
+use async_trait::async_trait;
+use hourhand_store::checks::too_many;
+use hourhand_store::operate::listing::invalid_cursor;
+use hourhand_store::{
+    BATCH_MAX, Lane, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId, StoreError,
+};
+
+use super::settle::push_policy;
+use crate::RedisStore;
+use crate::connection::Repeat;
+use crate::format::lanes::{Lanes, push_lanes};
+use crate::format::record::{read_lease, rid_text};
+use crate::format::reply::Items;
+
+/// Leases in one step of an iteration.
+const SCAN_COUNT: usize = 500;
+
+#[async_trait]
+impl ReclaimJobs for RedisStore {
+    async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError> {
+        let (entries, cursor) = self.scan_running(cursor.as_deref().unwrap_or("0")).await?;
+        let items = entries.into_iter().filter_map(|(record, text)| read_lease_seen(record, &text)).collect();
+        Ok(Page { items, cursor })
+    }
+
+    async fn reclaim_silent(
+        &self,
+        leases: &[LeaseSeen],
+        beat: Option<u64>,
+        dead: Retention,
+    ) -> Result<Reclaimed, StoreError> {
+        if leases.is_empty() {
+            return Ok(Reclaimed::default());
+        }
+        if leases.len() > BATCH_MAX {
+            return Err(too_many(leases.len()));
+        }
+        let lanes = Lanes::of(leases.iter().map(|seen| seen.lane.clone()));
+        let keys = self.lane_keys(&lanes).await;
+        let mut args = Vec::new();
+        push_lanes(&mut args, &lanes);
+        push_policy(&mut args, dead, self.id_memory);
+        push_policy(&mut args, Retention::FINISHED, self.id_memory);
+        args.push(beat.map(|beat| beat.to_string()).unwrap_or_default().into());
+        for seen in leases {
+            args.push(lanes.number(&seen.lane).to_string().into());
+            args.push(rid_text(seen.lease.record).into());
+            args.push(seen.lease.session.0.as_bytes().to_vec());
+            args.push(seen.lease.token.to_string().into());
+        }
+        // Safe to retry: a second run finds the leases gone. The first run's counts may be lost, but not its work.
+        let reply = self.connection.script(&self.scripts.reclaim, &keys, &args, Repeat::Once).await?;
+        let mut items = Items::of(reply)?;
+        Ok(Reclaimed {
+            ready: items.number()?,
+            dead: items.number()?,
+            cancelled: items.number()?,
+            stale: items.number()?,
+        })
+    }
+}
+
+impl RedisStore {
+    /// One step through the leases: record ids with their text in `running`, and the next cursor.
+    pub(crate) async fn scan_running(
+        &self,
+        cursor: &str,
+    ) -> Result<(Vec<(u64, bytes::Bytes)>, Option<String>), StoreError> {
+        if cursor.parse::<u64>().is_err() {
+            return Err(invalid_cursor(cursor));
+        }
+        let mut cmd = redis::cmd("HSCAN");
+        cmd.arg(self.keys.global("running")).arg(cursor).arg("COUNT").arg(SCAN_COUNT);
+        let mut reply = Items::of(self.heartbeats.command(&cmd, Repeat::Once).await?)?;
+        let next = reply.text()?;
+        let mut list = reply.list()?;
+        let mut entries = Vec::with_capacity(list.len() / 2);
+        while !list.is_empty() {
+            let record = list.text()?;
+            let text = list.bytes()?;
+            entries.extend(record.parse().ok().map(|record| (record, text)));
+        }
+        Ok((entries, (next != "0").then_some(next)))
+    }
+}
+
+fn read_lease_seen(record: u64, text: &[u8]) -> Option<LeaseSeen> {
+    let lease = read_lease(text)?;
+    Some(LeaseSeen {
+        lease: Lease { record, session: SessionId(lease.session.into()), token: lease.token },
+        lane: Lane { queue: lease.queue, kind: lease.kind },
+        claimed_ms: lease.claimed_ms,
+    })
+}

@@ -1,0 +1,15 @@
+//! One attempt of a job in a fresh instance, from its start to its outcome.
+
+pub(crate) mod bindings;
+pub(crate) mod classify;
+pub(crate) mod command;
+pub(crate) mod direct;
+pub(crate) mod guest;
+pub(crate) mod host_access;
+pub(crate) mod host_calls;
+pub(crate) mod imports;
+pub(crate) mod log;
+pub(crate) mod output;
+pub(crate) mod preview1;
+pub(crate) mod run;
+pub(crate) mod stop;

@@ -1,0 +1,227 @@
+//! Runs handlers directly as core modules, without wrapping them as components.
+//!
+//! A wrapped module is four instances, and the adapter to WASI 0.2 grows its memory at the first call. That is a third of
+//! the cost of a short job. SDK handlers without HTTP and files need neither, so the runner passes their values itself, by
+//! the canonical ABI of the component model. Such a module is still wrapped once, to check it. Tests compare both ways.
+
+use std::sync::Arc;
+
+use wasmtime::{
+    AsContext, AsContextMut, Engine, Error, Extern, Instance, InstancePre, Linker, Memory, Module,
+    ModuleExport, Store, StoreContext, TypedFunc, WasmParams, WasmResults,
+};
+
+use super::bindings::hourhand::job::types::{Failure, Job, Retry};
+use super::guest::GuestState;
+use super::preview1;
+use crate::LoadError;
+use crate::module::module_info::ModuleInfo;
+
+mod host_calls;
+mod values;
+
+pub(crate) use values::TooMuchAtOnce;
+use values::{PAIR_BYTES, Reader, Span, Writer};
+
+const HANDLE: &str = "hourhand:job/handler@0.1.0#handle";
+const AFTER_HANDLE: &str = "cabi_post_hourhand:job/handler@0.1.0#handle";
+const INITIALIZE: &str = "_initialize";
+const REALLOC: &str = "cabi_realloc";
+/// The SDK exports a function whose name is this prefix followed by the kind.
+const SDK_EXPORT: &str = "the handler of the kind ";
+const MEMORY: &str = "memory";
+/// The sizes of the argument and of the result of the handler.
+const JOB_BYTES: usize = 80;
+const RESULT_BYTES: usize = 40;
+/// The WASI preview 1 functions that behave the same with and without the adapter, for valid arguments.
+const WASI: [&str; 11] = [
+    "args_get",
+    "args_sizes_get",
+    "clock_res_get",
+    "clock_time_get",
+    "environ_get",
+    "environ_sizes_get",
+    "fd_write",
+    "poll_oneoff",
+    "proc_exit",
+    "random_get",
+    "sched_yield",
+];
+
+/// Whether the core module of a handler can run directly. Only those of the SDK do: the adapter accepts arguments that
+/// WASI does not allow, such as unaligned addresses, and modules of other tools may rely on that.
+pub(crate) fn is_possible(info: &ModuleInfo) -> bool {
+    let is_offered = |import: &String| match import.rsplit_once('.') {
+        Some((preview1::WASI, name)) => WASI.contains(&name),
+        Some((interface, name)) => host_calls::is_offered(interface, name),
+        None => false,
+    };
+    // The wrapper accepts alternative export names for the same functions, and would call those.
+    let is_other_name = |export: &String| {
+        export.starts_with("cm32p2") || export.starts_with("cabi_post_") && export != AFTER_HANDLE
+    };
+    info.exports.iter().any(|export| export.starts_with(SDK_EXPORT))
+        && info.imports.iter().all(is_offered)
+        && [HANDLE, REALLOC, MEMORY].iter().all(|name| info.exports.iter().any(|export| export == name))
+        && !info.exports.iter().any(is_other_name)
+}
+
+/// A linker with all that such handlers may import.
+pub(crate) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
+    let mut linker = preview1::wasi_linker(engine)?;
+    host_calls::link(&mut linker)?;
+    Ok(linker)
+}
+
+/// A linked handler.
+pub(crate) struct DirectHandler {
+    linked: InstancePre<GuestState>,
+    memory: ModuleExport,
+    realloc: ModuleExport,
+    handle: ModuleExport,
+    initialize: Option<ModuleExport>,
+    after_handle: Option<ModuleExport>,
+}
+
+impl DirectHandler {
+    pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Self, LoadError> {
+        let refused = |why: String| {
+            LoadError::Refused(format!("{why}; build it with the hourhand-sdk of this runner's version"))
+        };
+        let export =
+            |name| module.get_export_index(name).ok_or_else(|| refused(format!("it exports no {name}")));
+        Ok(Self {
+            linked: linker.instantiate_pre(module).map_err(|error| refused(format!("{error:#}")))?,
+            memory: export(MEMORY)?,
+            realloc: export(REALLOC)?,
+            handle: export(HANDLE)?,
+            initialize: module.get_export_index(INITIALIZE),
+            after_handle: module.get_export_index(AFTER_HANDLE),
+        })
+    }
+
+    /// Runs the job in a new instance.
+    pub(crate) async fn call(
+        &self,
+        store: &mut Store<GuestState>,
+        job: Job<'_>,
+    ) -> wasmtime::Result<Result<Vec<u8>, Failure>> {
+        let instance = self.linked.instantiate_async(&mut *store).await?;
+        let memory = instance.get_module_export(&mut *store, &self.memory).and_then(Extern::into_memory);
+        let heap = Arc::new(Heap {
+            memory: memory.ok_or_else(|| Error::msg("the module exports no memory"))?,
+            realloc: function(store, instance, &self.realloc)?,
+            bytes_max: store.hostcall_fuel(),
+        });
+        if let Some(initialize) = &self.initialize {
+            heap.call::<(), ()>(store, instance, initialize, ()).await?;
+        }
+        let job_at = heap.put_job(store, job).await?;
+        let result_at = heap.call(store, instance, &self.handle, job_at).await?;
+        let result = read_result(heap.reader(store.as_context()), result_at)?;
+        if let Some(after_handle) = &self.after_handle {
+            function::<u32, ()>(store, instance, after_handle)?.call_async(store, result_at).await?;
+        }
+        Ok(result)
+    }
+}
+
+fn function<P: WasmParams, R: WasmResults>(
+    store: &mut Store<GuestState>,
+    instance: Instance,
+    export: &ModuleExport,
+) -> wasmtime::Result<TypedFunc<P, R>> {
+    let function = instance.get_module_export(&mut *store, export).and_then(Extern::into_func);
+    function.ok_or_else(|| Error::msg("an export of the module is no function"))?.typed(store)
+}
+
+fn read_result(mut reader: Reader<'_>, at: u32) -> wasmtime::Result<Result<Vec<u8>, Failure>> {
+    reader.go_to(at, 8, RESULT_BYTES)?;
+    if reader.case(2, 8)? == 0 {
+        return reader.bytes().map(Ok);
+    }
+    Ok(Err(match reader.case(4, 8)? {
+        0 => Failure::Retry(Retry { message: reader.text()?, after_ms: reader.option_u64()? }),
+        1 => Failure::Permanent(reader.text()?),
+        2 => Failure::Snooze(reader.u64()?),
+        _ => Failure::Decode(reader.text()?),
+    }))
+}
+
+/// The memory of an instance, and its allocator.
+pub(crate) struct Heap {
+    memory: Memory,
+    realloc: TypedFunc<(u32, u32, u32, u32), u32>,
+    /// The maximum number of bytes that one host call or the result may copy to the host.
+    bytes_max: usize,
+}
+
+impl Heap {
+    fn reader<'a>(&self, store: StoreContext<'a, GuestState>) -> Reader<'a> {
+        Reader::new(self.memory.data(store), self.bytes_max)
+    }
+
+    /// Calls a function that may call the host.
+    async fn call<P: WasmParams + Sync, R: WasmResults + Sync>(
+        self: &Arc<Self>,
+        store: &mut Store<GuestState>,
+        instance: Instance,
+        export: &ModuleExport,
+        arguments: P,
+    ) -> wasmtime::Result<R> {
+        let function = function(store, instance, export)?;
+        store.data_mut().heap = Some(Arc::clone(self));
+        let result = function.call_async(&mut *store, arguments).await;
+        store.data_mut().heap = None;
+        result
+    }
+
+    /// Allocates memory with the guest's allocator. The guest frees it later.
+    async fn allocate(
+        &self,
+        store: &mut impl AsContextMut<Data = GuestState>,
+        align: u32,
+        bytes: usize,
+    ) -> wasmtime::Result<u32> {
+        self.realloc.call_async(store, (0, 0, align, u32::try_from(bytes)?)).await
+    }
+
+    /// Copies a text or a list of bytes to the guest.
+    async fn put(
+        &self,
+        store: &mut impl AsContextMut<Data = GuestState>,
+        bytes: &[u8],
+    ) -> wasmtime::Result<Span> {
+        let at = self.allocate(store, 1, bytes.len()).await?;
+        values::write(self.memory.data_mut(store), at, 1, bytes)?;
+        Ok(Span { at, length: u32::try_from(bytes.len())? })
+    }
+
+    async fn put_pairs(
+        &self,
+        store: &mut Store<GuestState>,
+        pairs: &[(&str, &str)],
+    ) -> wasmtime::Result<Span> {
+        let bytes = PAIR_BYTES * pairs.len();
+        let (at, mut list) = (self.allocate(store, 4, bytes).await?, Writer::with_capacity(bytes));
+        for (key, value) in pairs {
+            list.span(self.put(store, key.as_bytes()).await?);
+            list.span(self.put(store, value.as_bytes()).await?);
+        }
+        values::write(self.memory.data_mut(store), at, 4, list.bytes())?;
+        Ok(Span { at, length: u32::try_from(pairs.len())? })
+    }
+
+    async fn put_job(&self, store: &mut Store<GuestState>, job: Job<'_>) -> wasmtime::Result<u32> {
+        let (at, mut record) = (self.allocate(store, 8, JOB_BYTES).await?, Writer::with_capacity(JOB_BYTES));
+        for text in [job.id, job.kind, job.queue] {
+            record.span(self.put(store, text.as_bytes()).await?);
+        }
+        record.u32(job.attempt).u32(job.max_attempts).u64(job.enqueued_at).u64(job.due_at).u64(job.deadline);
+        record.span(self.put_pairs(store, job.meta).await?);
+        record.span(self.put_pairs(store, job.facts).await?);
+        record.span(self.put(store, job.payload).await?);
+        values::write(self.memory.data_mut(store), at, 8, record.bytes())?;
+        Ok(at)
+    }
+}

@@ -1,0 +1,184 @@
+//! The data of one running job. The functions that it may call are in `host_calls`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hourhand_core::clock::{self, Monotonic};
+use hourhand_core::effects::Effects;
+use wasmtime_wasi::p1::WasiP1Ctx;
+use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
+use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
+
+use super::command::Command;
+use super::direct::Heap;
+use super::log::JobLog;
+use super::output::Output;
+use super::preview1::Listing;
+use super::stop::StopSignal;
+use crate::capabilities::files::calls::Opened;
+use crate::capabilities::http::GuestHttp;
+use crate::capabilities::jobs::EnqueuedJobs;
+use crate::capabilities::state::StateBuffer;
+use crate::journal::{Chance, TapedMonotonic, TapedWall};
+use crate::limits::cpu_slots::Preempted;
+use crate::limits::host_usage::HostUsage;
+use crate::limits::limiter::JobMemory;
+use crate::module::load::Module;
+use crate::{GuestJob, HostAccess};
+
+/// Random bytes that a guest may ask for at once.
+const RANDOM_BYTES_MAX: u64 = 64 << 10;
+/// Host resources (streams, pollables) that a guest may hold.
+const RESOURCES_MAX: usize = 1_000;
+/// The lower limit for guests with directories, because each open file uses one of the runner's file descriptors.
+const RESOURCES_MAX_WITH_DIRS: usize = 128;
+
+/// The data of a job's store. The epoch callback reads it and changes nothing else.
+pub(crate) struct GuestState {
+    /// WASI, with the table of the resources that the host holds for the guest.
+    pub(crate) wasi: WasiP1Ctx,
+    pub(crate) memory: JobMemory,
+    pub(crate) usage: HostUsage,
+    pub(crate) opened: Option<Opened>,
+    /// Directories that a plain program is listing, by their descriptors.
+    pub(crate) listings: BTreeMap<i32, Listing>,
+    pub(crate) deadline: Monotonic,
+    pub(crate) preempted: Preempted,
+    pub(crate) stop: StopSignal,
+    pub(crate) log: Arc<JobLog>,
+    pub(crate) panic: Option<PanicReport>,
+    pub(crate) access: HostAccess,
+    pub(crate) http: GuestHttp,
+    /// The end of the grace period of a cancelled guest that has called `is-cancelled`.
+    pub(crate) cancelled_until: Option<Monotonic>,
+    /// The last refusal for lack of a grant.
+    pub(crate) denial: Option<String>,
+    pub(crate) calls: u64,
+    /// The jobs that it enqueues; `None` without a grant.
+    pub(crate) enqueued_jobs: Option<Box<EnqueuedJobs>>,
+    /// The state that it reads and changes; `None` until the first access.
+    pub(crate) state_buffer: Option<Box<StateBuffer>>,
+    module: Module,
+    pub(crate) command: Option<Command>,
+    /// The seeded random generator of a plain program, if its run is recorded or replayed.
+    pub(crate) chance: Option<Chance>,
+    /// The heap of a directly run handler. Set only while the handler may call the host.
+    pub(crate) heap: Option<Arc<Heap>>,
+}
+
+/// The report of the guest's panic hook. The last one counts.
+#[derive(Debug)]
+pub(crate) struct PanicReport {
+    pub(crate) message: String,
+    pub(crate) file: String,
+    pub(crate) line: u32,
+}
+
+/// The limits of a run.
+pub(crate) struct Bounds {
+    pub(crate) memory: JobMemory,
+    pub(crate) usage: HostUsage,
+    pub(crate) opened: Option<Opened>,
+    pub(crate) deadline: Monotonic,
+    pub(crate) stop: StopSignal,
+    pub(crate) log: Arc<JobLog>,
+}
+
+/// WASI for one guest, without its directories.
+pub(crate) fn wasi(access: &HostAccess, command: Option<&Command>, log: &Arc<JobLog>) -> WasiCtxBuilder {
+    // The builder's defaults grant nothing: no files, no network, no environment, no arguments, an empty stdin. Clock
+    // and random numbers are real.
+    let mut wasi = WasiCtxBuilder::new();
+    let log = Output::Log(Arc::clone(log));
+    wasi.stdout(log.clone()).stderr(log).max_random_size(RANDOM_BYTES_MAX);
+    // Set the command's variables before the manifest's: if two have the same name, guests use the first.
+    if let Some(command) = command {
+        command.set_up(&mut wasi);
+    }
+    wasi.envs(&access.grants.env);
+    if let Some(tape) = &access.tape {
+        wasi.wall_clock(TapedWall(Arc::clone(tape)));
+        wasi.monotonic_clock(TapedMonotonic(Arc::clone(tape), clock::monotonic()));
+        wasi.secure_random(tape.chance("secure")).insecure_random(tape.chance("insecure"));
+        let mut seed = [0; 16];
+        tape.chance("seed").fill(&mut seed);
+        wasi.insecure_random_seed(u128::from_le_bytes(seed));
+    }
+    wasi
+}
+
+impl GuestState {
+    /// `wasi` comes from [`wasi`], with the directories added.
+    pub(crate) fn new(
+        module: &Module,
+        job: &GuestJob,
+        bounds: Bounds,
+        mut wasi: WasiP1Ctx,
+        http: GuestHttp,
+        command: Option<Command>,
+    ) -> Self {
+        let Bounds { memory, usage, opened, deadline, stop, log } = bounds;
+        let access = http.access().clone();
+        let has_dirs = !access.grants.dirs.is_empty();
+        let resources_max = if has_dirs { RESOURCES_MAX_WITH_DIRS } else { RESOURCES_MAX };
+        wasi.ctx().table.set_max_capacity(resources_max);
+        let chance = access.tape.as_ref().map(|tape| tape.chance("program"));
+        let enqueued_jobs = access.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
+        Self {
+            wasi,
+            memory,
+            usage,
+            opened,
+            listings: BTreeMap::new(),
+            deadline,
+            preempted: Preempted::default(),
+            stop,
+            log,
+            panic: None,
+            access,
+            http,
+            cancelled_until: None,
+            denial: None,
+            calls: 0,
+            enqueued_jobs,
+            state_buffer: None,
+            module: module.clone(),
+            command,
+            chance,
+            heap: None,
+        }
+    }
+
+    /// The file name of the handler's manifest.
+    pub(crate) fn manifest(&self) -> String {
+        format!("{}.toml", self.module.name())
+    }
+
+    /// The last denial. A denied HTTP request takes precedence over other denials.
+    pub(crate) fn denied(&self) -> Option<String> {
+        self.http.denied().or_else(|| self.denial.clone())
+    }
+
+    /// Takes the jobs and state to commit with the job's completion; `None` if there are none.
+    pub(crate) fn take_effects(&mut self) -> Option<Box<Effects>> {
+        let (enqueued_jobs, state_buffer) = (self.enqueued_jobs.take(), self.state_buffer.take());
+        let effects = Effects {
+            children: enqueued_jobs.map(|jobs| jobs.into_jobs()).unwrap_or_default(),
+            state: state_buffer.map(|buffer| buffer.into_effects()),
+        };
+        (!effects.is_empty()).then(|| Box::new(effects))
+    }
+}
+
+impl WasiView for GuestState {
+    fn ctx(&mut self) -> WasiCtxView<'_> {
+        self.wasi.ctx()
+    }
+}
+
+impl WasiHttpView for GuestState {
+    fn http(&mut self) -> WasiHttpCtxView<'_> {
+        let http = &mut self.http;
+        WasiHttpCtxView { ctx: &mut http.context, table: self.wasi.ctx().table, hooks: &mut http.hooks }
+    }
+}

@@ -1,0 +1,44 @@
+//! What components may import: WASI 0.2 with `wasi:http`, and `hourhand:job`. An import grants nothing: calls without a
+//! grant are refused. Modules with such imports load all the same, because the standard libraries of most languages
+//! import all of WASI.
+
+use wasmtime::component::{HasSelf, Linker, Resource};
+use wasmtime::{Engine, Error, StoreContextMut};
+use wasmtime_wasi::WasiView;
+use wasmtime_wasi::p2::DynPollable;
+use wasmtime_wasi::p2::bindings::io::poll::Host as _;
+
+use super::bindings::JobHandler;
+use super::guest::GuestState;
+use crate::capabilities::http;
+
+/// The wasmtime-wasi interface whose `poll` function we replace.
+const POLL: &str = "wasi:io/poll@0.2.12";
+/// Objects that a guest may poll at once. The host keeps the list until one is ready.
+const POLLED_MAX: usize = 10_000;
+
+/// A linker with all that components may import.
+pub(crate) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
+    let mut linker = Linker::new(engine);
+    wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
+    linker.allow_shadowing(true);
+    linker.instance(POLL)?.func_wrap_async("poll", |store, (list,)| Box::new(poll(store, list)))?;
+    linker.allow_shadowing(false);
+    // Requests go only to targets that the handler's grants allow.
+    http::link(&mut linker)?;
+    JobHandler::add_to_linker::<GuestState, HasSelf<GuestState>>(&mut linker, |state| state)?;
+    Ok(linker)
+}
+
+async fn poll(
+    mut store: StoreContextMut<'_, GuestState>,
+    list: Vec<Resource<DynPollable>>,
+) -> wasmtime::Result<(Vec<u32>,)> {
+    if list.len() > POLLED_MAX {
+        return Err(Error::msg(format!(
+            "it polls {} objects at once, expected at most {POLLED_MAX}",
+            list.len()
+        )));
+    }
+    Ok((store.data_mut().wasi.ctx().table.poll(list).await?,))
+}

@@ -1,0 +1,350 @@
+//! Runs one job in a fresh instance, within its limits, whatever the guest does.
+//!
+//! Three things stop a guest: the epoch if it computes, the timeout if it waits in a host call, and the memory limit.
+//! After any of them, the store is dropped and never entered again.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use hourhand_core::clock;
+use hourhand_core::effects::Effects;
+use hourhand_core::outcome::{Reason, RunEnd};
+use wasmtime::{Engine, Store, StoreContextMut, UpdateDeadline};
+use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
+
+use crate::grants::Grants;
+
+use super::bindings::hourhand::job::types::{Failure, Job};
+use super::classify::{self, Ended};
+use super::command::Command;
+use super::guest::{self, Bounds, GuestState};
+use super::log::JobLog;
+use super::preview1;
+use super::stop::{Stop, StopSignal};
+use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
+use crate::capabilities::files::{self as dirs, calls as file_calls};
+use crate::capabilities::http::{Client, GuestHttp};
+use crate::journal::TapedServices;
+use crate::limits::cpu_slots::{CpuSlots, Slice};
+use crate::limits::host_usage::{self, HostUsage};
+use crate::limits::limiter::{JobMemory, Meter};
+use crate::limits::ticker::Ticker;
+use crate::module::load::{Entry, Module};
+use crate::{HostAccess, HostServices, Limits, RunId, Sandbox, Tape};
+
+/// Time after the deadline for the epoch to stop a computing guest, before its future is dropped.
+const GRACE: Duration = Duration::from_millis(20);
+/// The grace period in which a cancelled guest may end by itself, if it has called `is-cancelled`.
+const CANCEL_GRACE: Duration = Duration::from_secs(1);
+/// The limit on the bytes that one host call or the result may copy to the host. A larger output limit raises it.
+const CALL_BYTES_MIN: usize = 16 << 20;
+/// The maximum number of live handles of a guest.
+const HANDLES_MAX: usize = 10_000;
+
+/// The job as the guest sees it.
+#[derive(Debug, Clone, Default)]
+pub struct GuestJob {
+    /// The job's id.
+    pub id: String,
+    /// Its kind.
+    pub kind: String,
+    /// Its queue.
+    pub queue: String,
+    /// The number of the attempt, from 1.
+    pub attempt: u32,
+    /// The most attempts of this job.
+    pub max_attempts: u32,
+    /// When it was enqueued, in milliseconds since 1970.
+    pub enqueued_ms: u64,
+    /// When it was due, in milliseconds since 1970.
+    pub due_ms: u64,
+    /// The metadata that was enqueued with it.
+    pub meta: Vec<(String, String)>,
+    /// `traceparent`, and other metadata that has no field of its own.
+    pub facts: Vec<(String, String)>,
+    /// The payload.
+    pub payload: Bytes,
+    /// Identifies the run. The guest does not see it.
+    pub run_id: RunId,
+}
+
+/// The result of a run.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RunReport {
+    /// How the run ended.
+    pub end: RunEnd,
+    /// The highest use of memory, in bytes.
+    pub memory_bytes_peak: u64,
+    /// Jobs and state that are committed with its completion. `None` for every other end.
+    pub effects: Option<Box<Effects>>,
+}
+
+/// The result of the guest's function, or why there is none.
+type Called = wasmtime::Result<Result<Vec<u8>, Failure>>;
+
+/// The engine, and all else that the runs of a process share.
+pub(crate) struct SharedEngine {
+    pub(crate) engine: Engine,
+    /// Memory and open files of all jobs.
+    pub(crate) meter: Arc<Meter>,
+    pub(crate) files: Arc<Meter>,
+    pub(crate) cpu_slots: CpuSlots,
+    /// The CPU slots and the separate memory budget of background runs (replays).
+    pub(crate) background: CpuSlots,
+    pub(crate) background_memory: Arc<Meter>,
+    pub(crate) ticker: Ticker,
+    pub(crate) file_calls: FileCalls,
+    pub(crate) http: Arc<Client>,
+}
+
+impl Sandbox {
+    /// Runs one job in a fresh instance that reaches nothing outside. Never panics, and takes at most a moment longer
+    /// than its timeout. Call it on the guest runtime: a guest that computes holds its thread for 10 ms at a time.
+    pub async fn run(
+        &self,
+        module: &Module,
+        job: GuestJob,
+        limits: &Limits,
+        stop: StopSignal,
+        log: Arc<JobLog>,
+    ) -> RunReport {
+        self.run_with(module, job, limits, HostAccess::default(), stop, log).await
+    }
+
+    /// Like `run`, but with the grants and services in `access`.
+    pub async fn run_with(
+        &self,
+        module: &Module,
+        job: GuestJob,
+        limits: &Limits,
+        access: HostAccess,
+        stop: StopSignal,
+        log: Arc<JobLog>,
+    ) -> RunReport {
+        let shared = &self.shared;
+        if let Some(why) = stop.get() {
+            return RunReport { end: classify::stopped(why), memory_bytes_peak: 0, effects: None };
+        }
+        let access = taped(access);
+        let tape = access.tape.clone();
+        let timeout = Duration::from_millis(limits.timeout_ms.max(1));
+        let deadline = clock::monotonic() + timeout;
+        let _ticking = shared.ticker.guest();
+        let in_background = tape.as_ref().is_some_and(|tape| tape.is_again());
+        let (slots, meter) = match in_background {
+            true => (&shared.background, &shared.background_memory),
+            false => (&shared.cpu_slots, &shared.meter),
+        };
+        let memory = JobMemory::new(Arc::clone(meter), limits.memory_bytes);
+        let command = match module.entry() {
+            Entry::Handler(_) | Entry::Direct(_) => None,
+            Entry::Command(_) | Entry::Program(_) => Some(Command::new(
+                module.name(),
+                &job,
+                ends_at(timeout, tape.as_deref()),
+                limits.output_bytes,
+            )),
+        };
+        let outer = tokio::time::Instant::from_std(deadline + GRACE);
+        let mut wasi = guest::wasi(&access, command.as_ref(), &log);
+        let mut file_threads = None;
+        if !access.grants.dirs.is_empty() {
+            match with_dirs(shared, module, &access.grants, wasi, outer, &stop).await {
+                Ok((given, threads)) => (wasi, file_threads) = (given, Some(threads)),
+                Err(end) => return RunReport { end, memory_bytes_peak: 0, effects: None },
+            }
+        }
+        let http = GuestHttp::new(&shared.http, access, module, deadline, &log);
+        let usage = HostUsage::new(Arc::clone(&shared.files));
+        let opened = file_threads.clone().map(Opened::new);
+        let bounds = Bounds { memory, usage, opened, deadline, stop: stop.clone(), log };
+        let state = GuestState::new(module, &job, bounds, wasi.build_p1(), http, command);
+        let preempted = state.preempted.clone();
+        let mut store = new_store(&shared.engine, module, state, limits);
+
+        let ends_at = ends_at(timeout, tape.as_deref());
+        let in_slots = slots.take(preempted, call(&mut store, module, &job, ends_at));
+        let guest = file_calls::on(file_threads.as_deref(), in_slots);
+        let ended = until_end(AssertUnwindSafe(guest).catch_unwind(), outer, &stop).await;
+        let memory_bytes_peak = store.data().memory.peak();
+        module.has_wanted(store.data().memory.wanted(), store.data().usage.files_wanted());
+        let mut end = classify::run_end(ended, store.data(), limits);
+        let completed = matches!(end, RunEnd::Completed(_));
+        // A cancelled job counts as completed only if `is-cancelled` never returned true to the guest.
+        if stop.is_known_to_the_guest() || (stop.get() == Some(Stop::Cancel) && !completed) {
+            end = RunEnd::Cancelled;
+        }
+        let effects = match end {
+            RunEnd::Completed(_) => store.data_mut().take_effects(),
+            _ => None,
+        };
+        if let Some(opened) = store.data_mut().opened.take() {
+            // Close the files on the file-call threads, because closing can block as long as a read.
+            let wasi = std::mem::replace(&mut store.data_mut().wasi, WasiCtxBuilder::new().build_p1());
+            opened
+                .close(wasi, outer.min(tokio::time::Instant::from_std(clock::monotonic() + CANCEL_GRACE)))
+                .await;
+        }
+        // wasmtime's code drops the instance: a panic there must not end the worker.
+        if catch_unwind(AssertUnwindSafe(move || drop(store))).is_err() {
+            tracing::error!(handler = module.name(), "panic while dropping a sandbox");
+        }
+        RunReport { end, memory_bytes_peak, effects }
+    }
+}
+
+/// Opens the directories of a guest, and starts the threads for its file calls.
+///
+/// # Errors
+/// The end of the run, if either step fails.
+async fn with_dirs(
+    shared: &SharedEngine,
+    module: &Module,
+    grants: &Arc<Grants>,
+    mut wasi: WasiCtxBuilder,
+    until: tokio::time::Instant,
+    stop: &StopSignal,
+) -> Result<(WasiCtxBuilder, Arc<Threads>), RunEnd> {
+    let failed = |reason, message| RunEnd::Failed { reason, message, after_ms: None };
+    let silent =
+        |what| failed(Reason::Timeout, format!("its directories (allow.dirs) do not respond: {what}"));
+    let threads = shared
+        .file_calls
+        .of(module.name())
+        .map_err(|error| failed(Reason::Denied, format!("no thread for calls to files: {error}")))?;
+    if threads.are_all_kept() {
+        return Err(silent("too many calls of earlier jobs have not returned"));
+    }
+    let grants = Arc::clone(grants);
+    let given = threads.call(move || dirs::give(&mut wasi, &grants).map(|()| wasi));
+    tokio::select! {
+        biased;
+        given = tokio::time::timeout_at(until, given) => match given {
+            Ok(Some(Ok(wasi))) => Ok((wasi, threads)),
+            Ok(Some(Err(message))) => Err(failed(Reason::Denied, message)),
+            Ok(None) => Err(failed(Reason::Denied, "its directories cannot be opened".to_owned())),
+            Err(_) => Err(silent("they could not be opened in time")),
+        },
+        why = stop.stopped() => Err(classify::stopped(why)),
+    }
+}
+
+/// Waits for the guest's call to return, for its timeout, or for a stop.
+async fn until_end<F>(called: F, outer: tokio::time::Instant, stop: &StopSignal) -> Ended
+where
+    F: Future<Output = Result<Called, Box<dyn std::any::Any + Send>>>,
+{
+    let mut called = std::pin::pin!(called);
+    let why = tokio::select! {
+        biased;
+        called = tokio::time::timeout_at(outer, &mut called) => {
+            return called.map_or(Ended::TimedOut, returned);
+        }
+        why = stop.stopped() => why,
+    };
+    if !stop.may_end_itself() {
+        return Ended::Stopped(why);
+    }
+    let until = outer.min(tokio::time::Instant::from_std(clock::monotonic() + CANCEL_GRACE + GRACE));
+    tokio::time::timeout_at(until, called).await.map_or(Ended::Stopped(why), returned)
+}
+
+fn returned(called: Result<Called, Box<dyn std::any::Any + Send>>) -> Ended {
+    match called {
+        Ok(called) => Ended::Called(called),
+        Err(panic) => Ended::HostPanic(panic_text(panic.as_ref())),
+    }
+}
+
+fn new_store(engine: &Engine, module: &Module, state: GuestState, limits: &Limits) -> Store<GuestState> {
+    let mut store = Store::new(engine, state);
+    store.limiter(|state| &mut state.memory);
+    if host_usage::may_be_much(module, &store.data().access.grants) {
+        store.call_hook(host_usage::after_call);
+    }
+    store.set_hostcall_fuel(CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(64 << 10)));
+    store.set_max_component_handles(HANDLES_MAX);
+    // Set before instantiation, because start functions run guest code too.
+    store.set_epoch_deadline(1);
+    store.epoch_deadline_callback(at_tick);
+    store
+}
+
+/// Runs at each tick while a guest computes: stops it, or lets other jobs use the thread.
+fn at_tick(mut store: StoreContextMut<'_, GuestState>) -> wasmtime::Result<UpdateDeadline> {
+    let state = store.data_mut();
+    let now = clock::monotonic();
+    let mut until = state.deadline;
+    if state.stop.get().is_some() {
+        if !state.stop.may_end_itself() {
+            return Ok(UpdateDeadline::Interrupt);
+        }
+        until = until.min(*state.cancelled_until.get_or_insert(now + CANCEL_GRACE));
+    }
+    if now >= until {
+        return Ok(UpdateDeadline::Interrupt);
+    }
+    state.preempted.mark();
+    Ok(UpdateDeadline::YieldCustom(1, Box::pin(Slice::over())))
+}
+
+async fn call(store: &mut Store<GuestState>, module: &Module, job: &GuestJob, deadline: u64) -> Called {
+    let meta = borrowed(&job.meta);
+    let facts = borrowed(&job.facts);
+    let job = Job {
+        id: &job.id,
+        kind: &job.kind,
+        queue: &job.queue,
+        attempt: job.attempt,
+        max_attempts: job.max_attempts,
+        enqueued_at: job.enqueued_ms,
+        due_at: job.due_ms,
+        deadline,
+        meta: &meta,
+        facts: &facts,
+        payload: &job.payload,
+    };
+    match module.entry() {
+        Entry::Direct(handler) => handler.call(store, job).await,
+        Entry::Handler(handler) => {
+            let instance = handler.instantiate_async(&mut *store).await?;
+            instance.hourhand_job_handler().call_handle(store, job).await
+        }
+        Entry::Command(command) => {
+            let command = command.instantiate_async(&mut *store).await?;
+            let ended = command.wasi_cli_run().call_run(store).await?;
+            // A return counts as an exit code.
+            Err(I32Exit(i32::from(ended.is_err())).into())
+        }
+        Entry::Program(program) => Err(preview1::run(program, store).await),
+    }
+}
+
+/// The time in milliseconds since 1970 at which an attempt that begins now is stopped.
+fn ends_at(timeout: Duration, tape: Option<&Tape>) -> u64 {
+    let real = clock::wall_ms().saturating_add(timeout.as_millis() as u64);
+    tape.map_or(real, |tape| tape.deadline_ms(real))
+}
+
+/// Routes the state reads of a recorded or replayed run through its tape. A replay gets its directories read-only.
+fn taped(access: HostAccess) -> HostAccess {
+    let Some(tape) = access.tape.clone() else { return access };
+    let mut grants = access.grants;
+    if tape.is_again() && grants.dirs.iter().any(|dir| dir.writable) {
+        Arc::make_mut(&mut grants).dirs.iter_mut().for_each(|dir| dir.writable = false);
+    }
+    let services: Arc<dyn HostServices> = Arc::new(TapedServices { tape, inner: access.services });
+    HostAccess { grants, services: Some(services), ..access }
+}
+
+fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
+    pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect()
+}
+
+fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".to_owned())
+}

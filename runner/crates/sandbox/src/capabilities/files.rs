@@ -1,0 +1,72 @@
+//! Opens a guest's granted directories as WASI preopens.
+
+use std::fs::{self, OpenOptions};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+
+use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
+
+use crate::grants::{DirGrant, Grants};
+
+pub(crate) mod calls;
+
+/// Opens the directories of a guest. Blocks for as long as their file systems take to respond.
+///
+/// # Errors
+/// A message that explains why a directory cannot be opened.
+pub(crate) fn give(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), String> {
+    for dir in &grants.dirs {
+        give_dir(wasi, dir).map_err(|error| {
+            format!("cannot open the directory {} of allow.dirs: {error}", dir.host.display())
+        })?;
+    }
+    Ok(())
+}
+
+/// Preopens one directory. WASI confines the guest to it, whatever symlinks it contains. But a symlink may have replaced
+/// the directory itself since the operator allowed it. So it is opened once, and that same handle is both checked and
+/// given to the guest.
+fn give_dir(wasi: &mut WasiCtxBuilder, dir: &DirGrant) -> Result<(), String> {
+    let held = OpenOptions::new()
+        .read(true)
+        .custom_flags(libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC)
+        .open(&dir.host)
+        .map_err(|error| error.to_string())?;
+    let by_handle = PathBuf::from(format!("/proc/self/fd/{}", held.as_raw_fd()));
+    let real = fs::read_link(&by_handle).map_err(|error| format!("{}: {error}", by_handle.display()))?;
+    if real != dir.host {
+        return Err(format!("it is a link to {}", real.display()));
+    }
+    let perms = if dir.writable { FsPerms::ReadWrite } else { FsPerms::ReadOnly };
+    let given = wasi.preopened_dir(&by_handle, &dir.guest, perms).map(drop);
+    // Keep the descriptor open until here, so that its number can't be reused earlier.
+    drop(held);
+    given.map_err(|error| format!("{error:#}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_is_given_and_a_link_on_the_way_to_it_is_not() {
+        let root = tempfile::tempdir().unwrap();
+        let root = fs::canonicalize(root.path()).unwrap();
+        fs::create_dir_all(root.join("other/x")).unwrap();
+        fs::create_dir(root.join("real")).unwrap();
+        fs::write(root.join("file"), "").unwrap();
+        std::os::unix::fs::symlink(root.join("other"), root.join("link")).unwrap();
+        let given = |below: &str, writable: bool| {
+            let dir = DirGrant { host: root.join(below), guest: "/data".to_owned(), writable };
+            give_dir(&mut WasiCtxBuilder::new(), &dir)
+        };
+        assert_eq!(given("real", false), Ok(()));
+        assert_eq!(given("real", true), Ok(()));
+        let other = root.join("other").display().to_string();
+        assert_eq!(given("link", false), Err(format!("it is a link to {other}")));
+        assert_eq!(given("link/x", false), Err(format!("it is a link to {other}/x")));
+        assert!(given("file", false).unwrap_err().contains("Not a directory"));
+        assert!(given("none", false).unwrap_err().contains("No such file"));
+    }
+}

@@ -1,0 +1,158 @@
+//! Runs the blocking file calls of guests on one thread pool per handler.
+//!
+//! A call to a directory that does not respond (a lost network mount, a named pipe without a writer) cannot be ended.
+//! The job ends at its timeout, and the call keeps its thread. Once all threads of a handler are blocked for
+//! [`PATIENCE`], its next jobs fail at once. Other handlers are not affected.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hourhand_core::clock::{Monotonic, monotonic};
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use wasmtime::component::ResourceTable;
+use wasmtime_wasi::filesystem::Descriptor;
+use wasmtime_wasi::p1::WasiP1Ctx;
+
+/// The maximum number of threads per handler.
+const THREADS_MAX: usize = 32;
+/// A handler's pool counts as exhausted when a probe task has waited this long for a thread.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The threads of all handlers that have directories.
+#[derive(Default)]
+pub(crate) struct FileCalls(Mutex<HashMap<String, Arc<Threads>>>);
+
+pub(crate) struct Threads {
+    handle: Handle,
+    runtime: Option<Runtime>,
+    /// When the pending probe task was submitted; `None` once it has run.
+    asked: Mutex<Option<Monotonic>>,
+}
+
+impl FileCalls {
+    /// The threads of this handler. They are started with its first job.
+    ///
+    /// # Errors
+    /// Why they cannot be started.
+    pub(crate) fn of(&self, handler: &str) -> std::io::Result<Arc<Threads>> {
+        let mut all = self.0.lock();
+        if let Some(threads) = all.get(handler) {
+            return Ok(Arc::clone(threads));
+        }
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .max_blocking_threads(THREADS_MAX)
+            .thread_name("file-calls")
+            .enable_time()
+            .build()?;
+        let threads = Arc::new(Threads {
+            handle: runtime.handle().clone(),
+            runtime: Some(runtime),
+            asked: Mutex::default(),
+        });
+        all.insert(handler.to_owned(), Arc::clone(&threads));
+        Ok(threads)
+    }
+}
+
+impl Threads {
+    /// Whether calls of earlier jobs have blocked all threads for a while.
+    pub(crate) fn are_all_kept(self: &Arc<Self>) -> bool {
+        let mut asked = self.asked.lock();
+        let now = monotonic();
+        if let Some(since) = *asked {
+            return now.duration_since(since) > PATIENCE;
+        }
+        *asked = Some(now);
+        let threads = Arc::clone(self);
+        self.handle.spawn_blocking(move || *threads.asked.lock() = None);
+        false
+    }
+
+    /// Drops files on these threads: closing them may be slow.
+    fn close(&self, files: impl Send + 'static) -> JoinHandle<()> {
+        self.handle.spawn_blocking(move || drop(files))
+    }
+
+    /// Runs a file call for as long as the caller waits. `None` if it panicked.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        self.handle.spawn_blocking(call).await.ok()
+    }
+}
+
+/// Runs `guest` here, and its blocking calls on these threads.
+pub(crate) async fn on<F: Future>(threads: Option<&Threads>, guest: F) -> F::Output {
+    let mut guest = pin!(guest);
+    poll_fn(|cx| {
+        let _entered = threads.map(|threads| threads.handle.enter());
+        guest.as_mut().poll(cx)
+    })
+    .await
+}
+
+/// The open files of one running job. They are closed on the threads of its handler, because that may take as long as
+/// any call.
+pub(crate) struct Opened {
+    threads: Arc<Threads>,
+    /// The files, keyed by their address in memory.
+    files: HashMap<usize, Arc<File>>,
+    closing: Vec<JoinHandle<()>>,
+}
+
+impl Opened {
+    pub(crate) fn new(threads: Arc<Threads>) -> Self {
+        Self { threads, files: HashMap::new(), closing: Vec::new() }
+    }
+
+    pub(crate) fn threads(&self) -> &Arc<Threads> {
+        &self.threads
+    }
+
+    /// Syncs with the resource table: tracks newly opened files and closes those that the guest has dropped. Returns the
+    /// number of open files.
+    pub(crate) fn look(&mut self, table: &mut ResourceTable) -> usize {
+        for object in table.iter_mut() {
+            let file = match object.downcast_ref::<Descriptor>() {
+                Some(Descriptor::File(file)) => &file.file,
+                Some(Descriptor::Dir(dir)) => &dir.dir,
+                None => continue,
+            };
+            self.files.entry(Arc::as_ptr(file).addr()).or_insert_with(|| Arc::clone(file));
+        }
+        let closed: Vec<_> =
+            self.files.extract_if(|_, file| Arc::strong_count(file) == 1).map(|(_, file)| file).collect();
+        if !closed.is_empty() {
+            self.closing.retain(|closing| !closing.is_finished());
+            self.closing.push(self.threads.close(closed));
+        }
+        self.files.len()
+    }
+
+    /// Closes all files and waits for that, at most until `until`. A finished job's files are then complete, on network mounts too.
+    pub(crate) async fn close(mut self, wasi: WasiP1Ctx, until: Instant) {
+        let files: Vec<_> = self.files.into_values().collect();
+        self.closing.push(self.threads.close((wasi, files)));
+        // After the timeout, unfinished closes continue in the background.
+        let _ = tokio::time::timeout_at(until, join_all(self.closing)).await;
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        // Does not wait for calls that may never return.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

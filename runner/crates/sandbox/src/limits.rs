@@ -1,0 +1,8 @@
+//! What bounds the time and memory of guests.
+
+pub(crate) mod cpu_slots;
+pub(crate) mod engine;
+pub(crate) mod host_usage;
+pub(crate) mod kernel;
+pub(crate) mod limiter;
+pub(crate) mod ticker;

@@ -1,0 +1,167 @@
+//! Limits how many CPU-bound guests are runnable at once, so that other jobs start on time.
+//!
+//! A guest that still computes when the epoch ticks is preempted. It goes to the end of the queue and then waits for a
+//! slot. There are as many slots as guest threads, so that only as many computing guests are in the runtime's queue,
+//! however many there are. A job that has just started, or wakes from a wait, needs no slot, and waits for at most one
+//! slice of another guest.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::yield_now;
+
+/// The slots of one runtime.
+#[derive(Clone)]
+pub(crate) struct CpuSlots {
+    slots: Arc<Semaphore>,
+}
+
+/// Set by the epoch callback when it preempts the guest.
+#[derive(Clone, Default)]
+pub(crate) struct Preempted(Arc<AtomicBool>);
+
+impl Preempted {
+    /// Marks the guest as preempted. Its future must return `Pending` next.
+    pub(crate) fn mark(&self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+impl CpuSlots {
+    pub(crate) fn new(guest_threads: usize) -> Self {
+        Self { slots: Arc::new(Semaphore::new(guest_threads.max(1))) }
+    }
+
+    /// Runs `guest`, which waits for a slot each time after it was preempted.
+    pub(crate) fn take<F: Future>(&self, preempted: Preempted, guest: F) -> InSlots<F> {
+        InSlots { guest: Box::pin(guest), preempted, slots: self.clone(), slot: None, queue: None }
+    }
+
+    async fn next(self) -> Option<OwnedSemaphorePermit> {
+        // Go behind all tasks that wait for a thread now. tokio puts a task that gets a permit at the front of a
+        // thread's queue (its LIFO slot), so yield once more with it.
+        yield_now().await;
+        let slot = self.slots.acquire_owned().await.ok();
+        yield_now().await;
+        slot
+    }
+}
+
+/// The future returned by [`CpuSlots::take`].
+pub(crate) struct InSlots<F: Future> {
+    guest: Pin<Box<F>>,
+    preempted: Preempted,
+    slots: CpuSlots,
+    slot: Option<OwnedSemaphorePermit>,
+    queue: Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>,
+}
+
+impl<F: Future> Future for InSlots<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let this = self.get_mut();
+        loop {
+            if let Some(queue) = &mut this.queue {
+                match queue.as_mut().poll(cx) {
+                    Poll::Ready(slot) => this.slot = slot,
+                    Poll::Pending => return Poll::Pending,
+                }
+                this.queue = None;
+            }
+            let polled = this.guest.as_mut().poll(cx);
+            this.slot = None;
+            if polled.is_ready() || !this.preempted.0.swap(false, Relaxed) {
+                return polled;
+            }
+            this.queue = Some(Box::pin(this.slots.clone().next()));
+        }
+    }
+}
+
+/// The future that the epoch callback awaits. It returns `Pending` once, and [`InSlots`] polls it again.
+pub(crate) struct Slice(bool);
+
+impl Slice {
+    pub(crate) fn over() -> Self {
+        Self(false)
+    }
+}
+
+impl Future for Slice {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
+        if std::mem::replace(&mut self.0, true) { Poll::Ready(()) } else { Poll::Pending }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::AtomicU32;
+
+    #[tokio::test]
+    async fn computing_guests_take_turns_and_a_fresh_one_goes_first() {
+        let slots = CpuSlots::new(1);
+        let slices = Arc::new(AtomicU32::new(0));
+        let mut computing = tokio::task::JoinSet::new();
+        for _ in 0..20 {
+            let (preempted, slices) = (Preempted::default(), Arc::clone(&slices));
+            let guest = {
+                let preempted = preempted.clone();
+                async move {
+                    for _ in 0..10 {
+                        slices.fetch_add(1, Relaxed);
+                        preempted.mark();
+                        Slice::over().await;
+                    }
+                }
+            };
+            computing.spawn(slots.take(preempted, guest));
+        }
+        // Every guest has had one time slice. From now on, only one at a time is in the runtime's queue.
+        while slices.load(Relaxed) < 25 {
+            yield_now().await;
+        }
+        let before = slices.load(Relaxed);
+        let at_start = Arc::clone(&slices);
+        let fresh = slots.take(Preempted::default(), async move { at_start.load(Relaxed) });
+        let seen = tokio::spawn(fresh).await.unwrap();
+        assert!(seen - before <= 2, "a fresh guest waited for {} slices", seen - before);
+        while computing.join_next().await.is_some() {}
+        assert_eq!(slices.load(Relaxed), 200);
+    }
+
+    #[tokio::test]
+    async fn a_guest_that_waits_keeps_no_turn() {
+        let slots = CpuSlots::new(1);
+        let preempted = Preempted::default();
+        let waiting = {
+            let preempted = preempted.clone();
+            async move {
+                preempted.mark();
+                Slice::over().await;
+                std::future::pending::<()>().await;
+            }
+        };
+        let waiting = tokio::spawn(slots.take(preempted, waiting));
+        let other = Preempted::default();
+        let computes = {
+            let other = other.clone();
+            async move {
+                for _ in 0..3 {
+                    other.mark();
+                    Slice::over().await;
+                }
+                7
+            }
+        };
+        assert_eq!(slots.take(other, computes).await, 7);
+        waiting.abort();
+    }
+}

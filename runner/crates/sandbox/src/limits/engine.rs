@@ -1,0 +1,222 @@
+//! The one engine of a process: its settings, the size of its pool, and the check that it can interrupt guests.
+//!
+//! The size of the pool follows from the number of jobs that run at once. If the address space is too small, a pool
+//! with smaller reservations is tried, and then none. That is logged, because jobs are slower then.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use wasmtime::{
+    Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, Store, Trap,
+    WasmBacktraceDetails,
+};
+
+use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxError};
+
+/// Stack of a guest, in bytes. Deeper recursion ends as [`Trap::StackOverflow`].
+pub(crate) const STACK_BYTES: usize = 512 << 10;
+/// Stack of a guest and of the host functions that it calls, in bytes.
+const FIBER_BYTES: usize = 2 << 20;
+/// Memory that a slot keeps between two jobs, in bytes. It saves page faults at each job, and costs this much for each
+/// slot that was ever in use.
+const MEMORY_KEPT_BYTES: usize = 2 << 20;
+const TABLE_KEPT_BYTES: usize = 128 << 10;
+/// How many freed slots are returned to the system in one batch. With more than one, the code and memory of old modules
+/// stay until the slots are reused: a few hundred old versions when measured. Batches of 16 would save about 3 us per
+/// job.
+const DECOMMIT_BATCH: usize = 1;
+/// Instance data of a component, in bytes. wasmtime's default of 1 MiB is too small for Python and JavaScript.
+const INSTANCE_BYTES_MAX: usize = 10 << 20;
+/// Elements of a table. .NET needs over 10,000.
+pub(crate) const TABLE_ELEMENTS_MAX: usize = 100_000;
+/// Core instances, memories and tables of one component. A wrapped module needs 4, 1 and 2; Python and JavaScript need
+/// some dozens.
+pub(crate) const CORE_INSTANCES_MAX: u32 = 64;
+pub(crate) const MEMORIES_MAX: u32 = 4;
+pub(crate) const TABLES_MAX: u32 = 32;
+/// The check at start must stop an endless loop within this time.
+const SELF_CHECK: Duration = Duration::from_secs(5);
+
+/// Where instances get their memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Allocation {
+    /// From a pool with 4 GiB of address space per slot, so guests need no bounds checks.
+    Pool,
+    /// From a pool whose slots reserve only the largest memory that a guest may have.
+    TightPool,
+    /// From the system, for each instance.
+    OnDemand,
+}
+
+impl Allocation {
+    /// The name used in the arguments of a compile process.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Pool => "pool",
+            Self::TightPool => "tight-pool",
+            Self::OnDemand => "on-demand",
+        }
+    }
+
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        [Self::Pool, Self::TightPool, Self::OnDemand].into_iter().find(|one| one.as_str() == name)
+    }
+}
+
+/// The settings that compiled code depends on, beside this binary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct CodeSettings {
+    pub(crate) allocation: Allocation,
+    /// The largest memory that any handler may have, in bytes.
+    pub(crate) memory_bytes_max: u64,
+}
+
+/// Builds the engine with the best allocation that this machine allows.
+pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodeSettings), SandboxError> {
+    let mut last_error: Option<String> = None;
+    for allocation in [Allocation::Pool, Allocation::TightPool, Allocation::OnDemand] {
+        match Engine::new(&engine_config(config, allocation)) {
+            Ok(engine) => {
+                if let Some(error) = last_error {
+                    warn_about(allocation, config, &error);
+                }
+                let memory_bytes_max = config.memory_bytes_max;
+                return Ok((engine, CodeSettings { allocation, memory_bytes_max }));
+            }
+            Err(error) => last_error = Some(format!("{error:#}")),
+        }
+    }
+    Err(SandboxError::Engine(last_error.unwrap_or_default()))
+}
+
+#[cfg(test)]
+pub(crate) fn build_unpooled(config: &SandboxConfig) -> Result<(Engine, CodeSettings), SandboxError> {
+    let memory_bytes_max = config.memory_bytes_max;
+    let settings = CodeSettings { allocation: Allocation::OnDemand, memory_bytes_max };
+    Ok((build_for(settings)?, settings))
+}
+
+/// An engine that only compiles. It has no pool.
+pub(crate) fn build_for(settings: CodeSettings) -> Result<Engine, SandboxError> {
+    Engine::new(&code_config(settings)).map_err(|error| SandboxError::Engine(format!("{error:#}")))
+}
+
+fn warn_about(allocation: Allocation, config: &SandboxConfig, error: &str) {
+    let concurrency = config.concurrency;
+    match allocation {
+        Allocation::TightPool => tracing::warn!(
+            concurrency,
+            error,
+            "not enough address space for the sandbox's pool: guests get smaller reservations and run slower; \
+             raise the limit (ulimit -v) or lower the concurrency"
+        ),
+        _ => tracing::warn!(
+            concurrency,
+            error,
+            "NO SANDBOX POOL: not enough address space, so each job maps its memory again and takes \
+             several times as long; raise the limit (ulimit -v) or lower the concurrency"
+        ),
+    }
+}
+
+fn engine_config(config: &SandboxConfig, allocation: Allocation) -> Config {
+    let mut engine = code_config(CodeSettings { allocation, memory_bytes_max: config.memory_bytes_max });
+    if allocation != Allocation::OnDemand {
+        engine.allocation_strategy(InstanceAllocationStrategy::Pooling(pool_config(config)));
+    }
+    engine
+}
+
+/// All engine settings except the pool. WebAssembly proposals that handlers don't need are disabled to reduce the attack surface.
+fn code_config(settings: CodeSettings) -> Config {
+    let mut engine = Config::new();
+    engine
+        .wasm_component_model(true)
+        .concurrency_support(false)
+        .epoch_interruption(true)
+        .max_wasm_stack(STACK_BYTES)
+        .async_stack_size(FIBER_BYTES)
+        .cranelift_opt_level(OptLevel::Speed)
+        .parallel_compilation(true)
+        .memory_init_cow(true)
+        // With many modules, registering unwind information costs more than it saves.
+        .native_unwind_info(false)
+        .wasm_backtrace_details(WasmBacktraceDetails::Disable)
+        .wasm_backtrace_max_frames(NonZeroUsize::new(64))
+        .shared_memory(false)
+        .wasm_memory64(false)
+        // Building without a garbage collector is not enough to refuse modules that need one.
+        .wasm_gc(false);
+    match settings.allocation {
+        Allocation::Pool => {}
+        Allocation::TightPool => {
+            engine.memory_reservation(settings.memory_bytes_max).memory_guard_size(64 << 10);
+        }
+        Allocation::OnDemand => {
+            engine.memory_reservation(0).memory_reservation_for_growth(1 << 20).memory_guard_size(64 << 10);
+        }
+    }
+    engine
+}
+
+/// Sizes the pool. It fits at least one component of the maximum size, so every module that loads can run.
+fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
+    // Extra slots: one for the check at start, and those for background runs.
+    let slots = config.concurrency.max(1).saturating_add(1 + BACKGROUND_RUNS_MAX as u32);
+    let mut pool = PoolingAllocationConfig::new();
+    pool.total_component_instances(slots)
+        .total_core_instances(slots.saturating_mul(CORE_INSTANCES_MAX))
+        .total_memories(slots.saturating_mul(2).max(MEMORIES_MAX))
+        .total_tables(slots.saturating_mul(4).max(TABLES_MAX))
+        // The allocator of a directly run handler needs a second stack during a host call.
+        .total_stacks(slots.saturating_mul(2))
+        .max_component_instance_size(INSTANCE_BYTES_MAX)
+        .max_core_instance_size(INSTANCE_BYTES_MAX)
+        .max_core_instances_per_component(CORE_INSTANCES_MAX)
+        .max_memories_per_component(MEMORIES_MAX)
+        .max_tables_per_component(TABLES_MAX)
+        .max_memories_per_module(2)
+        .max_tables_per_module(4)
+        .table_elements(TABLE_ELEMENTS_MAX)
+        .max_memory_size(config.memory_bytes_max as usize)
+        .linear_memory_keep_resident(MEMORY_KEPT_BYTES)
+        .table_keep_resident(TABLE_KEPT_BYTES)
+        .decommit_batch_size(DECOMMIT_BATCH)
+        .pagemap_scan(Enabled::Auto);
+    pool
+}
+
+/// `(module (func (export "spin") (loop (br 0))))`
+const SPIN: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x07\x08\x01\x04spin\0\0\x0a\x09\x01\x07\0\x03\x40\x0c\0\x0b\x0b";
+
+/// Runs an endless loop and checks that it is stopped. Otherwise a runner must not start.
+pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
+    let (ended, end) = std::sync::mpsc::channel();
+    let engine = engine.clone();
+    std::thread::Builder::new()
+        .name("epoch-check".to_owned())
+        .spawn(move || {
+            // The receiver is gone after a timeout.
+            let _ = ended.send(spin(&engine));
+        })
+        .map_err(|error| SandboxError::Engine(format!("cannot start a thread: {error}")))?;
+    match end.recv_timeout(SELF_CHECK) {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => Err(SandboxError::Engine(format!("the check of interruption failed: {error:#}"))),
+        Err(_) => Err(SandboxError::NotInterrupted),
+    }
+}
+
+fn spin(engine: &Engine) -> wasmtime::Result<()> {
+    let module = wasmtime::Module::new(engine, SPIN)?;
+    let mut store = Store::new(engine, ());
+    store.set_epoch_deadline(1);
+    store.epoch_deadline_trap();
+    let instance = wasmtime::Instance::new(&mut store, &module, &[])?;
+    let spin = instance.get_typed_func::<(), ()>(&mut store, "spin")?;
+    match spin.call(&mut store, ()) {
+        Err(error) if error.downcast_ref::<Trap>() == Some(&Trap::Interrupt) => Ok(()),
+        Err(error) => Err(error),
+        Ok(()) => Err(wasmtime::Error::msg("an endless loop returned")),
+    }
+}

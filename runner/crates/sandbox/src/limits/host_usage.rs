@@ -1,0 +1,310 @@
+//! Accounts for the host memory used on behalf of a job: header fields, bodies, connections, jobs to enqueue, state,
+//! output and log. This memory counts as the job's own.
+//!
+//! Each object that a guest can create is small or has a limit of its own, but a guest can create many. So their sum
+//! counts against `--memory-total` and, beyond 1 MiB, against the job's own limit. Open files and connections count
+//! against half of the process's limit.
+//!
+//! - The sum is taken after [`CALLS_BETWEEN`] host calls, and after each call that may add much.
+//! - Jobs that can hold next to nothing are not counted ([`may_be_much`]).
+//! - Not in the sum: up to 1 MiB between two counts, the arguments of the current call, the stack of a slot, and the
+//!   file names of a very large directory while a component lists it.
+
+use std::any::Any;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use wasmtime::component::ResourceTable;
+use wasmtime::{CallHook, Error, StoreContextMut};
+use wasmtime_wasi::WasiView;
+use wasmtime_wasi::filesystem::Descriptor;
+use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, IoError, Network, ReaddirIterator};
+use wasmtime_wasi_http::p2::body::{HostFutureTrailers, HostIncomingBody, HostOutgoingBody};
+use wasmtime_wasi_http::p2::types::{
+    HostFutureIncomingResponse, HostIncomingRequest, HostIncomingResponse, HostOutgoingRequest,
+    HostOutgoingResponse, HostResponseOutparam,
+};
+use wasmtime_wasi_http::{FieldMap, RequestOptions};
+
+use crate::grants::Grants;
+
+use super::limiter::{HeldTooMuch, Meter, RunnerFilesFull};
+use crate::attempt::guest::GuestState;
+use crate::attempt::preview1::Listing;
+use crate::capabilities::http::BODY_BYTES;
+use crate::module::load::{Entry, Module};
+
+/// The number of host calls between two recounts. A call that can add more than 64 KiB triggers a recount at once.
+const CALLS_BETWEEN: u32 = 16;
+/// The cost of any object: its place in the table, and its handle.
+const OBJECT_BYTES: usize = 256;
+/// The read-ahead or write buffer of a file stream, in bytes. Other streams have no buffer.
+const STREAM_BYTES: usize = 64 << 10;
+/// The estimated size of a directory listing with a few hundred files. wasmtime-wasi doesn't expose how many entries it has read.
+const LISTING_BYTES: usize = 64 << 10;
+/// The overhead of a header field in addition to its name and value, in bytes.
+const FIELD_BYTES: usize = 96;
+
+pub(crate) struct HostUsage {
+    calls: u32,
+    connections: usize,
+    files: u64,
+    files_wanted: u64,
+    files_of_all: Arc<Meter>,
+}
+
+impl HostUsage {
+    /// `files_of_all` counts the open files of all jobs.
+    pub(crate) fn new(files_of_all: Arc<Meter>) -> Self {
+        Self { calls: 0, connections: 0, files: 0, files_wanted: 0, files_of_all }
+    }
+
+    /// Triggers a recount after the current host call, which may allocate a lot.
+    pub(crate) fn count_soon(&mut self) {
+        self.calls = CALLS_BETWEEN;
+    }
+
+    /// The peak number of files that the job had open or tried to open.
+    pub(crate) fn files_wanted(&self) -> u64 {
+        self.files_wanted
+    }
+
+    fn set_files(&mut self, files: usize) -> wasmtime::Result<()> {
+        let (files, most) = ((files + self.connections) as u64, self.files_of_all.cap());
+        if files == self.files {
+            return Ok(());
+        }
+        if files > most {
+            // The job would exceed the limit even if it ran alone, so it fails instead of being released.
+            return Err(Error::msg(format!(
+                "it has {files} files open, and all jobs together may have {most} (ulimit -n)"
+            )));
+        }
+        self.files_wanted = self.files_wanted.max(files);
+        if files > self.files && !self.files_of_all.take(files - self.files) {
+            return Err(RunnerFilesFull.into());
+        }
+        self.files_of_all.give_back(self.files.saturating_sub(files));
+        self.files = files;
+        Ok(())
+    }
+}
+
+impl Drop for HostUsage {
+    fn drop(&mut self) {
+        self.files_of_all.give_back(self.files);
+    }
+}
+
+/// Whether a job can use more host memory than its log and a few small objects. Accounting has a small cost per job, and
+/// most jobs don't need it.
+pub(crate) fn may_be_much(module: &Module, grants: &Grants) -> bool {
+    let is_granted = !grants.dirs.is_empty() || grants.enqueue.is_some() || grants.state.is_some();
+    is_granted || module.imports_http() || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
+}
+
+/// The hook that runs after each host call. Ends a job that uses too many host resources.
+pub(crate) fn after_call(mut store: StoreContextMut<'_, GuestState>, hook: CallHook) -> wasmtime::Result<()> {
+    if !matches!(hook, CallHook::ReturningFromHost) {
+        return Ok(());
+    }
+    let state = store.data_mut();
+    let files = state.opened.as_mut().map_or(0, |opened| opened.look(state.wasi.ctx().table));
+    state.usage.calls += 1;
+    if state.usage.calls < CALLS_BETWEEN {
+        return state.usage.set_files(files);
+    }
+    state.usage.calls = 0;
+    let mut objects = Objects::counted(state.wasi.ctx().table);
+    if state.opened.is_some() {
+        objects.bytes += objects.streams * STREAM_BYTES;
+    }
+    let calls = state.http.held();
+    let kept = state.enqueued_jobs.as_ref().map_or(0, |enqueued_jobs| enqueued_jobs.bytes())
+        + state.state_buffer.as_ref().map_or(0, |state_buffer| state_buffer.bytes())
+        + state.command.as_ref().map_or(0, |command| command.bytes())
+        + state.listings.values().map(Listing::bytes).sum::<usize>()
+        + state.log.bytes();
+    state.usage.connections = calls.connections;
+    state.usage.set_files(files)?;
+    if state.memory.hold((objects.bytes + calls.bytes + kept) as u64)? {
+        Ok(())
+    } else {
+        Err(HeldTooMuch.into())
+    }
+}
+
+/// The memory and connections used by HTTP requests in progress.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RequestUsage {
+    pub(crate) bytes: usize,
+    pub(crate) connections: usize,
+}
+
+#[derive(Default)]
+struct Objects {
+    bytes: usize,
+    streams: usize,
+    /// Header maps that are already counted. Several objects may share one.
+    fields: HashSet<*const HeaderMap>,
+}
+
+/// The bytes that an object holds; `None` for an object of another type.
+type Price = fn(&mut Objects, &dyn Any) -> Option<usize>;
+
+/// Every resource that a guest can get. A test compares the list with `wit/`.
+const PRICES: &[(&str, Price)] = &[
+    ("wasi:io/poll.pollable", |_, object| object.is::<DynPollable>().then_some(0)),
+    ("wasi:io/streams.input-stream", |objects, object| {
+        object.is::<DynInputStream>().then(|| objects.streams += 1)?;
+        Some(0)
+    }),
+    ("wasi:io/streams.output-stream", |objects, object| {
+        object.is::<DynOutputStream>().then(|| objects.streams += 1)?;
+        Some(0)
+    }),
+    ("wasi:io/error.error", |_, object| object.is::<IoError>().then_some(0)),
+    ("wasi:filesystem/types.descriptor", |_, object| object.is::<Descriptor>().then_some(0)),
+    ("wasi:filesystem/types.directory-entry-stream", |_, object| {
+        object.is::<ReaddirIterator>().then_some(LISTING_BYTES)
+    }),
+    ("wasi:http/types.fields", |objects, object| Some(objects.fields(object.downcast_ref::<FieldMap>()?))),
+    ("wasi:http/types.outgoing-request", |objects, object| {
+        let request = object.downcast_ref::<HostOutgoingRequest>()?;
+        let texts = [&request.authority, &request.path_with_query].into_iter().flatten();
+        Some(objects.fields(&request.headers) + texts.map(String::len).sum::<usize>())
+    }),
+    ("wasi:http/types.outgoing-body", |_, object| object.is::<HostOutgoingBody>().then_some(BODY_BYTES)),
+    ("wasi:http/types.outgoing-response", |objects, object| {
+        Some(objects.fields(&object.downcast_ref::<HostOutgoingResponse>()?.headers))
+    }),
+    ("wasi:http/types.future-incoming-response", |objects, object| {
+        let response = object.downcast_ref::<HostFutureIncomingResponse>()?;
+        let HostFutureIncomingResponse::Ready(Ok((response, _))) = response else { return Some(0) };
+        Some(objects.fields(response.headers()))
+    }),
+    ("wasi:http/types.incoming-response", |objects, object| {
+        Some(objects.fields(&object.downcast_ref::<HostIncomingResponse>()?.headers))
+    }),
+    // The received part of the body is counted with its connection.
+    ("wasi:http/types.incoming-body", |_, object| object.is::<HostIncomingBody>().then_some(0)),
+    ("wasi:http/types.future-trailers", |objects, object| {
+        let trailers = object.downcast_ref::<HostFutureTrailers>()?;
+        let HostFutureTrailers::Done(Ok(Some(trailers))) = trailers else { return Some(0) };
+        Some(objects.fields(trailers))
+    }),
+    ("wasi:http/types.request-options", |_, object| object.is::<RequestOptions>().then_some(0)),
+    // Guests serve no requests.
+    ("wasi:http/types.incoming-request", |_, object| object.is::<HostIncomingRequest>().then_some(0)),
+    ("wasi:http/types.response-outparam", |_, object| object.is::<HostResponseOutparam>().then_some(0)),
+    ("wasi:sockets/network.network", |_, object| object.is::<Network>().then_some(0)),
+    // Guests never get other sockets or terminals.
+];
+
+impl Objects {
+    fn counted(table: &mut ResourceTable) -> Self {
+        let mut objects = Self::default();
+        for object in table.iter_mut() {
+            let usage = PRICES.iter().find_map(|(_, price)| price(&mut objects, object));
+            objects.bytes += OBJECT_BYTES + usage.unwrap_or(0);
+        }
+        objects
+    }
+
+    /// The size of header fields, unless another object has counted them already.
+    fn fields(&mut self, fields: &HeaderMap) -> usize {
+        if fields.is_empty() || !self.fields.insert(std::ptr::from_ref(fields)) {
+            return 0;
+        }
+        fields_bytes(fields)
+    }
+}
+
+/// The size of header fields.
+pub(crate) fn fields_bytes(fields: &HeaderMap) -> usize {
+    fields.iter().map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use wit_parser::{Function, FunctionKind, Resolve, Type, TypeDefKind, TypeOwner};
+
+    use super::*;
+    use crate::module::world;
+
+    /// Functions outside resources that take texts or lists, and where the memory for them is counted.
+    const CALLS: &[(&str, &str)] = &[
+        ("hourhand:job/host.log", "the job's log"),
+        ("hourhand:job/host.report-panic", "the last one is kept, and cut"),
+        ("hourhand:job/host.progress", "the last one is kept, and cut"),
+        ("hourhand:job/host.secret", "nothing is kept"),
+        ("hourhand:job/jobs.enqueue", "the jobs that it enqueues"),
+        ("hourhand:job/state.get", "the state in its hands"),
+        ("hourhand:job/state.set", "the state in its hands"),
+        ("hourhand:job/state.delete", "the state in its hands"),
+        ("hourhand:job/state.increment", "the state in its hands"),
+        ("wasi:io/poll.poll", "the list has a bound of its own"),
+        ("wasi:sockets/ip-name-lookup.resolve-addresses", "refused: sockets reach nothing"),
+    ];
+    /// Resources that a guest never gets.
+    const NEVER: &[&str] = &[
+        "wasi:cli/terminal-input.terminal-input",
+        "wasi:cli/terminal-output.terminal-output",
+        "wasi:sockets/ip-name-lookup.resolve-address-stream",
+        "wasi:sockets/tcp.tcp-socket",
+        "wasi:sockets/udp.udp-socket",
+        "wasi:sockets/udp.incoming-datagram-stream",
+        "wasi:sockets/udp.outgoing-datagram-stream",
+    ];
+
+    fn takes_a_list(resolve: &Resolve, function: &Function) -> bool {
+        fn has_list(resolve: &Resolve, ty: &Type) -> bool {
+            let Type::Id(id) = ty else { return *ty == Type::String };
+            match &resolve.types[*id].kind {
+                TypeDefKind::List(_) => true,
+                TypeDefKind::Type(ty) | TypeDefKind::Option(ty) => has_list(resolve, ty),
+                TypeDefKind::Record(record) => record.fields.iter().any(|field| has_list(resolve, &field.ty)),
+                TypeDefKind::Tuple(tuple) => tuple.types.iter().any(|ty| has_list(resolve, ty)),
+                TypeDefKind::Variant(variant) => {
+                    variant.cases.iter().filter_map(|case| case.ty.as_ref()).any(|ty| has_list(resolve, ty))
+                }
+                _ => false,
+            }
+        }
+        function.params.iter().any(|param| has_list(resolve, &param.ty))
+    }
+
+    #[test]
+    fn all_that_modules_may_import_has_its_price() {
+        let (mut resources, mut calls) = (BTreeSet::new(), BTreeSet::new());
+        for resolve in world::all() {
+            let name = |id| {
+                let name = resolve.id_of(id).expect("an interface with a name");
+                name.split('@').next().unwrap_or_default().to_owned()
+            };
+            for (_, ty) in &resolve.types {
+                if let (TypeDefKind::Resource, TypeOwner::Interface(owner), Some(own)) =
+                    (&ty.kind, ty.owner, &ty.name)
+                {
+                    resources.insert(format!("{}.{own}", name(owner)));
+                }
+            }
+            for (id, interface) in &resolve.interfaces {
+                let free = interface.functions.values().filter(|f| f.kind == FunctionKind::Freestanding);
+                let name = name(id);
+                // Interfaces that a module exports, or that the host does not call.
+                if !["hourhand:job/handler", "wasi:http/incoming-handler"].contains(&name.as_str()) {
+                    calls.extend(
+                        free.filter(|f| takes_a_list(resolve, f)).map(|f| format!("{name}.{}", f.name)),
+                    );
+                }
+            }
+        }
+        let priced = PRICES.iter().map(|(name, _)| *name).chain(NEVER.iter().copied());
+        assert_eq!(resources, priced.map(str::to_owned).collect());
+        assert_eq!(calls, CALLS.iter().map(|(name, _)| (*name).to_owned()).collect());
+    }
+}

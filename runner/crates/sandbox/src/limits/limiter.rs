@@ -1,0 +1,253 @@
+//! Limits the memory of each job, and of all jobs together.
+//!
+//! wasmtime asks before it creates or grows a memory or a table. Beyond the job's own limit, the growth is denied: the
+//! guest sees a failed allocation, and a trap after it counts as out of memory. Beyond the limit of all jobs, the job
+//! ends, and the attempt does not count. All memory is free again when the job's store is dropped.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use wasmtime::ResourceLimiter;
+
+use super::engine::{CORE_INSTANCES_MAX, MEMORIES_MAX, TABLES_MAX};
+use crate::size;
+
+/// The host memory that a job may use without counting against its own limit. Ordinary jobs need no more.
+const HELD_FREE_BYTES: u64 = 1 << 20;
+const TABLE_ELEMENT_BYTES: u64 = 8;
+
+/// Tracks the use of one resource (memory, or open files) by all running jobs, against a limit.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    in_use: AtomicU64,
+    cap: u64,
+    /// The amount that one job could use if it ran alone.
+    alone: u64,
+}
+
+impl Meter {
+    pub(crate) fn new(cap: u64) -> Self {
+        Self { in_use: AtomicU64::new(0), cap, alone: cap }
+    }
+
+    /// A meter for background runs. A run that exceeds `cap` but not `alone` is released, not failed.
+    pub(crate) fn in_background(cap: u64, alone: u64) -> Self {
+        Self { alone, ..Self::new(cap) }
+    }
+
+    pub(crate) fn in_use(&self) -> u64 {
+        self.in_use.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn cap(&self) -> u64 {
+        self.cap
+    }
+
+    /// Takes `bytes`, if the limit allows it.
+    pub(crate) fn take(&self, bytes: u64) -> bool {
+        self.in_use
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |now| {
+                now.checked_add(bytes).filter(|then| *then <= self.cap)
+            })
+            .is_ok()
+    }
+
+    pub(crate) fn give_back(&self, bytes: u64) {
+        self.in_use.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+/// All jobs together have reached their limit. The trap that ends the job carries this.
+#[derive(Debug, thiserror::Error)]
+#[error("the memory that all jobs of a runner may have is used up (--memory-total)")]
+pub(crate) struct RunnerMemoryFull;
+
+/// All jobs together have reached the limit of open files.
+#[derive(Debug, thiserror::Error)]
+#[error("the files that all jobs of a runner may have open are used up (ulimit -n)")]
+pub(crate) struct RunnerFilesFull;
+
+/// The host holds more for a job than its memory limit allows.
+#[derive(Debug, thiserror::Error)]
+#[error("the host holds more for it than its memory limit allows")]
+pub(crate) struct HeldTooMuch;
+
+/// The memory of one job: its memories and tables, and what the host holds for it.
+#[derive(Debug)]
+pub(crate) struct JobMemory {
+    meter: Arc<Meter>,
+    limit: u64,
+    in_use: u64,
+    /// The part of `in_use` that is host memory.
+    held: u64,
+    peak: u64,
+    /// The highest use if all growth had been possible.
+    wanted: u64,
+    /// The growth in progress. It is undone if it fails after all.
+    pending: u64,
+    denied: bool,
+}
+
+impl JobMemory {
+    pub(crate) fn new(meter: Arc<Meter>, limit: u64) -> Self {
+        Self { meter, limit, in_use: 0, held: 0, peak: 0, wanted: 0, pending: 0, denied: false }
+    }
+
+    pub(crate) fn peak(&self) -> u64 {
+        self.peak
+    }
+
+    /// The peak use that the job requested within its limit, in bytes.
+    pub(crate) fn wanted(&self) -> u64 {
+        self.wanted
+    }
+
+    /// Formats the limit that the job can't exceed even when it runs alone: its own, or that of all jobs.
+    pub(crate) fn limit(&self) -> String {
+        let cap = self.meter.alone;
+        if cap < self.limit {
+            return format!("{} for all jobs of this runner (--memory-total)", size(cap));
+        }
+        size(self.limit)
+    }
+
+    /// Whether a growth was denied. Later failures then count as out of memory.
+    pub(crate) fn denied(&self) -> bool {
+        self.denied
+    }
+
+    fn grow(&mut self, bytes: u64, beyond_maximum: bool) -> wasmtime::Result<bool> {
+        self.pending = 0;
+        let wanted = self.in_use.saturating_add(bytes);
+        // A job that wouldn't fit even alone counts as over its own limit. Releasing it would only start it again.
+        let free = self.held.min(HELD_FREE_BYTES);
+        if beyond_maximum || wanted - free > self.limit || wanted > self.meter.alone {
+            self.denied = true;
+            return Ok(false);
+        }
+        self.wanted = self.wanted.max(wanted);
+        if !self.meter.take(bytes) {
+            return Err(RunnerMemoryFull.into());
+        }
+        self.in_use = wanted;
+        self.peak = self.peak.max(wanted);
+        self.pending = bytes;
+        Ok(true)
+    }
+
+    /// Updates the host memory used for the job to `bytes`. Returns false if that exceeds the job's limit.
+    pub(crate) fn hold(&mut self, bytes: u64) -> wasmtime::Result<bool> {
+        let before = std::mem::replace(&mut self.held, bytes);
+        let given_back = before.saturating_sub(bytes);
+        self.in_use -= given_back;
+        self.meter.give_back(given_back);
+        if bytes > before {
+            let grown = self.grow(bytes - before, false);
+            self.pending = 0;
+            if !matches!(grown, Ok(true)) {
+                self.held = before;
+                return grown;
+            }
+        }
+        Ok(true)
+    }
+
+    fn growth_failed(&mut self) {
+        self.denied = true;
+        self.in_use -= self.pending;
+        self.meter.give_back(self.pending);
+        self.pending = 0;
+    }
+}
+
+impl ResourceLimiter for JobMemory {
+    fn memory_growing(
+        &mut self,
+        current: usize,
+        desired: usize,
+        maximum: Option<usize>,
+    ) -> wasmtime::Result<bool> {
+        self.grow(desired.saturating_sub(current) as u64, maximum.is_some_and(|max| desired > max))
+    }
+
+    fn memory_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
+        self.growth_failed();
+        Ok(())
+    }
+
+    fn table_growing(
+        &mut self,
+        current: usize,
+        desired: usize,
+        maximum: Option<usize>,
+    ) -> wasmtime::Result<bool> {
+        let bytes = (desired.saturating_sub(current) as u64).saturating_mul(TABLE_ELEMENT_BYTES);
+        self.grow(bytes, maximum.is_some_and(|max| desired > max))
+    }
+
+    fn table_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
+        self.growth_failed();
+        Ok(())
+    }
+
+    fn instances(&self) -> usize {
+        CORE_INSTANCES_MAX as usize
+    }
+
+    fn tables(&self) -> usize {
+        TABLES_MAX as usize
+    }
+
+    fn memories(&self) -> usize {
+        MEMORIES_MAX as usize
+    }
+}
+
+impl Drop for JobMemory {
+    fn drop(&mut self) {
+        self.meter.give_back(self.in_use);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memories_and_tables_count_together_and_come_back_at_the_end() {
+        let meter = Arc::new(Meter::new(1_000));
+        let mut job = JobMemory::new(Arc::clone(&meter), 500);
+        assert!(job.memory_growing(0, 300, None).unwrap());
+        assert!(job.table_growing(0, 20, None).unwrap());
+        assert_eq!((meter.in_use(), job.peak()), (460, 460));
+        assert!(!job.memory_growing(300, 341, None).unwrap(), "460 + 41 is over 500");
+        assert!(job.denied());
+        drop(job);
+        assert_eq!(meter.in_use(), 0);
+    }
+
+    #[test]
+    fn a_growth_that_fails_after_it_was_allowed_is_given_back_once() {
+        let meter = Arc::new(Meter::new(1_000));
+        let mut job = JobMemory::new(Arc::clone(&meter), 500);
+        assert!(job.memory_growing(0, 100, None).unwrap());
+        assert!(job.memory_growing(100, 400, None).unwrap());
+        job.memory_grow_failed(wasmtime::Error::msg("no")).unwrap();
+        job.memory_grow_failed(wasmtime::Error::msg("no")).unwrap();
+        assert_eq!(meter.in_use(), 100);
+        assert!(job.denied());
+    }
+
+    #[test]
+    fn the_runner_s_cap_ends_a_job_that_would_fit_alone_and_denies_one_that_never_could() {
+        let meter = Arc::new(Meter::new(1_000));
+        let mut first = JobMemory::new(Arc::clone(&meter), 800);
+        assert!(first.memory_growing(0, 700, None).unwrap());
+        let mut second = JobMemory::new(Arc::clone(&meter), 800);
+        let error = second.memory_growing(0, 400, None).unwrap_err();
+        assert!(error.is::<RunnerMemoryFull>());
+        let mut huge = JobMemory::new(Arc::clone(&meter), 5_000);
+        assert!(!huge.memory_growing(0, 1_001, None).unwrap());
+        assert!(huge.denied());
+    }
+}

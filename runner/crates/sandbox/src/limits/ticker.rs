@@ -1,0 +1,128 @@
+//! The thread that lets guests be interrupted: it increments the engine's epoch every 10 ms while guests run.
+//!
+//! It is a thread and not a tokio task, because CPU-bound guests must not be able to starve it. It sleeps while no guest
+//! runs: its wake-ups would be about half of the work of an idle runner. It is the first to run when a stopped process
+//! or a suspended machine resumes. So it also ends HTTP requests whose deadline has passed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::thread::Thread;
+use std::time::Duration;
+
+use hourhand_util::loop_monitor::LoopMonitor;
+use wasmtime::{Engine, EngineWeak};
+
+use crate::SandboxError;
+
+/// The length of a tick: the precision of timeouts, and how long a guest holds its thread.
+const TICK: Duration = Duration::from_millis(10);
+/// How many ticks continue after the last guest ends, so that back-to-back jobs needn't wake the thread.
+const TICKS_IDLE: u32 = 100;
+/// The longest sleep.
+const NAP: Duration = Duration::from_secs(1);
+
+/// The handle that wakes the epoch thread. The thread ends when the engine is dropped.
+#[derive(Clone)]
+pub(crate) struct Ticker {
+    shared: Arc<Shared>,
+    thread: Thread,
+}
+
+#[derive(Default)]
+struct Shared {
+    guests: AtomicU64,
+    asleep: AtomicBool,
+}
+
+/// A guard for a running guest. The ticks continue until it is dropped.
+pub(crate) struct Ticking(Arc<Shared>);
+
+impl Ticker {
+    /// Starts the thread, which calls `each` at each tick. It must not block.
+    ///
+    /// # Errors
+    /// When the thread cannot be started.
+    pub(crate) fn start(
+        engine: &Engine,
+        loops: &LoopMonitor,
+        each: impl Fn() + Send + 'static,
+    ) -> Result<Self, SandboxError> {
+        let shared = Arc::<Shared>::default();
+        let (of_thread, engine, monitored) = (Arc::clone(&shared), engine.weak(), loops.enter("epoch"));
+        let run = move || {
+            of_thread.run(&engine, || {
+                monitored.step();
+                each();
+            });
+        };
+        let thread = std::thread::Builder::new()
+            .name("epoch".to_owned())
+            .spawn(run)
+            .map_err(|error| SandboxError::Engine(format!("cannot start the epoch thread: {error}")))?;
+        Ok(Self { shared, thread: thread.thread().clone() })
+    }
+
+    pub(crate) fn guest(&self) -> Ticking {
+        self.shared.guests.fetch_add(1, SeqCst);
+        // Check this after incrementing `guests`. The thread sets `asleep` before it reads the count, so no wake-up is lost.
+        if self.shared.asleep.load(SeqCst) {
+            self.thread.unpark();
+        }
+        Ticking(Arc::clone(&self.shared))
+    }
+}
+
+impl Drop for Ticking {
+    fn drop(&mut self) {
+        self.0.guests.fetch_sub(1, SeqCst);
+    }
+}
+
+impl Shared {
+    fn run(&self, engine: &EngineWeak, step: impl Fn()) {
+        let mut idle = 0;
+        while let Some(engine) = engine.upgrade() {
+            engine.increment_epoch();
+            drop(engine);
+            step();
+            if self.guests.load(SeqCst) > 0 {
+                idle = 0;
+            } else {
+                idle += 1;
+            }
+            if idle < TICKS_IDLE {
+                std::thread::sleep(TICK);
+                continue;
+            }
+            self.asleep.store(true, SeqCst);
+            if self.guests.load(SeqCst) == 0 {
+                std::thread::park_timeout(NAP);
+            }
+            self.asleep.store(false, SeqCst);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_sleeps_without_guests_and_ticks_from_the_first_on() {
+        let ticks = Arc::<AtomicU64>::default();
+        let shared = Arc::<Shared>::default();
+        let engine = Engine::default();
+        let (of_thread, counted, weak) = (Arc::clone(&shared), Arc::clone(&ticks), engine.weak());
+        let joined = std::thread::spawn(move || of_thread.run(&weak, || _ = counted.fetch_add(1, SeqCst)));
+        let ticker = Ticker { shared, thread: joined.thread().clone() };
+        std::thread::sleep(Duration::from_millis(2_000));
+        let asleep = ticks.load(SeqCst);
+        assert!(asleep <= u64::from(TICKS_IDLE) + 3, "{asleep} ticks without a guest");
+        let guest = ticker.guest();
+        std::thread::sleep(Duration::from_millis(500));
+        let awake = ticks.load(SeqCst) - asleep;
+        assert!(awake >= 5, "{awake} ticks in half a second with a guest");
+        drop((guest, engine));
+        joined.join().unwrap();
+    }
+}

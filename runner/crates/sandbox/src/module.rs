@@ -1,0 +1,16 @@
+//! From the bytes of a module to compiled code: checks, wrapping, compiling and the cache.
+
+pub(crate) mod cache;
+pub(crate) mod check;
+pub(crate) mod code;
+pub(crate) mod compile;
+pub(crate) mod compile_process;
+pub(crate) mod file_type;
+pub(crate) mod handler_metadata;
+pub(crate) mod inspect;
+pub(crate) mod load;
+pub(crate) mod module_info;
+pub(crate) mod sections;
+pub(crate) mod size_limits;
+pub(crate) mod world;
+pub(crate) mod wrap;

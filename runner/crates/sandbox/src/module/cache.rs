@@ -1,0 +1,251 @@
+//! The on-disk cache of compiled code, kept between starts.
+//!
+//! There is one file for each module and engine, in a directory that only this user may write, because the code is
+//! native. A file that is damaged or belongs to another engine counts as missing, and the module is compiled again.
+
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use hourhand_util::own_dir;
+use sha2::{Digest, Sha256};
+use wasmtime::Engine;
+
+use super::code::Code;
+use super::world::JOB_WIT;
+use super::wrap::WRAPPER;
+
+const MAGIC: &[u8; 8] = b"HHCODE01";
+const HEADER_BYTES: usize = MAGIC.len() + 8 + 32;
+/// The size limit of the cache, in bytes. The least recently used files are evicted first. While a series of modules
+/// loads, the limit is doubled. Otherwise each start could evict the code that it loads next.
+const BYTES_MAX: u64 = 512 << 20;
+const EXTENSION: &str = "code";
+
+#[derive(Debug)]
+pub(crate) struct CodeCache {
+    dir: PathBuf,
+    /// See [`engine_compatibility`]: files with another number are not read.
+    compatibility: u64,
+    bytes_max: u64,
+}
+
+impl CodeCache {
+    pub(crate) fn open(dir: PathBuf, engine: &Engine) -> io::Result<Self> {
+        let dir = own_dir::make(&dir)?;
+        Ok(Self { dir, compatibility: engine_compatibility(engine), bytes_max: BYTES_MAX })
+    }
+
+    fn path(&self, sha256: &str) -> PathBuf {
+        self.dir.join(format!("{sha256}-{:016x}.{EXTENSION}", self.compatibility))
+    }
+
+    /// Whether there is a file for the module, damaged or not.
+    pub(crate) fn has(&self, sha256: &str) -> bool {
+        self.path(sha256).is_file()
+    }
+
+    /// The compiled code of the module with this hash, if it is there and undamaged.
+    pub(crate) fn get(&self, sha256: &str, engine: &Engine) -> Option<Code> {
+        let path = self.path(sha256);
+        let file = fs::read(&path).ok()?;
+        let code = checked(&file)?;
+        // SAFETY: this user's runner wrote the code into a directory that no other user may write (checked in `open`),
+        // its hash is right, and wasmtime checks version and settings again.
+        let code = unsafe { Code::deserialize(engine, code) }.ok()?;
+        touch(&path);
+        Some(code)
+    }
+
+    /// Writes the output of [`framed`] to the cache. A failure is logged, and the next start compiles again.
+    pub(crate) fn put(&self, sha256: &str, framed: &[u8]) {
+        match own_dir::write_whole(&self.path(sha256), framed, File::sync_all) {
+            Ok(()) => self.trim_to(2 * self.bytes_max),
+            Err(error) => {
+                tracing::warn!(
+                    dir = %self.dir.display(), %error,
+                    "cannot keep compiled code: the next start compiles it again"
+                );
+            }
+        }
+    }
+
+    /// Removes the least recently used files until the rest is within the limit.
+    pub(crate) fn trim(&self) {
+        self.trim_to(self.bytes_max);
+    }
+
+    fn trim_to(&self, bytes_max: u64) {
+        let Ok(entries) = fs::read_dir(&self.dir) else { return };
+        let mut files: Vec<(Duration, u64, PathBuf)> = entries
+            .flatten()
+            .filter_map(|entry| {
+                let metadata = entry.metadata().ok().filter(fs::Metadata::is_file)?;
+                let name = entry.file_name();
+                let ours = name.to_str().is_some_and(|n| n.ends_with(EXTENSION) || n.ends_with(".tmp"));
+                let used = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+                ours.then(|| (used, metadata.len(), entry.path()))
+            })
+            .collect();
+        files.sort();
+        let mut total: u64 = files.iter().map(|(_, size, _)| size).sum();
+        for (_, size, path) in files {
+            if total <= bytes_max {
+                return;
+            }
+            if fs::remove_file(&path).is_ok() {
+                total -= size;
+            }
+        }
+    }
+}
+
+/// A hash of everything that compiled code depends on: engine version and settings, the interface, and the code that wraps modules.
+pub(crate) fn engine_compatibility(engine: &Engine) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    engine.precompile_compatibility_hash().hash(&mut hasher);
+    (WRAPPER, JOB_WIT).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Puts `code` into the cache file format: a header with magic bytes, length and hash, then the code.
+pub(crate) fn framed(code: &[u8]) -> Vec<u8> {
+    [MAGIC, &(code.len() as u64).to_le_bytes()[..], &Sha256::digest(code), code].concat()
+}
+
+/// The code in a file, if the file is undamaged.
+pub(crate) fn checked(file: &[u8]) -> Option<&[u8]> {
+    let (header, code) = file.split_at_checked(HEADER_BYTES)?;
+    let (magic, header) = header.split_at_checked(MAGIC.len())?;
+    let (length, hash) = header.split_at_checked(8)?;
+    let whole = magic == MAGIC
+        && u64::from_le_bytes(length.try_into().ok()?) == code.len() as u64
+        && Sha256::digest(code).as_slice() == hash;
+    whole.then_some(code)
+}
+
+/// Marks a file as used now. If that fails, it is only removed earlier.
+fn touch(path: &Path) {
+    if let Ok(file) = File::open(path) {
+        let _ = file.set_modified(UNIX_EPOCH + Duration::from_micros(hourhand_core::clock::wall_us()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::code::Source;
+    use super::*;
+
+    /// An empty component.
+    const EMPTY: &[u8] = b"\0asm\x0d\0\x01\0";
+
+    fn engine() -> Engine {
+        Engine::default()
+    }
+
+    fn empty(engine: &Engine) -> Vec<u8> {
+        framed(&Source::Component(EMPTY.to_vec()).compile(engine).unwrap())
+    }
+
+    fn only_file(dir: &Path) -> PathBuf {
+        let files: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+        assert_eq!(files.len(), 1, "{files:?}");
+        files[0].clone()
+    }
+
+    #[test]
+    fn what_was_kept_comes_back_and_whatever_is_damaged_is_a_miss() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, engine) = (dir.path().join("code"), engine());
+        let cache = CodeCache::open(dir.clone(), &engine).unwrap();
+        assert!(cache.get("aa", &engine).is_none());
+        cache.put("aa", &empty(&engine));
+        assert!(cache.get("aa", &engine).is_some());
+        assert!(cache.get("bb", &engine).is_none());
+
+        let file = only_file(&dir);
+        let whole = fs::read(&file).unwrap();
+        let cuts =
+            (0..HEADER_BYTES + 2).chain((HEADER_BYTES..whole.len()).step_by(4_096)).chain([whole.len() - 1]);
+        for cut in cuts {
+            fs::write(&file, &whole[..cut]).unwrap();
+            assert!(cache.get("aa", &engine).is_none(), "cut at {cut}");
+        }
+        for at in (0..HEADER_BYTES).chain((HEADER_BYTES..whole.len()).step_by(97)) {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 1 << (at % 8);
+            fs::write(&file, &flipped).unwrap();
+            assert!(cache.get("aa", &engine).is_none(), "flipped at {at}");
+        }
+        // A damaged file is replaced.
+        cache.put("aa", &empty(&engine));
+        assert!(cache.get("aa", &engine).is_some());
+    }
+
+    #[test]
+    fn an_engine_with_other_settings_reads_none_of_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let one = engine();
+        let cache = CodeCache::open(dir.path().join("code"), &one).unwrap();
+        cache.put("aa", &empty(&one));
+        let other = Engine::new(wasmtime::Config::new().epoch_interruption(true)).unwrap();
+        let cache = CodeCache::open(dir.path().join("code"), &other).unwrap();
+        assert!(cache.get("aa", &other).is_none());
+    }
+
+    #[test]
+    fn the_least_recently_used_go_first() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = engine();
+        let mut cache = CodeCache::open(dir.path().join("code"), &engine).unwrap();
+        let code = empty(&engine);
+        for (age_s, hash) in [(30, "aa"), (20, "bb"), (10, "cc")] {
+            cache.put(hash, &code);
+            let used = Duration::from_micros(hourhand_core::clock::wall_us()) - Duration::from_secs(age_s);
+            File::open(cache.path(hash)).unwrap().set_modified(UNIX_EPOCH + used).unwrap();
+        }
+        assert!(cache.get("aa", &engine).is_some(), "used just now");
+        let size = fs::metadata(cache.path("aa")).unwrap().len();
+        cache.bytes_max = 2 * size;
+        cache.trim();
+        assert!(cache.get("bb", &engine).is_none());
+        assert!(cache.get("aa", &engine).is_some() && cache.get("cc", &engine).is_some());
+    }
+
+    #[test]
+    fn where_one_module_too_many_is_loaded_at_each_start_only_that_one_is_compiled() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = engine();
+        let mut cache = CodeCache::open(dir.path().join("code"), &engine).unwrap();
+        let code = empty(&engine);
+        cache.bytes_max = 3 * code.len() as u64;
+        let compiled = (0..5).map(|_| {
+            let missed = ["aa", "bb", "cc", "dd"].into_iter().filter(|hash| {
+                // Modification times have a limited resolution.
+                std::thread::sleep(Duration::from_millis(10));
+                let missed = cache.get(hash, &engine).is_none();
+                if missed {
+                    cache.put(hash, &code);
+                }
+                missed
+            });
+            let missed = missed.count();
+            cache.trim();
+            missed
+        });
+        assert_eq!(compiled.collect::<Vec<_>>(), [4, 1, 1, 1, 1]);
+    }
+
+    #[test]
+    fn a_folder_that_others_may_write_is_not_trusted() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        let shared = dir.path().join("code");
+        fs::create_dir(&shared).unwrap();
+        fs::set_permissions(&shared, fs::Permissions::from_mode(0o777)).unwrap();
+        let error = CodeCache::open(shared, &engine()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+    }
+}

@@ -1,0 +1,203 @@
+//! The process that compiles one module: its arguments, its limits and its answer.
+//!
+//! It is this binary with [`COMMAND`] as its first argument. It reads the module from stdin and writes the compiled
+//! code to stdout, in the form of the cache. If the module is refused, the reason goes to stdout, and the exit code is
+//! [`REFUSED`].
+
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::{ExitCode, ExitStatus};
+use std::time::Duration;
+
+use super::code::Source;
+use super::{cache, check, compile, module_info};
+use crate::LoadError;
+use crate::limits::engine::{self, Allocation, CodeSettings};
+
+/// The first argument of a compile process.
+pub const COMMAND: &str = "__compile";
+
+/// Exit code: the module is refused, and the reason is on stdout.
+const REFUSED: u8 = 10;
+/// Exit code: the arguments are not those of a compile process.
+const WRONG_USE: u8 = 2;
+/// Address space beyond the memory limit, in bytes: for code, stacks and reservations.
+const ADDRESSES_BEYOND: u64 = 4 << 30;
+/// The CPU time allowed in addition to the timeout multiplied by the number of threads.
+const CPU_BEYOND: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct CompileTask {
+    /// The settings that the code depends on.
+    pub(crate) settings: CodeSettings,
+    /// [`cache::engine_compatibility`] of the engine that is to run the code.
+    pub(crate) compatibility: u64,
+    pub(crate) memory_bytes_max: u64,
+    pub(crate) time_max: Duration,
+    /// The process id of the runner.
+    pub(crate) parent: u32,
+}
+
+impl CompileTask {
+    pub(crate) fn to_args(self) -> [String; 6] {
+        [
+            self.settings.allocation.as_str().to_owned(),
+            self.settings.memory_bytes_max.to_string(),
+            self.compatibility.to_string(),
+            self.memory_bytes_max.to_string(),
+            self.time_max.as_millis().to_string(),
+            self.parent.to_string(),
+        ]
+    }
+
+    fn from_args(args: &[OsString]) -> Option<Self> {
+        let args: Vec<&str> = args.iter().map(|arg| arg.to_str()).collect::<Option<_>>()?;
+        let [allocation, handler_bytes, compatibility, memory, time, parent] = args[..] else { return None };
+        Some(Self {
+            settings: CodeSettings {
+                allocation: Allocation::from_name(allocation)?,
+                memory_bytes_max: handler_bytes.parse().ok()?,
+            },
+            compatibility: compatibility.parse().ok()?,
+            memory_bytes_max: memory.parse().ok()?,
+            time_max: Duration::from_millis(time.parse().ok()?),
+            parent: parent.parse().ok()?,
+        })
+    }
+}
+
+/// Compiles the module on stdin; `args` follow [`COMMAND`].
+pub fn compile_child(args: &[OsString]) -> ExitCode {
+    let Some(task) = CompileTask::from_args(args) else {
+        // This message is only seen by a user who ran the command by hand.
+        let _ =
+            writeln!(io::stderr(), "{COMMAND} is for hourhand's own use: it compiles a handler for a runner");
+        return ExitCode::from(WRONG_USE);
+    };
+    let compiled = bounded(&task)
+        .map_err(|error| LoadError::NotNow(format!("its compilation cannot be limited: {error}")))
+        .and_then(|()| {
+            catch_unwind(AssertUnwindSafe(|| compiled(&task)))
+                .unwrap_or_else(|_| Err(LoadError::Compile("the compiler panicked".to_owned())))
+        });
+    let mut stdout = io::stdout().lock();
+    let (written, code) = match &compiled {
+        Ok(code) => (stdout.write_all(&cache::framed(code)), ExitCode::SUCCESS),
+        Err(error) => (stdout.write_all(&answer_of(error)), ExitCode::from(REFUSED)),
+    };
+    // The write fails if the runner that started this process is gone.
+    written.and_then(|()| stdout.flush()).map_or(ExitCode::FAILURE, |()| code)
+}
+
+fn compiled(task: &CompileTask) -> Result<Vec<u8>, LoadError> {
+    let failed = |error: String| LoadError::Compile(error);
+    // Build rayon's global pool before the module is parsed.
+    rayon::ThreadPoolBuilder::new()
+        .num_threads(compile::thread_count())
+        .build_global()
+        .map_err(|error| LoadError::NotNow(format!("no threads to compile it ({error})")))?;
+    let engine = engine::build_for(task.settings).map_err(|error| failed(error.to_string()))?;
+    if cache::engine_compatibility(&engine) != task.compatibility {
+        let why = "the compile process has another version than this runner: restart the runner";
+        return Err(LoadError::NotNow(why.to_owned()));
+    }
+    let mut module = Vec::new();
+    io::stdin()
+        .lock()
+        .read_to_end(&mut module)
+        .map_err(|error| LoadError::NotNow(format!("the module arrived incomplete: {error}")))?;
+    let info = module_info::read(&module)?;
+    let role = check::role(&info)?;
+    let source = Source::of(&module, &info, role)?;
+    drop(module);
+    source.compile(&engine).map_err(|error| failed(format!("{error:#}")))
+}
+
+fn bounded(task: &CompileTask) -> io::Result<()> {
+    compile::give_way();
+    for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
+        // SAFETY: ignoring a signal installs no handler. A service manager sends signals to all processes of a service:
+        // the runner decides when this one ends.
+        unsafe { libc::signal(signal, libc::SIG_IGN) };
+    }
+    // SAFETY: prctl with these arguments reads and writes no memory.
+    if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    if std::os::unix::process::parent_id() != task.parent {
+        // The runner was killed before this process set its parent-death signal.
+        return Err(io::Error::other("the runner that started it is gone"));
+    }
+    let cpu = (task.time_max * compile::thread_count() as u32 + CPU_BEYOND).as_secs();
+    limit(libc::RLIMIT_DATA, task.memory_bytes_max)?;
+    limit(libc::RLIMIT_AS, task.memory_bytes_max.saturating_add(ADDRESSES_BEYOND))?;
+    limit(libc::RLIMIT_CPU, cpu)?;
+    limit(libc::RLIMIT_CORE, 0)
+}
+
+/// Sets a limit, unless a lower one is set already.
+fn limit(what: libc::__rlimit_resource_t, most: u64) -> io::Result<()> {
+    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the pointer is to an rlimit of ours, which the call fills.
+    if unsafe { libc::getrlimit(what, &raw mut limits) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let lower = most.min(limits.rlim_max);
+    let limits = libc::rlimit { rlim_cur: lower.min(limits.rlim_cur), rlim_max: lower };
+    // SAFETY: the pointer is to an rlimit of ours, which the call reads.
+    if unsafe { libc::setrlimit(what, &raw const limits) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
+}
+
+/// Encodes a refusal for stdout: a letter for the kind of error, then the text.
+fn answer_of(error: &LoadError) -> Vec<u8> {
+    let (letter, text) = error.parts();
+    [&[letter], text.as_bytes()].concat()
+}
+
+/// The refusal that a compile process wrote, if it wrote one.
+pub(crate) fn refusal(status: ExitStatus, answer: &[u8]) -> Option<LoadError> {
+    let (letter, text) = answer.split_first().filter(|_| status.code() == Some(i32::from(REFUSED)))?;
+    LoadError::from_parts(*letter, String::from_utf8_lossy(text).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
+    use super::*;
+
+    #[test]
+    fn a_task_is_read_as_it_was_written() {
+        for allocation in [Allocation::Pool, Allocation::TightPool, Allocation::OnDemand] {
+            let task = CompileTask {
+                settings: CodeSettings { allocation, memory_bytes_max: 7 << 20 },
+                compatibility: u64::MAX,
+                memory_bytes_max: 5,
+                time_max: Duration::from_millis(1_500),
+                parent: 4_711,
+            };
+            let args: Vec<OsString> = task.to_args().map(OsString::from).into();
+            assert_eq!(CompileTask::from_args(&args), Some(task));
+            assert_eq!(CompileTask::from_args(&args[1..]), None);
+        }
+    }
+
+    #[test]
+    fn a_refusal_arrives_as_what_it_is() {
+        let refused = ExitStatus::from_raw(i32::from(REFUSED) << 8);
+        for error in [
+            LoadError::Incomplete("a".to_owned()),
+            LoadError::Refused(String::new()),
+            LoadError::Compile("ü\nb".to_owned()),
+            LoadError::NotNow("d".to_owned()),
+        ] {
+            assert_eq!(refusal(refused, &answer_of(&error)), Some(error));
+        }
+        assert_eq!(refusal(ExitStatus::from_raw(0), b"rno"), None);
+        assert_eq!(refusal(refused, b""), None);
+    }
+}

@@ -1,0 +1,93 @@
+//! Describes a module file without running it, for `hourhand handler check`.
+
+use super::load::{Build, Loader, Module, sha256_of};
+use super::module_info::{self, Form, Role};
+use super::{check, file_type};
+use crate::limits::engine;
+use crate::{HandlerMetadata, LoadError, SandboxConfig};
+
+/// The version of `hourhand:job` that this runner serves.
+pub const INTERFACE_VERSION: &str = "0.1.0";
+
+/// The description of a module file.
+#[derive(Debug, Clone)]
+pub struct Inspection {
+    /// The hash of its bytes: 64 hex digits.
+    pub sha256: String,
+    /// Its size, in bytes.
+    pub size_bytes: u64,
+    /// Core module or component; `None` if it is not WebAssembly.
+    pub form: Option<Form>,
+    /// What it serves as; `None` if it cannot serve.
+    pub role: Option<Role>,
+    /// The version of `hourhand:job` that it was built for.
+    pub interface: Option<String>,
+    /// The metadata of its handlers; empty if it serves the kind in its file name.
+    pub declared: Vec<HandlerMetadata>,
+    /// Its imports: `module.name` of a core module, interfaces of a component.
+    pub imports: Vec<String>,
+    /// Its exports.
+    pub exports: Vec<String>,
+    /// Language and tools with their versions.
+    pub producers: Vec<String>,
+    /// The initial size of its largest memory, in bytes; `None` if it is not WebAssembly.
+    pub memory_bytes_initial: Option<u64>,
+    /// The time to compile it, and what it needs of the pool; `None` if it does not load.
+    pub build: Option<Build>,
+    /// Why a runner does not load it.
+    pub refusal: Option<LoadError>,
+}
+
+/// The metadata of the handlers in a module, without compiling it.
+///
+/// # Errors
+/// When it is not a module, or its metadata is invalid.
+pub fn declared_in(bytes: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
+    file_type::looks_like_wasm(bytes)
+        .and_then(|()| module_info::read(bytes)?.declared)
+        .map_err(LoadError::tidied)
+}
+
+/// Describes a module for a runner whose handlers may have `memory_bytes_max`; `name` is its file name without `.wasm`.
+/// Compiles it, and runs nothing. Blocking.
+pub fn inspect(name: &str, bytes: &[u8], memory_bytes_max: u64) -> Inspection {
+    let mut inspection = Inspection {
+        sha256: sha256_of(bytes),
+        size_bytes: bytes.len() as u64,
+        form: module_info::form_of(bytes),
+        role: None,
+        interface: None,
+        declared: Vec::new(),
+        imports: Vec::new(),
+        exports: Vec::new(),
+        producers: Vec::new(),
+        memory_bytes_initial: None,
+        build: None,
+        refusal: None,
+    };
+    let info = match file_type::looks_like_wasm(bytes).and_then(|()| module_info::read(bytes)) {
+        Ok(info) => info,
+        Err(refusal) => return Inspection { refusal: Some(refusal.tidied()), ..inspection },
+    };
+    inspection.interface = check::handler_version(&info);
+    inspection.role = check::role(&info).ok();
+    // The refusal names what is wrong with it.
+    inspection.declared = info.declared.unwrap_or_default();
+    inspection.imports = info.imports;
+    inspection.exports = info.exports;
+    inspection.memory_bytes_initial = Some(info.memory_bytes_initial);
+    inspection.producers = info.producers;
+    match try_load(name, bytes, memory_bytes_max) {
+        Ok(module) => inspection.build = Some(module.build().clone()),
+        Err(refusal) => inspection.refusal = Some(refusal),
+    }
+    inspection
+}
+
+fn try_load(name: &str, bytes: &[u8], memory_bytes_max: u64) -> Result<Module, LoadError> {
+    // With the same limits as in a runner: those of a pool, with one slot.
+    let config = SandboxConfig { concurrency: 1, memory_bytes_max, ..SandboxConfig::default() };
+    let (engine, settings) = engine::build(&config).map_err(|error| LoadError::Compile(error.to_string()))?;
+    let loader = Loader::new(&engine, settings, None, &config, true).map_err(LoadError::Compile)?;
+    loader.load(name, bytes)
+}

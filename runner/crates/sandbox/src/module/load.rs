@@ -1,0 +1,361 @@
+//! Loads a module from its bytes: checks, wraps, compiles and links it.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use hourhand_core::clock;
+use hourhand_core::outcome::capped;
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use wasmtime::Engine;
+use wasmtime::component::Linker;
+use wasmtime_wasi::p2::bindings::CommandPre;
+
+use super::cache::CodeCache;
+use super::code::{Code, Source};
+use super::compile::{Bounds, Compiled, Compiler};
+use super::module_info::{self, ModuleInfo};
+use super::{check, file_type, size_limits};
+use crate::attempt::bindings::JobHandlerPre;
+use crate::attempt::direct::{self, DirectHandler};
+use crate::attempt::guest::GuestState;
+use crate::attempt::imports;
+use crate::attempt::preview1::{self, Program};
+use crate::limits::engine::CodeSettings;
+use crate::limits::engine::{MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
+use crate::{HandlerMetadata, Role, SandboxConfig};
+
+/// Why a module is not loaded. The message names the cause and, if there is one, the fix.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LoadError {
+    /// The file ends too early: it may still be being written.
+    #[error("{0}")]
+    Incomplete(String),
+    /// This runner cannot run it.
+    #[error("{0}")]
+    Refused(String),
+    /// It does not compile.
+    #[error("it does not compile: {0}")]
+    Compile(String),
+    /// The machine lacked memory or processes to compile the module. The module may be fine, so a retry is worthwhile.
+    #[error("it could not be compiled now, and is retried: {0}")]
+    NotNow(String),
+}
+
+const LOAD_MESSAGE_BYTES_MAX: usize = 1_000;
+
+impl LoadError {
+    /// Splits the error into a letter for its variant, and its text.
+    pub(crate) fn parts(&self) -> (u8, &str) {
+        match self {
+            Self::Incomplete(text) => (b'i', text),
+            Self::Refused(text) => (b'r', text),
+            Self::Compile(text) => (b'c', text),
+            Self::NotNow(text) => (b'u', text),
+        }
+    }
+
+    /// Rebuilds an error from the result of `parts`.
+    pub(crate) fn from_parts(letter: u8, text: String) -> Option<Self> {
+        match letter {
+            b'i' => Some(Self::Incomplete(text)),
+            b'r' => Some(Self::Refused(text)),
+            b'c' => Some(Self::Compile(text)),
+            b'u' => Some(Self::NotNow(text)),
+            _ => None,
+        }
+    }
+
+    /// Reduces the message to one printable line of limited length. It may contain names that the module chose, and is
+    /// printed to terminals.
+    pub(crate) fn tidied(self) -> Self {
+        let (letter, text) = self.parts();
+        let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let printable = line.chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect();
+        Self::from_parts(letter, capped(printable, LOAD_MESSAGE_BYTES_MAX)).unwrap_or(self)
+    }
+}
+
+/// A version of a handler, compiled and linked. Cheap to clone.
+#[derive(Clone)]
+pub struct Module(Arc<Loaded>);
+
+struct Loaded {
+    entry: Entry,
+    name: String,
+    declared: Vec<HandlerMetadata>,
+    sha256: String,
+    build: Build,
+    memory_needed: AtomicU64,
+    files_needed: AtomicU64,
+    imports_http: bool,
+}
+
+/// The function that runs a job.
+pub(crate) enum Entry {
+    /// The handler of `hourhand:job`.
+    Handler(JobHandlerPre<GuestState>),
+    /// The `hourhand:job` handler of a core module that is not wrapped.
+    Direct(DirectHandler),
+    /// A command's `wasi:cli/run`.
+    Command(CommandPre<GuestState>),
+    /// A plain program's `_start`.
+    Program(Program),
+}
+
+/// How the code was compiled, and what it needs of the pool.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Build {
+    /// The time of the compilation, in milliseconds; `None` for code from the cache.
+    pub compile_ms: Option<u64>,
+    /// Memories of one instance.
+    pub memories: u32,
+    /// Tables of one instance.
+    pub tables: u32,
+    /// Initial elements of its largest table.
+    pub table_elements: u64,
+}
+
+impl Module {
+    /// The metadata of its handlers; may be empty.
+    pub fn declared(&self) -> &[HandlerMetadata] {
+        &self.0.declared
+    }
+
+    /// The hash of the file's bytes: 64 hex digits.
+    pub fn sha256(&self) -> &str {
+        &self.0.sha256
+    }
+
+    /// Its file name without `.wasm`, for messages.
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    /// How it was compiled, and what it needs of the pool.
+    pub fn build(&self) -> &Build {
+        &self.0.build
+    }
+
+    /// The expected memory use of a job, in bytes: the module's initial size, or the peak of its jobs so far.
+    pub fn memory_needed(&self) -> u64 {
+        self.0.memory_needed.load(Relaxed)
+    }
+
+    /// The expected number of open files of a job: the peak of the module's jobs so far.
+    pub fn files_needed(&self) -> u64 {
+        self.0.files_needed.load(Relaxed)
+    }
+
+    /// Whether it can create objects of `wasi:http`, which needs no grant.
+    pub(crate) fn imports_http(&self) -> bool {
+        self.0.imports_http
+    }
+
+    /// Updates the peaks with the memory and files that one job needed.
+    pub(crate) fn has_wanted(&self, memory_bytes: u64, files: u64) {
+        self.0.memory_needed.fetch_max(memory_bytes, Relaxed);
+        if files > 0 {
+            self.0.files_needed.fetch_max(files, Relaxed);
+        }
+    }
+
+    pub(crate) fn entry(&self) -> &Entry {
+        &self.0.entry
+    }
+}
+
+impl std::fmt::Debug for Module {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Module").field("name", &self.0.name).field("sha256", &self.0.sha256).finish()
+    }
+}
+
+/// Loads modules for one engine.
+pub(crate) struct Loader {
+    engine: Engine,
+    linker: Linker<GuestState>,
+    programs: wasmtime::Linker<GuestState>,
+    direct: wasmtime::Linker<GuestState>,
+    cache: Option<CodeCache>,
+    /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
+    compiler: Mutex<Compiler>,
+    memory_bytes_max: u64,
+    memory_bytes_total: u64,
+    /// Whether modules must fit the pool.
+    pub(crate) pooled: bool,
+}
+
+impl Loader {
+    pub(crate) fn new(
+        engine: &Engine,
+        settings: CodeSettings,
+        cache: Option<CodeCache>,
+        config: &SandboxConfig,
+        pooled: bool,
+    ) -> Result<Self, String> {
+        let text = |error: wasmtime::Error| format!("{error:#}");
+        let bounds =
+            Bounds { time_max: config.compile_time_max, memory_bytes_max: config.compile_memory_bytes_max };
+        Ok(Self {
+            engine: engine.clone(),
+            linker: imports::linker(engine).map_err(text)?,
+            programs: preview1::linker(engine).map_err(text)?,
+            direct: direct::linker(engine).map_err(text)?,
+            cache,
+            compiler: Mutex::new(Compiler::new(engine, settings, bounds)),
+            memory_bytes_max: config.memory_bytes_max,
+            memory_bytes_total: config.memory_bytes_total,
+            pooled,
+        })
+    }
+
+    /// Loads a module, from the cache if possible. Never panics.
+    pub(crate) fn load(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
+        // The compiler may panic on invalid input.
+        catch_unwind(AssertUnwindSafe(|| self.load_checked(name, bytes)))
+            .unwrap_or_else(|_| Err(LoadError::Compile("the compiler panicked".to_owned())))
+            .map_err(LoadError::tidied)
+    }
+
+    fn load_checked(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
+        file_type::looks_like_wasm(bytes)?;
+        let info = module_info::read(bytes)?;
+        let declared = info.declared.clone()?;
+        let role = check::role(&info)?;
+        self.check_memory(&info)?;
+        size_limits::check(bytes)?;
+        let sha256 = sha256_of(bytes);
+        let (code, compile_ms) = self.compiled(bytes, &info, role, &sha256)?;
+        let build = Build { compile_ms, ..self.check_resources(&code)? };
+        // Prepare the memory image now, or the first job would have to.
+        code.prepare_memory()
+            .map_err(|error| LoadError::Compile(format!("its memory cannot be prepared: {error:#}")))?;
+        let entry = self.link(&code, role)?;
+        let (name, memory_needed) = (name.to_owned(), info.memory_bytes_initial.into());
+        Ok(Module(Arc::new(Loaded {
+            entry,
+            name,
+            declared,
+            sha256,
+            build,
+            memory_needed,
+            files_needed: AtomicU64::new(0),
+            imports_http: info.imports.iter().any(|import| import.starts_with("wasi:http/")),
+        })))
+    }
+
+    pub(crate) fn has_code(&self, sha256: &str) -> bool {
+        self.cache.as_ref().is_some_and(|cache| cache.has(sha256))
+    }
+
+    /// Removes old code from the cache.
+    pub(crate) fn trim_cache(&self) {
+        if let Some(cache) = &self.cache {
+            cache.trim();
+        }
+    }
+
+    /// The code from the cache, or compiled now; and the time of the compilation, in milliseconds.
+    fn compiled(
+        &self,
+        bytes: &[u8],
+        info: &ModuleInfo,
+        role: Role,
+        sha256: &str,
+    ) -> Result<(Code, Option<u64>), LoadError> {
+        let cached = || self.cache.as_ref().and_then(|cache| cache.get(sha256, &self.engine));
+        if let Some(code) = cached() {
+            return Ok((code, None));
+        }
+        let compiler = self.compiler.lock();
+        // Another thread may have compiled it in the meantime.
+        if let Some(code) = cached() {
+            return Ok((code, None));
+        }
+        let begun = clock::monotonic();
+        let Compiled { code, kept_form } = compiler.compile(bytes, || Source::of(bytes, info, role))?;
+        let compile_ms = clock::monotonic().duration_since(begun).as_millis() as u64;
+        // Code that does not fit the pool is not worth a place in the cache.
+        self.check_resources(&code)?;
+        if let Some(cache) = &self.cache {
+            cache.put(sha256, &kept_form);
+        }
+        // Free this second copy of the code before the module's memory is prepared.
+        drop(kept_form);
+        Ok((code, Some(compile_ms)))
+    }
+
+    fn link(&self, code: &Code, role: Role) -> Result<Entry, LoadError> {
+        let component = match code {
+            Code::Component(component) => component,
+            Code::Core(module) if role == Role::Handler => {
+                return DirectHandler::link(&self.direct, module).map(Entry::Direct);
+            }
+            Code::Core(module) => return preview1::link(&self.programs, module).map(Entry::Program),
+        };
+        let pre = self.linker.instantiate_pre(component).map_err(|error| {
+            LoadError::Refused(format!(
+                "{error:#}; the sandbox offers WASI 0.2 with wasi:http and hourhand:job, nothing else"
+            ))
+        })?;
+        if role == Role::Command {
+            let command = CommandPre::new(pre).map(Entry::Command);
+            return command.map_err(|error| {
+                LoadError::Refused(format!("its wasi:cli/run differs from that of WASI 0.2 ({error:#})"))
+            });
+        }
+        JobHandlerPre::new(pre).map(Entry::Handler).map_err(|error| {
+            LoadError::Refused(format!(
+                "its handler has another signature than hourhand:job asks for ({error:#}); build it with the \
+                 hourhand-sdk of this runner's version"
+            ))
+        })
+    }
+
+    fn check_memory(&self, info: &ModuleInfo) -> Result<(), LoadError> {
+        let starts = crate::size(info.memory_bytes_initial);
+        let refused =
+            |rest: String| Err(LoadError::Refused(format!("it starts with {starts} of memory, and {rest}")));
+        if info.memory_bytes_initial > self.memory_bytes_max {
+            return refused(format!("handlers may have {}", crate::size(self.memory_bytes_max)));
+        }
+        if info.memory_bytes_initial > self.memory_bytes_total {
+            let total = crate::size(self.memory_bytes_total);
+            return refused(format!("all jobs of this runner may have {total} together (--memory-total)"));
+        }
+        Ok(())
+    }
+
+    /// Refuses a module that no job could instantiate.
+    fn check_resources(&self, code: &Code) -> Result<Build, LoadError> {
+        let Some(required) = code.resources_required() else {
+            return Err(LoadError::Refused(
+                "the component imports core modules, which the sandbox does not offer".to_owned(),
+            ));
+        };
+        let elements = required.max_initial_table_size.unwrap_or(0);
+        if required.num_memories > MEMORIES_MAX
+            || required.num_tables > TABLES_MAX
+            || (self.pooled && elements > TABLE_ELEMENTS_MAX as u64)
+        {
+            return Err(LoadError::Refused(format!(
+                "it needs {} memories, {} tables and {elements} table elements; expected at most \
+                 {MEMORIES_MAX}, {TABLES_MAX} and {TABLE_ELEMENTS_MAX}",
+                required.num_memories, required.num_tables
+            )));
+        }
+        Ok(Build {
+            compile_ms: None,
+            memories: required.num_memories,
+            tables: required.num_tables,
+            table_elements: elements,
+        })
+    }
+}
+
+/// The hash of some bytes: 64 hex digits.
+pub fn sha256_of(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect()
+}

@@ -1,0 +1,302 @@
+//! Reads a module's imports, exports, memories and metadata, without compiling or running it.
+
+use wasmparser::{Encoding, KnownCustom, Parser, Payload, TypeRef};
+
+use super::handler_metadata;
+use crate::{HandlerMetadata, LoadError};
+
+/// The custom section with the metadata of the handlers.
+const HANDLERS_SECTION: &str = "hourhand.handlers";
+/// The maximum number of imports and exports of a module, and the maximum total size of their names, in bytes.
+const NAMES_MAX: usize = 100_000;
+const NAME_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of producers (tools) kept for messages, and the maximum length of one, in bytes.
+const PRODUCERS_MAX: usize = 32;
+const PRODUCER_BYTES_MAX: usize = 256;
+
+/// Core module or component.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// A core module, as the target `wasm32-wasip1` makes it. Some are wrapped as components: see `code`.
+    Core,
+    /// A component. It runs unchanged.
+    Component,
+}
+
+/// What a module serves as.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// It exports the handler of `hourhand:job`.
+    Handler,
+    /// It is a plain WASI command, with stdin, stdout and an exit code.
+    Command,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ModuleInfo {
+    pub(crate) form: Form,
+    /// `module` or `module.name` for a core module; interface names for a component.
+    pub(crate) imports: Vec<String>,
+    pub(crate) exports: Vec<String>,
+    /// Bytes of the names of imports and exports.
+    name_bytes: usize,
+    /// Whether a memory has 64-bit addresses, or is shared between threads.
+    pub(crate) memory64: bool,
+    pub(crate) shared_memory: bool,
+    /// Whether it is an unlinked object file.
+    pub(crate) object_file: bool,
+    /// The initial size of its largest memory, in bytes.
+    pub(crate) memory_bytes_initial: u64,
+    /// The metadata of its handlers, or what is wrong with it. Such a file is still a module.
+    pub(crate) declared: Result<Vec<HandlerMetadata>, LoadError>,
+    /// Language and tools with their versions, for messages.
+    pub(crate) producers: Vec<String>,
+}
+
+impl ModuleInfo {
+    fn new() -> Self {
+        Self {
+            form: Form::Core,
+            imports: Vec::new(),
+            exports: Vec::new(),
+            name_bytes: 0,
+            memory64: false,
+            shared_memory: false,
+            object_file: false,
+            memory_bytes_initial: 0,
+            declared: Ok(Vec::new()),
+            producers: Vec::new(),
+        }
+    }
+}
+
+/// The form by the header alone: the rest may be invalid.
+pub(crate) fn form_of(bytes: &[u8]) -> Option<Form> {
+    match bytes.get(..8)? {
+        b"\0asm\x01\0\0\0" => Some(Form::Core),
+        b"\0asm\x0d\0\x01\0" => Some(Form::Component),
+        _ => None,
+    }
+}
+
+/// Reads `bytes`, which begin with the magic word of WebAssembly.
+///
+/// # Errors
+/// [`LoadError::Incomplete`] if the bytes end too early, [`LoadError::Refused`] if they are not valid.
+pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
+    let mut info = ModuleInfo::new();
+    let mut depth = 0_usize;
+    for payload in Parser::new(0).parse_all(bytes) {
+        let payload = payload.map_err(|error| malformed(&error, bytes.len()))?;
+        let outermost = depth == 0;
+        match payload {
+            Payload::Version { encoding, .. } if outermost => {
+                depth += 1;
+                info.form = match encoding {
+                    Encoding::Module => Form::Core,
+                    Encoding::Component => Form::Component,
+                };
+            }
+            Payload::Version { .. } => depth += 1,
+            Payload::End(_) => depth = depth.saturating_sub(1),
+            other => read_section(&mut info, other, depth == 1, bytes.len())?,
+        }
+    }
+    if let Ok(declared) = &info.declared {
+        info.declared = handler_metadata::no_kind_twice(declared).map(|()| declared.clone());
+    }
+    Ok(info)
+}
+
+fn read_section(
+    info: &mut ModuleInfo,
+    payload: Payload<'_>,
+    top: bool,
+    size: usize,
+) -> Result<(), LoadError> {
+    let malformed = |error| malformed(&error, size);
+    match payload {
+        Payload::ImportSection(imports) => {
+            for import in imports.into_imports() {
+                let import = import.map_err(malformed)?;
+                if let TypeRef::Memory(memory) = import.ty {
+                    note_memory(info, memory);
+                }
+                if top {
+                    note_name(info, import.module.len() + import.name.len() + 1)?;
+                    info.imports.push(format!("{}.{}", import.module, import.name));
+                }
+            }
+        }
+        Payload::MemorySection(memories) => {
+            for memory in memories {
+                note_memory(info, memory.map_err(malformed)?);
+            }
+        }
+        Payload::ExportSection(exports) if top => {
+            for export in exports {
+                let name = export.map_err(malformed)?.name;
+                note_name(info, name.len())?;
+                info.exports.push(name.to_owned());
+            }
+        }
+        Payload::ComponentImportSection(imports) if top => {
+            for import in imports {
+                let name = import.map_err(malformed)?.name.name;
+                note_name(info, name.len())?;
+                info.imports.push(name.to_owned());
+            }
+        }
+        Payload::ComponentExportSection(exports) if top => {
+            for export in exports {
+                let name = export.map_err(malformed)?.name.name;
+                note_name(info, name.len())?;
+                info.exports.push(name.to_owned());
+            }
+        }
+        Payload::CustomSection(section) => {
+            info.object_file |= top && section.name() == "linking";
+            if section.name() == HANDLERS_SECTION {
+                if let Ok(declared) = &mut info.declared
+                    && let Err(refusal) = handler_metadata::extend(declared, section.data())
+                {
+                    info.declared = Err(refusal);
+                }
+            } else if let KnownCustom::Producers(producers) = section.as_known() {
+                note_producers(info, producers);
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn note_memory(info: &mut ModuleInfo, memory: wasmparser::MemoryType) {
+    info.memory64 |= memory.memory64;
+    info.shared_memory |= memory.shared;
+    let page = 1 << memory.page_size_log2.unwrap_or(16).min(16);
+    info.memory_bytes_initial = info.memory_bytes_initial.max(memory.initial.saturating_mul(page));
+}
+
+/// Counts an import or export whose name has `bytes` bytes. Enforces the limits, because this parsing runs in the runner's own process.
+fn note_name(info: &mut ModuleInfo, bytes: usize) -> Result<(), LoadError> {
+    info.name_bytes = info.name_bytes.saturating_add(bytes);
+    if info.imports.len() + info.exports.len() >= NAMES_MAX {
+        return Err(LoadError::Refused(format!(
+            "it has more than {NAMES_MAX} imports and exports: export only what is called from outside"
+        )));
+    }
+    if info.name_bytes > NAME_BYTES_MAX {
+        let most = crate::size(NAME_BYTES_MAX as u64);
+        return Err(LoadError::Refused(format!(
+            "the names of its imports and exports take more than {most}"
+        )));
+    }
+    Ok(())
+}
+
+/// An invalid section is ignored: it is only for messages.
+fn note_producers(info: &mut ModuleInfo, producers: wasmparser::ProducersSectionReader<'_>) {
+    for field in producers.into_iter().flatten() {
+        for value in field.values.into_iter().flatten() {
+            if info.producers.len() >= PRODUCERS_MAX {
+                return;
+            }
+            if value.name.len() + value.version.len() >= PRODUCER_BYTES_MAX {
+                continue;
+            }
+            let known = format!("{} {}", value.name, value.version).trim().to_owned();
+            if !info.producers.contains(&known) {
+                info.producers.push(known);
+            }
+        }
+    }
+}
+
+fn malformed(error: &wasmparser::BinaryReaderError, size: usize) -> LoadError {
+    let text = error.message();
+    if text.contains("unexpected end") || text.contains("unexpected eof") || error.offset() >= size {
+        LoadError::Incomplete(format!("the file ends too early, at {size} bytes: is it still being copied?"))
+    } else {
+        LoadError::Refused(format!("not valid WebAssembly: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leb(mut n: usize) -> Vec<u8> {
+        let mut out = Vec::new();
+        loop {
+            let byte = (n & 0x7f) as u8;
+            n >>= 7;
+            if n == 0 {
+                out.push(byte);
+                return out;
+            }
+            out.push(byte | 0x80);
+        }
+    }
+
+    fn text(text: &str) -> Vec<u8> {
+        [leb(text.len()), text.as_bytes().to_vec()].concat()
+    }
+
+    fn section(id: u8, content: &[u8]) -> Vec<u8> {
+        [vec![id], leb(content.len()), content.to_vec()].concat()
+    }
+
+    fn module(sections: &[Vec<u8>]) -> Vec<u8> {
+        [b"\0asm\x01\0\0\0".to_vec(), sections.concat()].concat()
+    }
+
+    /// A section that exports the first function under each name.
+    fn exports(names: impl ExactSizeIterator<Item = String>) -> Vec<u8> {
+        let mut content = leb(names.len());
+        for name in names {
+            content.extend([text(&name), vec![0, 0]].concat());
+        }
+        section(7, &content)
+    }
+
+    fn producers(values: impl ExactSizeIterator<Item = String>) -> Vec<u8> {
+        let mut content = [text("producers"), leb(1), text("processed-by"), leb(values.len())].concat();
+        for value in values {
+            content.extend([text(&value), text("1")].concat());
+        }
+        section(0, &content)
+    }
+
+    #[test]
+    fn few_of_the_tools_that_made_a_module_are_kept() {
+        let made = |values: Vec<String>| read(&module(&[producers(values.into_iter())])).unwrap().producers;
+        assert_eq!(made(vec!["rustc".to_owned(), "rustc".to_owned()]), ["rustc 1"]);
+        assert_eq!(made((0..50_000).map(|n| format!("tool{n}")).collect()).len(), PRODUCERS_MAX);
+        assert_eq!(made(vec!["x".repeat(PRODUCER_BYTES_MAX), "lld".to_owned()]), ["lld 1"]);
+    }
+
+    #[test]
+    fn a_module_with_names_without_end_is_refused() {
+        let exported = |number: usize| read(&module(&[exports((0..number).map(|n| format!("f{n}")))]));
+        assert_eq!(exported(NAMES_MAX).unwrap().exports.len(), NAMES_MAX);
+        let refusal = exported(NAMES_MAX + 1).unwrap_err().to_string();
+        assert!(refusal.contains("more than 100000 imports and exports"), "{refusal}");
+        let long = exports((0..200).map(|n| format!("{n}{}", "x".repeat(99_000))));
+        let long = read(&module(&[long])).unwrap_err().to_string();
+        assert!(long.contains("names of its imports and exports"), "{long}");
+    }
+
+    #[test]
+    fn handlers_are_counted_over_all_sections() {
+        let declaring = |n: usize| {
+            let line = format!("{{\"kind\":\"k{n}\"}}\n");
+            section(0, &[text(HANDLERS_SECTION), line.into_bytes()].concat())
+        };
+        let declared =
+            |number: usize| read(&module(&(0..number).map(declaring).collect::<Vec<_>>())).unwrap().declared;
+        assert_eq!(declared(256).unwrap().len(), 256);
+        let refusal = declared(257).unwrap_err().to_string();
+        assert!(refusal.contains("at most 256 handlers"), "{refusal}");
+    }
+}

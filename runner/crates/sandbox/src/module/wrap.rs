@@ -1,0 +1,51 @@
+//! Wraps a core module as a component.
+
+use wasi_preview1_component_adapter_provider::{
+    WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
+    WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
+};
+use wit_component::ComponentEncoder;
+
+use super::module_info::ModuleInfo;
+use super::sections;
+use crate::{LoadError, Role};
+
+/// Part of the cache keys: change it with the versions of wit-component and the adapter in Cargo.toml, and with
+/// the rule for which modules are wrapped.
+pub(crate) const WRAPPER: &str = "wit-component 0.254, adapter 48.0.12, wasi 0.2.12, direct 2";
+
+/// Wraps the core module of a handler, or a command that needs WASI 0.2.
+pub(crate) fn core_module(bytes: &[u8], info: &ModuleInfo, role: Role) -> Result<Vec<u8>, LoadError> {
+    let prepared = sections::prepared(bytes, role)?;
+    let adapter = match role {
+        Role::Handler => WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
+        Role::Command => WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
+    };
+    ComponentEncoder::default()
+        .validate(true)
+        .module(&prepared)
+        .and_then(|encoder| encoder.adapter(WASI_SNAPSHOT_PREVIEW1_ADAPTER_NAME, adapter))
+        .and_then(|mut encoder| encoder.encode())
+        .map_err(|error| explained(&format!("{error:#}"), info, role))
+}
+
+fn explained(error: &str, info: &ModuleInfo, role: Role) -> LoadError {
+    let first_line = error.lines().next().unwrap_or_default();
+    let fix = if role == Role::Command {
+        "rebuild it for wasm32-wasip1 or wasm32-wasip2"
+    } else if error.contains("type mismatch") || error.contains("has type") || error.contains("expected type")
+    {
+        "its handler has another signature than hourhand:job asks for: build it with the hourhand-sdk of this \
+         runner's version"
+    } else if error.contains("import") {
+        "it imports what the sandbox does not offer: build it for wasm32-wasip1"
+    } else {
+        "rebuild it with the hourhand-sdk of this runner's version"
+    };
+    let tools = if info.producers.is_empty() {
+        String::new()
+    } else {
+        format!(" (made by {})", info.producers.join(", "))
+    };
+    LoadError::Refused(format!("cannot be wrapped: {first_line}{tools}; {fix}"))
+}

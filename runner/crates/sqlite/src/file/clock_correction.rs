@@ -1,0 +1,142 @@
+//! Shifts stored deadlines after the store's clock was corrected.
+//!
+//! Delays, retention ages and id reservations are stored as end times by the old clock. They are shifted by the size of
+//! the correction, so ten minutes stay ten minutes. This begins in the transaction that corrects the clock, and
+//! continues in later ones. Absolute due times are not shifted. Nor is anything from before the last boot, when the
+//! clock may have been right.
+//!
+//! Meanwhile nothing is claimed or pruned, because deadlines that are not yet shifted may seem to have passed.
+
+use hourhand_store::StoreError;
+
+use super::tx::Tx;
+use crate::tables::rows::part_of_number;
+
+/// Jobs that one transaction moves.
+const STEP: u64 = 2_000;
+
+/// An unfinished correction.
+struct Correction {
+    /// The anchor whose times are moved. They belong to the next anchor then.
+    anchor: i64,
+    by_ms: i64,
+    /// When the old anchor was set, and when it was replaced, both by the old clock.
+    since_ms: i64,
+    until_ms: i64,
+    /// The last record that was processed.
+    record: i64,
+}
+
+/// The place of a waiting job in its lane.
+struct Place {
+    record: i64,
+    lane: i64,
+    part: u8,
+    due_ms: i64,
+    place: i64,
+}
+
+/// Continues a correction. Returns whether there is more to do.
+pub(crate) fn go_on(tx: &Tx<'_>) -> Result<bool, StoreError> {
+    let found = tx.row(
+        "SELECT moving, by_ms, since_ms, until_ms, record FROM anchors WHERE moving IS NOT NULL",
+        [],
+        |row| {
+            let (anchor, by_ms, since_ms) = (row.get(0)?, row.get(1)?, row.get(2)?);
+            Ok(Correction { anchor, by_ms, since_ms, until_ms: row.get(3)?, record: row.get(4)? })
+        },
+    )?;
+    let Some(correction) = found else { return Ok(false) };
+    if correction.record == 0 {
+        correction.move_leases_and_ids(tx)?;
+    }
+    let (last, looked_at): (u64, u64) = tx
+        .row(
+            "SELECT ifnull(max(record), 0), count(*) FROM (SELECT record FROM jobs WHERE record > ?1 ORDER BY record LIMIT ?2)",
+            (correction.record, STEP),
+            |row| Ok((row.get(0)?, row.get(1)?)),
+        )?
+        .unwrap_or_default();
+    correction.move_waiting(tx, last)?;
+    correction.move_finished(tx, last)?;
+    if looked_at == STEP {
+        tx.exec("UPDATE anchors SET record = ?1", [last])?;
+        return Ok(true);
+    }
+    // Moved times belong to the new anchor from now on.
+    tx.exec(
+        "UPDATE anchors SET since_ms = since_ms + iif(anchor = moving + 1, by_ms, 0), moving = NULL, by_ms = NULL, \
+         until_ms = NULL, record = NULL",
+        [],
+    )?;
+    Ok(false)
+}
+
+impl Correction {
+    /// Shifts all leases and remembered ids in one step. The runners' slots and the size limit for ids bound their number.
+    fn move_leases_and_ids(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
+        tx.exec(
+            "UPDATE leases SET claimed_ms = max(claimed_ms + ?2, 1), due_ms = iif(anchor = ?1, max(due_ms + ?2, 1), due_ms), \
+             anchor = iif(anchor = ?1, ?1 + 1, anchor)",
+            (self.anchor, self.by_ms),
+        )?;
+        let moved = "SELECT record FROM leases WHERE anchor = ?1 + 1";
+        for (table, others) in [("past", ""), ("jobs", "AND record NOT IN (SELECT record FROM past)")] {
+            let shown = format!(
+                "UPDATE {table} SET due_ms = (SELECT due_ms FROM leases WHERE leases.record = {table}.record) \
+                 WHERE record IN ({moved}) {others}"
+            );
+            tx.exec(&shown, [self.anchor])?;
+        }
+        tx.exec(
+            "UPDATE ids SET forget_ms = max(forget_ms + ?2, 1), anchor = ?1 + 1 WHERE record IS NULL AND anchor = ?1",
+            (self.anchor, self.by_ms),
+        )
+        .map(drop)
+    }
+
+    /// Shifts the due times of delayed jobs, up to record `last`.
+    fn move_waiting(&self, tx: &Tx<'_>, last: u64) -> Result<(), StoreError> {
+        let places = tx.rows(
+            "SELECT jobs.record, jobs.lane, priority, ifnull(crashes, 0), ifnull(past.due_ms, jobs.due_ms), ifnull(place, jobs.record) \
+             FROM jobs LEFT JOIN past ON past.record = jobs.record \
+             WHERE jobs.record > ?1 AND jobs.record <= ?2 AND ifnull(state, 'w') = 'w'",
+            (self.record, last),
+            |row| {
+                let part = part_of_number(row.get(2)?, row.get(3)?);
+                let (record, lane) = (row.get(0)?, row.get(1)?);
+                Ok(Place { record, lane, part, due_ms: row.get(4)?, place: row.get(5)? })
+            },
+        )?;
+        for Place { record, lane, part, due_ms, place } in places {
+            let moved = tx.exec(
+                "UPDATE waiting SET due_ms = max(due_ms + ?6, 1), anchor = ?5 + 1 \
+                 WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4 AND anchor = ?5",
+                (lane, part, due_ms, place, self.anchor, self.by_ms),
+            )?;
+            if moved > 0 {
+                let moved = (record, (due_ms + self.by_ms).max(1));
+                if lane < 0 {
+                    tx.exec("INSERT INTO moved_jobs VALUES (?1, ?2)", moved)?;
+                }
+                if tx.exec("UPDATE past SET due_ms = ?2 WHERE record = ?1", moved)? == 0 {
+                    tx.exec("UPDATE jobs SET due_ms = ?2 WHERE record = ?1", moved)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Shifts the end and expiry times of finished jobs, up to record `last`. After the clock was set back, some
+    /// timestamps occur twice. Jobs with those are skipped: a job that ended since the correction already has the new
+    /// time.
+    fn move_finished(&self, tx: &Tx<'_>, last: u64) -> Result<(), StoreError> {
+        tx.exec(
+            "UPDATE past SET ended_ms = max(ended_ms + ?3, 1), expire_ms = max(expire_ms + ?3, 1), forget_ms = max(forget_ms + ?3, 1) \
+             WHERE record > ?1 AND record <= ?2 AND lane IS NOT NULL AND ended_ms BETWEEN ?4 AND ?5 \
+             AND NOT ended_ms BETWEEN ?5 + ?3 AND ?6",
+            (self.record, last, self.by_ms, self.since_ms, self.until_ms, tx.now_ms),
+        )
+        .map(drop)
+    }
+}

@@ -1,0 +1,233 @@
+//! Opens the database: the settings of a connection, and the numbered migrations.
+
+use std::ffi::CString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_store::StoreError;
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, OpenFlags, TransactionBehavior, ffi};
+
+use super::errors::{not_a_database, store_error};
+use super::files::{Paths, beside, bytes_of, has_longer_name, share};
+
+/// Marks the file as ours, in its header: "Hour".
+const APPLICATION_ID: i32 = 0x486f_7572;
+/// The migrations from each version to the next. Version 0 is an empty file.
+pub(crate) const MIGRATIONS: [&str; 10] = [
+    include_str!("../migrations/schema_1.sql"),
+    include_str!("../migrations/schema_2.sql"),
+    include_str!("../migrations/schema_3.sql"),
+    include_str!("../migrations/schema_4.sql"),
+    include_str!("../migrations/schema_5.sql"),
+    include_str!("../migrations/schema_6.sql"),
+    include_str!("../migrations/schema_7.sql"),
+    include_str!("../migrations/schema_8.sql"),
+    include_str!("../migrations/schema_9.sql"),
+    include_str!("../migrations/schema_10.sql"),
+];
+/// Prepared statements that a connection keeps.
+const STATEMENTS_KEPT: usize = 160;
+/// The size that the write-ahead log shrinks to after a checkpoint, in bytes, so that it does not stay at its peak size.
+const LOG_BYTES_KEPT: u32 = 16 << 20;
+/// The sleeps between retries while another program holds a lock: short at first, then long.
+const NAP_SHORT: Duration = Duration::from_micros(300);
+const NAP_LONG: Duration = Duration::from_millis(2);
+/// How many short pauses come first.
+const SHORT_NAPS: i32 = 40;
+
+/// Opens the file, creates it if it does not exist, and migrates it to this version. Waits for other programs up to
+/// `patience`.
+///
+/// # Errors
+/// When the file cannot be opened, belongs to another program, or has a newer version.
+pub(crate) fn open(path: &Path, patience: Duration) -> Result<Connection, StoreError> {
+    let until = monotonic() + patience;
+    loop {
+        match attempt(path, until) {
+            // Another program is creating the file. SQLite fails at once where waiting could deadlock, so retry here.
+            Err(StoreError::NotReady(_)) if monotonic() < until => std::thread::sleep(NAP_LONG),
+            Ok(mut connection) => {
+                wait_for_locks(&mut connection, patience).map_err(|error| store_error(&error, path))?;
+                return Ok(connection);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
+    let fail = |error: rusqlite::Error| cannot_read(&error, path);
+    // SQLite treats a one-byte file as empty, and some relative names as special names instead of files.
+    if bytes_of(path) == 1 {
+        return Err(not_a_database(path));
+    }
+    let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    if others_use_deleted(path, &file).map_err(fail)? {
+        return Err(deleted(path));
+    }
+    let foreign_log = bytes_of(&beside(path, "-wal")) > 0;
+    let flags =
+        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    if !file.exists()
+        && let Some(why) = has_longer_name(&file)
+    {
+        return Err(StoreError::Refused(why));
+    }
+    make(&file);
+    let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
+    wait_for_locks(&mut connection, until.saturating_duration_since(monotonic())).map_err(fail)?;
+    connection.set_prepared_statement_cache_capacity(STATEMENTS_KEPT);
+    // Without this, SQLite prepares some statements again on each call, in case other parameter values need another query plan.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true).map_err(fail)?;
+    // Don't checkpoint an existing log on close until the file is known to be ours: it may belong to another program.
+    let set_aside = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+    connection.set_db_config(set_aside, foreign_log).map_err(fail)?;
+    // In one snapshot, because another program may be creating the tables.
+    let snapshot = connection.unchecked_transaction().map_err(fail)?;
+    let version = version_of(&snapshot, path, APPLICATION_ID, MIGRATIONS.len())?;
+    drop(snapshot);
+    connection.set_db_config(set_aside, false).map_err(fail)?;
+    prepare(&mut connection, path, version)?;
+    // Read once, so that SQLite creates `-wal` and `-shm` now, and they are recorded as this connection's files.
+    connection.pragma_query_value(None, "user_version", |_| Ok(())).map_err(fail)?;
+    Ok(connection)
+}
+
+/// Converts the error of a read while the store is opened. SQLite reports a short read only if the write-ahead log was
+/// deleted or truncated. Nothing has been written yet, so the caller may retry.
+fn cannot_read(error: &rusqlite::Error, path: &Path) -> StoreError {
+    match error.sqlite_extended_error_code() {
+        Some(ffi::SQLITE_IOERR_SHORT_READ) => deleted(path),
+        _ => store_error(error, path),
+    }
+}
+
+fn deleted(path: &Path) -> StoreError {
+    let place = path.display();
+    StoreError::NotReady(format!(
+        "{place}-wal or {place}-shm was deleted while other programs use the store, and only they still have its last jobs. \
+         Each one saves them with its next call. If one makes no calls, end it: its last jobs may be lost"
+    ))
+}
+
+/// Whether other programs still use a deleted `-wal` or `-shm`. They would not see what this program writes to new
+/// ones. They checkpoint the deleted log with their next call (see `Shared::leave`), and this program waits until then.
+/// If one of the two files is missing, SQLite gets an exclusive lock only when no other program has the store open.
+fn others_use_deleted(path: &Path, file: &Path) -> rusqlite::Result<bool> {
+    if bytes_of(path) == 0 || Paths::of(path).are_whole() {
+        return Ok(false);
+    }
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let probe = Connection::open_with_flags(file, flags)?;
+    probe.busy_timeout(Duration::ZERO)?;
+    probe.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    probe.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
+    let looked = probe.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
+    let busy = |error: rusqlite::Error| error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy);
+    // Other problems show when the file is opened.
+    Ok(looked.is_err_and(busy))
+}
+
+/// Creates an empty file with mode 0660 if there is none, without opening it (see `files`). SQLite would make it
+/// writable only for the owner, and `-wal` and `-shm` copy its permissions. With 0660 the umask decides whether the
+/// group may share the store, unless the directory grants that (see [`share`]). Other users may not read payloads.
+pub(crate) fn make(path: &Path) {
+    let Ok(name) = CString::new(path.as_os_str().as_bytes()) else { return };
+    // SAFETY: a terminated string that outlives the call. If it fails, opening the file fails too, and reports the
+    // error.
+    if unsafe { libc::mknod(name.as_ptr(), libc::S_IFREG | 0o660, 0) } == 0 {
+        // If this fails, the file keeps its creator's ownership and mode.
+        let _ = share(path);
+    }
+}
+
+/// Installs a busy handler that retries after short sleeps for up to `patience`, so that it notices a released lock quickly.
+pub(crate) fn wait_for_locks(connection: &mut Connection, patience: Duration) -> rusqlite::Result<()> {
+    let mut until = monotonic();
+    connection.busy_handler(Some(move |times: i32| {
+        if times == 0 {
+            until = monotonic() + patience;
+        }
+        std::thread::sleep(if times < SHORT_NAPS { NAP_SHORT } else { NAP_LONG });
+        monotonic() < until
+    }))
+}
+
+fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(), StoreError> {
+    let fail = |error: rusqlite::Error| store_error(&error, path);
+    if version == 0 {
+        // This takes effect only in an empty file, outside a transaction.
+        connection.pragma_update(None, "auto_vacuum", "INCREMENTAL").map_err(fail)?;
+    }
+    let mode: String =
+        connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0)).map_err(fail)?;
+    if mode != "wal" {
+        return Err(StoreError::Refused(format!(
+            "{}: its file system cannot share a write-ahead log ({mode}): put the file on a local disk",
+            path.display()
+        )));
+    }
+    for (name, value) in [("journal_size_limit", LOG_BYTES_KEPT), ("cache_size", 8_000), ("foreign_keys", 0)]
+    {
+        connection.pragma_update(None, name, value).map_err(fail)?;
+    }
+    connection.pragma_update(None, "temp_store", "MEMORY").map_err(fail)?;
+    // Only the initial level: the writer sets the level that each transaction needs.
+    connection.pragma_update(None, "synchronous", "NORMAL").map_err(fail)?;
+    if version == MIGRATIONS.len() {
+        return Ok(());
+    }
+    migrate(connection, path)?;
+    // Write the application id to the main file now, so that the file is recognised even if its log is deleted.
+    connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(())).map_err(fail)
+}
+
+/// The schema version of a database with the application id `mark`; 0 if it is empty. A version above `known` is an
+/// error. Must run in a transaction.
+pub(crate) fn version_of(
+    connection: &Connection,
+    path: &Path,
+    mark: i32,
+    known: usize,
+) -> Result<usize, StoreError> {
+    let number = |name: &str| {
+        connection
+            .pragma_query_value(None, name, |row| row.get::<_, i32>(0))
+            .map_err(|error| cannot_read(&error, path))
+    };
+    let (ours, version) = (number("application_id")?, number("user_version")?);
+    let place = path.display();
+    if ours != mark {
+        let tables: u32 = connection
+            .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
+            .map_err(|error| cannot_read(&error, path))?;
+        if ours != 0 || version != 0 || tables > 0 {
+            return Err(StoreError::Refused(format!(
+                "{place} is a database of another program: name another file"
+            )));
+        }
+        return Ok(0);
+    }
+    match usize::try_from(version) {
+        Ok(version) if version <= known => Ok(version),
+        _ => Err(StoreError::Refused(format!(
+            "{place} is of version {version}, and this Hourhand knows versions up to {known}: use a newer Hourhand"
+        ))),
+    }
+}
+
+fn migrate(connection: &mut Connection, path: &Path) -> Result<(), StoreError> {
+    let fail = |error: rusqlite::Error| store_error(&error, path);
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(fail)?;
+    // Another program may have migrated it meanwhile.
+    let version = version_of(&transaction, path, APPLICATION_ID, MIGRATIONS.len())?;
+    for step in &MIGRATIONS[version..] {
+        transaction.execute_batch(step).map_err(fail)?;
+    }
+    transaction.pragma_update(None, "application_id", APPLICATION_ID).map_err(fail)?;
+    transaction.pragma_update(None, "user_version", MIGRATIONS.len() as u32).map_err(fail)?;
+    transaction.commit().map_err(fail)
+}

@@ -1,0 +1,342 @@
+//! The transaction handle of a call: the store's time, and SQL helpers that return `StoreError`.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::path::Path;
+
+use hourhand_core::job::Due;
+use hourhand_core::names::Name;
+use hourhand_store::checks::random_text;
+use hourhand_store::{IdMemory, Lane, Lease, SessionId, StoreError};
+use rusqlite::{Connection, OptionalExtension, Params, Row};
+
+use super::errors::store_error;
+use super::time::Reading;
+use crate::{SqlEdit, SqliteOptions};
+
+/// The length of the random identity of a store and namespace.
+pub(crate) const IDENTITY_LENGTH: usize = 20;
+
+/// Cached ids of rows that are never deleted. A connection keeps them until a transaction fails.
+#[derive(Debug, Default)]
+pub(crate) struct RowCache {
+    namespaces: HashMap<Name, i64>,
+    lanes: HashMap<(i64, Lane), LaneNumbers>,
+}
+
+/// The row ids of a lane and its queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct LaneNumbers {
+    pub(crate) lane: i64,
+    pub(crate) queue: i64,
+}
+
+/// The context of a call.
+pub(crate) struct Tx<'a> {
+    connection: &'a Connection,
+    path: &'a Path,
+    log: &'a Path,
+    edits: &'a [SqlEdit],
+    cache: &'a RefCell<RowCache>,
+    /// How long the ids of jobs that this process ends stay reserved, and the size limit of all remembered ids.
+    pub(crate) id_memory: IdMemory,
+    /// The namespace's row id; 0, which matches no row, before the first write.
+    pub(crate) ns: i64,
+    pub(crate) now_us: u64,
+    pub(crate) now_ms: u64,
+    /// The clock's current anchor. It is stored with delays, so that a clock correction can shift them.
+    pub(crate) anchor: i64,
+    /// Whether a clock correction is still shifting times. Those not yet shifted may seem to have passed.
+    pub(crate) correcting: bool,
+    signalled: Cell<bool>,
+    /// Whether any job has a key or a batch; cached on first use.
+    uses_gates: Cell<Option<bool>>,
+    /// The change in each lane's number of waiting jobs since the call began.
+    waiting: RefCell<HashMap<i64, i64>>,
+}
+
+impl<'a> Tx<'a> {
+    /// Creates the context of a transaction. `enter` selects the namespace afterwards.
+    pub(crate) fn new(
+        connection: &'a Connection,
+        (path, log): (&'a Path, &'a Path),
+        options: &'a SqliteOptions,
+        cache: &'a RefCell<RowCache>,
+        Reading { now_us, anchor, moving: correcting }: Reading,
+    ) -> Self {
+        let (edits, id_memory) = (&options.sql_edits, options.id_memory);
+        let now_ms = now_us / 1_000;
+        let signalled = Cell::new(false);
+        Self {
+            connection,
+            path,
+            log,
+            edits,
+            cache,
+            id_memory,
+            ns: 0,
+            now_us,
+            now_ms,
+            anchor,
+            correcting,
+            signalled,
+            uses_gates: Cell::default(),
+            waiting: RefCell::default(),
+        }
+    }
+
+    /// Sets the time of the next call, in microseconds since 1970.
+    pub(crate) fn tell_time(&mut self, now_us: u64) {
+        (self.now_us, self.now_ms) = (now_us, now_us / 1_000);
+    }
+
+    /// The anchor to store with a due time: 0 for an absolute time that has not passed, otherwise the clock's anchor.
+    pub(crate) fn anchor_of(&self, due: Due) -> i64 {
+        match due {
+            Due::At(ms) if ms >= self.now_ms => 0,
+            Due::At(_) | Due::In(_) => self.anchor,
+        }
+    }
+
+    /// Selects the namespace; `writing` creates it if there is none.
+    pub(crate) fn enter(&mut self, namespace: &Name, writing: bool) -> Result<(), StoreError> {
+        if let Some(ns) = self.cache.borrow().namespaces.get(namespace) {
+            self.ns = *ns;
+            return Ok(());
+        }
+        let find = "SELECT ns FROM namespaces WHERE name = ?1";
+        let mut found = self.row(find, [namespace.as_str()], |row| row.get(0))?;
+        if found.is_none() && writing {
+            let identity = random_text(IDENTITY_LENGTH)?;
+            self.exec(
+                "INSERT INTO namespaces (name, identity) VALUES (?1, ?2)",
+                (namespace.as_str(), identity),
+            )?;
+            found = self.row(find, [namespace.as_str()], |row| row.get(0))?;
+        }
+        self.ns = found.unwrap_or(0);
+        if self.ns > 0 {
+            self.cache.borrow_mut().namespaces.insert(namespace.clone(), self.ns);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn connection(&self) -> &Connection {
+        self.connection
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.path
+    }
+
+    /// The file's write-ahead log.
+    pub(crate) fn log(&self) -> &Path {
+        self.log
+    }
+
+    pub(crate) fn error(&self, error: &rusqlite::Error) -> StoreError {
+        store_error(error, self.path)
+    }
+
+    /// Runs a statement. Returns the number of changed rows.
+    pub(crate) fn exec(&self, sql: &str, params: impl Params) -> Result<usize, StoreError> {
+        self.prepare(sql).and_then(|mut statement| statement.execute(params)).map_err(|e| self.error(&e))
+    }
+
+    /// The first row, if there is one.
+    pub(crate) fn row<T>(
+        &self,
+        sql: &str,
+        params: impl Params,
+        read: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Option<T>, StoreError> {
+        self.prepare(sql)
+            .and_then(|mut statement| statement.query_row(params, read).optional())
+            .map_err(|e| self.error(&e))
+    }
+
+    /// Whether a runner still has this lease.
+    pub(crate) fn has_lease(&self, lease: &Lease) -> Result<bool, StoreError> {
+        let found = self.row(
+            "SELECT 1 FROM leases WHERE record = ?1 AND ns = ?2 AND session = ?3 AND token = ?4",
+            (lease.record, self.ns, &*lease.session.0, lease.token),
+            |_| Ok(()),
+        )?;
+        Ok(found.is_some())
+    }
+
+    /// All rows.
+    pub(crate) fn rows<T>(
+        &self,
+        sql: &str,
+        params: impl Params,
+        read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+    ) -> Result<Vec<T>, StoreError> {
+        self.prepare(sql)
+            .and_then(|mut statement| statement.query_map(params, read)?.collect())
+            .map_err(|e| self.error(&e))
+    }
+
+    /// A single number; 0 when there is no row.
+    pub(crate) fn number(&self, sql: &str, params: impl Params) -> Result<u64, StoreError> {
+        Ok(self.row(sql, params, |row| row.get::<_, Option<u64>>(0))?.flatten().unwrap_or(0))
+    }
+
+    fn prepare(&self, sql: &str) -> rusqlite::Result<rusqlite::CachedStatement<'a>> {
+        let edit = self.edits.iter().find(|edit| sql.contains(&edit.find));
+        match edit {
+            None => self.connection.prepare_cached(sql),
+            Some(edit) => self.connection.prepare_cached(&sql.replacen(&edit.find, &edit.replace, 1)),
+        }
+    }
+
+    /// The lane's row, if there is one.
+    pub(crate) fn find_lane(&self, lane: &Lane) -> Result<Option<LaneNumbers>, StoreError> {
+        let key = (self.ns, lane.clone());
+        if let Some(row) = self.cache.borrow().lanes.get(&key) {
+            return Ok(Some(*row));
+        }
+        let found = self.row(
+            "SELECT lane, queue FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 AND kind = ?3",
+            (self.ns, lane.queue.as_str(), lane.kind.as_str()),
+            |row| Ok(LaneNumbers { lane: row.get(0)?, queue: row.get(1)? }),
+        )?;
+        if let Some(row) = found {
+            self.cache.borrow_mut().lanes.insert(key, row);
+        }
+        Ok(found)
+    }
+
+    /// The row ids of those lanes that exist, and of their lanes for jobs with keys. Each comes with its index in `lanes`.
+    pub(crate) fn with_keys<'l>(
+        &self,
+        lanes: impl Iterator<Item = &'l Lane> + Clone,
+    ) -> Result<Vec<(usize, LaneNumbers)>, StoreError> {
+        let mut found = Vec::new();
+        for (place, lane) in lanes.clone().enumerate() {
+            found.extend(self.find_lane(lane)?.map(|row| (place, row)));
+        }
+        if self.uses_gates()? {
+            for (place, lane) in lanes.enumerate() {
+                found.extend(self.find_lane(&lane.for_keys())?.map(|row| (place, row)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The lane's row. Creates it, and its queue's, if there is none.
+    pub(crate) fn lane(&self, lane: &Lane) -> Result<LaneNumbers, StoreError> {
+        if let Some(found) = self.find_lane(lane)? {
+            return Ok(found);
+        }
+        let queue = self.make_queue(&lane.queue)?;
+        // Numbers below 0 are for jobs with keys: see schema_8.sql.
+        let number =
+            if lane.is_for_keys() { "(SELECT min(ifnull(min(lane), 0), 0) - 1 FROM lanes)" } else { "NULL" };
+        self.exec(
+            &format!("INSERT INTO lanes (lane, queue, kind) VALUES ({number}, ?1, ?2)"),
+            (queue, lane.kind.as_str()),
+        )?;
+        self.find_lane(lane)?
+            .ok_or_else(|| StoreError::Refused("a lane that was made is not there".to_owned()))
+    }
+
+    /// The row of a queue. Creates it if there is none.
+    pub(crate) fn make_queue(&self, queue: &Name) -> Result<i64, StoreError> {
+        self.exec("INSERT OR IGNORE INTO queues (ns, name) VALUES (?1, ?2)", (self.ns, queue.as_str()))?;
+        self.find_queue(queue)?
+            .ok_or_else(|| StoreError::Refused("a queue that was made is not there".to_owned()))
+    }
+
+    /// The row of a queue, if it exists.
+    pub(crate) fn find_queue(&self, queue: &Name) -> Result<Option<i64>, StoreError> {
+        self.row("SELECT queue FROM queues WHERE ns = ?1 AND name = ?2", (self.ns, queue.as_str()), |row| {
+            row.get(0)
+        })
+    }
+
+    /// The next record id or place.
+    pub(crate) fn next_number(&self) -> Result<u64, StoreError> {
+        self.number("UPDATE sequence SET last = last + 1 WHERE one = 1 RETURNING last", [])
+    }
+
+    /// Adds `more`, which may be negative, to a lane's count of waiting jobs.
+    pub(crate) fn count_waiting(&self, lane: i64, more: i64) {
+        if lane < 0 {
+            self.note_gates();
+        }
+        *self.waiting.borrow_mut().entry(lane).or_default() += more;
+    }
+
+    /// Takes this call's changes to the counts of waiting jobs. The writer applies them before the commit, or drops
+    /// them if the call failed.
+    pub(crate) fn take_waiting(&self) -> HashMap<i64, i64> {
+        self.waiting.take()
+    }
+
+    /// Records that this call changes a gate. The triggers in schema_8.sql then write signals for the jobs that may start.
+    pub(crate) fn note_gates(&self) {
+        self.uses_gates.set(Some(true));
+        self.signalled.set(true);
+    }
+
+    /// Whether any job has a key or a batch.
+    pub(crate) fn uses_gates(&self) -> Result<bool, StoreError> {
+        if let Some(known) = self.uses_gates.get() {
+            return Ok(known);
+        }
+        let any =
+            "SELECT 1 FROM lanes WHERE lane < 0 UNION ALL SELECT 1 FROM members WHERE record > 0 LIMIT 1";
+        let found = self.number(any, [])? > 0;
+        self.uses_gates.set(Some(found));
+        Ok(found)
+    }
+
+    /// Takes a job that has ended out of its batch.
+    pub(crate) fn end_member(&self, record: u64, state: &str) -> Result<(), StoreError> {
+        if !self.uses_gates()? {
+            return Ok(());
+        }
+        let of_batch = self.row("SELECT 1 FROM members WHERE record = ?1", [record], |_| Ok(()))?;
+        if of_batch.is_some() {
+            self.note_gates();
+            self.exec("INSERT INTO ended_members VALUES (?1, ?2)", (record, state))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the records from `first` to `last`.
+    pub(crate) fn forget_jobs(&self, first: u64, last: u64) -> Result<(), StoreError> {
+        self.exec("DELETE FROM jobs WHERE record BETWEEN ?1 AND ?2", (first, last))?;
+        if !self.uses_gates()? {
+            return Ok(());
+        }
+        for record in first..=last {
+            let known =
+                "SELECT 1 FROM keyed WHERE record = ?1 UNION ALL SELECT 1 FROM members WHERE record = ?1";
+            if self.row(known, [record], |_| Ok(()))?.is_some() {
+                self.note_gates();
+                self.exec("INSERT INTO gone_jobs VALUES (?1)", [record])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Signals that a lane has become claimable earlier.
+    pub(crate) fn wake_lane(&self, lane: i64, due_ms: u64) -> Result<(), StoreError> {
+        self.signalled.set(true);
+        self.exec("INSERT INTO wakes (ns, lane, due_ms) VALUES (?1, ?2, ?3)", (self.ns, lane, due_ms))
+            .map(drop)
+    }
+
+    /// Signals that a recall waits for a session.
+    pub(crate) fn wake_session(&self, session: &SessionId) -> Result<(), StoreError> {
+        self.signalled.set(true);
+        self.exec("INSERT INTO wakes (ns, session) VALUES (?1, ?2)", (self.ns, &*session.0)).map(drop)
+    }
+
+    /// Whether this call has sent a signal.
+    pub(crate) fn has_signalled(&self) -> bool {
+        self.signalled.get()
+    }
+}

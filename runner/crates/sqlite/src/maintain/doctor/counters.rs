@@ -1,0 +1,187 @@
+//! Checks each counter against the rows that it counts. A repair recomputes a wrong counter within its own transaction.
+
+use hourhand_store::StoreError;
+
+use super::{Findings, Sight};
+use crate::SqliteStore;
+use crate::file::tx::Tx;
+use crate::tables::finish::ID_COST;
+
+impl SqliteStore {
+    pub(super) async fn look_at_counters(&self, repair: bool, all: &mut Findings) -> Result<(), StoreError> {
+        // Entries that were found wrong make the number of waiting jobs wrong too.
+        let follows = !all.list.is_empty();
+        // Check on a snapshot first. The recount blocks other calls, so it runs only if something is wrong.
+        let mut seen = Findings { number_max: all.number_max, ..Findings::default() };
+        self.step(false, &mut seen, move |tx, sight| look(tx, sight, follows).map(|()| None::<()>)).await?;
+        if !repair || seen.list.is_empty() && !follows {
+            all.add(seen.list);
+            return Ok(());
+        }
+        self.step(true, all, move |tx, sight| look(tx, sight, follows).map(|()| None::<()>)).await.map(drop)
+    }
+}
+
+fn look(tx: &Tx<'_>, sight: &mut Sight, follows: bool) -> Result<(), StoreError> {
+    waiting(tx, sight, follows)?;
+    kept(tx, sight)?;
+    buckets(tx, sight)?;
+    remembered(tx, sight)?;
+    totals(tx, sight)?;
+    sequence(tx, sight)
+}
+
+/// Checks the number of waiting jobs in each lane. With `follows`, other findings explain a mismatch, so it is not reported.
+fn waiting(tx: &Tx<'_>, sight: &mut Sight, follows: bool) -> Result<(), StoreError> {
+    let wrong = tx.rows(
+        "SELECT lane, jobs, (SELECT count(*) FROM waiting WHERE waiting.lane = lanes.lane) AS there \
+         FROM lanes JOIN queues USING (queue) WHERE ns = ?1 AND jobs <> there",
+        [tx.ns],
+        |row| Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?, row.get::<_, i64>(2)?)),
+    )?;
+    for (lane, jobs, there) in wrong {
+        let message = format!("{jobs} waiting jobs: there are {there}");
+        if !follows {
+            sight.found("counter", format!("jobs of lane {lane}"), message, "counted again")?;
+        }
+        if sight.repair {
+            tx.exec("UPDATE lanes SET jobs = ?2 WHERE lane = ?1", (lane, there))?;
+        }
+    }
+    Ok(())
+}
+
+/// The number and size of the finished jobs that each lane keeps.
+fn kept(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
+    let wrong = tx.rows(
+        "WITH there AS (SELECT lane, state, count(*) AS jobs, sum(bytes) AS bytes FROM past WHERE lane IS NOT NULL GROUP BY lane, state), \
+         both AS (SELECT lane, state FROM there UNION SELECT lane, state FROM kept_by_lane) \
+         SELECT lane, state, ifnull(kept_by_lane.jobs, 0), ifnull(kept_by_lane.bytes, 0), ifnull(there.jobs, 0), ifnull(there.bytes, 0) \
+         FROM both LEFT JOIN there USING (lane, state) LEFT JOIN kept_by_lane USING (lane, state) \
+         WHERE (ifnull(kept_by_lane.jobs, 0), ifnull(kept_by_lane.bytes, 0)) <> (ifnull(there.jobs, 0), ifnull(there.bytes, 0)) \
+         AND lane NOT IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns <> ?1)",
+        [tx.ns],
+        |row| {
+            let counts: [i64; 4] = [row.get(2)?, row.get(3)?, row.get(4)?, row.get(5)?];
+            Ok((row.get::<_, i64>(0)?, row.get::<_, String>(1)?, counts))
+        },
+    )?;
+    for (lane, state, [jobs, bytes, jobs_there, bytes_there]) in wrong {
+        let message = format!("{jobs} jobs of {bytes} bytes: there are {jobs_there} of {bytes_there}");
+        sight.found("counter", format!("kept of lane {lane}, state {state}"), message, "counted again")?;
+        if sight.repair {
+            tx.exec(
+                "INSERT OR REPLACE INTO kept_by_lane (lane, state, jobs, bytes) VALUES (?1, ?2, ?3, ?4)",
+                (lane, state, jobs_there, bytes_there),
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// The size of each bucket of state.
+fn buckets(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
+    let wrong = tx.rows(
+        "WITH there AS (SELECT bucket, count(*) AS entries, sum(length(CAST(key AS BLOB)) + length(value)) AS bytes \
+         FROM state WHERE ns = ?1 GROUP BY bucket), told AS (SELECT bucket, entries, bytes FROM buckets WHERE ns = ?1), \
+         both AS (SELECT bucket FROM there UNION SELECT bucket FROM told) \
+         SELECT bucket, told.entries, told.bytes, ifnull(there.entries, 0), ifnull(there.bytes, 0) \
+         FROM both LEFT JOIN there USING (bucket) LEFT JOIN told USING (bucket) \
+         WHERE (told.entries, told.bytes) IS NOT (there.entries, there.bytes)",
+        [tx.ns],
+        |row| {
+            let told: (Option<i64>, Option<i64>) = (row.get(1)?, row.get(2)?);
+            let there: (i64, i64) = (row.get(3)?, row.get(4)?);
+            Ok((row.get::<_, String>(0)?, told, there))
+        },
+    )?;
+    for (bucket, told, (entries, bytes)) in wrong {
+        let told = match told {
+            (Some(entries), Some(bytes)) => format!("{entries} entries of {bytes} bytes"),
+            _ => "nothing".to_owned(),
+        };
+        let message = format!("{told}: there are {entries} of {bytes}");
+        sight.found("counter", format!("bucket {bucket}"), message, "counted again")?;
+        if sight.repair {
+            tx.exec("DELETE FROM buckets WHERE ns = ?1 AND bucket = ?2", (tx.ns, &bucket))?;
+            if entries > 0 {
+                tx.exec(
+                    "INSERT INTO buckets (ns, bucket, entries, bytes) VALUES (?1, ?2, ?3, ?4)",
+                    (tx.ns, &bucket, entries, bytes),
+                )?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The size of the remembered ids.
+fn remembered(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
+    let count = |sql: &str| tx.row(sql, (tx.ns, ID_COST), |row| row.get::<_, i64>(0));
+    let counted =
+        tx.row("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns], |row| row.get::<_, i64>(0))?;
+    let there = count(
+        "SELECT ifnull(sum(2 * length(CAST(id AS BLOB)) + ?2), 0) FROM ids WHERE ns = ?1 AND record IS NULL",
+    )?;
+    if let (Some(counted), Some(there)) = (counted, there)
+        && counted != there
+    {
+        let message = format!("{counted}: the correct value is {there}");
+        sight.found("counter", "namespace id_bytes", message, "counted again")?;
+        if sight.repair {
+            tx.exec("UPDATE namespaces SET id_bytes = ?2 WHERE ns = ?1", (tx.ns, there))?;
+        }
+    }
+    Ok(())
+}
+
+/// Totals cannot be recomputed, so this only checks that they are not negative.
+fn totals(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
+    let wrong = tx.rows(
+        "SELECT name FROM queues WHERE ns = ?1 AND (enqueued < 0 OR completed < 0 OR failed < 0 OR dropped < 0) \
+         UNION ALL SELECT '' FROM namespaces WHERE ns = ?1 AND stale < 0",
+        [tx.ns],
+        |row| row.get::<_, String>(0),
+    )?;
+    for queue in wrong {
+        sight.found("counter", format!("totals of {queue}"), "some is below 0", "set to 0")?;
+        if sight.repair {
+            tx.exec(
+                "UPDATE queues SET enqueued = max(enqueued, 0), completed = max(completed, 0), failed = max(failed, 0), \
+                 dropped = max(dropped, 0) WHERE ns = ?1",
+                [tx.ns],
+            )?;
+            tx.exec("UPDATE namespaces SET stale = max(stale, 0) WHERE ns = ?1", [tx.ns])?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the sequence is not behind the record ids and places in use. Otherwise it would issue some twice.
+fn sequence(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
+    let last = tx.row("SELECT last FROM sequence", [], |row| row.get::<_, i64>(0))?;
+    let largest = sight.number_max as i64;
+    if last.unwrap_or(0) < largest {
+        let message = format!("{last:?} is behind the last number in use, {largest}");
+        sight.found("sequence", "sequence", message, "raised to it")?;
+        if sight.repair {
+            tx.exec("INSERT OR REPLACE INTO sequence VALUES (1, ?1)", [largest])?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that there are as many waiting, leased and finished jobs as records. Runs only if no other error was found.
+pub(super) fn take_census(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
+    let of_ns = "IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?1)";
+    let records = tx.number(&format!("SELECT count(*) FROM jobs WHERE lane {of_ns}"), [tx.ns])?;
+    let places = tx.number(&format!("SELECT count(*) FROM waiting WHERE lane {of_ns}"), [tx.ns])?
+        + tx.number("SELECT count(*) FROM leases WHERE ns = ?1", [tx.ns])?
+        + tx.number(&format!("SELECT count(*) FROM past WHERE lane {of_ns}"), [tx.ns])?;
+    if records != places {
+        let message =
+            format!("{records} jobs have {places} places in lanes, leases and lists of finished jobs");
+        sight.found("count", "jobs", message, "")?;
+    }
+    Ok(())
+}

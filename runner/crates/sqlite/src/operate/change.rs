@@ -1,0 +1,221 @@
+//! Operator actions on jobs: cancel, reschedule, requeue, delete.
+
+use std::collections::{HashMap, HashSet};
+
+use async_trait::async_trait;
+use hourhand_core::job::{DELAY_MS_MAX, Due, State};
+use hourhand_store::history::letter_of;
+use hourhand_store::operate::change::{CANCELLING, message_of};
+use hourhand_store::{BATCH_MAX, Change, ChangeJobs, JobRef, SessionId, StoreError, Verdict};
+
+use super::ids::memory_of;
+use super::view::locate;
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::tx::Tx;
+use crate::tables::finish::{Finished, Gone, Old, Policy, drop_record};
+use crate::tables::lane_heads::Heads;
+use crate::tables::rows::{JobRow, LeaseRow, Waiting};
+use crate::work::logs::{drop_progress, open_life};
+
+#[async_trait]
+impl ChangeJobs for SqliteStore {
+    async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError> {
+        let message = message_of(by)?;
+        let mut verdicts = Vec::with_capacity(jobs.len());
+        for step in jobs.chunks(BATCH_MAX) {
+            let (step, message) = (step.to_vec(), message.clone());
+            let work = move |tx: &Tx<'_>| Acting::new(tx, &message).on_each(&step, change);
+            verdicts.extend(self.database.write(Durable::Yes, work).await?);
+        }
+        Ok(verdicts)
+    }
+}
+
+/// Whether a job was a dead letter at `until_ms`, and still is.
+fn has_died(job: &JobRow, until_ms: u64) -> bool {
+    let past = job.past.as_ref().filter(|past| job.lease.is_none() && past.state == letter_of(State::Dead));
+    past.and_then(|past| past.end.as_ref()).is_some_and(|end| end.ended_ms <= until_ms)
+}
+
+/// Asks the runner that has the job to stop it (c), or to release it if it has not started (r). A later request does not
+/// replace a cancel. The caller signals the runner.
+pub(crate) fn ask(tx: &Tx<'_>, lease: &LeaseRow, action: &str) -> Result<(), StoreError> {
+    tx.exec(
+        "UPDATE leases SET recall = ?2 WHERE record = ?1 AND ifnull(recall, '') <> 'c'",
+        (lease.record, action),
+    )
+    .map(drop)
+}
+
+/// The state of one call that applies a change to jobs.
+struct Acting<'a> {
+    tx: &'a Tx<'a>,
+    /// The message of its events.
+    message: &'a str,
+    heads: Heads,
+    finished: Finished,
+    gone: Gone,
+    recalled: HashSet<String>,
+}
+
+impl<'a> Acting<'a> {
+    fn new(tx: &'a Tx<'a>, message: &'a str) -> Self {
+        Self {
+            tx,
+            message,
+            heads: Heads::default(),
+            finished: Finished::default(),
+            gone: Gone::default(),
+            recalled: HashSet::new(),
+        }
+    }
+
+    fn on_each(mut self, jobs: &[JobRef], change: Change) -> Result<Vec<Verdict>, StoreError> {
+        let tx = self.tx;
+        let mut seen: HashMap<&JobRef, Verdict> = HashMap::new();
+        let mut verdicts = Vec::with_capacity(jobs.len());
+        for job in jobs {
+            let verdict = match seen.get(job) {
+                Some(verdict) => *verdict,
+                None => {
+                    match locate(tx, job)?.map(|record| JobRow::load(tx, record)).transpose()?.flatten() {
+                        Some(row) => self.act(&row, change)?,
+                        None => Verdict::NotFound,
+                    }
+                }
+            };
+            seen.insert(job, verdict);
+            verdicts.push(verdict);
+        }
+        self.finished.retain(tx)?;
+        self.gone.count(tx)?;
+        self.heads.signal(tx)?;
+        for session in self.recalled {
+            tx.wake_session(&SessionId(session.into()))?;
+        }
+        Ok(verdicts)
+    }
+
+    fn act(&mut self, job: &JobRow, change: Change) -> Result<Verdict, StoreError> {
+        match change {
+            Change::RequeueDead(until_ms) | Change::DeleteDead(until_ms) if !has_died(job, until_ms) => {
+                Ok(Verdict::Conflict(job.state(self.tx)))
+            }
+            Change::Cancel(retention) => {
+                let memory = memory_of(self.tx, job.record, self.tx.id_memory.untrimmed())?;
+                self.cancel(job, Policy { retention, memory })
+            }
+            Change::Reschedule(due) => self.reschedule(job, due),
+            Change::Requeue | Change::RequeueDead(_) => self.requeue(job),
+            Change::Delete | Change::DeleteDead(_) => self.delete(job),
+        }
+    }
+
+    fn recall(&mut self, lease: &LeaseRow, action: &str) -> Result<Verdict, StoreError> {
+        ask(self.tx, lease, action)?;
+        self.recalled.insert(lease.session.clone());
+        Ok(Verdict::Asked)
+    }
+
+    /// Recalls a prefetched job; a running job is a conflict.
+    fn give_back(&mut self, lease: &LeaseRow) -> Result<Verdict, StoreError> {
+        if lease.is_held(self.tx) { self.recall(lease, "r") } else { Ok(Verdict::Conflict(State::Running)) }
+    }
+
+    fn cancel(&mut self, job: &JobRow, policy: Policy) -> Result<Verdict, StoreError> {
+        if let Some(lease) = &job.lease {
+            if !self.message.is_empty() && !lease.wants_cancel() {
+                self.note_request(job, lease)?;
+            }
+            return self.recall(lease, "c");
+        }
+        match job.state(self.tx) {
+            State::Cancelled => return Ok(Verdict::Done),
+            state if state.is_finished() => return Ok(Verdict::Conflict(state)),
+            _ => {}
+        }
+        job.waiting().delete(self.tx)?;
+        let mut past = job.past_or_fresh();
+        past.note(self.tx, "cancelled", "", "", self.message);
+        self.finished.finish(self.tx, job.ending(), &mut past, State::Cancelled, policy)?;
+        Ok(Verdict::Done)
+    }
+
+    /// Adds the cancel request, with its actor, to the history of a leased job. The event has the running attempt's
+    /// number, but the stored attempt count is unchanged.
+    fn note_request(&self, job: &JobRow, lease: &LeaseRow) -> Result<(), StoreError> {
+        let mut past = job.past_or_fresh();
+        let before = std::mem::replace(&mut past.attempt, lease.attempt);
+        past.note(self.tx, CANCELLING, "", "", self.message);
+        past.attempt = before;
+        past.save(self.tx, job.record)
+    }
+
+    fn reschedule(&mut self, job: &JobRow, due: Due) -> Result<Verdict, StoreError> {
+        let tx = self.tx;
+        let due_ms = match due {
+            Due::In(ms) => tx.now_ms.saturating_add(ms),
+            Due::At(ms) => ms.max(tx.now_ms),
+        };
+        if due_ms > tx.now_ms + DELAY_MS_MAX {
+            return Err(StoreError::Invalid(format!(
+                "due time {due_ms} ms: expected at most 100 years ahead"
+            )));
+        }
+        if let Some(lease) = &job.lease {
+            return self.give_back(lease);
+        }
+        if !job.is_waiting() {
+            return Ok(Verdict::Conflict(job.state(tx)));
+        }
+        let entry = job.waiting();
+        entry.delete(tx)?;
+        let mut past = job.past_or_fresh();
+        past.due_ms = due_ms;
+        past.note(tx, "rescheduled", "", "", self.message);
+        past.save(tx, job.record)?;
+        self.heads.put(tx, &Waiting { due_ms, anchor: tx.anchor_of(due), ..entry })?;
+        Ok(Verdict::Done)
+    }
+
+    fn requeue(&mut self, job: &JobRow) -> Result<Verdict, StoreError> {
+        let tx = self.tx;
+        if let Some(lease) = &job.lease {
+            return self.give_back(lease);
+        }
+        let mut past = job.past_or_fresh();
+        match past.end.take() {
+            Some(end) => {
+                crate::tables::finish::count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?
+            }
+            None if job.due_ms() <= tx.now_ms => return Ok(Verdict::Conflict(State::Ready)),
+            None => job.waiting().delete(tx)?,
+        }
+        past.state = "w".to_owned();
+        (past.attempt, past.crashes, past.result) = (0, 0, None);
+        (past.due_ms, past.place) = (tx.now_ms, tx.next_number()?);
+        past.note(tx, "requeued", "", "", self.message);
+        drop_progress(tx, job.record)?;
+        open_life(tx, job.record)?;
+        past.save(tx, job.record)?;
+        self.heads.put(tx, &job.waiting_with(&past, tx.anchor))?;
+        Ok(Verdict::Done)
+    }
+
+    /// A finished job's id is remembered, as after a removal by retention. The id of any other job is free.
+    fn delete(&mut self, job: &JobRow) -> Result<Verdict, StoreError> {
+        let tx = self.tx;
+        if let Some(lease) = &job.lease {
+            return self.give_back(lease);
+        }
+        match Old::of(job) {
+            Some(old) => self.gone.drop(tx, vec![old])?,
+            None => {
+                job.waiting().delete(tx)?;
+                drop_record(tx, job.record, job.queue, job.given.then_some(&*job.id), None)?;
+            }
+        }
+        Ok(Verdict::Done)
+    }
+}

@@ -1,0 +1,159 @@
+//! Counting jobs.
+
+use std::collections::{BTreeMap, HashMap};
+
+use async_trait::async_trait;
+use hourhand_core::names::Name;
+use hourhand_store::operate::counts::OVERDUE_MS;
+use hourhand_store::{CountJobs, Counted, Counts, QueueCounts, StoreError};
+
+use crate::SqliteStore;
+use crate::file::tx::Tx;
+use crate::tables::lanes::{all_lanes, busy_lanes, has_many_lanes, named, read_lane};
+
+#[async_trait]
+impl CountJobs for SqliteStore {
+    async fn counts_of(&self, which: Counted<'_>) -> Result<Counts, StoreError> {
+        let (all, wanted) = match which {
+            Counted::All => (true, Wanted::All),
+            Counted::Busy => (true, Wanted::Busy),
+            Counted::One(queue) => (true, Wanted::One(queue.clone())),
+            Counted::None => (false, Wanted::All),
+        };
+        self.database.read(move |tx| count(tx, all.then_some(&wanted))).await
+    }
+}
+
+/// The queues to count.
+enum Wanted {
+    All,
+    Busy,
+    One(Name),
+}
+
+/// Counts the wanted queues. With `None`, returns only the namespace-wide counts.
+fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<Counts, StoreError> {
+    let aside =
+        |what: &str| tx.number("SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2", (tx.ns, what));
+    let mut counts = Counts {
+        queues: Vec::new(),
+        now_ms: tx.now_ms,
+        stale_total: tx.number("SELECT stale FROM namespaces WHERE ns = ?1", [tx.ns])?,
+        orphans: aside("orphan")?,
+        quarantined: aside("dirt")?,
+        left_out: false,
+    };
+    let Some(wanted) = wanted else { return Ok(Counts { left_out: true, ..counts }) };
+    let (lanes, one) = match wanted {
+        Wanted::Busy if has_many_lanes(tx)? => {
+            counts.left_out = true;
+            (named(tx, &busy_lanes(tx)?)?, None)
+        }
+        Wanted::All | Wanted::Busy => (all_lanes(tx)?, None),
+        Wanted::One(queue) => {
+            let of_queue = "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 ORDER BY kind";
+            (tx.rows(of_queue, (tx.ns, queue.as_str()), read_lane)?, Some(queue))
+        }
+    };
+    let leases = leases(tx)?;
+    let mut queues = queues(tx, one)?;
+    for (lane, queue, kind) in lanes {
+        let (Ok(queue), Ok(kind)) = (Name::new(&queue), Name::new(&kind)) else { continue };
+        let Some(counts) = queues.get_mut(&queue) else { continue };
+        counts.add_kind(&kind);
+        count_lane(tx, lane, counts)?;
+        count_finished(tx, lane, counts)?;
+        let (held, running) = leases.get(&lane).copied().unwrap_or_default();
+        counts.scheduled += held;
+        counts.running += running;
+    }
+    counts.queues = queues.into_values().filter(|q| q.paused || !q.kinds.is_empty()).collect();
+    Ok(counts)
+}
+
+/// The totals of all queues, or of one.
+fn queues(tx: &Tx<'_>, one: Option<&Name>) -> Result<BTreeMap<Name, QueueCounts>, StoreError> {
+    let which = if one.is_some() { "name = ?2" } else { "?2 IS NULL" };
+    let rows = tx.rows(
+        &format!(
+            "SELECT name, paused, enqueued, completed, failed, dropped FROM queues WHERE ns = ?1 AND {which}"
+        ),
+        (tx.ns, one.map(Name::as_str)),
+        |row| {
+            let Ok(queue) = Name::new(&row.get::<_, String>(0)?) else { return Ok(None) };
+            let counts = QueueCounts {
+                paused: row.get(1)?,
+                enqueued_total: row.get(2)?,
+                completed_total: row.get(3)?,
+                failed_total: row.get(4)?,
+                dead_dropped_total: row.get(5)?,
+                ..QueueCounts::none(queue.clone())
+            };
+            Ok(Some((queue, counts)))
+        },
+    )?;
+    Ok(rows.into_iter().flatten().collect())
+}
+
+/// Adds the waiting jobs of a lane.
+fn count_lane(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(), StoreError> {
+    let mut due = 0;
+    // A job with a key is ready only if it is in `openings`. The other due jobs of such a lane are blocked.
+    let (table, time) = if lane < 0 { ("openings", "at_ms") } else { ("waiting", "due_ms") };
+    for part in 1..=4 {
+        // Only jobs that are due are counted one by one.
+        let (ready, overdue) = tx
+            .row(
+                &format!(
+                    "SELECT count(*), ifnull(sum({time} <= ?4), 0) FROM {table} WHERE lane = ?1 AND part = ?2 AND {time} <= ?3"
+                ),
+                (lane, part, tx.now_ms, tx.now_ms.saturating_sub(OVERDUE_MS)),
+                |row| Ok((row.get::<_, u64>(0)?, row.get::<_, u64>(1)?)),
+            )?
+            .unwrap_or_default();
+        due += ready;
+        counts.overdue += overdue;
+        let oldest = tx.row(
+            &format!("SELECT {time} FROM {table} WHERE lane = ?1 AND part = ?2 ORDER BY {time} LIMIT 1"),
+            (lane, part),
+            |row| row.get::<_, i64>(0),
+        )?;
+        let oldest = oldest.and_then(|due_ms| u64::try_from(due_ms).ok());
+        counts.oldest_due_ms = [counts.oldest_due_ms, oldest].into_iter().flatten().min();
+    }
+    counts.ready += due;
+    if lane < 0 {
+        let all = "SELECT count(*) FROM waiting WHERE lane = ?1 AND due_ms <= ?2";
+        let blocked = tx.number(all, (lane, tx.now_ms))?.saturating_sub(due);
+        counts.blocked += blocked;
+        due += blocked;
+    }
+    counts.scheduled +=
+        tx.number("SELECT max(jobs, 0) FROM lanes WHERE lane = ?1", [lane])?.saturating_sub(due);
+    Ok(())
+}
+
+/// Adds the kept finished jobs of a lane.
+fn count_finished(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<(), StoreError> {
+    let kept = tx.rows("SELECT state, jobs FROM kept_by_lane WHERE lane = ?1", [lane], |row| {
+        Ok((row.get::<_, String>(0)?, row.get::<_, u64>(1)?))
+    })?;
+    for (state, jobs) in kept {
+        match &*state {
+            "c" => counts.completed += jobs,
+            "x" => counts.cancelled += jobs,
+            _ => counts.dead += jobs,
+        }
+    }
+    Ok(())
+}
+
+/// The prefetched and the running jobs of each lane.
+fn leases(tx: &Tx<'_>) -> Result<HashMap<i64, (u64, u64)>, StoreError> {
+    let rows = tx.rows(
+        "SELECT lane, sum(due_ms > ?2), sum(due_ms <= ?2) FROM leases WHERE ns = ?1 GROUP BY lane",
+        (tx.ns, tx.now_ms),
+        |row| Ok((row.get(0)?, (row.get(1)?, row.get(2)?))),
+    )?;
+    Ok(rows.into_iter().collect())
+}

@@ -1,0 +1,230 @@
+//! Finds and lists jobs in bounded steps, in the order of [`listing`](hourhand_store::listing).
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+use async_trait::async_trait;
+use hourhand_core::job::{JobView, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::history::letter_of;
+use hourhand_store::operate::listing::{
+    PAGE_BYTES, Phase, begin, cursor_behind, entries_of, exact_number, lane_wanted, wanted,
+};
+use hourhand_store::{FindJobs, JobRef, ListQuery, Page, StoreError};
+
+use super::view::{locate, queues, view_job};
+use crate::SqliteStore;
+use crate::file::tx::Tx;
+
+/// Most entries that are read from one source at a time.
+const CHUNK_MAX: usize = 256;
+
+/// A position in a phase: a timestamp, and a number as a tie-breaker.
+type Position = (u64, u64);
+
+/// An entry of a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    position: Position,
+    record: u64,
+}
+
+/// Entries in order, and whether the phase has more.
+struct Step {
+    entries: Vec<Entry>,
+    more: bool,
+}
+
+#[async_trait]
+impl FindJobs for SqliteStore {
+    async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
+        let (queue, id) = (queue.cloned(), id.clone());
+        self.database
+            .read(move |tx| {
+                let mut found = Vec::new();
+                for queue in queues(tx, queue.as_ref())? {
+                    let job = JobRef { queue, id: id.clone() };
+                    if let Some(record) = locate(tx, &job)? {
+                        found.extend(view_job(tx, record)?);
+                    }
+                }
+                Ok(found)
+            })
+            .await
+    }
+
+    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
+        let Some(from) = begin(query, exact_number)? else {
+            return Ok(Page { items: Vec::new(), cursor: None });
+        };
+        let query = query.clone();
+        self.database.read(move |tx| page(tx, &query, from)).await
+    }
+}
+
+fn page(
+    tx: &Tx<'_>,
+    query: &ListQuery,
+    (phase, after): (Phase, Option<Position>),
+) -> Result<Page<JobView>, StoreError> {
+    let step = match phase {
+        Phase::Waiting => waiting_step(tx, query, after)?,
+        Phase::Running => running_step(tx, query, after)?,
+        Phase::Finished => finished_step(tx, query, after)?,
+    };
+    let (mut items, mut bytes, mut looked) = (Vec::new(), 0, 0_usize);
+    for entry in &step.entries {
+        if bytes >= PAGE_BYTES || items.len() == query.limit {
+            break;
+        }
+        looked += 1;
+        let Some(view) = view_job(tx, entry.record)? else { continue };
+        bytes += view.job.payload.len();
+        items.extend(Some(view).filter(|view| wanted(view, query)));
+    }
+    let has_more = step.more || looked < step.entries.len();
+    let last = looked.checked_sub(1).filter(|_| has_more).map(|last| step.entries[last].position);
+    let cursor = cursor_behind(phase, last, query);
+    Ok(Page { items, cursor })
+}
+
+/// The lanes that the query wants.
+fn lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
+    let rows = tx.rows(
+        "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1",
+        [tx.ns],
+        |row| Ok((row.get(0)?, row.get::<_, String>(1)?, row.get::<_, String>(2)?)),
+    )?;
+    let fits = |(lane, queue, kind): (i64, String, String)| {
+        let (queue, kind) = (Name::new(&queue).ok()?, Name::new(&kind).ok()?);
+        lane_wanted(&queue, &kind, query).then_some(lane)
+    };
+    Ok(rows.into_iter().filter_map(fits).collect())
+}
+
+fn waiting_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Result<Step, StoreError> {
+    let wants = |state| query.states.is_empty() || query.states.contains(&state);
+    // Ready and scheduled jobs are parts of one order.
+    let first = if wants(State::Ready) { (0, 0) } else { (tx.now_ms, u64::MAX >> 1) };
+    let to_ms = if wants(State::Scheduled) { u64::MAX >> 1 } else { tx.now_ms };
+    let from = after.unwrap_or(first).max(first);
+    let lanes = lanes(tx, query)?;
+    let sources: Vec<(i64, u8)> = lanes.iter().flat_map(|lane| (1..=4).map(|part| (*lane, part))).collect();
+    let read = |(lane, part): (i64, u8), (due_ms, place): Position, limit: usize| {
+        tx.rows(
+            "SELECT due_ms, place, record FROM waiting \
+             WHERE lane = ?1 AND part = ?2 AND (due_ms, place) > (?3, ?4) AND due_ms <= ?5 \
+             ORDER BY due_ms, place LIMIT ?6",
+            (lane, part, due_ms, place, to_ms, limit),
+            |row| Ok(Entry { position: (row.get(0)?, row.get(1)?), record: row.get::<_, i64>(2)? as u64 }),
+        )
+    };
+    merged(&sources, from, entries_of(Phase::Waiting, query), Reverse, read)
+}
+
+fn finished_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Result<Step, StoreError> {
+    let lanes = lanes(tx, query)?;
+    let states = [State::Completed, State::Cancelled, State::Dead]
+        .into_iter()
+        .filter(|state| query.states.is_empty() || query.states.contains(state));
+    let states: Vec<&str> = states.map(letter_of).collect();
+    let sources: Vec<(i64, &str)> =
+        lanes.iter().flat_map(|lane| states.iter().map(|state| (*lane, *state))).collect();
+    let since_ms = query.since_ms.unwrap_or(0).min(u64::MAX >> 1);
+    let read = |(lane, state): (i64, &str), (ended_ms, record): Position, limit: usize| {
+        tx.rows(
+            "SELECT ended_ms, record FROM past \
+             WHERE lane = ?1 AND state = ?2 AND (ended_ms, record) < (?3, ?4) AND ended_ms >= ?5 \
+             ORDER BY ended_ms DESC, record DESC LIMIT ?6",
+            (lane, state, ended_ms, record, since_ms, limit),
+            |row| Ok(Entry { position: (row.get(0)?, row.get(1)?), record: row.get(1)? }),
+        )
+    };
+    let from = after.unwrap_or((u64::MAX >> 1, u64::MAX >> 1));
+    merged(&sources, from, entries_of(Phase::Finished, query), |entry| entry, read)
+}
+
+/// Lists leased jobs by record. It can read all leases at once, because the runners' slots bound their number.
+fn running_step(tx: &Tx<'_>, query: &ListQuery, after: Option<Position>) -> Result<Step, StoreError> {
+    let lanes = lanes(tx, query)?;
+    let limit = entries_of(Phase::Running, query);
+    let rows = tx.rows(
+        "SELECT record, lane FROM leases WHERE ns = ?1 AND record > ?2 ORDER BY record",
+        (tx.ns, after.unwrap_or((0, 0)).0),
+        |row| Ok((row.get::<_, u64>(0)?, row.get::<_, i64>(1)?)),
+    )?;
+    let mut entries: Vec<Entry> = rows
+        .into_iter()
+        .filter(|(_, lane)| lanes.contains(lane))
+        .map(|(record, _)| Entry { position: (record, record), record })
+        .collect();
+    let more = entries.len() > limit;
+    entries.truncate(limit);
+    Ok(Step { entries, more })
+}
+
+/// A source, and how far it is read.
+struct Reading<S> {
+    source: S,
+    ahead: VecDeque<Entry>,
+    from: Position,
+    chunk: usize,
+    at_end: bool,
+}
+
+/// Merges up to `limit` entries after a position from all sources (a k-way merge). `rank` must map the next entry to
+/// the largest key. To read little more than it returns, it starts with a small chunk of each source, and doubles a
+/// source's chunk on each refill.
+fn merged<S: Copy, K: Ord>(
+    sources: &[S],
+    from: Position,
+    limit: usize,
+    rank: impl Fn(Entry) -> K,
+    mut read: impl FnMut(S, Position, usize) -> Result<Vec<Entry>, StoreError>,
+) -> Result<Step, StoreError> {
+    let first_chunk = (limit / sources.len().max(1) + 1).min(CHUNK_MAX);
+    let mut readings: Vec<Reading<S>> = sources
+        .iter()
+        .map(|source| Reading {
+            source: *source,
+            ahead: VecDeque::new(),
+            from,
+            chunk: first_chunk,
+            at_end: false,
+        })
+        .collect();
+    let mut heap = BinaryHeap::new();
+    for (of, reading) in readings.iter_mut().enumerate() {
+        if let Some(entry) = reading.next(&mut read)? {
+            heap.push((rank(entry), of, entry));
+        }
+    }
+    let mut entries = Vec::new();
+    while entries.len() < limit
+        && let Some((_, of, entry)) = heap.pop()
+    {
+        entries.push(entry);
+        if let Some(next) = readings[of].next(&mut read)? {
+            heap.push((rank(next), of, next));
+        }
+    }
+    Ok(Step { entries, more: !heap.is_empty() })
+}
+
+impl<S: Copy> Reading<S> {
+    fn next(
+        &mut self,
+        read: &mut impl FnMut(S, Position, usize) -> Result<Vec<Entry>, StoreError>,
+    ) -> Result<Option<Entry>, StoreError> {
+        if self.ahead.is_empty() && !self.at_end {
+            let found = read(self.source, self.from, self.chunk)?;
+            self.at_end = found.len() < self.chunk;
+            self.chunk = (2 * self.chunk).min(CHUNK_MAX);
+            if let Some(last) = found.last() {
+                self.from = last.position;
+            }
+            self.ahead.extend(found);
+        }
+        Ok(self.ahead.pop_front())
+    }
+}

@@ -1,0 +1,105 @@
+//! Operator actions on whole queues: pause, resume, purge.
+
+use async_trait::async_trait;
+use hourhand_core::names::Name;
+use hourhand_store::{ManageQueues, Purged, SessionId, StoreError};
+
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::tx::Tx;
+use crate::tables::finish::drop_record;
+use crate::tables::lane_heads::head;
+
+/// Most jobs that one purge deletes.
+const PURGE_JOBS: u64 = 500;
+
+#[async_trait]
+impl ManageQueues for SqliteStore {
+    async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
+        let queue = queue.clone();
+        self.database
+            .write(Durable::Yes, move |tx| {
+                let number = tx.make_queue(&queue)?;
+                tx.exec("UPDATE queues SET paused = 1 WHERE queue = ?1", [number])?;
+                recall_held(tx, number, u64::MAX >> 1).map(drop)
+            })
+            .await
+    }
+
+    async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
+        let queue = queue.clone();
+        self.database
+            .write(Durable::Yes, move |tx| {
+                let Some(number) = tx.find_queue(&queue)? else { return Ok(()) };
+                tx.exec("UPDATE queues SET paused = 0 WHERE queue = ?1", [number])?;
+                for lane in lanes_of(tx, number)? {
+                    for part in 1..=4 {
+                        if let Some(due_ms) = head(tx, lane, part)? {
+                            tx.wake_lane(lane, due_ms)?;
+                        }
+                    }
+                }
+                Ok(())
+            })
+            .await
+    }
+
+    async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
+        let queue = queue.clone();
+        self.database
+            .write(Durable::Yes, move |tx| {
+                let mark = match mark {
+                    Some(mark) => mark,
+                    None => tx.number("SELECT last FROM sequence", [])?,
+                };
+                purge(tx, &queue, mark)
+            })
+            .await
+    }
+}
+
+fn lanes_of(tx: &Tx<'_>, queue: i64) -> Result<Vec<i64>, StoreError> {
+    tx.rows("SELECT lane FROM lanes WHERE queue = ?1", [queue], |row| row.get(0))
+}
+
+/// Recalls the prefetched jobs of a queue with a place up to `mark`. Returns their number.
+fn recall_held(tx: &Tx<'_>, queue: i64, mark: u64) -> Result<u64, StoreError> {
+    let held =
+        "ns = ?1 AND due_ms > ?2 AND lane IN (SELECT lane FROM lanes WHERE queue = ?3) AND place <= ?4";
+    let sessions = tx.rows(
+        &format!("SELECT DISTINCT session FROM leases WHERE {held} AND recall IS NULL"),
+        (tx.ns, tx.now_ms, queue, mark),
+        |row| row.get::<_, String>(0),
+    )?;
+    tx.exec(
+        &format!("UPDATE leases SET recall = 'r' WHERE {held} AND recall IS NULL"),
+        (tx.ns, tx.now_ms, queue, mark),
+    )?;
+    for session in sessions {
+        tx.wake_session(&SessionId(session.into()))?;
+    }
+    tx.number(&format!("SELECT count(*) FROM leases WHERE {held}"), (tx.ns, tx.now_ms, queue, mark))
+}
+
+/// Deletes waiting jobs of a queue with a place up to `mark`, up to a bound. Their ids are free.
+fn purge(tx: &Tx<'_>, queue: &Name, mark: u64) -> Result<Purged, StoreError> {
+    let Some(number) = tx.find_queue(queue)? else { return Ok(Purged { jobs: 0, more: false, mark }) };
+    let mut purged = 0;
+    for lane in lanes_of(tx, number)? {
+        let entries = tx.rows(
+            "SELECT part, due_ms, place, record FROM waiting WHERE lane = ?1 AND place <= ?3 LIMIT ?2",
+            (lane, PURGE_JOBS - purged, mark),
+            |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get::<_, i64>(3)? as u64)),
+        )?;
+        for (part, due_ms, place, record) in entries {
+            crate::tables::rows::delete_waiting(tx, lane, part, due_ms, place)?;
+            let id: Option<String> =
+                tx.row("SELECT id FROM jobs WHERE record = ?1 AND given = 1", [record], |row| row.get(0))?;
+            drop_record(tx, record, number, id.as_deref(), None)?;
+            purged += 1;
+        }
+    }
+    // Prefetched jobs count as scheduled. They return when their runners have released them, and are deleted then.
+    let more = purged > 0 || recall_held(tx, number, mark)? > 0;
+    Ok(Purged { jobs: purged, more, mark })
+}

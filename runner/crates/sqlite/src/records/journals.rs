@@ -1,0 +1,85 @@
+//! Stores journals of attempts. Writing one requires the job's lease, and they are deleted with the job's record.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use hourhand_store::records::journals::{JOURNAL_MS_MAX, check_journals};
+use hourhand_store::{JobRef, JournalWrite, Journals, Settled, StoreError, StoredJournal};
+
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::disk::check_room;
+use crate::file::tx::Tx;
+use crate::operate::view::locate;
+
+/// Old journals that one call removes.
+const STEP: u32 = 500;
+
+#[async_trait]
+impl Journals for SqliteStore {
+    async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
+        check_journals(journals)?;
+        let journals = journals.to_vec();
+        self.database
+            .write(Durable::No, move |tx| journals.iter().map(|write| put(tx, write)).collect())
+            .await
+    }
+
+    async fn copy_journal(&self, job: &JobRef, journal: &StoredJournal) -> Result<bool, StoreError> {
+        let (job, journal) = (job.clone(), journal.clone());
+        self.database
+            .write(Durable::No, move |tx| {
+                let Some(record) = locate(tx, &job)? else { return Ok(false) };
+                insert(tx, record, &journal)?;
+                Ok(true)
+            })
+            .await
+    }
+
+    async fn journal(&self, job: &JobRef, attempt: Option<u32>) -> Result<Option<StoredJournal>, StoreError> {
+        let job = job.clone();
+        self.database
+            .read(move |tx| {
+                let Some(record) = locate(tx, &job)? else { return Ok(None) };
+                tx.row(
+                    "SELECT attempt, at_ms, journal FROM journals WHERE record = ?1 AND attempt = ifnull(?2, attempt) \
+                     AND at_ms > ?3 ORDER BY at_ms DESC, attempt DESC LIMIT 1",
+                    (record, attempt, tx.now_ms.saturating_sub(JOURNAL_MS_MAX)),
+                    |row| {
+                        let journal = Bytes::from(row.get::<_, Vec<u8>>(2)?);
+                        Ok(StoredJournal { attempt: row.get(0)?, at_ms: row.get(1)?, journal })
+                    },
+                )
+            })
+            .await
+    }
+}
+
+fn put(tx: &Tx<'_>, write: &JournalWrite) -> Result<Settled, StoreError> {
+    let JournalWrite { lease, attempt, journal } = write;
+    if !tx.has_lease(lease)? {
+        return Ok(Settled::Stale);
+    }
+    let written = StoredJournal { attempt: *attempt, at_ms: tx.now_ms, journal: journal.clone() };
+    insert(tx, lease.record, &written)?;
+    Ok(Settled::Done)
+}
+
+fn insert(
+    tx: &Tx<'_>,
+    record: u64,
+    StoredJournal { attempt, at_ms, journal }: &StoredJournal,
+) -> Result<(), StoreError> {
+    check_room(tx, journal.len() as u64)?;
+    tx.exec("INSERT OR REPLACE INTO journals VALUES (?1, ?2, ?3, ?4)", (record, attempt, at_ms, &journal[..]))
+        .map(drop)
+}
+
+/// Removes journals that are too old, up to a bound.
+pub(crate) fn drop_old_journals(tx: &Tx<'_>) -> Result<(), StoreError> {
+    tx.exec(
+        "DELETE FROM journals WHERE (record, attempt) IN \
+         (SELECT record, attempt FROM journals WHERE at_ms <= ?1 ORDER BY at_ms LIMIT ?2)",
+        (tx.now_ms.saturating_sub(JOURNAL_MS_MAX), STEP),
+    )
+    .map(drop)
+}

@@ -1,0 +1,76 @@
+//! Counts of runs: a row for each of the last minutes.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use hourhand_store::records::minutes::{MINUTES_KEPT, Minute, check_counts, is_kept};
+use hourhand_store::{KindMinute, MinuteCounts, SessionId, StoreError};
+
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::disk::check_room;
+use crate::file::tx::Tx;
+
+#[async_trait]
+impl MinuteCounts for SqliteStore {
+    async fn count_runs(
+        &self,
+        session: &SessionId,
+        number: u64,
+        minutes: &[KindMinute],
+    ) -> Result<(), StoreError> {
+        check_counts(session, minutes)?;
+        if minutes.is_empty() {
+            return Ok(());
+        }
+        let (session, minutes) = (session.clone(), minutes.to_vec());
+        self.database.write(Durable::No, move |tx| count(tx, (&session, number), &minutes)).await
+    }
+
+    async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
+        self.database.read(move |tx| since(tx, minute)).await
+    }
+}
+
+/// The current minute, since 1970.
+fn this_minute(tx: &Tx<'_>) -> u64 {
+    tx.now_ms / 60_000
+}
+
+fn count(tx: &Tx<'_>, report: (&SessionId, u64), counts: &[KindMinute]) -> Result<(), StoreError> {
+    let now = this_minute(tx);
+    // Delete expired minutes, and future ones, which are from before the clock was set back.
+    tx.exec(
+        "DELETE FROM minutes WHERE ns = ?1 AND (minute <= ?2 OR minute > ?3)",
+        (tx.ns, now.saturating_sub(MINUTES_KEPT), now + 1),
+    )?;
+    let reported: BTreeSet<u64> =
+        counts.iter().map(|kind| kind.minute).filter(|minute| is_kept(*minute, now)).collect();
+    for minute in reported {
+        let known =
+            tx.row("SELECT counts FROM minutes WHERE ns = ?1 AND minute = ?2", (tx.ns, minute), |row| {
+                row.get::<_, String>(0)
+            })?;
+        let mut merged = Minute::read(minute, &known.unwrap_or_default());
+        if merged.add(report, counts.iter().filter(|kind| kind.minute == minute)) {
+            let text = merged.text();
+            check_room(tx, text.len() as u64)?;
+            tx.exec("INSERT OR REPLACE INTO minutes VALUES (?1, ?2, ?3)", (tx.ns, minute, text))?;
+        }
+    }
+    Ok(())
+}
+
+fn since(tx: &Tx<'_>, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
+    let now = this_minute(tx);
+    let first = minute.max(now.saturating_sub(MINUTES_KEPT - 1));
+    if first > now {
+        return Ok(Vec::new());
+    }
+    let minutes = tx.rows(
+        "SELECT minute, counts FROM minutes WHERE ns = ?1 AND minute BETWEEN ?2 AND ?3 ORDER BY minute",
+        (tx.ns, first, now),
+        |row| Ok(Minute::read(row.get(0)?, &row.get::<_, String>(1)?)),
+    )?;
+    Ok(minutes.into_iter().flat_map(Minute::into_kinds).collect())
+}

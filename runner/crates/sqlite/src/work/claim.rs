@@ -1,0 +1,414 @@
+//! Claiming: leases the due jobs of some lanes to a session.
+//!
+//! A claim is never retried after a lost reply: it would take a second set of jobs. The runner finds the lost leases in
+//! the list of leases, and releases them; those attempts do not count.
+
+use std::collections::{HashMap, HashSet};
+
+use async_trait::async_trait;
+use hourhand_core::names::Name;
+use hourhand_store::checks::check_claim;
+use hourhand_store::{
+    BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane, LaneHead, Lease,
+    SessionId, StoreError,
+};
+
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::tx::Tx;
+use crate::tables::fair_share::{in_turns, share_out};
+use crate::tables::gates::{KindGate, give_keys, note_limits, rest};
+use crate::tables::lane_heads::head;
+use crate::tables::lanes::listed_lanes;
+use crate::tables::rows::{JOB_COLUMNS, SUSPECTS, delete_waiting, read_job};
+
+/// Most damaged entries that are kept in quarantine.
+const SET_ASIDE_MAX: u64 = 10_000;
+
+#[async_trait]
+impl ClaimJobs for SqliteStore {
+    async fn lanes(&self) -> Result<Vec<Lane>, StoreError> {
+        self.database.read(listed_lanes).await
+    }
+
+    async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
+        check_claim(request)?;
+        let request = request.clone();
+        // No need to wait for the disk: if a power failure loses the lease, the job is still in its lane.
+        let claimed = self.database.write(Durable::No, move |tx| claim(tx, &request)).await?;
+        Ok(Claimed { answered_us: self.database.shared.time.latest_us(), ..claimed })
+    }
+
+    async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
+        let jobs = jobs.to_vec();
+        self.database.write(Durable::Yes, move |tx| give_keys(tx, &jobs)).await
+    }
+}
+
+/// A lane that this claim may take from.
+struct Open {
+    /// Its index in the request's lanes.
+    place: usize,
+    lane: i64,
+    name: Lane,
+    max_attempts: u32,
+    attempts_cap: Option<u32>,
+    /// The index of its kind in `kinds`.
+    kind: usize,
+    /// The first due time of each part.
+    heads: [Option<u64>; 4],
+}
+
+/// A kind of these lanes.
+struct Kind {
+    name: Name,
+    weight: usize,
+    /// How many more of its jobs this claim may take.
+    room: usize,
+    /// Its limits over all runners.
+    gate: Option<KindGate>,
+}
+
+/// An entry of a lane. It may be damaged.
+#[derive(Debug, Clone)]
+struct Entry {
+    /// The index of its lane in `open`.
+    of: usize,
+    part: u8,
+    due_ms: i64,
+    /// When it may start: the due time, or later if a rate limit delays it.
+    at_ms: i64,
+    place: u64,
+    anchor: i64,
+    record: u64,
+    attempt: i64,
+    crashes: i64,
+    /// The gate of its key.
+    gate: Option<String>,
+}
+
+fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
+    let beat = beat_of(tx, &request.session)?;
+    if beat < request.beat || tx.correcting {
+        return Ok(Claimed {
+            jobs: Vec::new(),
+            now_us: tx.now_us,
+            answered_us: tx.now_us,
+            // The next call continues the correction of the clock.
+            next_due_ms: tx.correcting.then_some(tx.now_ms),
+            heads: vec![
+                LaneHead { due_ms: tx.correcting.then_some(tx.now_ms), suspect_ms: None };
+                request.lanes.len()
+            ],
+            damaged: 0,
+            beat,
+        });
+    }
+    let (mut open, mut kinds) = open_lanes(tx, request)?;
+    let mut entries = Vec::new();
+    let now = tx.now_ms as i64;
+    let mut left = request.due_max;
+    if request.suspect && left > 0 {
+        left -= fair(tx, &open, &mut kinds, SUSPECTS, (i64::MIN, now), 1, &mut entries)?;
+    }
+    for part in 1..SUSPECTS {
+        left -= fair(tx, &open, &mut kinds, part, (i64::MIN, now), left, &mut entries)?;
+    }
+    let mut left = request.ahead_max;
+    let horizon = now.saturating_add(i64::try_from(request.look_ahead_ms).unwrap_or(i64::MAX));
+    for part in 1..SUSPECTS {
+        left -= fair(tx, &open, &mut kinds, part, (now, horizon), left, &mut entries)?;
+    }
+    let (jobs, damaged) = take(tx, request, (&open, &kinds), &entries)?;
+    let beat = if beat > 0 && !jobs.is_empty() { show_life(tx, request)? } else { beat };
+    let touched: HashSet<(usize, u8)> = entries.iter().map(|entry| (entry.of, entry.part)).collect();
+    for (of, part) in touched {
+        let lane = &mut open[of];
+        lane.heads[usize::from(part) - 1] = head(tx, lane.lane, part)?;
+    }
+    let mut heads = vec![LaneHead::default(); request.lanes.len()];
+    for lane in &open {
+        let due_ms = lane.heads[..3].iter().flatten().min().copied();
+        let mut head = LaneHead { due_ms, suspect_ms: lane.heads[3] };
+        if let Some(gate) = &kinds[lane.kind].gate
+            && head != LaneHead::default()
+        {
+            let from_ms = gate.held_back_ms(tx, lane.lane)?;
+            head.due_ms = head.due_ms.map(|due_ms| due_ms.max(from_ms));
+            head.suspect_ms = head.suspect_ms.map(|due_ms| due_ms.max(from_ms));
+        }
+        heads[lane.place] = heads[lane.place].or_earlier(head);
+    }
+    let next_due_ms = request.next_due_ms(&jobs, &heads);
+    Ok(Claimed { jobs, now_us: tx.now_us, answered_us: tx.now_us, next_due_ms, heads, damaged, beat })
+}
+
+/// The session's beat; 0 when it is not registered.
+pub(crate) fn beat_of(tx: &Tx<'_>, session: &SessionId) -> Result<u64, StoreError> {
+    tx.number("SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2", (tx.ns, &*session.0))
+}
+
+/// Increments and returns the session's beat, so that a runner can detect that the store has lost this claim.
+fn show_life(tx: &Tx<'_>, request: &ClaimRequest) -> Result<u64, StoreError> {
+    tx.number(
+        "UPDATE sessions SET beat = beat + 1 WHERE ns = ?1 AND session = ?2 RETURNING beat",
+        (tx.ns, &*request.session.0),
+    )
+}
+
+/// Whether a queue is paused.
+pub(crate) fn is_paused(tx: &Tx<'_>, queue: i64) -> Result<bool, StoreError> {
+    Ok(tx.number("SELECT paused FROM queues WHERE queue = ?1", [queue])? > 0)
+}
+
+/// The lanes of the request that exist and are not paused, in its order, and their kinds.
+fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kind>), StoreError> {
+    let (mut open, mut kinds) = (Vec::with_capacity(request.lanes.len()), Vec::<Kind>::new());
+    for (place, row) in tx.with_keys(request.lanes.iter().map(|wanted| &wanted.lane))? {
+        let wanted = &request.lanes[place];
+        if is_paused(tx, row.queue)? {
+            continue;
+        }
+        let has_keys = row.lane < 0;
+        if has_keys {
+            note_limits(tx, row.lane, wanted.fleet)?;
+        }
+        let mut heads = [None; 4];
+        for (part, first) in (1..).zip(&mut heads) {
+            *first = head(tx, row.lane, part)?;
+        }
+        let name = &wanted.lane.kind;
+        let kind = match kinds.iter().position(|kind| kind.name == *name) {
+            Some(kind) => kind,
+            None => {
+                let gate = wanted.fleet.map(|limits| KindGate::new(tx, name, limits));
+                let room = wanted.kind_max.map_or(usize::MAX, |most| most as usize);
+                let room = room.min(gate.as_ref().map_or(Ok(usize::MAX), |gate| gate.room(tx))?);
+                kinds.push(Kind { name: name.clone(), weight: wanted.weight.max(1) as usize, room, gate });
+                kinds.len() - 1
+            }
+        };
+        open.push(Open {
+            place,
+            lane: row.lane,
+            name: if has_keys { wanted.lane.for_keys() } else { wanted.lane.clone() },
+            max_attempts: wanted.max_attempts,
+            attempts_cap: wanted.attempts_cap,
+            kind,
+            heads,
+        });
+    }
+    Ok((open, kinds))
+}
+
+/// The entries that were taken from a lane.
+struct Reading {
+    of: usize,
+    taken: Vec<Entry>,
+}
+
+/// Adds up to `want` entries from one part of all lanes, shared fairly. They are due later than `after`, and no later
+/// than `to`. Returns their number.
+fn fair(
+    tx: &Tx<'_>,
+    open: &[Open],
+    kinds: &mut [Kind],
+    part: u8,
+    (after, to): (i64, i64),
+    want: usize,
+    entries: &mut Vec<Entry>,
+) -> Result<usize, StoreError> {
+    // The kinds in the order of the request, each with its lanes that may have entries in this time range.
+    let mut busy: Vec<Busy> = Vec::new();
+    for (of, lane) in open.iter().enumerate() {
+        let kind = &kinds[lane.kind];
+        // Rate-limited jobs are not prefetched: the claim counts as their start.
+        let has_rate = |gate: &KindGate| {
+            gate.limits.kind.rate.is_some() || lane.lane < 0 && gate.limits.key.rate.is_some()
+        };
+        let waits = after > i64::MIN && kind.gate.as_ref().is_some_and(has_rate);
+        if waits || kind.room == 0 || lane.heads[usize::from(part) - 1].is_none_or(|head| head as i64 > to) {
+            continue;
+        }
+        match busy.iter_mut().find(|busy| busy.kind == lane.kind) {
+            Some(busy) => busy.lanes.push(of),
+            None => busy.push(Busy { kind: lane.kind, weight: kind.weight, lanes: vec![of] }),
+        }
+    }
+    let mut read: HashMap<usize, Reading> = HashMap::new();
+    let mut sharing = busy.clone();
+    let got = share_out(&mut sharing, want, |busy| busy.weight, &mut |busy, ask| {
+        let room = &mut kinds[busy.kind].room;
+        let taken = share_out(&mut busy.lanes, ask.min(*room), |_| 1, &mut |of: &mut usize, ask| {
+            let reading = read.entry(*of).or_insert_with(|| Reading { of: *of, taken: Vec::new() });
+            reading.more(tx, open, part, (after, to), ask)
+        })?;
+        *room -= taken;
+        Ok(taken)
+    })?;
+    let turns = busy.into_iter().map(|busy| {
+        let lanes = busy.lanes.iter().filter_map(|of| read.remove(of)).map(|reading| (1, reading.taken));
+        (busy.weight, in_turns(lanes.collect()))
+    });
+    entries.extend(in_turns(turns.collect()));
+    Ok(got)
+}
+
+/// A kind with its lanes that may have entries in the wanted time range.
+#[derive(Clone)]
+struct Busy {
+    kind: usize,
+    weight: usize,
+    lanes: Vec<usize>,
+}
+
+impl Reading {
+    fn more(
+        &mut self,
+        tx: &Tx<'_>,
+        open: &[Open],
+        part: u8,
+        (after, to): (i64, i64),
+        ask: usize,
+    ) -> Result<usize, StoreError> {
+        let of = self.of;
+        let (due, place) = match self.taken.last() {
+            Some(last) => (last.at_ms, last.place as i64),
+            // After everything that is due at `after`.
+            None => (after, i64::MAX),
+        };
+        let of_lane = "SELECT due_ms, place, anchor, record, attempt, crashes, due_ms, NULL FROM waiting \
+             WHERE lane = ?1 AND part = ?2 AND (due_ms, place) > (?3, ?4) AND due_ms <= ?5 \
+             ORDER BY due_ms, place LIMIT ?6";
+        let of_keys = "SELECT o.due_ms, o.place, anchor, o.record, attempt, crashes, at_ms, gate FROM openings AS o \
+             JOIN waiting AS w ON w.lane = o.lane AND w.part = o.part AND w.due_ms = o.due_ms AND w.place = o.place \
+             WHERE o.lane = ?1 AND o.part = ?2 AND (at_ms, o.place) > (?3, ?4) AND at_ms <= ?5 \
+             ORDER BY at_ms, o.place LIMIT ?6";
+        let found = tx.rows(
+            if open[of].lane < 0 { of_keys } else { of_lane },
+            (open[of].lane, part, due, place, to, ask),
+            |row| {
+                Ok(Entry {
+                    of,
+                    part,
+                    due_ms: row.get(0)?,
+                    place: row.get(1)?,
+                    anchor: row.get(2)?,
+                    record: row.get::<_, i64>(3)? as u64,
+                    attempt: row.get(4)?,
+                    crashes: row.get(5)?,
+                    at_ms: row.get(6)?,
+                    gate: row.get(7)?,
+                })
+            },
+        )?;
+        let got = found.len();
+        self.taken.extend(found);
+        Ok(got)
+    }
+}
+
+/// Moves jobs from their lanes into leases, up to a limit in bytes. A larger payload gets a claim of its own. Also
+/// returns the number of damaged entries.
+fn take(
+    tx: &Tx<'_>,
+    request: &ClaimRequest,
+    (open, kinds): (&[Open], &[Kind]),
+    entries: &[Entry],
+) -> Result<(Vec<ClaimedJob>, u64), StoreError> {
+    let sql = format!("SELECT {JOB_COLUMNS} FROM jobs WHERE record = ?1 AND lane = ?2");
+    let (mut jobs, mut bytes, mut damaged) = (Vec::with_capacity(entries.len()), 0, 0);
+    let mut started = vec![0; kinds.len()];
+    for entry in entries {
+        let lane = &open[entry.of];
+        if entry.due_ms <= 0 || entry.attempt < 0 || entry.crashes < 0 {
+            set_aside(tx, lane, entry, "dirt")?;
+            damaged += 1;
+            continue;
+        }
+        let Some((job, _)) =
+            tx.row(&sql, (entry.record, lane.lane), |row| Ok(read_job(row, lane.name.clone())))?.flatten()
+        else {
+            set_aside(tx, lane, entry, "orphan")?;
+            damaged += 1;
+            continue;
+        };
+        bytes += job.payload.len();
+        if bytes > BATCH_PAYLOAD_BYTES_MAX && !jobs.is_empty() {
+            break;
+        }
+        let claimed = ClaimedJob {
+            lease: Lease {
+                record: entry.record,
+                session: request.session.clone(),
+                token: request.first_token + jobs.len() as u64,
+            },
+            attempt: entry.attempt as u32 + 1,
+            max_attempts: job
+                .max_attempts
+                .unwrap_or(lane.max_attempts)
+                .min(lane.attempts_cap.unwrap_or(u32::MAX)),
+            crashes: entry.crashes as u32,
+            due_ms: if entry.at_ms > tx.now_ms as i64 { entry.at_ms } else { entry.due_ms } as u64,
+            receipt: bytes::Bytes::new(),
+            lane: lane.name.clone(),
+            job,
+        };
+        let gate = kinds[lane.kind].gate.as_ref();
+        if let Some((gate, rate)) = entry.gate.as_deref().zip(gate.and_then(|gate| gate.limits.key.rate)) {
+            rest(tx, gate, rate, 1)?;
+        }
+        started[lane.kind] += 1;
+        lease(tx, lane.lane, entry, &claimed, gate.and_then(KindGate::with_places))?;
+        jobs.push(claimed);
+    }
+    for (kind, jobs) in kinds.iter().zip(started) {
+        kind.gate.as_ref().map_or(Ok(()), |gate| gate.started(tx, jobs))?;
+    }
+    if damaged > 0 {
+        tx.exec(
+            "DELETE FROM aside WHERE ns = ?1 AND aside <= (SELECT max(aside) FROM aside) - ?2",
+            (tx.ns, SET_ASIDE_MAX),
+        )?;
+    }
+    Ok((jobs, damaged))
+}
+
+fn lease(
+    tx: &Tx<'_>,
+    lane: i64,
+    entry: &Entry,
+    job: &ClaimedJob,
+    gate: Option<&str>,
+) -> Result<(), StoreError> {
+    delete_waiting(tx, lane, entry.part.into(), entry.due_ms, entry.place as i64)?;
+    tx.exec(
+        "INSERT INTO leases (record, ns, lane, session, token, attempt, max_attempts, crashes, due_ms, place, claimed_ms, \
+         anchor, gate) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
+        rusqlite::params![
+            entry.record,
+            tx.ns,
+            lane,
+            &*job.lease.session.0,
+            job.lease.token,
+            job.attempt,
+            job.max_attempts,
+            job.crashes,
+            job.due_ms,
+            entry.place,
+            tx.now_ms,
+            entry.anchor,
+            gate,
+        ],
+    )?;
+    if lane < 0 { tx.exec("INSERT INTO starting_jobs VALUES (?1)", [entry.record]).map(drop) } else { Ok(()) }
+}
+
+fn set_aside(tx: &Tx<'_>, lane: &Open, entry: &Entry, what: &str) -> Result<(), StoreError> {
+    delete_waiting(tx, lane.lane, entry.part.into(), entry.due_ms, entry.place as i64)?;
+    tx.exec(
+        "INSERT INTO aside (ns, what, at_ms, lane, part, due_ms, place, record) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
+        (tx.ns, what, tx.now_ms, lane.lane, entry.part, entry.due_ms, entry.place, entry.record as i64),
+    )
+    .map(drop)
+}

@@ -1,0 +1,79 @@
+//! Commits the jobs and state that a handler wrote, together with its completion.
+
+use hourhand_core::effects::{Effects, StateChange, StateEffects, whole_number};
+use hourhand_core::job::State;
+use hourhand_store::{JobRef, StoreError};
+
+use super::enqueue::enqueue_children;
+use crate::file::tx::Tx;
+use crate::records::state::{Held, entry};
+
+/// The state after a completion, or why it is in conflict.
+enum Judged {
+    /// The new values, in the order of the changes, and the size of the bucket with them.
+    Values(Vec<Option<Vec<u8>>>, Held),
+    Conflict(String),
+}
+
+/// What became of the effects.
+pub(crate) enum Committed {
+    /// The effects are written, except for the `skipped` jobs, whose ids are taken.
+    Done { skipped: Vec<(JobRef, State)> },
+    /// Nothing is written, because of this conflict.
+    Conflict(String),
+}
+
+/// Writes the effects. `completes` is the record of the completed job.
+pub(crate) fn commit(tx: &Tx<'_>, completes: u64, effects: &Effects) -> Result<Committed, StoreError> {
+    let judged = match &effects.state {
+        None => None,
+        Some(state) => match judge(tx, state)? {
+            Judged::Values(values, held) => Some((state, values, held)),
+            Judged::Conflict(why) => return Ok(Committed::Conflict(why)),
+        },
+    };
+    let skipped = enqueue_children(tx, completes, &effects.children)?;
+    if let Some((state, values, held)) = judged.filter(|(_, values, _)| !values.is_empty()) {
+        let version = tx.next_number()?;
+        for ((key, _), value) in state.changes.iter().zip(&values) {
+            held.write(tx, key, value.as_deref(), version)?;
+        }
+        held.save(tx)?;
+    }
+    Ok(Committed::Done { skipped })
+}
+
+fn judge(tx: &Tx<'_>, state: &StateEffects) -> Result<Judged, StoreError> {
+    let bucket = &state.bucket;
+    for (key, version) in &state.reads {
+        if entry(tx, bucket, key)?.map_or(0, |found| found.version) != *version {
+            let why = format!("state had changed since it was read: {key} of bucket {bucket}");
+            return Ok(Judged::Conflict(why));
+        }
+    }
+    let mut values = Vec::with_capacity(state.changes.len());
+    for (key, change) in &state.changes {
+        values.push(match change {
+            StateChange::Set(value) => Some(value.to_vec()),
+            StateChange::Delete => None,
+            StateChange::Add(by) => {
+                let found = entry(tx, bucket, key)?;
+                let before = whole_number(found.as_ref().map(|found| &found.value[..]));
+                let Some(sum) = before.and_then(|before| before.checked_add(*by)) else {
+                    let why = format!("state had changed and cannot grow by {by}: {key} of bucket {bucket}");
+                    return Ok(Judged::Conflict(why));
+                };
+                Some(sum.to_string().into_bytes())
+            }
+        });
+    }
+    let mut held = Held::load(tx, bucket)?;
+    let before = (held.entries, held.bytes);
+    for ((key, _), value) in state.changes.iter().zip(&values) {
+        held.count(tx, key, value.as_deref())?;
+    }
+    Ok(match held.outgrown(before, (state.entries_max, state.bytes_max)) {
+        Some(why) => Judged::Conflict(format!("state had changed and has no room for this: {why}")),
+        None => Judged::Values(values, held),
+    })
+}

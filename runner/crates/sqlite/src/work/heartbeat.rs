@@ -1,0 +1,185 @@
+//! Heartbeats and sessions.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use hourhand_store::checks::check_heartbeat;
+use hourhand_store::records::schedules::away_after;
+use hourhand_store::work::session::said;
+use hourhand_store::{
+    Away, LISTED_MAX, Lane, Pulse, Recall, RecallAction, RunnerInfo, RunnerSessions, SessionId, SessionSeen,
+    StoreError,
+};
+
+use super::claim::is_paused;
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::tx::Tx;
+use crate::tables::gates::mend;
+use crate::tables::lane_heads::head;
+use crate::tables::lanes::has_many_lanes;
+use crate::tables::rows::SUSPECTS;
+
+/// How many places in gates one heartbeat checks.
+const PLACES_STEP: u64 = 200;
+/// Most recalls in one heartbeat.
+const RECALLS_STEP: u64 = 5_000;
+
+#[async_trait]
+impl RunnerSessions for SqliteStore {
+    async fn heartbeat(
+        &self,
+        session: &SessionId,
+        info: &RunnerInfo,
+        known_beat: u64,
+        lanes: &[Lane],
+    ) -> Result<Pulse, StoreError> {
+        check_heartbeat(session, lanes)?;
+        let json = said(info, self.database.shared.options.lease)?;
+        let (session, name) = (session.clone(), info.name.replace(char::is_control, "?"));
+        let lanes = lanes.to_vec();
+        let pulse = self
+            .database
+            .write(Durable::No, move |tx| {
+                let beat_before = tx.row(
+                    "SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2",
+                    (tx.ns, &*session.0),
+                    |row| row.get::<_, u64>(0),
+                )?;
+                // The first beat is the current time, so a session that was deleted by hand never repeats an earlier
+                // beat. A beat lower than the runner's is not incremented, so that the data loss stays detectable until
+                // a reply has reported it.
+                let beat = beat_before.map_or(tx.now_ms, |beat| if beat < known_beat { beat } else { beat + 1 });
+                tx.exec(
+                    "INSERT INTO sessions (ns, session, beat, beat_ms, runner, info) VALUES (?1, ?2, ?6, ?3, ?4, ?5) \
+                     ON CONFLICT DO UPDATE SET beat = ?6, beat_ms = ?3, runner = ?4, info = ?5",
+                    (tx.ns, &*session.0, tx.now_ms, name, json, beat),
+                )?;
+                let away = note_life(tx)?;
+                mend(tx, PLACES_STEP)?;
+                Ok(Pulse {
+                    now_us: tx.now_us,
+                    beat,
+                    beat_before,
+                    mark: tx.next_number()?,
+                    identity: identity(tx)?,
+                    sessions: pulse_sessions(tx)?,
+                    recalls: recalls(tx, &session)?,
+                    next_due_ms: next_due(tx, &lanes)?,
+                    leased: tx.number("SELECT 1 FROM leases WHERE ns = ?1 LIMIT 1", [tx.ns])? > 0,
+                    lanes: lanes_so_far(tx)?,
+                    schedules_ms: tx.row(
+                        "SELECT min(wake_ms) FROM schedules WHERE ns = ?1 AND wake_ms IS NOT NULL",
+                        [tx.ns],
+                        |row| row.get(0),
+                    )?.flatten(),
+                    away,
+                    canaries: tx.number("SELECT canaries_version FROM namespaces WHERE ns = ?1", [tx.ns])?,
+                })
+            })
+            .await?;
+        // Runners set their clock by this answer, so it is read as late as possible.
+        Ok(Pulse { now_us: self.database.shared.time.latest_us(), ..pulse })
+    }
+
+    async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
+        let session = session.clone();
+        self.database
+            .write(Durable::No, move |tx| {
+                tx.exec("DELETE FROM sessions WHERE ns = ?1 AND session = ?2", (tx.ns, &*session.0)).map(drop)
+            })
+            .await
+    }
+
+    async fn sessions(&self) -> Result<Vec<SessionSeen>, StoreError> {
+        self.database.read(registered).await
+    }
+}
+
+/// Records the time of this heartbeat for the namespace. Returns the latest gap without any runner.
+fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
+    let known =
+        tx.row("SELECT lived_ms, away_from_ms, away_to_ms FROM namespaces WHERE ns = ?1", [tx.ns], |row| {
+            Ok((row.get::<_, Option<u64>>(0)?, row.get::<_, Option<u64>>(1)?, row.get::<_, Option<u64>>(2)?))
+        })?;
+    let (lived_ms, from_ms, to_ms) = known.unwrap_or_default();
+    let before = from_ms.zip(to_ms).map(|(from_ms, to_ms)| Away { from_ms, to_ms });
+    let away = away_after(before, lived_ms, tx.now_ms);
+    tx.exec(
+        "UPDATE namespaces SET lived_ms = ?2, away_from_ms = ?3, away_to_ms = ?4 WHERE ns = ?1",
+        (tx.ns, tx.now_ms, away.map(|away| away.from_ms), away.map(|away| away.to_ms)),
+    )?;
+    Ok(away)
+}
+
+/// A number that changes with each new lane: the number of lanes, or with many lanes a value based on the range of lane ids.
+fn lanes_so_far(tx: &Tx<'_>) -> Result<u64, StoreError> {
+    if has_many_lanes(tx)? {
+        return Ok(LISTED_MAX + tx.number("SELECT max(max(lane), 0) - min(min(lane), 0) FROM lanes", [])?);
+    }
+    tx.number("SELECT count(*) FROM queues JOIN lanes USING (queue) WHERE ns = ?1", [tx.ns])
+}
+
+/// The store's identity; empty if none has been generated yet.
+fn identity(tx: &Tx<'_>) -> Result<String, StoreError> {
+    let name = tx.row("SELECT identity FROM namespaces WHERE ns = ?1", [tx.ns], |row| {
+        row.get::<_, Option<String>>(0)
+    })?;
+    Ok(name.flatten().unwrap_or_default())
+}
+
+fn registered(tx: &Tx<'_>) -> Result<Vec<SessionSeen>, StoreError> {
+    tx.rows("SELECT session, beat, beat_ms, info FROM sessions WHERE ns = ?1", [tx.ns], |row| {
+        let session = SessionId(Arc::from(row.get::<_, String>(0)?));
+        Ok(SessionSeen::heard(session, row.get(1)?, row.get(2)?, &row.get::<_, String>(3)?))
+    })
+}
+
+/// Every session that is registered or has a lease.
+fn pulse_sessions(tx: &Tx<'_>) -> Result<Vec<SessionSeen>, StoreError> {
+    let mut sessions = registered(tx)?;
+    let holders =
+        tx.rows("SELECT DISTINCT session FROM leases WHERE ns = ?1", [tx.ns], |row| row.get::<_, String>(0))?;
+    for holder in holders {
+        if !sessions.iter().any(|seen| *seen.session.0 == holder) {
+            let session = SessionId(Arc::from(holder));
+            sessions.push(SessionSeen::heard(session, 0, 0, ""));
+        }
+    }
+    Ok(sessions)
+}
+
+/// The earliest due time in lanes of queues that are not paused.
+fn next_due(tx: &Tx<'_>, lanes: &[Lane]) -> Result<Option<u64>, StoreError> {
+    let mut next = None;
+    for row in tx.with_keys(lanes.iter())? {
+        if is_paused(tx, row.1.queue)? {
+            continue;
+        }
+        for part in 1..=SUSPECTS {
+            next = [next, head(tx, row.1.lane, part)?].into_iter().flatten().min();
+        }
+    }
+    Ok(next)
+}
+
+fn recalls(tx: &Tx<'_>, session: &SessionId) -> Result<Vec<Recall>, StoreError> {
+    tx.rows(
+        "SELECT record, token, recall FROM leases WHERE ns = ?1 AND session = ?2 AND recall IS NOT NULL LIMIT ?3",
+        (tx.ns, &*session.0, RECALLS_STEP),
+        |row| {
+            let cancel = row.get::<_, String>(2)? == "c";
+            let action = if cancel { RecallAction::Cancel } else { RecallAction::Release };
+            Ok(Recall { record: row.get(0)?, token: row.get(1)?, action })
+        },
+    )
+}
+
+/// The name of a session's runner, for people.
+pub(crate) fn runner_of(tx: &Tx<'_>, session: &str) -> Result<String, StoreError> {
+    let name =
+        tx.row("SELECT runner FROM sessions WHERE ns = ?1 AND session = ?2", (tx.ns, session), |row| {
+            row.get(0)
+        })?;
+    Ok(name.unwrap_or_default())
+}

@@ -1,0 +1,132 @@
+//! Stores logs and progress of jobs. Writing them requires the job's lease. The column `attempt` holds the log number:
+//! see `queue/logs.rs`.
+
+use async_trait::async_trait;
+use hourhand_core::effects::ProgressSeen;
+use hourhand_store::checks::check_logs;
+use hourhand_store::history::{Owner, ReportedProgress};
+use hourhand_store::work::logs::{number_for, opening_after};
+use hourhand_store::{AttemptLog, JobLogs, JobRef, LogWrite, Settled, StoreError};
+
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::tx::Tx;
+use crate::operate::view::locate;
+
+/// The logs of this many last attempts are kept.
+const ATTEMPTS_KEPT: u32 = 20;
+
+#[async_trait]
+impl JobLogs for SqliteStore {
+    async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
+        if logs.is_empty() {
+            return Ok(Vec::new());
+        }
+        check_logs(logs)?;
+        let logs = logs.to_vec();
+        self.database.write(Durable::No, move |tx| logs.iter().map(|log| write(tx, log)).collect()).await
+    }
+
+    async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
+        let job = job.clone();
+        self.database
+            .read(move |tx| {
+                let Some(record) = locate(tx, &job)? else { return Ok(Vec::new()) };
+                tx.rows(
+                    "SELECT attempt, text FROM logs WHERE record = ?1 ORDER BY attempt",
+                    [record],
+                    |row| Ok(AttemptLog::kept(row.get(0)?, row.get(1)?)),
+                )
+            })
+            .await
+    }
+}
+
+/// Writes one log. A write without the lease is rejected, but not counted as stale: the settlement that follows is counted.
+fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
+    let lease = &log.lease;
+    if !tx.has_lease(lease)? {
+        return Ok(Settled::Stale);
+    }
+    let latest = latest(tx, lease.record)?;
+    let number = number_for(latest, log.attempt);
+    if number > latest && opening_after(latest).is_none() {
+        // The first log after a requeue replaces its mark.
+        tx.exec("DELETE FROM logs WHERE record = ?1 AND attempt = ?2", (lease.record, latest))?;
+    }
+    tx.exec("INSERT OR REPLACE INTO logs VALUES (?1, ?2, ?3)", (lease.record, number, &log.text))?;
+    tx.exec(
+        "DELETE FROM logs WHERE record = ?1 AND attempt <= \
+         (SELECT attempt FROM logs WHERE record = ?1 ORDER BY attempt DESC LIMIT 1 OFFSET ?2)",
+        (lease.record, ATTEMPTS_KEPT),
+    )?;
+    if let Some(progress) = &log.progress {
+        let seen = ProgressSeen {
+            percent: progress.percent,
+            message: progress.message.clone(),
+            attempt: log.attempt,
+            at_us: tx.now_us,
+        };
+        let by = Owner { session: lease.session.to_string(), token: lease.token };
+        save_progress(tx, lease.record, &ReportedProgress { by, seen })?;
+    }
+    Ok(Settled::Done)
+}
+
+/// The number of a job's last log; 0 without any.
+fn latest(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
+    tx.number("SELECT max(attempt) FROM logs WHERE record = ?1", [record])
+}
+
+/// Marks a requeue: later attempts get higher log numbers.
+pub(crate) fn open_life(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+    let Some(opening) = opening_after(latest(tx, record)?) else { return Ok(()) };
+    tx.exec("INSERT INTO logs VALUES (?1, ?2, '')", (record, opening)).map(drop)
+}
+
+/// The progress that a job has reported last.
+pub(crate) fn progress(tx: &Tx<'_>, record: u64) -> Result<Option<ReportedProgress>, StoreError> {
+    tx.row(
+        "SELECT session, token, percent, message, attempt, at_us FROM progress WHERE record = ?1",
+        [record],
+        |row| {
+            let by = Owner { session: row.get(0)?, token: row.get(1)? };
+            let seen = ProgressSeen {
+                percent: row.get(2)?,
+                message: row.get(3)?,
+                attempt: row.get(4)?,
+                at_us: row.get(5)?,
+            };
+            Ok(ReportedProgress { by, seen })
+        },
+    )
+}
+
+pub(crate) fn save_progress(tx: &Tx<'_>, record: u64, reported: &ReportedProgress) -> Result<(), StoreError> {
+    let ReportedProgress { by, seen } = reported;
+    tx.exec(
+        "INSERT OR REPLACE INTO progress (record, attempt, session, token, at_us, percent, message) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
+        (record, seen.attempt, &by.session, by.token, seen.at_us, seen.percent, &seen.message),
+    )
+    .map(drop)
+}
+
+/// Removes the progress of earlier runs when a job is reclaimed. They may have had the same attempt number, and nothing
+/// else distinguishes them after the reclaim.
+pub(crate) fn drop_progress_of_others(
+    tx: &Tx<'_>,
+    record: u64,
+    session: &str,
+    token: u64,
+) -> Result<(), StoreError> {
+    tx.exec(
+        "DELETE FROM progress WHERE record = ?1 AND (session <> ?2 OR token <> ?3)",
+        (record, session, token),
+    )
+    .map(drop)
+}
+
+pub(crate) fn drop_progress(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+    tx.exec("DELETE FROM progress WHERE record = ?1", [record]).map(drop)
+}

@@ -1,0 +1,124 @@
+//! Pruning: removes expired jobs and ids, and returns free pages to the disk. With many lanes, each call visits only some.
+
+use async_trait::async_trait;
+use hourhand_core::names::Name;
+use hourhand_store::{PruneJobs, Pruned, StoreError};
+
+use super::subscriber::trim_signals;
+use crate::SqliteStore;
+use crate::file::database::Durable;
+use crate::file::tx::Tx;
+use crate::records::journals::drop_old_journals;
+use crate::tables::finish::{Gone, expired, forget, remembered, trim_memory};
+
+/// Most jobs, and most ids, that one call removes.
+const JOBS: u64 = 500;
+/// Lanes that one call looks at.
+const LANES: u64 = 500;
+/// Pages that one call returns to the disk.
+const PAGES_GIVEN_BACK: u32 = 500;
+/// Free pages that the file keeps for later use.
+const PAGES_KEPT: u64 = 2_000;
+
+/// The progress of the current pass over all lanes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Round {
+    /// The last lane that was looked at.
+    after: i64,
+    /// The earliest expiry found so far in this pass, in milliseconds since 1970.
+    next_end: Option<u64>,
+}
+
+impl Default for Round {
+    fn default() -> Self {
+        // Lanes for jobs with keys have numbers below 0.
+        Self { after: i64::MIN, next_end: None }
+    }
+}
+
+/// A range of lane ids: the first is exclusive, the second inclusive.
+type Slice = (i64, i64);
+
+#[async_trait]
+impl PruneJobs for SqliteStore {
+    async fn prune(&self) -> Result<Pruned, StoreError> {
+        let round = *self.prune_round.lock();
+        let (pruned, round) = self.database.write(Durable::No, move |tx| prune(tx, round)).await?;
+        *self.prune_round.lock() = round;
+        Ok(pruned)
+    }
+}
+
+/// The dead letters that limits have ever removed, by queue.
+fn dead_dropped(tx: &Tx<'_>, (after, last): Slice) -> Result<Vec<(Name, u64)>, StoreError> {
+    let rows = tx.rows(
+        "SELECT name, dropped FROM lanes CROSS JOIN queues USING (queue) WHERE lane > ?1 AND lane <= ?2 AND ns = ?3",
+        (after, last, tx.ns),
+        |row| Ok((row.get::<_, String>(0)?, row.get(1)?)),
+    )?;
+    Ok(rows.into_iter().filter_map(|(name, dropped)| Some((Name::new(&name).ok()?, dropped))).collect())
+}
+
+/// Removes expired jobs and ids, and returns free pages to the disk, up to a bound. Returns also where the round
+/// continues.
+fn prune(tx: &Tx<'_>, mut round: Round) -> Result<(Pruned, Round), StoreError> {
+    if tx.correcting {
+        return Ok((Pruned { more: true, again_ms: Some(0), ..Pruned::default() }, round));
+    }
+    let last = tx.row(
+        "SELECT lane FROM lanes WHERE lane > ?1 ORDER BY lane LIMIT 1 OFFSET ?2",
+        (round.after, LANES - 1),
+        |row| row.get::<_, i64>(0),
+    )?;
+    let lanes = (round.after, last.unwrap_or(i64::MAX));
+    let mut pruned = Pruned::default();
+    let mut gone = Gone::default();
+    let old = expired(tx, lanes, JOBS)?;
+    pruned.jobs += old.len() as u64;
+    gone.drop(tx, old)?;
+    let newly_remembered = gone.count(tx)?;
+    for (queue, id) in remembered(tx, tx.now_ms, JOBS)? {
+        forget(tx, queue, &id)?;
+        pruned.ids += 1;
+    }
+    trim_memory(tx, tx.id_memory.bytes, newly_remembered + 100)?;
+    trim_signals(tx)?;
+    drop_old_journals(tx)?;
+    pruned.dead_dropped = dead_dropped(tx, lanes)?;
+    let over = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])? > tx.id_memory.bytes;
+    pruned.more = pruned.jobs >= JOBS || pruned.ids >= JOBS || over;
+    let free = tx
+        .connection()
+        .pragma_query_value(None, "freelist_count", |row| row.get::<_, u64>(0))
+        .map_err(|error| tx.error(&error))?;
+    if free > PAGES_KEPT {
+        tx.rows(&format!("PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})"), [], |_| Ok(()))?;
+    }
+    if !pruned.more {
+        round.next_end = [round.next_end, next_end(tx, lanes)?].into_iter().flatten().min();
+        round.after = lanes.1;
+        pruned.round = last.is_none();
+        // Where jobs were removed, there are probably more.
+        pruned.more = !pruned.round && pruned.jobs > 0;
+    }
+    let rest = !pruned.round || free > PAGES_KEPT;
+    pruned.again_ms = if rest { Some(0) } else { round.next_end.map(|at| at.saturating_sub(tx.now_ms)) };
+    let round = if pruned.round { Round::default() } else { round };
+    Ok((pruned, round))
+}
+
+/// When the first finished job of some lanes expires, or the first remembered id.
+fn next_end(tx: &Tx<'_>, (after, last): Slice) -> Result<Option<u64>, StoreError> {
+    let job = tx.row(
+        "SELECT min((SELECT expire_ms FROM past WHERE past.lane = lanes.lane AND expire_ms IS NOT NULL \
+         ORDER BY expire_ms LIMIT 1)) FROM lanes CROSS JOIN queues USING (queue) WHERE lane > ?1 AND lane <= ?2 AND ns = ?3",
+        (after, last, tx.ns),
+        |row| row.get::<_, Option<u64>>(0),
+    )?;
+    let id = tx.row(
+        "SELECT forget_ms FROM ids WHERE ns = ?1 AND record IS NULL ORDER BY forget_ms LIMIT 1",
+        [tx.ns],
+        |row| row.get::<_, Option<u64>>(0),
+    )?;
+    Ok([job.flatten(), id.flatten()].into_iter().flatten().min())
+}

@@ -1,0 +1,205 @@
+//! Delivers wake-up signals. A call inserts signals as rows in its own transaction, and a subscriber reads the new rows.
+//!
+//! The subscriber checks when this process has signalled, and when inotify reports a change of the write-ahead log. Not
+//! every file system supports that, so it also polls every [`LOOK_EVERY`], or less often once inotify has reported an
+//! event. A check reads a counter in shared memory, and queries the table only if the counter has changed.
+//!
+//! After committing a signal, a program updates the log's timestamp. Watching writes would not work: inotify reports a
+//! write before the signal can be read, and also for every heartbeat.
+
+use std::ffi::CString;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_store::{Lane, SessionId, StoreError, Wake, WakeSignals};
+use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
+use rusqlite::Connection;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+
+use crate::SqliteStore;
+use crate::file::database::Shared;
+use crate::file::errors::store_error;
+
+/// The capacity of the channel to the receiver. On overflow, the receiver gets `Wake::Missed` and checks all lanes.
+const WAITING_MAX: usize = 1_024;
+/// The polling interval for signals of other processes, if the file system reports no changes.
+const LOOK_EVERY: Duration = Duration::from_millis(40);
+/// The polling interval if the file system does report changes. Heartbeats check for lost signals equally often.
+const LOOK_EVERY_HEARD: Duration = Duration::from_secs(1);
+/// Signals that are kept for slow subscribers.
+const SIGNALS_KEPT: u64 = 4_096;
+/// The pause before the next attempt to open the file.
+const PAUSE: Duration = Duration::from_millis(500);
+
+impl WakeSignals for SqliteStore {
+    fn wakes(&self) -> mpsc::Receiver<Wake> {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let shared = Arc::clone(&self.database.shared);
+        let spawned = std::thread::Builder::new()
+            .name("sqlite-wakes".to_owned())
+            .spawn(move || Listener { shared, sender }.listen());
+        if let Err(error) = spawned {
+            tracing::warn!("cannot listen to wake-ups, so jobs may start up to a second late: {error}");
+        }
+        receiver
+    }
+}
+
+struct Listener {
+    shared: Arc<Shared>,
+    sender: mpsc::Sender<Wake>,
+}
+
+impl Listener {
+    /// Runs until the receiver is dropped.
+    fn listen(self) {
+        let (poke, poked) = self.shared.listen();
+        while !self.sender.is_closed() {
+            // If the file cannot be opened, the runner's own calls fail too, and report it.
+            let _ = self.relay(&poke, &poked);
+            if poked.recv_timeout(PAUSE) == Err(RecvTimeoutError::Disconnected) {
+                std::thread::sleep(PAUSE);
+            }
+        }
+    }
+
+    /// Passes signals on until the receiver is dropped or the file is replaced.
+    fn relay(&self, poke: &SyncSender<()>, poked: &Receiver<()>) -> Result<(), StoreError> {
+        let opened = self.shared.open()?;
+        let heard = Arc::new(AtomicBool::new(false));
+        let _ear = Ear::open(&opened.paths.log, poke.clone(), Arc::clone(&heard));
+        // Test whether inotify reports a touch on this file system.
+        touch(&opened.paths.log);
+        let connection = &opened.connection;
+        let fail = |error: rusqlite::Error| store_error(&error, &self.shared.path);
+        let mut last = last_signal(connection).map_err(fail)?;
+        let mut version = None;
+        // Send `Missed` first, even if that blocks: until the receiver has it, other signals don't matter.
+        if self.sender.blocking_send(Wake::Missed).is_err() {
+            return Ok(());
+        }
+        // Stop when the file is replaced or deleted: the old file gets no more writes.
+        while !self.sender.is_closed() && !opened.is_left() {
+            let now = data_version(connection).map_err(fail)?;
+            if version != Some(now) {
+                version = Some(now);
+                let missed = self.hand_on(connection, &mut last).map_err(fail)?;
+                if missed && self.sender.blocking_send(Wake::Missed).is_err() {
+                    return Ok(());
+                }
+            }
+            let every = if heard.load(Ordering::Relaxed) { LOOK_EVERY_HEARD } else { LOOK_EVERY };
+            match poked.recv_timeout(every) {
+                Ok(()) | Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK_EVERY),
+            }
+        }
+        Ok(())
+    }
+
+    /// Forwards new signals. Returns true if some were missed, because the channel was full or they were already deleted.
+    fn hand_on(&self, connection: &Connection, last: &mut i64) -> rusqlite::Result<bool> {
+        // Most writes add no signal.
+        if last_signal(connection)? == *last {
+            return Ok(false);
+        }
+        // Use one snapshot: otherwise a signal written between the two queries would be skipped.
+        let _snapshot = connection.unchecked_transaction()?;
+        let mut statement = connection.prepare_cached(
+            "SELECT wake, queues.name, kind, due_ms, session FROM wakes \
+             JOIN namespaces ON namespaces.ns = wakes.ns \
+             LEFT JOIN lanes ON lanes.lane = wakes.lane LEFT JOIN queues ON queues.queue = lanes.queue \
+             WHERE wake > ?1 AND namespaces.name = ?2 ORDER BY wake",
+        )?;
+        let mut missed = false;
+        let mut rows = statement.query((*last, self.shared.namespace.as_str()))?;
+        while let Some(row) = rows.next()? {
+            let wake: i64 = row.get(0)?;
+            *last = wake;
+            let Some(wake) = read_wake(row)? else { continue };
+            missed |= matches!(self.sender.try_send(wake), Err(TrySendError::Full(_)));
+        }
+        drop(rows);
+        // Advance past the signals of other namespaces too, so that only later signals count as new.
+        let (first, newest): (Option<i64>, Option<i64>) = connection
+            .prepare_cached("SELECT min(wake), max(wake) FROM wakes")?
+            .query_row([], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        missed |= first.is_some_and(|first| first > *last + 1 && newest > Some(*last));
+        *last = newest.unwrap_or(*last).max(*last);
+        Ok(missed)
+    }
+}
+
+fn read_wake(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Wake>> {
+    if let Some(session) = row.get::<_, Option<String>>(4)? {
+        return Ok(Some(Wake::Recall(SessionId(session.into()))));
+    }
+    let (queue, kind): (Option<String>, Option<String>) = (row.get(1)?, row.get(2)?);
+    let name = |text: Option<String>| text.and_then(|text| Name::new(&text).ok());
+    let Some((queue, kind)) = name(queue).zip(name(kind)) else { return Ok(None) };
+    Ok(Some(Wake::Due { lane: Lane { queue, kind }.served(), due_ms: row.get(3)? }))
+}
+
+/// Changes after each write of another connection.
+fn data_version(connection: &Connection) -> rusqlite::Result<i64> {
+    connection.prepare_cached("PRAGMA data_version")?.query_row([], |row| row.get(0))
+}
+
+fn last_signal(connection: &Connection) -> rusqlite::Result<i64> {
+    connection.prepare_cached("SELECT ifnull(max(wake), 0) FROM wakes")?.query_row([], |row| row.get(0))
+}
+
+/// An inotify watch on the timestamp of the write-ahead log. Dropping it ends the watch.
+struct Ear {
+    watches: Watches,
+    log: WatchDescriptor,
+}
+
+impl Ear {
+    /// Starts the watch. Each touch of the log sends to `poke` and sets `heard`. It watches only attribute changes,
+    /// because an event for every write to the log would slow the writer.
+    fn open(log: &Path, poke: SyncSender<()>, heard: Arc<AtomicBool>) -> io::Result<Self> {
+        let mut inotify = Inotify::init()?;
+        let mut watches = inotify.watches();
+        let log = watches.add(log, WatchMask::ATTRIB)?;
+        std::thread::Builder::new().name("sqlite-touches".to_owned()).spawn(move || {
+            let mut buffer = [0; 1_024];
+            while let Ok(mut events) = inotify.read_events_blocking(&mut buffer) {
+                // The watch has ended.
+                if events.any(|event| event.mask.contains(EventMask::IGNORED)) {
+                    return;
+                }
+                heard.store(true, Ordering::Relaxed);
+                // One waiting message is enough.
+                let _ = poke.try_send(());
+            }
+        })?;
+        Ok(Self { watches, log })
+    }
+}
+
+impl Drop for Ear {
+    fn drop(&mut self) {
+        // If the log is deleted, the watch has ended already.
+        let _ = self.watches.remove(self.log.clone());
+    }
+}
+
+/// Updates the log's timestamp to notify subscribers of a new signal. If that fails, they find it at their next poll.
+pub(crate) fn touch(log: &Path) {
+    let Ok(path) = CString::new(log.as_os_str().as_bytes()) else { return };
+    // SAFETY: the path outlives the call, and a null pointer for the times is allowed: it means now.
+    unsafe { libc::utimensat(libc::AT_FDCWD, path.as_ptr(), std::ptr::null(), 0) };
+}
+
+/// Removes signals that every subscriber has had time to read.
+pub(crate) fn trim_signals(tx: &crate::file::tx::Tx<'_>) -> Result<(), StoreError> {
+    tx.exec("DELETE FROM wakes WHERE wake < (SELECT max(wake) FROM wakes) - ?1", [SIGNALS_KEPT]).map(drop)
+}

@@ -1,0 +1,75 @@
+//! The changes that operators make to jobs, and how the history names the actor.
+
+use hourhand_core::job::{Due, State};
+
+use crate::{Retention, StoreError};
+
+/// Maximum length of an actor's name, in bytes.
+const BY_BYTES_MAX: usize = 256;
+
+/// The event of a running job whose runner was asked to stop it. The job is cancelled once its runner has done so.
+pub const CANCELLING: &str = "cancelling";
+
+/// A change to a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    /// Cancels a scheduled, ready or running job, and keeps its record for this time. A cancelled job is
+    /// [`Verdict::Done`](crate::Verdict::Done); other finished jobs are in conflict.
+    Cancel(Retention),
+    /// Changes the due time of a scheduled or ready job.
+    Reschedule(Due),
+    /// Restarts a finished job: due now, with attempts and crashes at 0, and a new position in the order. A scheduled
+    /// retry becomes due now. Running and ready jobs are in conflict.
+    Requeue,
+    /// Like `Requeue`, but only for a dead letter. A job that is not dead, or died after this time (in milliseconds
+    /// since 1970), is in conflict. So a job that was listed as dead, and was requeued since, is left alone, even if it
+    /// has died again.
+    RequeueDead(u64),
+    /// Deletes a job that is not running, with its logs and history. A finished job's id stays reserved for the usual
+    /// time ([`free_ids`](crate::JobIds::free_ids) frees it). The id of any other job becomes free.
+    Delete,
+    /// Like `Delete`, but only for a dead letter, with the same condition as [`RequeueDead`](Self::RequeueDead).
+    DeleteDead(u64),
+}
+
+impl Change {
+    /// The change in the past tense.
+    pub fn done(self) -> &'static str {
+        match self {
+            Self::Cancel(_) => "cancelled",
+            Self::Reschedule(_) => "rescheduled",
+            Self::Requeue | Self::RequeueDead(_) => "requeued",
+            Self::Delete | Self::DeleteDead(_) => "deleted",
+        }
+    }
+
+    /// The state of a job after the change; `None` if it was deleted.
+    pub fn state_after(self) -> Option<State> {
+        match self {
+            Self::Cancel(_) => Some(State::Cancelled),
+            Self::Reschedule(_) => Some(State::Scheduled),
+            Self::Requeue | Self::RequeueDead(_) => Some(State::Ready),
+            Self::Delete | Self::DeleteDead(_) => None,
+        }
+    }
+
+    /// Whether the change deletes the job.
+    pub fn deletes(self) -> bool {
+        matches!(self, Self::Delete | Self::DeleteDead(_))
+    }
+
+    /// Whether the change applies to dead letters alone.
+    pub fn only_if_dead(self) -> bool {
+        matches!(self, Self::RequeueDead(_) | Self::DeleteDead(_))
+    }
+}
+
+/// The message of the events of a change, such as `by http:shop`. Empty if nobody is named.
+pub fn message_of(by: &str) -> Result<String, StoreError> {
+    if by.len() > BY_BYTES_MAX || by.contains(char::is_control) {
+        return Err(StoreError::Invalid(format!(
+            "invalid name {by:?} of who changes a job: expected at most {BY_BYTES_MAX} bytes without control characters"
+        )));
+    }
+    Ok(if by.is_empty() { String::new() } else { format!("by {by}") })
+}

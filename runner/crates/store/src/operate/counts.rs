@@ -1,0 +1,135 @@
+//! Counts of jobs by queue.
+
+use hourhand_core::names::Name;
+
+use crate::served_kind;
+
+/// With more lanes than this, calls that look for busy lanes leave idle ones out.
+pub const LISTED_MAX: u64 = 1_000;
+
+/// How long a job may be due without starting before it is overdue, in milliseconds. Keep in sync with lua/counts.lua.
+pub const OVERDUE_MS: u64 = 1_000;
+
+/// Counts of one queue. The totals never decrease; the other counts are current values.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueueCounts {
+    /// The queue.
+    pub queue: Name,
+    /// The kinds that have ever been in it.
+    pub kinds: Vec<Name>,
+    /// Jobs that are due later.
+    pub scheduled: u64,
+    /// Jobs that are due now, without blocked ones.
+    pub ready: u64,
+    /// Jobs that are due and wait for their key.
+    pub blocked: u64,
+    /// Ready jobs that have been due for a second or longer.
+    pub overdue: u64,
+    /// Jobs that run.
+    pub running: u64,
+    /// Dead letters.
+    pub dead: u64,
+    /// Completed jobs that are still kept.
+    pub completed: u64,
+    /// Cancelled jobs that are still kept.
+    pub cancelled: u64,
+    /// The earliest due time among scheduled and ready jobs, in milliseconds since 1970.
+    pub oldest_due_ms: Option<u64>,
+    /// Whether claims skip the queue.
+    pub paused: bool,
+    /// Jobs ever enqueued.
+    pub enqueued_total: u64,
+    /// Jobs ever completed.
+    pub completed_total: u64,
+    /// Attempts ever failed.
+    pub failed_total: u64,
+    /// Dead letters ever removed by a limit in number or bytes, before they expired.
+    pub dead_dropped_total: u64,
+}
+
+impl QueueCounts {
+    /// A queue without jobs.
+    pub fn none(queue: Name) -> Self {
+        Self {
+            queue,
+            kinds: Vec::new(),
+            scheduled: 0,
+            ready: 0,
+            blocked: 0,
+            overdue: 0,
+            running: 0,
+            dead: 0,
+            completed: 0,
+            cancelled: 0,
+            oldest_due_ms: None,
+            paused: false,
+            enqueued_total: 0,
+            completed_total: 0,
+            failed_total: 0,
+            dead_dropped_total: 0,
+        }
+    }
+
+    /// Adds the kind of a lane, unless another lane has already added it.
+    pub fn add_kind(&mut self, kind: &Name) {
+        let kind = served_kind(kind);
+        if !self.kinds.contains(&kind) {
+            self.kinds.push(kind.into_owned());
+        }
+    }
+
+    /// Adds the counts of the same queue in another shard.
+    pub fn add(&mut self, other: &Self) {
+        other.kinds.iter().for_each(|kind| self.add_kind(kind));
+        self.kinds.sort_unstable();
+        self.oldest_due_ms = self.oldest_due_ms.into_iter().chain(other.oldest_due_ms).min();
+        self.paused |= other.paused;
+        self.scheduled += other.scheduled;
+        self.ready += other.ready;
+        self.blocked += other.blocked;
+        self.overdue += other.overdue;
+        self.running += other.running;
+        self.dead += other.dead;
+        self.completed += other.completed;
+        self.cancelled += other.cancelled;
+        self.enqueued_total += other.enqueued_total;
+        self.completed_total += other.completed_total;
+        self.failed_total += other.failed_total;
+        self.dead_dropped_total += other.dead_dropped_total;
+    }
+
+    /// The totals, in the order of [`ExportedQueue::totals`](crate::maintain::copy::ExportedQueue::totals).
+    pub fn totals(&self) -> [u64; 4] {
+        [self.enqueued_total, self.completed_total, self.failed_total, self.dead_dropped_total]
+    }
+}
+
+/// Which queues to count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Counted<'a> {
+    /// All queues.
+    All,
+    /// With more than [`LISTED_MAX`] lanes, only paused queues and those with waiting, running or dead jobs.
+    Busy,
+    /// This queue, if it exists.
+    One(&'a Name),
+    /// No queue: only the store's clock, and the counts of the whole namespace.
+    None,
+}
+
+/// All counts at one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Counts {
+    /// The queues, in order of name.
+    pub queues: Vec<QueueCounts>,
+    /// The store's clock, in milliseconds since 1970.
+    pub now_ms: u64,
+    /// Settlements ever refused because their lease was no longer held.
+    pub stale_total: u64,
+    /// Index entries without a record, in quarantine.
+    pub orphans: u64,
+    /// Index entries with an impossible due time, in quarantine.
+    pub quarantined: u64,
+    /// Whether queues may have been omitted.
+    pub left_out: bool,
+}

@@ -1,0 +1,193 @@
+//! Lists of jobs, in the same order in every store.
+//!
+//! First come waiting jobs, by due time over all lanes; then running jobs; then finished jobs, the newest first over
+//! all queues. A job moves in this order too, so one that moves during a listing may come twice, but is never missed.
+
+use std::fmt::Display;
+
+use hourhand_core::job::{BLOCKED, JobView, State};
+use hourhand_core::names::Name;
+
+use crate::{StoreError, served_kind};
+
+/// The jobs that a list should show.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ListQuery {
+    /// Only jobs of this queue.
+    pub queue: Option<Name>,
+    /// Only jobs of this kind.
+    pub kind: Option<Name>,
+    /// Only jobs in these states; empty for all.
+    pub states: Vec<State>,
+    /// Filters ready jobs: `true` for blocked ones only, `false` for unblocked ones only.
+    pub blocked: Option<bool>,
+    /// Only jobs whose last failure has this text in its reason or message.
+    pub error: Option<String>,
+    /// Only jobs that were enqueued (or have ended, if they are finished) at this time or later, in milliseconds since
+    /// 1970.
+    pub since_ms: Option<u64>,
+    /// Most items of the page, 1 to 1,000.
+    pub limit: usize,
+    /// The cursor of the previous page.
+    pub cursor: Option<String>,
+}
+
+impl ListQuery {
+    /// Restricts the query to these state names. `blocked` is accepted as a state of its own.
+    ///
+    /// # Errors
+    /// If a word is not the name of a state.
+    pub fn in_states<'a>(mut self, words: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+        let (mut ready, mut blocked) = (false, false);
+        for word in words {
+            let state = if word.eq_ignore_ascii_case(BLOCKED) { State::Ready } else { word.parse()? };
+            match state {
+                State::Ready if word.eq_ignore_ascii_case(BLOCKED) => blocked = true,
+                State::Ready => ready = true,
+                _ => {}
+            }
+            if !self.states.contains(&state) {
+                self.states.push(state);
+            }
+        }
+        self.blocked = (ready != blocked).then_some(blocked);
+        Ok(self)
+    }
+}
+
+/// One page of a list. Every step is bounded, so a page may have fewer items than asked for, or none, and still a
+/// cursor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page<T> {
+    /// The items.
+    pub items: Vec<T>,
+    /// The cursor of the next page; `None` at the end.
+    pub cursor: Option<String>,
+}
+
+/// How many index entries a page scans when the filter needs each job's record.
+pub(crate) const STEP_ENTRIES: usize = 1_000;
+/// Most items of a page.
+const LIMIT_MAX: usize = 1_000;
+/// Bytes of payload after which a page ends.
+pub const PAGE_BYTES: usize = 4 << 20;
+
+/// The parts of a listing, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    Waiting,
+    Running,
+    Finished,
+}
+
+impl Phase {
+    const ALL: [Self; 3] = [Self::Waiting, Self::Running, Self::Finished];
+
+    fn letter(self) -> &'static str {
+        match self {
+            Self::Waiting => "w",
+            Self::Running => "r",
+            Self::Finished => "f",
+        }
+    }
+
+    fn next(self) -> Option<Self> {
+        match self {
+            Self::Waiting => Some(Self::Running),
+            Self::Running => Some(Self::Finished),
+            Self::Finished => None,
+        }
+    }
+}
+
+/// Where a page begins: a phase, and the position of the last entry of the page before, if it was in this phase.
+type Start<T> = (Phase, Option<(u64, T)>);
+
+/// Where a page begins. `None` if the list ends here.
+///
+/// A cursor is `<phase>:<number>:<rest>`. It holds a sort key, not an offset, so concurrent inserts and deletes never
+/// make a list skip an unchanged job. `read` parses the store-specific `<rest>`.
+pub fn begin<T>(query: &ListQuery, read: impl Fn(&str) -> Option<T>) -> Result<Option<Start<T>>, StoreError> {
+    if !(1..=LIMIT_MAX).contains(&query.limit) {
+        return Err(StoreError::Invalid(format!("limit of {}: expected 1 to {LIMIT_MAX}", query.limit)));
+    }
+    let parse = |cursor: &str| {
+        let mut parts = cursor.splitn(3, ':');
+        let (phase, number, rest) = (parts.next()?, parts.next()?, parts.next()?);
+        let phase = Phase::ALL.into_iter().find(|p| p.letter() == phase)?;
+        let after = if number.is_empty() { None } else { Some((exact_number(number)?, read(rest)?)) };
+        Some((phase, after))
+    };
+    let (phase, after) = match &query.cursor {
+        Some(cursor) => parse(cursor).ok_or_else(|| invalid_cursor(cursor))?,
+        None => (Phase::Waiting, None),
+    };
+    if phase_wanted(phase, query) {
+        return Ok(Some((phase, after)));
+    }
+    Ok(next_phase(phase, query).map(|next| (next, None)))
+}
+
+/// The cursor of the next page: after `last` in the same phase, or at the next phase. `None` at the end.
+pub fn cursor_behind<T: Display>(phase: Phase, last: Option<(u64, T)>, query: &ListQuery) -> Option<String> {
+    match last {
+        Some((number, rest)) => Some(format!("{}:{number}:{rest}", phase.letter())),
+        None => next_phase(phase, query).map(|next| format!("{}::", next.letter())),
+    }
+}
+
+/// Parses a number that every store holds exactly.
+pub fn exact_number(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|number| *number < 1 << 53)
+}
+
+pub fn invalid_cursor(cursor: &str) -> StoreError {
+    StoreError::Invalid(format!("invalid cursor {cursor:?}: expected the one of the previous page"))
+}
+
+fn next_phase(phase: Phase, query: &ListQuery) -> Option<Phase> {
+    let next = phase.next()?;
+    if phase_wanted(next, query) { Some(next) } else { next_phase(next, query) }
+}
+
+fn phase_wanted(phase: Phase, query: &ListQuery) -> bool {
+    let of_phase: &[State] = match phase {
+        Phase::Waiting => &[State::Scheduled, State::Ready],
+        // A prefetched job has a lease and is scheduled.
+        Phase::Running => &[State::Running, State::Scheduled],
+        Phase::Finished => &[State::Completed, State::Cancelled, State::Dead],
+    };
+    query.states.is_empty() || query.states.iter().any(|state| of_phase.contains(state))
+}
+
+pub fn wanted(view: &JobView, query: &ListQuery) -> bool {
+    let since = query.since_ms.is_none_or(|since_ms| match view.ended_us {
+        Some(ended_us) if view.state.is_finished() => ended_us / 1_000 >= since_ms,
+        _ => view.job.enqueued_ms >= since_ms,
+    });
+    let error = query.error.as_ref().is_none_or(|text| {
+        view.error.as_ref().is_some_and(|e| e.message.contains(text) || e.reason.as_str().contains(text))
+    });
+    since
+        && error
+        && (query.states.is_empty() || query.states.contains(&view.state))
+        && (view.state != State::Ready || query.blocked.is_none_or(|wanted| wanted == view.blocked.is_some()))
+        && lane_wanted(&view.job.queue, &view.job.kind, query)
+}
+
+pub fn lane_wanted(queue: &Name, kind: &Name, query: &ListQuery) -> bool {
+    query.queue.as_ref().is_none_or(|wanted| wanted == queue)
+        && query.kind.as_ref().is_none_or(|wanted| *wanted == *served_kind(kind))
+}
+
+/// How many index entries a page scans: the query's limit, or more if the filter needs each job's record.
+pub fn entries_of(phase: Phase, query: &ListQuery) -> usize {
+    let in_index = match phase {
+        Phase::Waiting => query.blocked.is_none(),
+        Phase::Running => query.states.is_empty(),
+        // An index may have jobs of other kinds too.
+        Phase::Finished => query.kind.is_none(),
+    };
+    let exact = in_index && query.error.is_none() && query.since_ms.is_none();
+    if exact { query.limit } else { STEP_ENTRIES.max(query.limit) }
+}

@@ -1,0 +1,378 @@
+//! Counts of runs by minute, kind and handler: they feed charts of the last hour.
+//!
+//! Runners report new counts every few seconds, and the store sums them. A store keeps one text for each minute
+//! ([`Minute`]), which is limited in size and expires automatically. Nothing else depends on these counts.
+
+use std::fmt::Write as _;
+
+use hourhand_core::names::Name;
+
+use crate::checks::check_session;
+use crate::{SessionId, Settled, Settlement, StoreError};
+
+/// The outcome of a run whose writes conflict with a concurrent change of state. The job runs again.
+const CONFLICT: &str = "conflict";
+
+/// The words of [`Outcome::as_str`](hourhand_core::outcome::Outcome::as_str), and `conflict`: metrics and charts count these.
+pub const OUTCOMES: [&str; 7] = ["completed", "retry", "dead", "snoozed", "released", "cancelled", CONFLICT];
+
+/// Upper bounds of the histogram buckets, in microseconds. All durations use this list, from a claim on a local store
+/// to a job of half an hour.
+pub const LIMITS_US: [u64; 17] = [
+    1_000,
+    2_500,
+    5_000,
+    10_000,
+    25_000,
+    50_000,
+    100_000,
+    250_000,
+    500_000,
+    1_000_000,
+    2_500_000,
+    5_000_000,
+    10_000_000,
+    30_000_000,
+    60_000_000,
+    300_000_000,
+    1_800_000_000,
+];
+
+/// Buckets of durations: one for each limit, and one for those that are longer than all.
+pub const BUCKETS: usize = LIMITS_US.len() + 1;
+
+/// Finer buckets, for the runs of a canary: each one ends at √2 times the end of the one before.
+pub const FINE_BUCKETS: usize = 48;
+/// The end of the first fine bucket of durations, in microseconds. Shorter runs count as equally long.
+const FINE_US: u64 = 1_000;
+/// The end of the first fine bucket of memory, in bytes.
+const FINE_BYTES: u64 = 4 << 20;
+
+/// The label for all kinds or queues that are not counted individually. It can't collide, because no name has parentheses.
+pub const OTHERS: &str = "(other)";
+
+/// How many minutes of counts a store keeps, including the current one.
+pub const MINUTES_KEPT: u64 = 70;
+
+/// Most pairs of kind and handler that a store counts in a minute. It adds the others up as [`OTHERS`].
+pub const MINUTE_KINDS_MAX: usize = 300;
+
+/// Most counts in one report.
+pub const REPORT_MAX: usize = 1_000;
+
+/// Most sessions whose last report number a minute records. A repeated report of any further session would count twice.
+pub const REPORTERS_MAX: usize = 1_000;
+
+/// Digits of a hash that name a handler.
+const HANDLER_DIGITS: usize = 12;
+/// Stands for no handler in the text of a minute.
+const NO_HANDLER: &str = "-";
+
+/// The counts of one kind and handler version in one minute.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KindMinute {
+    /// The minute in which the outcomes were written, since 1970 by the store's clock.
+    pub minute: u64,
+    /// The kind, or [`OTHERS`].
+    pub kind: String,
+    /// First 12 hex digits of the sha256 of the module. Empty for jobs that ended without a run, and for [`OTHERS`].
+    /// For canary counts it is a shorter label instead: see [`is_of_canary`](Self::is_of_canary).
+    pub handler: String,
+    /// Numbers of outcomes, in the order of [`OUTCOMES`].
+    pub outcomes: [u64; OUTCOMES.len()],
+    /// Histogram of start delays.
+    pub start_delay: [u64; BUCKETS],
+    /// Histogram of run durations.
+    pub run: [u64; BUCKETS],
+    /// Only for canary counts: histograms of run durations and of peak memory.
+    pub fine: Option<Box<FineCounts>>,
+}
+
+/// Durations and memory, by fine bucket.
+pub type FineCounts = [[u64; FINE_BUCKETS]; 2];
+
+const NO_FINE_COUNTS: FineCounts = [[0; FINE_BUCKETS]; 2];
+
+impl KindMinute {
+    /// An entry with all counts at 0.
+    pub fn new(minute: u64, kind: &str, handler: &str) -> Self {
+        Self { minute, kind: kind.to_owned(), handler: handler.to_owned(), ..Self::default() }
+    }
+
+    /// How many runs there were. Jobs that were released or cancelled before their start are not among them.
+    pub fn runs(&self) -> u64 {
+        self.run.iter().sum()
+    }
+
+    /// Whether these are runs that were counted a second time, for a canary. Charts leave them out.
+    pub fn is_of_canary(&self) -> bool {
+        (1..HANDLER_DIGITS).contains(&self.handler.len())
+    }
+
+    /// Counts a run for a canary.
+    pub fn of_canary(&mut self, failed: bool, duration_us: u64, memory_bytes: u64) {
+        self.outcomes[usize::from(failed)] += 1;
+        let fine = self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
+        for (counts, bucket) in fine.iter_mut().zip(fine_buckets(duration_us, memory_bytes)) {
+            counts[bucket] += 1;
+        }
+    }
+
+    /// How many attempts failed, with a retry or as a dead letter.
+    pub fn failed(&self) -> u64 {
+        let failed = OUTCOMES.iter().zip(self.outcomes).filter(|(word, _)| ["retry", "dead"].contains(word));
+        failed.map(|(_, count)| count).sum()
+    }
+
+    /// Adds the counts of another one.
+    pub fn add(&mut self, other: &Self) {
+        if other.fine.is_some() {
+            self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
+        }
+        for (count, more) in self.counts_mut().zip(other.counts()) {
+            *count = count.saturating_add(*more);
+        }
+    }
+
+    /// Counts a settlement, if the store has written it.
+    pub fn settled(&mut self, settlement: &Settlement, answer: Settled) {
+        let Some(place) = outcome_place(settlement, answer) else { return };
+        self.outcomes[place] += 1;
+        if let Some(run) = &settlement.run {
+            self.start_delay[bucket_of(run.lateness_us)] += 1;
+            self.run[bucket_of(run.duration_us)] += 1;
+        }
+    }
+
+    fn is_of(&self, kind: &str, handler: &str) -> bool {
+        self.kind == kind && self.handler == handler
+    }
+
+    /// All counts, in the order of the fields.
+    fn counts(&self) -> impl Iterator<Item = &u64> {
+        let usual = self.outcomes.iter().chain(&self.start_delay).chain(&self.run);
+        usual.chain(self.fine.iter().flat_map(|fine| fine.iter().flatten()))
+    }
+
+    fn counts_mut(&mut self) -> impl Iterator<Item = &mut u64> {
+        let usual = self.outcomes.iter_mut().chain(&mut self.start_delay).chain(&mut self.run);
+        usual.chain(self.fine.iter_mut().flat_map(|fine| fine.iter_mut().flatten()))
+    }
+}
+
+/// The index of a settlement's outcome in [`OUTCOMES`]; `None` if the store has not written it.
+pub fn outcome_place(settlement: &Settlement, answer: Settled) -> Option<usize> {
+    let outcome = match answer {
+        Settled::Done => settlement.outcome.as_str(),
+        Settled::Conflict => CONFLICT,
+        Settled::Stale => return None,
+    };
+    OUTCOMES.iter().position(|word| *word == outcome)
+}
+
+/// The bucket of a duration: that of the first limit that it does not exceed.
+pub fn bucket_of(us: u64) -> usize {
+    LIMITS_US.partition_point(|limit| *limit < us)
+}
+
+/// The fine buckets of a run, by its duration and by its memory.
+pub fn fine_buckets(duration_us: u64, memory_bytes: u64) -> [usize; 2] {
+    [(duration_us, FINE_US), (memory_bytes, FINE_BYTES)].map(|(value, first)| {
+        if value <= first {
+            return 0;
+        }
+        let halves = (2.0 * (value as f64 / first as f64).log2()).ceil();
+        (halves as usize).min(FINE_BUCKETS - 1)
+    })
+}
+
+/// The upper limit of a quantile, in microseconds: with 0.99, at least 99 % of the durations are at most as long.
+/// `u64::MAX` if it is longer than all of [`LIMITS_US`], and `None` without any duration.
+pub fn quantile_us(buckets: &[u64; BUCKETS], quantile: f64) -> Option<u64> {
+    let all: u64 = buckets.iter().sum();
+    let wanted = ((all as f64 * quantile).ceil() as u64).clamp(1, all.max(1));
+    let mut passed = 0;
+    let place = buckets.iter().position(|count| {
+        passed += count;
+        passed >= wanted
+    })?;
+    Some(LIMITS_US.get(place).copied().unwrap_or(u64::MAX))
+}
+
+/// Checks a report.
+pub fn check_counts(session: &SessionId, counts: &[KindMinute]) -> Result<(), StoreError> {
+    check_session(session)?;
+    if counts.len() > REPORT_MAX {
+        let got = counts.len();
+        return Err(StoreError::Invalid(format!("report of {got} counts: expected at most {REPORT_MAX}")));
+    }
+    for KindMinute { kind, handler, .. } in counts {
+        if kind != OTHERS {
+            Name::new(kind).map_err(|error| StoreError::Invalid(error.to_string()))?;
+        }
+        if handler.len() > HANDLER_DIGITS || !handler.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            return Err(StoreError::Invalid(format!("invalid handler {handler:?}: expected 12 hex digits")));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a store keeps the counts of a minute. The clock of a runner may be a moment ahead after a failover.
+pub fn is_kept(minute: u64, now: u64) -> bool {
+    minute > now.saturating_sub(MINUTES_KEPT) && minute <= now + 1
+}
+
+/// The counts of one minute, as text. The first line has `session number` for the last report of each session. Then
+/// follows a line for each kind and handler: `kind handler place:count …`. `place` is an index into
+/// [`KindMinute::counts`]; zeros are left out. lua/count_runs.lua adds reports to the same text.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Minute {
+    reports: Vec<(String, u64)>,
+    kinds: Vec<KindMinute>,
+}
+
+impl Minute {
+    /// Parses the text of a minute. Skips malformed parts.
+    pub fn read(minute: u64, text: &str) -> Self {
+        let (reports, lines) = text.split_once('\n').unwrap_or_default();
+        let words: Vec<&str> = reports.split(' ').collect();
+        let report = |pair: &[&str]| Some((pair[0].to_owned(), pair.get(1)?.parse().ok()?));
+        Self {
+            reports: words.chunks(2).filter_map(report).collect(),
+            kinds: lines.lines().filter_map(|line| read_line(minute, line)).collect(),
+        }
+    }
+
+    /// Adds a report, unless this or a later report of the session was already added. Returns whether it added the report.
+    pub fn add<'a>(
+        &mut self,
+        (session, number): (&SessionId, u64),
+        counts: impl Iterator<Item = &'a KindMinute>,
+    ) -> bool {
+        if self.reports.iter().any(|(name, last)| *name == *session.0 && *last >= number) {
+            return false;
+        }
+        self.reports.retain(|(name, _)| *name != *session.0);
+        if self.reports.len() < REPORTERS_MAX {
+            self.reports.push((session.to_string(), number));
+        }
+        for more in counts {
+            let is_known = self.kinds.iter().any(|known| known.is_of(&more.kind, &more.handler));
+            let (kind, handler) = match is_known || self.kinds.len() < MINUTE_KINDS_MAX {
+                true => (&*more.kind, &*more.handler),
+                false => (OTHERS, ""),
+            };
+            match self.kinds.iter_mut().find(|known| known.is_of(kind, handler)) {
+                Some(known) => known.add(more),
+                None => self.kinds.push(KindMinute {
+                    kind: kind.to_owned(),
+                    handler: handler.to_owned(),
+                    ..more.clone()
+                }),
+            }
+        }
+        true
+    }
+
+    pub fn text(&self) -> String {
+        let reports: Vec<String> =
+            self.reports.iter().map(|(session, number)| format!("{session} {number}")).collect();
+        format!("{}\n{}", reports.join(" "), lines(self.kinds.iter()))
+    }
+
+    /// The counts of each kind and handler.
+    pub fn into_kinds(self) -> Vec<KindMinute> {
+        self.kinds
+    }
+}
+
+/// The lines of some counts in the text of a minute.
+pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
+    let mut text = String::new();
+    for kind in kinds {
+        let handler = if kind.handler.is_empty() { NO_HANDLER } else { &kind.handler };
+        let counted = kind.counts().enumerate().filter(|(_, count)| **count > 0);
+        // Writing to a string does not fail.
+        let _ = write!(text, "{} {handler} ", kind.kind);
+        let counts: Vec<String> = counted.map(|(place, count)| format!("{place}:{count}")).collect();
+        text.push_str(&counts.join(" "));
+        text.push('\n');
+    }
+    text
+}
+
+fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
+    let mut words = line.split(' ');
+    let (kind, handler) = (words.next()?, words.next()?);
+    let mut read = KindMinute::new(minute, kind, if handler == NO_HANDLER { "" } else { handler });
+    read.fine = read.is_of_canary().then(|| Box::new(NO_FINE_COUNTS));
+    for word in words {
+        let Some((place, count)) = word.split_once(':') else { continue };
+        if let (Ok(place), Ok(count)) = (place.parse(), count.parse())
+            && let Some(known) = read.counts_mut().nth(place)
+        {
+            *known = count;
+        }
+    }
+    Some(read)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Buckets with these counts at these places.
+    fn buckets(counts: &[(usize, u64)]) -> [u64; BUCKETS] {
+        let mut buckets = [0; BUCKETS];
+        for (place, count) in counts {
+            buckets[*place] = *count;
+        }
+        buckets
+    }
+
+    #[test]
+    fn a_quantile_is_at_most_the_limit_of_its_bucket() {
+        let hundred = buckets(&[(0, 50), (1, 49), (9, 1)]);
+        for (quantile, limit) in
+            [(0.0, 1_000), (0.5, 1_000), (0.51, 2_500), (0.99, 2_500), (0.991, 1_000_000), (1.0, 1_000_000)]
+        {
+            assert_eq!(quantile_us(&hundred, quantile), Some(limit), "{quantile}");
+        }
+        assert_eq!(quantile_us(&buckets(&[(3, 1)]), 0.5), Some(10_000), "a single one");
+        assert_eq!(quantile_us(&buckets(&[(17, 1)]), 0.5), Some(u64::MAX), "longer than all limits");
+        assert_eq!(quantile_us(&buckets(&[]), 0.99), None);
+    }
+
+    #[test]
+    fn runs_and_failures_are_told_from_other_outcomes() {
+        let kind = KindMinute {
+            outcomes: [1, 2, 3, 4, 5, 6, 7],
+            run: buckets(&[(0, 20), (17, 3)]),
+            ..KindMinute::new(7, "mail", "0123456789ab")
+        };
+        assert_eq!((kind.runs(), kind.failed()), (23, 5));
+        let mut both = kind.clone();
+        both.add(&kind);
+        assert_eq!((both.runs(), both.failed(), both.outcomes[6]), (46, 10, 14));
+    }
+
+    #[test]
+    fn a_minute_reads_back_and_skips_what_is_foreign() {
+        let session = SessionId("s1".into());
+        let mut minute = Minute::default();
+        let mail =
+            KindMinute { outcomes: [3, 0, 0, 0, 0, 0, 1], ..KindMinute::new(7, "mail", "0123456789ab") };
+        let held = KindMinute { run: buckets(&[(17, u64::MAX)]), ..KindMinute::new(7, OTHERS, "") };
+        assert!(minute.add((&session, 1), [&mail, &held].into_iter()));
+        assert_eq!(
+            minute.text(),
+            format!("s1 1\nmail 0123456789ab 0:3 6:1\n(other) - 42:{}\n", u64::MAX),
+            "lua/count_runs.lua knows this form"
+        );
+        assert_eq!(Minute::read(7, &minute.text()), minute);
+        assert!(!minute.add((&session, 1), [&mail].into_iter()), "a repeat");
+        assert_eq!(Minute::read(7, "foreign"), Minute::default());
+        let odd = Minute::read(7, "s\nmail\nmail - 0:x 99:1 1 2:5\n").into_kinds();
+        assert_eq!(odd, [KindMinute { outcomes: [0, 0, 5, 0, 0, 0, 0], ..KindMinute::new(7, "mail", "") }]);
+    }
+}

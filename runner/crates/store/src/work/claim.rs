@@ -1,0 +1,230 @@
+//! A runner's claim, and the leased jobs that it returns.
+
+use bytes::Bytes;
+use hourhand_core::job::Job;
+
+use crate::{Lane, SessionId};
+
+/// Most lanes that one claim looks at.
+pub const CLAIM_LANES_MAX: usize = 64;
+
+/// What to claim from one lane, with the retry settings of its handler. A job's own settings take precedence. The
+/// effective values are stored in the lease, for a later reclaim.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LaneClaim {
+    /// The lane.
+    pub lane: Lane,
+    /// Attempts for jobs without a setting of their own.
+    pub max_attempts: u32,
+    /// The kind's weight in the round robin: its turns per turn of a kind of weight 1. At least 1; the same in all
+    /// lanes of a kind.
+    pub weight: u32,
+    /// Most jobs of the lane's kind in this claim; the same in all lanes of a kind. `None` is no limit.
+    pub kind_max: Option<u32>,
+    /// Most attempts of any job in the lane, whatever its own setting.
+    pub attempts_cap: Option<u32>,
+    /// The limits of the lane's kind over all runners; the same in all lanes of a kind.
+    pub fleet: Option<FleetLimits>,
+}
+
+impl LaneClaim {
+    /// A lane of a kind without weight or limits.
+    pub fn new(lane: Lane, max_attempts: u32) -> Self {
+        Self { lane, max_attempts, weight: 1, kind_max: None, attempts_cap: None, fleet: None }
+    }
+}
+
+/// Limits that apply across all runners.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FleetLimits {
+    /// The limits of the kind as a whole.
+    pub kind: Limits,
+    /// The limits of each key. A job with an ordering key always runs alone.
+    pub key: Limits,
+    /// Whether a dead letter blocks its ordering key until an operator resolves it.
+    pub dead_keeps_key: bool,
+}
+
+/// A concurrency limit and a rate limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// Most jobs at once.
+    pub concurrency: Option<u32>,
+    /// The rate of starts.
+    pub rate: Option<Rate>,
+}
+
+/// A claimed job that goes back to waiting under a new key. The key is in the job's metadata.
+#[derive(Debug, Clone, PartialEq)]
+pub struct GetsKey {
+    /// The job.
+    pub job: ClaimedJob,
+    /// The kind's rate limit across all runners. The claim was counted against it as a start, and is refunded.
+    pub rate: Option<Rate>,
+}
+
+/// A rate limit for job starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rate {
+    /// The time between two starts, in microseconds.
+    pub interval_us: u64,
+    /// How many starts may come at once after a time without any; 1 or more.
+    pub burst: u32,
+}
+
+impl Rate {
+    /// When the full burst is available again, in microseconds since 1970. `known` is the stored value of that time. It
+    /// is clamped: a value too far ahead stems from a different rate, or from before the clock was set back.
+    pub fn rested_us(self, known: u64, now_us: u64) -> u64 {
+        known.min(now_us + u64::from(self.burst.max(1)) * self.interval_us).max(now_us)
+    }
+
+    /// The earliest time at which the next job may start, in microseconds since 1970.
+    pub fn next_start_us(self, known: u64, now_us: u64) -> u64 {
+        self.rested_us(known, now_us).saturating_sub(u64::from(self.burst.max(1) - 1) * self.interval_us)
+    }
+
+    /// How many jobs may start by now, if the first of them may at `next_us`.
+    pub fn starts_by(self, next_us: u64, now_us: u64) -> usize {
+        now_us.checked_sub(next_us).map_or(0, |late| (late / self.interval_us.max(1)) as usize + 1)
+    }
+}
+
+/// A claim by one session.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ClaimRequest {
+    /// The session that claims.
+    pub session: SessionId,
+    /// At most [`CLAIM_LANES_MAX`] lanes, in round-robin order.
+    ///
+    /// Jobs of a higher priority come first, whatever their lane. Within a priority, kinds share the claim by weight,
+    /// and the lanes of a kind share equally. An unused share goes to the others. No kind or lane gets a second turn
+    /// before each has had its first.
+    pub lanes: Vec<LaneClaim>,
+    /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX). They come in the order in which they should
+    /// start.
+    pub due_max: usize,
+    /// Most jobs that become due within `look_ahead_ms` (prefetched jobs).
+    pub ahead_max: usize,
+    /// How far to look ahead, in milliseconds.
+    pub look_ahead_ms: u64,
+    /// Whether the claim may include one suspect: a job with two recorded crashes. It never includes more than one, so
+    /// that a poison pill can be identified.
+    pub suspect: bool,
+    /// The first of `due_max + ahead_max` lease tokens that this session has never used.
+    pub first_token: u64,
+    /// The highest beat (the session's counter) that the runner has received; 0 before the first reply. If the store
+    /// has a lower beat or none, it has lost data or dropped the session. Then the claim takes no jobs, because this
+    /// session may already have the waiting jobs in flight.
+    pub beat: u64,
+}
+
+impl ClaimRequest {
+    /// The earliest due time among the jobs that remain in the lanes and that the same runner may still claim.
+    pub fn next_due_ms(&self, jobs: &[ClaimedJob], heads: &[LaneHead]) -> Option<u64> {
+        let suspect = self.suspect && !jobs.iter().any(ClaimedJob::is_suspect);
+        let is_full = |claim: &LaneClaim| {
+            let of_kind = jobs.iter().filter(|job| job.job.kind == claim.lane.kind);
+            claim.kind_max.is_some_and(|most| of_kind.count() >= most as usize)
+        };
+        let open = self.lanes.iter().zip(heads).filter(|(claim, _)| !is_full(claim));
+        open.flat_map(|(_, head)| [head.due_ms, head.suspect_ms.filter(|_| suspect)]).flatten().min()
+    }
+}
+
+/// The answer to a claim.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Claimed {
+    /// The jobs, each under a lease of the session. Due jobs come first.
+    pub jobs: Vec<ClaimedJob>,
+    /// The store's clock during the claim, in microseconds since 1970. The claim compared due times with this value.
+    pub now_us: u64,
+    /// The store's clock, read as late as possible before replying, in microseconds since 1970. The caller synchronises
+    /// its own clock with it. It is later than `now_us` if the reply waited for other calls or for the disk.
+    pub answered_us: u64,
+    /// The earliest due time of the jobs that are left and may be claimed, in milliseconds since 1970. It lies in the
+    /// past when more jobs are ready than were asked for. A kind that has reached its limit does not count.
+    pub next_due_ms: Option<u64>,
+    /// When the next jobs of each lane are due, in the order of the request. Empty for paused queues.
+    pub heads: Vec<LaneHead>,
+    /// Damaged entries that the claim passed over: entries without a record, entries with a due time of 0 or below, and
+    /// indexes with foreign data. The entries are in quarantine now.
+    pub damaged: u64,
+    /// The session's beat; 0 when it is not registered. A claim that takes jobs increments it, as a heartbeat does. If
+    /// it is lower than the request's beat, the claim took no jobs, and the next heartbeat shows why.
+    pub beat: u64,
+}
+
+/// When the first jobs in a lane are due, in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LaneHead {
+    /// The first job that is no suspect.
+    pub due_ms: Option<u64>,
+    /// The first suspect: a job that lost its runner twice in a row. Suspects run one at a time.
+    pub suspect_ms: Option<u64>,
+}
+
+impl LaneHead {
+    /// Merges two heads, taking the earlier time for each field.
+    pub fn or_earlier(self, other: Self) -> Self {
+        let earlier = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
+        Self {
+            due_ms: earlier(self.due_ms, other.due_ms),
+            suspect_ms: earlier(self.suspect_ms, other.suspect_ms),
+        }
+    }
+}
+
+/// A claimed job.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ClaimedJob {
+    /// The job as it was enqueued.
+    pub job: Job,
+    /// The lane from which it was claimed.
+    pub lane: Lane,
+    /// The right to settle it.
+    pub lease: Lease,
+    /// This attempt; the first is 1.
+    pub attempt: u32,
+    /// The effective limit.
+    pub max_attempts: u32,
+    /// Crashes in a row before this attempt.
+    pub crashes: u32,
+    /// When it is due, in milliseconds since 1970.
+    pub due_ms: u64,
+    /// Opaque store data, to be passed back with the outcome. It may be empty. It only makes settling faster.
+    pub receipt: Bytes,
+}
+
+impl ClaimedJob {
+    /// One crash may be the fault of another job. After two, a job runs without other suspects (rule 11).
+    pub fn is_suspect(&self) -> bool {
+        self.crashes + 1 >= hourhand_core::job::CRASHES_MAX
+    }
+}
+
+/// The right to settle a claimed job.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Lease {
+    /// The store's internal reference to the job; opaque to callers.
+    pub record: u64,
+    /// The session that has the lease.
+    pub session: SessionId,
+    /// Unique within the session.
+    pub token: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_allows_a_burst_after_a_rest_and_outlives_a_clock_that_is_set_back() {
+        let (rate, now) = (Rate { interval_us: 10_000, burst: 10 }, 1_000_000_000);
+        let starts = |known| rate.starts_by(rate.next_start_us(known, now), now);
+        assert_eq!((starts(0), starts(now), starts(now + 30_000)), (10, 10, 7));
+        assert_eq!(starts(now + 100_000), 0);
+        let hour_ahead = now + 3_600_000_000;
+        assert_eq!(rate.next_start_us(hour_ahead, now), now + rate.interval_us);
+    }
+}

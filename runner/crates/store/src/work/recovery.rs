@@ -1,0 +1,142 @@
+//! Recovery of jobs after a lost runner, or after the store has lost data.
+//!
+//! A job that loses its runner gets a crash on its record, and becomes a dead letter (`lost`) after three in a row.
+//! Only consecutive crashes count: any run that finishes resets them, and their attempts then no longer count. So a job
+//! that runs for months survives three unrelated kills, but a poison pill, which never finishes, does not. A release
+//! keeps the crashes, because it does not show that the job can finish.
+//!
+//! Jobs with two crashes (suspects) run one at a time. So of the jobs that crashed twice together with a poison pill,
+//! only the pill crashes a third time. After one crash, jobs still run concurrently: otherwise all jobs of a killed
+//! runner would recover one after the other.
+
+use hourhand_core::job::{CRASHES_MAX, State};
+
+use crate::{Lane, Lease};
+
+/// A lease as the store lists it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaseSeen {
+    /// The lease.
+    pub lease: Lease,
+    /// The lane to which its job returns.
+    pub lane: Lane,
+    /// When it was claimed, in milliseconds since 1970.
+    pub claimed_ms: u64,
+}
+
+/// What a reclaim did with its leases.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reclaimed {
+    /// Jobs that are back in their lanes, with a crash on their record.
+    pub ready: u64,
+    /// Jobs that are dead letters now (`lost`): after three crashes, or without an attempt left.
+    pub dead: u64,
+    /// Jobs that are cancelled now, because an operator had asked for it.
+    pub cancelled: u64,
+    /// Leases that the session no longer had: nothing changed.
+    pub stale: u64,
+}
+
+/// The store's answer when a runner offers one of its in-flight jobs for restoring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Offered {
+    /// The store has the lease: nothing changed.
+    Kept {
+        /// The job's record.
+        record: u64,
+    },
+    /// The store had lost the lease, or the job too. Both are restored.
+    Restored {
+        /// The job's record. It differs from the lease's if the store has given that number to another job.
+        record: u64,
+    },
+    /// The job no longer belongs to the runner: it has ended, another runner has it or had it since, or a newer job has
+    /// its id. Nothing changed.
+    Taken,
+}
+
+/// The lease of a job whose runner is lost.
+pub struct LostLease<'a> {
+    pub attempt: u32,
+    pub max_attempts: u32,
+    pub crashes: u32,
+    pub due_ms: u64,
+    pub place: u64,
+    /// The runner's name.
+    pub runner: &'a str,
+    /// Whether an operator has cancelled the job.
+    pub cancel: bool,
+}
+
+/// What a reclaim does with the job of a lost runner.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Fate<'a> {
+    /// The job's new attempt count. `None` if the job was prefetched and had not started: then the count is unchanged.
+    pub attempt: Option<u32>,
+    /// The job's new count of consecutive crashes. It is based on the lease, so it is correct even after a rollback of the store.
+    pub crashes: u32,
+    /// The events for its history: word, runner, reason and message of each.
+    pub events: Vec<(&'static str, &'a str, &'static str, String)>,
+    /// Its end, cancelled or dead. `None` if it goes back to its lane.
+    pub end: Option<State>,
+}
+
+impl<'a> LostLease<'a> {
+    /// Decides what happens to the job. lua/reclaim.lua duplicates this rule, because it has to run inside Redis. Don't
+    /// change the messages: they are stored, and `dead retry --error` finds jobs by them.
+    pub fn fate(&self, now_ms: u64) -> Fate<'a> {
+        let started = self.due_ms <= now_ms;
+        let crashes = self.crashes + u32::from(started);
+        let mut fate = Fate { attempt: None, crashes, events: Vec::new(), end: None };
+        if started {
+            fate.attempt = Some(self.attempt);
+            fate.events.push(("reclaimed", self.runner, "lost", "its runner went away".to_owned()));
+        }
+        if self.cancel {
+            fate.events.push(("cancelled", "", "", String::new()));
+            fate.end = Some(State::Cancelled);
+        } else if started && (crashes >= CRASHES_MAX || self.attempt >= self.max_attempts) {
+            let why = match crashes {
+                CRASHES_MAX.. => format!("{crashes} runners went away while they had it"),
+                _ => "its runner went away in its last attempt".to_owned(),
+            };
+            fate.events.push(("dead", "", "lost", why));
+            fate.end = Some(State::Dead);
+        }
+        fate
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_runner_costs_its_job_a_crash_and_the_last_one_its_life() {
+        let lease = |attempt, crashes, cancel| LostLease {
+            attempt,
+            max_attempts: 5,
+            crashes,
+            due_ms: 100,
+            place: 1,
+            runner: "r",
+            cancel,
+        };
+        let fate = |lease: LostLease<'_>, now_ms| {
+            let Fate { attempt, crashes, events, end } = lease.fate(now_ms);
+            (attempt, crashes, events.iter().map(|event| event.0).collect::<Vec<_>>(), end)
+        };
+        assert_eq!(fate(lease(1, 0, false), 99), (None, 0, vec![], None), "it had not started");
+        assert_eq!(fate(lease(1, 0, false), 100), (Some(1), 1, vec!["reclaimed"], None));
+        let dead = vec!["reclaimed", "dead"];
+        assert_eq!(fate(lease(3, 2, false), 100), (Some(3), 3, dead.clone(), Some(State::Dead)));
+        assert_eq!(
+            fate(lease(5, 0, false), 100),
+            (Some(5), 1, dead, Some(State::Dead)),
+            "no attempt is left"
+        );
+        assert_eq!(fate(lease(1, 0, true), 99), (None, 0, vec!["cancelled"], Some(State::Cancelled)));
+        let cancelled = vec!["reclaimed", "cancelled"];
+        assert_eq!(fate(lease(5, 2, true), 100), (Some(5), 3, cancelled, Some(State::Cancelled)));
+    }
+}

@@ -1,0 +1,95 @@
+//! How long finished jobs and their ids are kept.
+
+use hourhand_core::job::State;
+use hourhand_core::names::Name;
+
+/// How long a waiting command may take to read its job's outcome, allowing for a store outage, in milliseconds.
+const AWAITED_MS: u64 = 120_000;
+
+/// How long finished jobs are kept (rule 14). `None` is no limit; an age of 0 keeps nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    /// Milliseconds after the end of the job.
+    pub age_ms: Option<u64>,
+    /// Jobs of each queue, kind and state.
+    pub count: Option<u64>,
+    /// Bytes of records of each queue, kind and state.
+    pub bytes: Option<u64>,
+}
+
+impl Retention {
+    /// Completed and cancelled jobs: 7 days, 10,000 jobs and 64 MiB of each kind in a queue.
+    pub const FINISHED: Self =
+        Self { age_ms: Some(7 * 86_400_000), count: Some(10_000), bytes: Some(64 << 20) };
+    /// Dead letters: 30 days.
+    pub const DEAD: Self = Self { age_ms: Some(30 * 86_400_000), count: None, bytes: None };
+
+    /// The retention for a job that a command waits for: the record stays for at least two minutes, so that the command
+    /// can read it.
+    #[must_use]
+    pub fn for_awaited(self) -> Self {
+        if [self.age_ms, self.count, self.bytes].contains(&Some(0)) {
+            return Self { age_ms: Some(AWAITED_MS), count: None, bytes: None };
+        }
+        Self { age_ms: self.age_ms.map(|age_ms| age_ms.max(AWAITED_MS)), ..self }
+    }
+}
+
+/// How long a finished job keeps its id (rule 13), so that a repeated enqueue is recognised.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IdMemory {
+    /// Milliseconds after the end of the job, whether or not its record is kept. 0 frees the id at the end.
+    pub age_ms: u64,
+    /// Bytes of ids without a record in a namespace. Ids that a `Client` has generated go
+    /// first, then the oldest.
+    pub bytes: u64,
+}
+
+impl Default for IdMemory {
+    /// 12 hours, 64 MiB: a daily job with a fixed id runs each day.
+    fn default() -> Self {
+        Self { age_ms: 43_200_000, bytes: 64 << 20 }
+    }
+}
+
+impl IdMemory {
+    /// This setting without the limit in bytes. Operator commands use it, so that only a runner, which has the
+    /// deployment's settings, evicts ids.
+    pub fn untrimmed(self) -> Self {
+        Self { bytes: u64::MAX, ..self }
+    }
+}
+
+/// An id that is still reserved by a finished job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeptId {
+    /// The queue of the job.
+    pub queue: Name,
+    /// How the job ended.
+    pub state: State,
+    /// When it was due, in milliseconds since 1970.
+    pub due_ms: u64,
+    /// Until when the id is reserved, in milliseconds since 1970.
+    pub until_ms: u64,
+    /// Whether the job's record still exists.
+    pub has_record: bool,
+}
+
+/// What a prune removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Pruned {
+    /// Records of finished jobs.
+    pub jobs: u64,
+    /// Remembered ids.
+    pub ids: u64,
+    /// Whether the bound was reached, and more can be removed now.
+    pub more: bool,
+    /// Milliseconds until more can be removed, unless a job ends before. 0 if there may be something now; `None` if
+    /// nothing expires.
+    pub again_ms: Option<u64>,
+    /// For each queue that this call visited, its [`dead_dropped_total`](crate::QueueCounts::dead_dropped_total). A
+    /// runner reports the increase since its last call, so a lost reply loses no count.
+    pub dead_dropped: Vec<(Name, u64)>,
+    /// Whether this call completed a pass over all queues. With many queues, each call visits only some.
+    pub round: bool,
+}

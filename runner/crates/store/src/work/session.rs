@@ -1,0 +1,227 @@
+//! Sessions of runners: what a heartbeat sends and returns, and how long a lease lasts.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use serde::{Deserialize, Serialize};
+
+use crate::{Away, StoreError};
+
+/// The default lease: how long a runner may miss heartbeats before other runners reclaim its jobs.
+pub const LEASE_DEFAULT: Duration = Duration::from_secs(5);
+
+/// The shortest lease that can be set.
+pub const LEASE_MIN: Duration = Duration::from_secs(1);
+
+/// The lease assumed for a runner that sends none, as the first versions did. Most of those use the default, but some
+/// use a longer lease to survive network outages. Too long a lease delays a dead runner's jobs once, by one minute. Too
+/// short a lease would run jobs twice.
+const LEASE_UNSAID: Duration = Duration::from_secs(60);
+
+/// One run of a runner, from start to end. Leases belong to it. Random, never reused.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SessionId(pub Arc<str>);
+
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// What a runner reports about itself with each heartbeat.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunnerInfo {
+    /// Its name: `host:pid`, or the configured one.
+    pub name: String,
+    /// Its machine.
+    pub host: String,
+    /// Its process id.
+    pub pid: u32,
+    /// Hourhand's version.
+    pub version: String,
+    /// When it started, by the store's clock in milliseconds since 1970. 0 until it knows that clock.
+    pub started_ms: u64,
+    /// Its slots.
+    pub concurrency: u32,
+    /// Running jobs.
+    pub running: u32,
+    /// Prefetched jobs, which have not started.
+    pub held: u32,
+    /// Kinds that it serves.
+    pub kinds: Vec<Name>,
+    /// Whether it has stopped claiming.
+    pub stopping: bool,
+    /// The only queues that it takes jobs from; all when empty. The first versions do not send it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<Name>,
+    /// Modules that do not load, and whose kinds it does not serve: the first few. The first versions do not send them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub broken: Vec<BrokenModule>,
+    /// The candidates that it has loaded. Earlier versions do not send them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<CandidateSeen>,
+    /// Whether it can send alerts about the store to a webhook; `None` if it does not monitor the store. Earlier
+    /// versions do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reports: Option<bool>,
+    /// The share of the fleet's work that it takes at most, in percent; `None` without a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<u8>,
+    /// Whether it is still loading modules at start-up. Earlier versions do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub loading: bool,
+}
+
+/// A candidate that a runner has loaded. Versions are named by the first 12 hex digits of their hashes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CandidateSeen {
+    /// The kind.
+    pub kind: Name,
+    /// The stable version of the kind on this runner.
+    pub stable: String,
+    /// The candidate.
+    pub candidate: String,
+}
+
+/// A module that a runner cannot load.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokenModule {
+    /// Its kind, or the name of its file without `.wasm`.
+    pub kind: String,
+    /// Why, in one short line.
+    pub error: String,
+}
+
+/// A registered session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionSeen {
+    /// The session's id.
+    pub session: SessionId,
+    /// Counts up with each heartbeat, and with each claim that takes jobs.
+    pub beat: u64,
+    /// When the store received the last heartbeat, in milliseconds since 1970. It is for people only: no decision about
+    /// a lease uses it.
+    pub beat_ms: u64,
+    /// What the runner reports about itself; `None` if that cannot be parsed.
+    pub info: Option<RunnerInfo>,
+    /// How long it may miss heartbeats before other runners reclaim its jobs, in milliseconds. 0 if the runner sends no value.
+    pub lease_ms: u64,
+}
+
+/// The answer to a heartbeat.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pulse {
+    /// The store's clock, in microseconds since 1970.
+    pub now_us: u64,
+    /// The session's beat after this heartbeat.
+    pub beat: u64,
+    /// The session's beat before this heartbeat; `None` if it was not registered. It is lower than an earlier answer
+    /// only if the store has lost data.
+    pub beat_before: Option<u64>,
+    /// A new number of the store's sequence, higher than all before.
+    pub mark: u64,
+    /// The store's name as [`Store::identity`](crate::Store::identity) returns it; empty until that is called for the
+    /// first time.
+    pub identity: String,
+    /// All sessions that are registered or have a lease. A session that is known by its leases alone has `info: None`
+    /// and beat 0.
+    pub sessions: Vec<SessionSeen>,
+    /// Leases of this session that an operator recalls.
+    pub recalls: Vec<Recall>,
+    /// The earliest due time in the requested lanes, suspects included, in milliseconds since 1970. It lies in the past
+    /// when a job is ready. Paused queues do not count.
+    pub next_due_ms: Option<u64>,
+    /// Whether any session has a lease. If not, [`leases`](crate::ReclaimJobs::leases) would have been empty at this
+    /// moment.
+    pub leased: bool,
+    /// A number that changes when there are new lanes ([`lanes`](crate::ClaimJobs::lanes)).
+    pub lanes: u64,
+    /// The earliest `wake_ms` of all schedules, in milliseconds since 1970.
+    pub schedules_ms: Option<u64>,
+    /// The latest gap without any runner, if there was one.
+    pub away: Option<Away>,
+    /// The version of the canaries' record.
+    pub canaries: u64,
+}
+
+/// An operator's request about a leased job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Recall {
+    /// The job's record.
+    pub record: u64,
+    /// The lease's token.
+    pub token: u64,
+    /// What the runner should do.
+    pub action: RecallAction,
+}
+
+/// What a runner should do with a recalled job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecallAction {
+    /// Stop the job, running or prefetched, and settle it as cancelled.
+    Cancel,
+    /// Release the job if it has not started. Otherwise leave it alone.
+    Release,
+}
+
+#[derive(Serialize)]
+struct Said<'a> {
+    #[serde(flatten)]
+    info: &'a RunnerInfo,
+    lease_ms: u64,
+}
+
+#[derive(Deserialize)]
+struct Heard {
+    #[serde(flatten)]
+    info: RunnerInfo,
+    #[serde(default)]
+    lease_ms: u64,
+}
+
+/// Serialises a heartbeat to JSON. `lease` comes from the store's options.
+pub fn said(info: &RunnerInfo, lease: Option<Duration>) -> Result<String, StoreError> {
+    let lease_ms = lease.map_or(0, |lease| lease.as_millis() as u64);
+    serde_json::to_string(&Said { info, lease_ms })
+        .map_err(|error| StoreError::Invalid(format!("invalid runner info: {error}")))
+}
+
+impl SessionSeen {
+    /// Parses a session from the JSON of its last heartbeat. `said` is empty for an unregistered session that only has leases.
+    pub fn heard(session: SessionId, beat: u64, beat_ms: u64, said: &str) -> Self {
+        let heard: Option<Heard> = serde_json::from_str(said).ok();
+        let lease_ms = heard.as_ref().map_or(0, |heard| heard.lease_ms);
+        Self { session, beat, beat_ms, info: heard.map(|heard| heard.info), lease_ms }
+    }
+
+    /// How long it may miss heartbeats before other runners may reclaim its jobs. This is its own runner's setting, not
+    /// the caller's. `None` for an unregistered session that only has leases.
+    pub fn lease(&self) -> Option<Duration> {
+        match self.lease_ms {
+            0 if self.beat == 0 => None,
+            0 => Some(LEASE_UNSAID),
+            ms => Some(Duration::from_millis(ms).max(LEASE_MIN)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_is_told_and_one_that_is_not_told_is_taken_for_long() {
+        let first_version = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.1.0", "started_ms": 1,
+            "concurrency": 128, "running": 2, "held": 1, "kinds": ["a"], "stopping": false}"#;
+        let info: RunnerInfo = serde_json::from_str(first_version).expect("info");
+        let heard = |text: &str| SessionSeen::heard(SessionId("s".into()), 1, 0, text);
+        let seen = heard(&said(&info, Some(Duration::from_secs(7))).expect("text"));
+        assert_eq!((seen.lease(), seen.info.as_ref()), (Some(Duration::from_secs(7)), Some(&info)));
+        let seen = heard(first_version);
+        assert_eq!((seen.lease(), seen.info), (Some(LEASE_UNSAID), Some(info)));
+        assert_eq!(heard("{").lease(), Some(LEASE_UNSAID), "who beats has a lease");
+        assert_eq!(SessionSeen::heard(SessionId("s".into()), 0, 0, "").lease(), None);
+    }
+}

@@ -1,0 +1,66 @@
+//! What a runner writes about a claimed job after its run, and the answer.
+
+use bytes::Bytes;
+use hourhand_core::effects::Effects;
+use hourhand_core::outcome::Outcome;
+
+use crate::{IdMemory, Lane, Lease, Retention};
+
+/// The outcome of one claimed job.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settlement {
+    /// The lease of the job.
+    pub lease: Lease,
+    /// The job's lane. A retry returns to it.
+    pub lane: Lane,
+    /// The outcome.
+    pub outcome: Outcome,
+    /// The run; `None` if the job was prefetched and never started.
+    pub run: Option<RunFacts>,
+    /// How long its record is kept if this ends the job.
+    pub retention: Retention,
+    /// How long its id is remembered if this ends the job.
+    pub id_memory: IdMemory,
+    /// Jobs and state that are written together with a completion (rule 12). Any other outcome drops them.
+    pub effects: Option<Box<Effects>>,
+    /// The receipt from the claim ([`ClaimedJob::receipt`](crate::ClaimedJob::receipt)); it may be empty.
+    pub receipt: Bytes,
+}
+
+impl Settlement {
+    /// The effects that are written with it: those of a completion, if there are any.
+    pub fn commits(&self) -> Option<&Effects> {
+        let effects = self.effects.as_deref().filter(|effects| !effects.is_empty())?;
+        matches!(self.outcome, Outcome::Completed { .. }).then_some(effects)
+    }
+}
+
+/// The details of one run. Times are by the store's clock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunFacts {
+    /// When it started, in microseconds since 1970.
+    pub started_us: u64,
+    /// How long it took, in microseconds.
+    pub duration_us: u64,
+    /// Its start delay after the due time, in microseconds.
+    pub lateness_us: u64,
+    /// The runner's name.
+    pub runner: String,
+    /// First 12 hex digits of the sha256 of the module.
+    pub handler: String,
+    /// An optional human-readable note for the history event of a completion.
+    pub note: Option<String>,
+}
+
+/// The answer to one settlement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Settled {
+    /// The outcome is written. A retry of a call whose reply was lost also gets this answer.
+    Done,
+    /// The lease is no longer held: nothing changed.
+    Stale,
+    /// State that the run read has changed since, or the run's change no longer applies or exceeds the bucket's limits.
+    /// None of the handler's jobs and state are written. The job is back in its position, and the attempt does not
+    /// count; if an operator has cancelled it meanwhile, it is cancelled. A repeat gets the same answer.
+    Conflict,
+}

@@ -1,0 +1,5 @@
+//! Commands that create, try and deploy handlers.
+
+pub(crate) mod dev;
+pub(crate) mod handler;
+pub(crate) mod local;

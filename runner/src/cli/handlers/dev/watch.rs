@@ -1,0 +1,93 @@
+//! Waits until files of the projects may have changed: for file system events, with polling as a fallback.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use hourhand_handlers::files::watch::may_be_change;
+use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
+
+/// Debounce time after an event, as editors write a file in several steps.
+const QUIET: Duration = Duration::from_millis(40);
+/// The longest debounce.
+const QUIET_MAX: Duration = Duration::from_millis(500);
+/// The polling interval: for scans of files without events, and for checks for a stop.
+const POLL: Duration = Duration::from_millis(500);
+/// After this many intervals without events, all files are scanned: a replaced directory sends no events.
+const POLLS_MAX: u32 = 4;
+
+/// Watches the directories with sources.
+pub(super) struct Watch {
+    events: Receiver<()>,
+    watcher: Option<RecommendedWatcher>,
+    watched: BTreeSet<PathBuf>,
+    /// Why a directory could not be watched.
+    trouble: Option<String>,
+    /// Polling intervals in a row without events.
+    quiet: u32,
+}
+
+impl Watch {
+    /// Watches nothing yet.
+    pub(super) fn new() -> Self {
+        let (sender, events) = mpsc::sync_channel(1);
+        let watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
+            if event.map_or(true, |event| may_be_change(&event)) {
+                // If the channel is full, an event is pending already.
+                let _ = sender.try_send(());
+            }
+        });
+        let (watcher, trouble) = match watcher {
+            Ok(watcher) => (Some(watcher), None),
+            Err(error) => (None, Some(error.to_string())),
+        };
+        Self { events, watcher, watched: BTreeSet::new(), trouble, quiet: 0 }
+    }
+
+    /// Watches exactly these directories from now on.
+    pub(super) fn follow<'a>(&mut self, folders: impl Iterator<Item = &'a PathBuf>) {
+        let wanted: BTreeSet<PathBuf> = folders.cloned().collect();
+        let Some(watcher) = &mut self.watcher else { return };
+        for gone in self.watched.difference(&wanted) {
+            // Fails for a deleted directory, which is no longer watched anyway.
+            let _ = watcher.unwatch(gone);
+        }
+        for new in wanted.difference(&self.watched) {
+            if let Err(error) = watcher.watch(Path::new(new), RecursiveMode::NonRecursive)
+                && new.is_dir()
+            {
+                self.trouble = Some(error.to_string());
+            }
+        }
+        self.watched = wanted;
+    }
+
+    /// Why directories are scanned instead of watched. Returned once.
+    pub(super) fn new_trouble(&mut self, said: &mut bool) -> Option<&str> {
+        let trouble = self.trouble.as_deref().filter(|_| !*said);
+        *said |= trouble.is_some();
+        trouble
+    }
+
+    /// Waits until files may have changed. Returns false after a pause, so that the caller can check for a stop.
+    pub(super) fn wait(&mut self) -> bool {
+        match self.events.recv_timeout(POLL) {
+            Ok(()) => self.quiet = 0,
+            Err(RecvTimeoutError::Timeout) => {
+                self.quiet = (self.quiet + 1) % POLLS_MAX;
+                return self.trouble.is_some() || self.quiet == 0;
+            }
+            // There is no watcher.
+            Err(RecvTimeoutError::Disconnected) => {
+                std::thread::sleep(POLL);
+                return true;
+            }
+        }
+        let mut waited = Duration::ZERO;
+        while waited < QUIET_MAX && self.events.recv_timeout(QUIET).is_ok() {
+            waited += QUIET;
+        }
+        true
+    }
+}

@@ -1,0 +1,84 @@
+//! `handler`: creates, runs, tests and checks handlers, and pins versions.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use hourhand_core::names::Name;
+
+use crate::cli::context::Context;
+use crate::operate::exit::{CliError, ExitCode};
+
+mod canary;
+mod check;
+mod list;
+mod new;
+mod pin;
+mod run;
+mod test;
+mod versions;
+
+use canary::CanaryArgs;
+use new::NewArgs;
+use run::TryArgs;
+use test::TestArgs;
+
+/// Commands of `handler`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum HandlerCommand {
+    /// Create a project for a new handler, with tests
+    New(NewArgs),
+    /// Run one job in the sandbox, without a store, and show the outcome
+    Run(Box<TryArgs>),
+    /// Run the test cases of a handler
+    Test(TestArgs),
+    /// Load a handlers directory and list its handlers
+    List,
+    /// List the versions of a handler: the one in the directory, and the last ones that were loaded
+    Versions {
+        /// Kind that the handler serves
+        kind: Name,
+    },
+    /// Pin the previous version of a handler, until `unpin`
+    Rollback {
+        /// Kind that the handler serves
+        kind: Name,
+        /// Version to pin: at least 12 digits of its hash [default: the previous one]
+        #[arg(long, value_name = "HASH")]
+        to: Option<String>,
+    },
+    /// Pin a version of a handler, until `unpin`: new files in the directory do not replace it
+    Pin {
+        /// Kind that the handler serves
+        kind: Name,
+        /// Version to pin: at least 12 digits of its hash [default: the one in the directory]
+        hash: Option<String>,
+    },
+    /// Remove a pin: the version in the directory serves again
+    Unpin {
+        /// Kind that the handler serves
+        kind: Name,
+    },
+    /// Let a new version of a handler run a share of its jobs, and show how it does
+    Canary(CanaryArgs),
+    /// Check whether a module would load, and show what it serves and needs
+    Check {
+        /// File of the module
+        file: PathBuf,
+    },
+}
+
+/// Runs `handler`.
+pub(crate) async fn run(context: &mut Context, command: &HandlerCommand) -> Result<ExitCode, CliError> {
+    match command {
+        HandlerCommand::New(args) => new::run(context, args),
+        HandlerCommand::Run(args) => run::run(context, args).await,
+        HandlerCommand::Test(args) => test::run(context, args).await,
+        HandlerCommand::List => list::run(context).await,
+        HandlerCommand::Versions { kind } => versions::run(context, kind),
+        HandlerCommand::Rollback { kind, to } => pin::rollback(context, kind, to.as_deref()),
+        HandlerCommand::Pin { kind, hash } => pin::pin(context, kind, hash.as_deref()),
+        HandlerCommand::Unpin { kind } => pin::unpin(context, kind),
+        HandlerCommand::Canary(args) => canary::run(context, args).await,
+        HandlerCommand::Check { file } => check::run(context, file),
+    }
+}

@@ -1,0 +1,70 @@
+//! `handler list`: lists the handlers in a directory, loaded as in a runner.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use hourhand_handlers::{PinStatus, RegistryConfig, Versions};
+use hourhand_util::units::rfc3339;
+
+use crate::cli::context::Context;
+use crate::cli::handlers::local::load::load;
+use crate::cli::jobs::listing;
+use crate::cli::print::output::{note, plain};
+use crate::cli::print::table::Table;
+use crate::config;
+use crate::json::grants_out::in_short;
+use crate::json::handler_out::HandlerOut;
+use crate::operate::exit::{CliError, ExitCode};
+
+/// Loads the handlers directory and lists its handlers.
+pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+    let (dir, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+    crate::setup::check_handlers_dir(&dir).map_err(|e| CliError::usage(format!("{e:#}")))?;
+    let versions = cache_dir.as_deref().map(|cache| Versions::of_folder(cache, &dir).read_only());
+    let settings = context.layers.operator();
+    let operator = Arc::new(crate::setup::operator_without_secrets(settings));
+    let config = RegistryConfig { operator, versions, ..RegistryConfig::new(dir) };
+    let (registry, _sandbox) = load(config, cache_dir, settings).await?;
+    let snapshot = registry.snapshot();
+    if context.out.json() {
+        listing::whole(context, snapshot.files.iter().map(HandlerOut::from).collect());
+        return Ok(ExitCode::Done);
+    }
+    let mut table = Table::new(&[
+        "kind", "status", "file", "sha256", "timeout", "memory", "grants", "compiled", "pinned", "error",
+    ]);
+    for handler in &snapshot.files {
+        table.row([
+            handler.kind.clone(),
+            handler.status.as_str().to_owned(),
+            handler.file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            handler.sha256.as_deref().map(|s| s.chars().take(12).collect()).unwrap_or_default(),
+            format!("{} ms", handler.limits.timeout_ms),
+            format!("{} MiB", handler.limits.memory_bytes >> 20),
+            in_short(&handler.grants),
+            handler.build.as_ref().map_or_else(String::new, |build| {
+                build.compile_ms.map_or_else(|| "from cache".to_owned(), |ms| format!("{ms} ms"))
+            }),
+            handler.pin.as_ref().map(pinned).unwrap_or_default(),
+            handler.error.clone().unwrap_or_default(),
+        ]);
+    }
+    table.print(&mut context.out, "no handlers");
+    let notes: BTreeSet<&String> = snapshot.files.iter().flat_map(|handler| &handler.notes).collect();
+    for text in notes {
+        note(&format!("note: {}", plain(text)));
+    }
+    Ok(ExitCode::Done)
+}
+
+/// `since 2026-12-01T09:00:00Z, directory has 0123456789ab`
+fn pinned(pin: &PinStatus) -> String {
+    let folder = pin.folder_sha256.as_deref().map_or_else(
+        || "no module in the directory".to_owned(),
+        |sha256| match sha256.starts_with(&pin.wanted) {
+            true => "same module in the directory".to_owned(),
+            false => format!("directory has {}", &sha256[..12]),
+        },
+    );
+    format!("since {}, {folder}", rfc3339(pin.since_ms))
+}

@@ -1,0 +1,223 @@
+//! `handler rollback`, `pin` and `unpin`: pin a version of a handler, or remove the pin.
+//!
+//! A pin is a file beside the module. These commands use the runner's logic to decide which version serves a kind, so they can
+//! print how a pin affects other kinds.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use hourhand_core::names::Name;
+use hourhand_handlers::survey::FoundVersion;
+use hourhand_handlers::versions::pins::{self, StoredVersion};
+use hourhand_handlers::versions::version::VersionKey;
+use hourhand_handlers::which_serves::{Decision, Source};
+use hourhand_sandbox::inspect;
+use serde::Serialize;
+
+use super::versions::ModuleVersions;
+use crate::cli::context::Context;
+use crate::cli::print::output::note;
+use crate::operate::exit::{CliError, ExitCode};
+
+/// The answer of the three commands.
+#[derive(Debug, Serialize)]
+struct PinnedOut<'a> {
+    kind: &'a str,
+    file: String,
+    pin: Option<&'a str>,
+    manifest_sha256: Option<&'a str>,
+    was: Option<&'a str>,
+    folder_sha256: Option<&'a str>,
+}
+
+/// Pins the previous version, or the one that is named.
+pub(super) fn rollback(context: &mut Context, kind: &Name, to: Option<&str>) -> Result<ExitCode, CliError> {
+    let subject = ModuleVersions::find(context, kind)?;
+    match to {
+        Some(name) => subject.pin_to(context, &subject.named(name, false)?, OnTakeover::Allow),
+        None => subject.pin_to(context, &subject.version_before()?, OnTakeover::Refuse),
+    }
+}
+
+/// Pins a version, or the one in the directory.
+pub(super) fn pin(context: &mut Context, kind: &Name, name: Option<&str>) -> Result<ExitCode, CliError> {
+    let subject = ModuleVersions::find(context, kind)?;
+    let version = match name {
+        Some(name) => subject.named(name, true)?,
+        None => subject.survey.in_folder(subject.stem()).map_err(|error| {
+            let file = subject.file();
+            CliError::not_found(format!("cannot read {}: {error}; name a version", file.display()))
+        })?,
+    };
+    subject.pin_to(context, &version, OnTakeover::Allow)
+}
+
+/// Removes the pin.
+pub(super) fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, CliError> {
+    let subject = ModuleVersions::find_without_versions(context, kind)?;
+    let after = subject.survey.decide_with(subject.place, None);
+    let (dir, stem) = (subject.survey.dir(), subject.stem());
+    let removed = pins::remove(dir, stem).map_err(|error| {
+        let pin = pins::pin_file(Path::new(""), stem);
+        CliError::failed(format!(
+            "cannot write into {}: {error}; a pin is a file beside the module: remove {} as a user who may write there",
+            dir.display(),
+            pin.display()
+        ))
+    })?;
+    if !removed {
+        note(&format!("{kind} was not pinned"));
+    }
+    for change in subject.changes(&after) {
+        note(&change.to_string());
+    }
+    if after.sources[subject.place] == Some(Source::Last) {
+        note("the version in the directory cannot serve: the last version keeps serving");
+    }
+    subject.answer(context, None);
+    Ok(ExitCode::Done)
+}
+
+/// What to do if a pin takes a kind from another module.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OnTakeover {
+    /// Pin, and print a note.
+    Allow,
+    /// Refuse, as the user has not named the version.
+    Refuse,
+}
+
+/// A kind that another module will serve.
+struct KindChange {
+    kind: Name,
+    /// The file that serves it now.
+    from: Option<PathBuf>,
+    /// The file that will serve it.
+    to: Option<PathBuf>,
+}
+
+impl fmt::Display for KindChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |file: &Path| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        match (&self.from, &self.to) {
+            (_, None) => write!(f, "no module serves {} from now on", self.kind),
+            (None, Some(to)) => write!(f, "{} is served by {} from now on", self.kind, name(to)),
+            (Some(from), Some(to)) => {
+                write!(f, "{} is served by {} from now on, no longer by {}", self.kind, name(to), name(from))
+            }
+        }
+    }
+}
+
+impl ModuleVersions<'_> {
+    /// The kinds whose module changes with the decision `after`. This kind is included only if this module does not serve it then.
+    fn changes(&self, after: &Decision) -> Vec<KindChange> {
+        let before = self.survey.decide();
+        let file = |place: usize| self.survey.file(&self.survey.names[place].stem);
+        let kinds =
+            before.by_kind.keys().chain(after.by_kind.keys().filter(|k| !before.by_kind.contains_key(*k)));
+        let changed = kinds.filter(|kind| before.server(kind) != after.server(kind));
+        let changed = changed.filter(|kind| *kind != self.kind || after.server(kind) != Some(self.place));
+        changed
+            .map(|kind| KindChange {
+                kind: kind.clone(),
+                from: before.server(kind).map(file),
+                to: after.server(kind).map(file),
+            })
+            .collect()
+    }
+
+    fn pin_to(
+        &self,
+        context: &mut Context,
+        version: &StoredVersion,
+        on_takeover: OnTakeover,
+    ) -> Result<ExitCode, CliError> {
+        let found: FoundVersion = self.survey.found(self.stem(), version);
+        let name = self.call(&found.version);
+        self.check_loads(context, version, &found)?;
+        let kinds = found
+            .kinds
+            .as_ref()
+            .map_err(|why| CliError::usage(format!("version {name} cannot serve: {why}")))?;
+        if !kinds.contains(self.kind) {
+            let served = kinds.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+            return Err(CliError::conflict(format!(
+                "version {name} does not serve {}, but {served}",
+                self.kind
+            )));
+        }
+        let changes = self.changes(&self.survey.decide_with(self.place, Some(&found)));
+        let here = self.file();
+        let taken = |change: &&KindChange| change.from.is_some() && change.to.as_ref() == Some(&here);
+        if on_takeover == OnTakeover::Refuse
+            && let Some(taken) = changes.iter().find(taken)
+        {
+            let from = taken.from.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+            return Err(CliError::conflict(format!(
+                "nothing was changed: version {name} would take {} from {from}. To allow that, use `hourhand handler pin {} {name}`",
+                taken.kind, self.kind
+            )));
+        }
+        let serves_already = self.survey.decide().sources[self.place] == Some(Source::Last);
+        pins::write(self.survey.dir(), self.stem(), version).map_err(|error| {
+            CliError::failed(format!(
+                "cannot write into {}: {error}; a pin is a file beside the module: write {} into {} as a user who may write there",
+                self.survey.dir().display(),
+                found.version.sha256,
+                pins::pin_file(Path::new(""), self.stem()).display()
+            ))
+        })?;
+        for change in changes {
+            note(&format!("{change}, until {} is unpinned", self.kind));
+        }
+        if on_takeover == OnTakeover::Refuse && serves_already && self.name().pin.is_none() {
+            note(&format!(
+                "{name} was serving already, as the version in the directory cannot: run `rollback` again for an older one"
+            ));
+        }
+        self.answer(context, Some(&found.version));
+        Ok(ExitCode::Done)
+    }
+
+    /// Checks that a version loads. Kept versions have loaded before.
+    fn check_loads(
+        &self,
+        context: &Context,
+        version: &StoredVersion,
+        found: &FoundVersion,
+    ) -> Result<(), CliError> {
+        if self.kept.iter().any(|kept| kept.sha256 == found.version.sha256) {
+            return Ok(());
+        }
+        let memory_bytes_max = crate::setup::memory_bytes_max(context.layers.operator());
+        match inspect(self.stem(), &version.bytes, memory_bytes_max).refusal {
+            None => Ok(()),
+            Some(refusal) => {
+                let name = self.call(&found.version);
+                Err(CliError::usage(format!("version {name} does not load: {refusal}")))
+            }
+        }
+    }
+
+    fn answer(&self, context: &mut Context, pin: Option<&VersionKey>) {
+        let folder = self.in_folder();
+        if context.out.json() {
+            context.out.value(&PinnedOut {
+                kind: self.kind.as_str(),
+                file: self.file().display().to_string(),
+                pin: pin.map(|pin| pin.sha256.as_str()),
+                manifest_sha256: pin.and_then(|pin| pin.manifest.hash()),
+                was: self.pinned().map(|was| was.sha256.as_str()),
+                folder_sha256: folder.map(|version| version.sha256.as_str()),
+            });
+            return;
+        }
+        let (kind, in_folder) =
+            (self.kind, folder.map_or("no module".to_owned(), |folder| self.call(folder)));
+        context.out.line(&match pin {
+            Some(pin) => format!("{kind} is pinned to {}; the directory has {in_folder}", self.call(pin)),
+            None => format!("{kind} is not pinned; the directory has {in_folder}"),
+        });
+    }
+}

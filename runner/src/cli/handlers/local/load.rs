@@ -1,0 +1,201 @@
+//! Loads modules like a runner, with their manifests: through a registry, from a temporary handlers directory.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::{Operator, OperatorSettings};
+use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status};
+use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Sandbox, SandboxConfig};
+use tempfile::TempDir;
+
+use crate::cli::context::Context;
+use crate::config;
+use crate::operate::exit::CliError;
+use crate::setup;
+
+/// A module and its manifest.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::cli) struct Artifact {
+    /// The module's file.
+    pub(in crate::cli) module: PathBuf,
+    /// The manifest's file.
+    pub(in crate::cli) manifest: Option<PathBuf>,
+}
+
+impl Artifact {
+    /// A module with the manifest of the same name in `folder`, if there is one.
+    pub(in crate::cli) fn with_manifest_in(module: PathBuf, folder: &Path) -> Self {
+        let manifest = module.file_stem().map(|stem| folder.join(stem).with_extension_added("toml"));
+        // A dangling symlink is an error, not a missing manifest.
+        let is_there = |file: &PathBuf| file.symlink_metadata().is_ok_and(|file| !file.is_dir());
+        Self { module, manifest: manifest.filter(is_there) }
+    }
+
+    /// The name of its file without `.wasm`.
+    pub(in crate::cli) fn stem(&self) -> String {
+        self.module.file_stem().unwrap_or_default().to_string_lossy().into_owned()
+    }
+}
+
+/// Appends an extension. `with_extension` would replace `.close` in `order.close`.
+trait ExtensionAdded {
+    fn with_extension_added(&self, extension: &str) -> PathBuf;
+}
+
+impl ExtensionAdded for PathBuf {
+    fn with_extension_added(&self, extension: &str) -> PathBuf {
+        let mut name = self.file_name().unwrap_or_default().to_owned();
+        name.push(".");
+        name.push(extension);
+        self.with_file_name(name)
+    }
+}
+
+/// Handlers that were loaded for this command.
+pub(in crate::cli) struct LoadedHandlers {
+    /// The sandbox that runs them.
+    pub(in crate::cli) sandbox: Arc<Sandbox>,
+    snapshot: Arc<Snapshot>,
+    _registry: Registry,
+    _dir: TempDir,
+}
+
+impl LoadedHandlers {
+    /// Loads these modules.
+    ///
+    /// # Errors
+    /// When one of them does not load, with the reason for each.
+    pub(in crate::cli) async fn load(context: &Context, artifacts: &[Artifact]) -> Result<Self, CliError> {
+        let operator = setup::operator(context.layers.operator())?;
+        Self::load_with(context, operator, artifacts).await
+    }
+
+    /// Loads a module for the replay of a journal. Secrets may be missing on this machine.
+    ///
+    /// # Errors
+    /// When it does not load.
+    pub(in crate::cli) async fn load_for_replay(
+        context: &Context,
+        artifact: &Artifact,
+    ) -> Result<Self, CliError> {
+        let operator = setup::operator_for_replays(context.layers.operator());
+        Self::load_with(context, operator, std::slice::from_ref(artifact)).await
+    }
+
+    async fn load_with(
+        context: &Context,
+        operator: Operator,
+        artifacts: &[Artifact],
+    ) -> Result<Self, CliError> {
+        let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+        let dir =
+            tempfile::tempdir().map_err(|e| CliError::failed(format!("cannot create a directory: {e}")))?;
+        for artifact in artifacts {
+            place(artifact, dir.path())?;
+        }
+        let settings = context.layers.operator();
+        let config =
+            RegistryConfig { operator: Arc::new(operator), ..RegistryConfig::new(dir.path().to_owned()) };
+        let (registry, sandbox) = load(config, cache_dir, settings).await?;
+        let snapshot = registry.snapshot();
+        let broken = snapshot.files.iter().filter(|file| file.status == Status::Broken);
+        let problems: Vec<String> = broken
+            .map(|file| {
+                let name = file.file.file_name().unwrap_or_default();
+                let source = artifacts.iter().find(|a| a.module.file_name() == Some(name));
+                let shown = source.map_or(&file.file, |source| &source.module).display();
+                format!("{shown}: {}", file.error.as_deref().unwrap_or("it does not load"))
+            })
+            .collect();
+        if !problems.is_empty() {
+            // Removes the path of the temporary directory from the messages: it means nothing to the user.
+            let place = format!("{}/", dir.path().display());
+            return Err(CliError::usage(problems.join("\n").replace(&place, "")));
+        }
+        Ok(Self { sandbox, snapshot, _registry: registry, _dir: dir })
+    }
+
+    /// The handler of a kind, or the only handler.
+    ///
+    /// # Errors
+    /// When there is no handler for the kind, or several without a kind.
+    pub(in crate::cli) fn handler(&self, kind: Option<&Name>) -> Result<&Arc<Handler>, String> {
+        let handlers = &self.snapshot.handlers;
+        let all = || handlers.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
+        match kind {
+            Some(kind) => handlers
+                .get(kind)
+                .ok_or_else(|| format!("no handler serves {kind}: served kinds are {}", all())),
+            None if handlers.len() == 1 => Ok(handlers.values().next().expect("there is one")),
+            None => Err(format!("expected a kind, as there are several: {}", all())),
+        }
+    }
+}
+
+/// Loads a handlers directory like a runner, and waits until all modules are loaded.
+///
+/// # Errors
+/// When the sandbox cannot start, or the directory cannot be read.
+pub(in crate::cli) async fn load(
+    config: RegistryConfig,
+    cache_dir: Option<PathBuf>,
+    settings: &OperatorSettings,
+) -> Result<(Registry, Arc<Sandbox>), CliError> {
+    let memory_bytes_max = setup::memory_bytes_max(settings);
+    // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
+    let memory_bytes_total =
+        SandboxConfig::default().memory_bytes_total.max(BACKGROUND_MEMORY_PART * memory_bytes_max);
+    let sandbox = SandboxConfig {
+        concurrency: 1,
+        memory_bytes_max,
+        memory_bytes_total,
+        cache_dir,
+        ..SandboxConfig::default()
+    };
+    let sandbox = Sandbox::new(sandbox).map_err(|error| CliError::failed(error.to_string()))?;
+    let registry = Registry::start(config, Arc::clone(&sandbox));
+    let registry = registry.map_err(|error| CliError::failed(error.to_string()))?;
+    registry.settled().await;
+    Ok((registry, sandbox))
+}
+
+/// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits
+/// before it loads a recent file, which may be incomplete.
+fn place(artifact: &Artifact, dir: &Path) -> Result<(), CliError> {
+    let stem = artifact.stem();
+    check_module(&artifact.module)?;
+    let files = [(Some(&artifact.module), "wasm"), (artifact.manifest.as_ref(), "toml")];
+    for (source, extension) in files {
+        let Some(source) = source else { continue };
+        let target = dir.join(format!("{stem}.{extension}"));
+        let placed = fs::copy(source, &target).and_then(|_| {
+            let file = File::options().write(true).open(&target)?;
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(86_400))
+        });
+        placed.map_err(|error| CliError::usage(format!("cannot read {}: {error}", source.display())))?;
+    }
+    Ok(())
+}
+
+/// Refuses files that a runner would ignore.
+///
+/// # Errors
+/// When it is not a file, or has another name than a module.
+pub(in crate::cli) fn check_module(file: &Path) -> Result<(), CliError> {
+    let shown = file.display();
+    let facts =
+        fs::metadata(file).map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
+    if !facts.is_file() {
+        return Err(CliError::usage(format!("cannot read {shown}: not a file")));
+    }
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    if !name.ends_with(".wasm") || name.starts_with('.') {
+        return Err(CliError::usage(format!(
+            "{shown}: runners load only *.wasm, and no file whose name starts with a dot"
+        )));
+    }
+    Ok(())
+}

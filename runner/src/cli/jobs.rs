@@ -1,0 +1,13 @@
+//! Commands on jobs, queues, schedules and state.
+
+pub(crate) mod action;
+pub(crate) mod cron;
+pub(crate) mod dead;
+pub(crate) mod enqueue;
+pub(crate) mod job;
+pub(crate) mod listing;
+pub(crate) mod outage;
+pub(crate) mod queue;
+pub(crate) mod spool;
+pub(crate) mod state;
+pub(crate) mod stats;

@@ -1,0 +1,38 @@
+//! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
+
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::Change;
+
+use super::listing;
+use crate::cli::context::Context;
+use crate::cli::print::output::note;
+use crate::operate::act::{Answer, act};
+use crate::operate::exit::{CliError, ExitCode};
+
+/// Makes a change to the jobs with these ids, and prints an answer for each, in the same order.
+pub(crate) async fn run(
+    context: &mut Context,
+    change: Change,
+    ids: &[JobId],
+    queue: Option<&Name>,
+) -> Result<ExitCode, CliError> {
+    let store = context.store()?;
+    let (answers, ended) = act(&*store, change, &context.machine.source(), ids, queue).await;
+    let worst = answers.iter().map(|a| a.code).max().unwrap_or(ExitCode::Done);
+    report(context, answers);
+    ended.map(|()| worst)
+}
+
+/// Prints the answers to stdout, and errors to stderr.
+fn report(context: &mut Context, answers: Vec<Answer<'_>>) {
+    for answer in &answers {
+        if answer.code != ExitCode::Done {
+            note(&format!("error: {}", answer.message));
+        } else if !context.out.json() {
+            context.out.line(&answer.message);
+        }
+    }
+    if context.out.json() {
+        listing::whole(context, answers);
+    }
+}

@@ -1,0 +1,251 @@
+//! `cron`: lists, adds, changes and removes schedules, and prints when they fire.
+
+use clap::{Args, Subcommand};
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Schedule, Times, Wanted};
+use serde::Serialize;
+
+use super::listing;
+use crate::cli::context::Context;
+use crate::cli::input::payload;
+use crate::cli::print::output::note;
+use crate::cli::print::table::Table;
+use crate::json::job_out::EnqueuedOut;
+use crate::json::schedule_out::{ScheduleOut, slots};
+use crate::operate::exit::{CliError, ExitCode, flag};
+use crate::operate::schedules::{self, ScheduleAnswer};
+
+/// Commands of `cron`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum CronCommand {
+    /// List schedules, with their next time and how their last job ended
+    List,
+    /// Add a schedule, or replace the one with this name
+    Add(AddArgs),
+    /// Remove a schedule, with its jobs that have not started
+    Remove {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Pause a schedule: times that pass until it is resumed are left out
+    Pause {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Resume a paused schedule
+    Resume {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Enqueue a job of a schedule now, beside its times
+    Trigger {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Print the next times of a schedule, or of an expression that is not in use yet
+    Next(NextArgs),
+}
+
+/// Arguments of `cron add`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Expressions: \"0 2 * * *\" (minute, hour, day, month, weekday), the same with seconds first, \
+                        \"@daily\", \"@every 30s\", or a single time such as \"2026-12-31 18:00\"."
+)]
+pub(crate) struct AddArgs {
+    /// Name of the schedule
+    name: Name,
+    /// When it fires
+    #[arg(value_name = "EXPRESSION")]
+    cron: String,
+    /// Kind of its jobs [default: the name of the schedule]
+    kind: Option<Name>,
+    /// Payload of its jobs: text, @FILE or - for stdin [default: empty]
+    payload: Option<std::ffi::OsString>,
+    /// Time zone of the expression, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    tz: Option<String>,
+    /// Queue of its jobs [default: the name of their kind]
+    #[arg(long)]
+    queue: Option<Name>,
+    /// What becomes of times that passed while no runner lived: skip, once or all [default: once]
+    #[arg(long, value_name = "HOW")]
+    missed: Option<String>,
+    /// What becomes of a time while the job before has not ended: allow or skip [default: allow]
+    #[arg(long, value_name = "HOW")]
+    overlap: Option<String>,
+    /// Start each job up to so much later, by chance
+    #[arg(long, value_name = "DURATION")]
+    jitter: Option<String>,
+    /// Last moment at which it fires
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+}
+
+/// Arguments of `cron next`.
+#[derive(Debug, Args)]
+pub(crate) struct NextArgs {
+    /// Name of a schedule, or an expression in quotes
+    #[arg(value_name = "NAME|EXPRESSION")]
+    what: String,
+    /// Time zone of an expression [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    tz: Option<String>,
+    /// Time to start from, in RFC 3339 [default: now]
+    #[arg(long, value_name = "INSTANT")]
+    from: Option<String>,
+    /// How many times to print
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    count: u64,
+}
+
+/// Runs `cron`.
+pub(crate) async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCode, CliError> {
+    match command {
+        CronCommand::List => list(context).await?,
+        CronCommand::Add(args) => add(context, args).await?,
+        CronCommand::Next(args) => next(context, args).await?,
+        CronCommand::Remove { name } => {
+            schedules::remove(&*context.store()?, name).await?;
+            say(context, name, "removed");
+        }
+        CronCommand::Pause { name } => {
+            schedules::pause(&*context.store()?, name, true).await?;
+            say(context, name, "paused");
+        }
+        CronCommand::Resume { name } => {
+            schedules::pause(&*context.store()?, name, false).await?;
+            say(context, name, "resumed");
+        }
+        CronCommand::Trigger { name } => {
+            let source = context.machine.source();
+            let enqueued = schedules::trigger(&*context.store()?, name, &source).await?;
+            context.out.answer(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+fn say(context: &mut Context, name: &Name, result: &'static str) {
+    let answer = ScheduleAnswer { name: name.as_str(), result, warnings: Vec::new() };
+    context.out.answer(&answer, &format!("{name} {result}"));
+}
+
+async fn list(context: &mut Context) -> Result<(), CliError> {
+    let (schedules, errors, now_ms) = schedules::all(&*context.store()?).await?;
+    for error in errors {
+        note(&format!("warning: {error}"));
+    }
+    let items = schedules.iter().map(|(name, record)| ScheduleOut::new(name, record, now_ms));
+    if context.out.json() {
+        let items = items.collect();
+        listing::whole(context, items);
+        return Ok(());
+    }
+    let mut table = Table::new(&["name", "kind", "cron", "zone", "in words", "next", "last", "from"]);
+    items.for_each(|item| table.row(item.cells()));
+    table.print(&mut context.out, "no schedules");
+    Ok(())
+}
+
+async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
+    let mut wanted = Wanted {
+        cron: Some(args.cron.clone()),
+        tz: args.tz.clone(),
+        kind: args.kind.as_ref().map(Name::to_string),
+        queue: args.queue.as_ref().map(Name::to_string),
+        payload: None,
+        missed: args.missed.clone(),
+        overlap: args.overlap.clone(),
+        jitter: args.jitter.clone(),
+        until: args.until.clone(),
+    };
+    let read = |wanted: &Wanted| {
+        wanted.read(&args.name).map_err(|wrong| match wrong.key {
+            "cron" => CliError::usage(format!("EXPRESSION: {}", wrong.message)),
+            "payload" => CliError::usage(format!("PAYLOAD: {}", wrong.message)),
+            key => flag(&format!("--{key}"), &wrong.message),
+        })
+    };
+    let schedule = read(&wanted)?;
+    let (times, now_ms) = (times_of(&schedule)?, clock::wall_ms());
+    // Last, so that wrong flags are reported before stdin is read.
+    let payload = payload::read(args.payload.as_deref(), None)?;
+    let text = String::from_utf8(payload.to_vec())
+        .map_err(|_| CliError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload"))?;
+    wanted.payload = Some(text).filter(|text| !text.is_empty());
+    let schedule = read(&wanted)?;
+    let store = context.store_or_new()?;
+    let (result, is_paused) =
+        schedules::add(&*store, &args.name, &schedule, &context.machine.source()).await?;
+    let warnings = times.surprises(now_ms, schedule.until_ms);
+    for surprise in &warnings {
+        note(&format!("warning: {surprise}"));
+    }
+    let name = args.name.as_str();
+    context.out.answer(&ScheduleAnswer { name, result, warnings }, &format!("{name} {result}"));
+    if is_paused {
+        note_paused(&args.name);
+    } else if !context.out.json() {
+        for slot in slots(&times, now_ms, 3, schedule.until_ms) {
+            context.out.line(&format!("  {}", slot.local));
+        }
+    }
+    super::enqueue::warn_unserved(&*store, [(&schedule.kind, Some(&schedule.queue))]).await;
+    Ok(())
+}
+
+fn times_of(schedule: &Schedule) -> Result<Times, CliError> {
+    schedule.times().map_err(CliError::failed)
+}
+
+fn note_paused(name: &Name) {
+    note(&format!("{name} is paused and does not fire: hourhand cron resume {name}"));
+}
+
+async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
+    #[derive(Serialize)]
+    struct Next<'a> {
+        cron: &'a str,
+        tz: &'a str,
+        words: String,
+        items: Vec<crate::json::schedule_out::SlotOut>,
+    }
+    let from_ms = match &args.from {
+        Some(text) => hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?,
+        None => clock::wall_ms(),
+    };
+    let (cron, times, until_ms) = match Name::new(&args.what) {
+        Ok(name) if args.tz.is_some() => {
+            return Err(flag("--tz", &format!("expected an expression beside it, got the name {name}")));
+        }
+        Ok(name) => {
+            let (record, _) = schedules::find(&*context.store()?, &name).await?;
+            if record.paused {
+                note_paused(&name);
+            }
+            (record.schedule.cron.clone(), times_of(&record.schedule)?, record.schedule.until_ms)
+        }
+        _ => {
+            let tz = args.tz.as_deref().unwrap_or("UTC");
+            let times = Times::parse(&args.what, tz).map_err(|(key, error)| match key {
+                "tz" => flag("--tz", &error),
+                _ => CliError::usage(error),
+            })?;
+            (args.what.clone(), times, None)
+        }
+    };
+    let items = slots(&times, from_ms, args.count as usize, until_ms);
+    if context.out.json() {
+        context.out.value(&Next { cron: &cron, tz: times.zone(), words: times.in_words(), items });
+    } else if items.is_empty() {
+        note("it fires no more");
+    } else {
+        items.iter().for_each(|slot| context.out.line(&format!("{}  {}", slot.at, slot.local)));
+    }
+    for surprise in times.surprises(from_ms, until_ms) {
+        note(&format!("warning: {surprise}"));
+    }
+    Ok(())
+}

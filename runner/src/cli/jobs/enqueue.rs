@@ -1,0 +1,320 @@
+//! `enqueue`: enqueues one job, and waits for its end if asked to. `ndjson` enqueues many.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use hourhand_core::clock;
+use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, awaited};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::checks::unique_id;
+use hourhand_store::{Disposition, Enqueued, Store};
+use hourhand_util::units;
+
+use super::outage::Outage;
+use crate::cli::context::{Context, client};
+use crate::cli::input::args::{due, meta};
+use crate::cli::input::payload;
+use crate::cli::print::output::{note, plain};
+use crate::cli::print::show::{completion_note, outcome_line};
+use crate::client::{Accepted, Spooled};
+use crate::json::job_in::id_until;
+use crate::json::job_out::{EnqueuedOut, JobOut};
+use crate::operate::enqueue::{conflict, unsure};
+use crate::operate::exit::{CliError, ExitCode, flag};
+use crate::operate::find::{find_matching, find_same, removed_job};
+
+mod items;
+mod lines;
+mod ndjson;
+mod remarks;
+
+use remarks::kept_text;
+pub(in crate::cli) use remarks::warn_unserved;
+
+/// Flags of `enqueue`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The payload is kept byte for byte. Pass text that starts with @ through stdin or a file."
+)]
+pub(crate) struct EnqueueArgs {
+    /// Kind of the job, which decides the handler
+    #[arg(required_unless_present = "ndjson")]
+    kind: Option<Name>,
+    /// Payload: text, @FILE for the bytes of a file, or - for stdin [default: empty]
+    #[arg(allow_negative_numbers = true, conflicts_with = "payload_file")]
+    payload: Option<OsString>,
+    /// Use the bytes of this file as payload
+    #[arg(long, value_name = "FILE")]
+    payload_file: Option<PathBuf>,
+    /// Time until the job is due, such as 30m or 1h30m: at most 100 years
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, conflicts_with = "at")]
+    delay: Option<String>,
+    /// Time at which the job is due, in RFC 3339; one in the past means now
+    #[arg(long, value_name = "INSTANT", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// Cancel the job if it has not started so long after now
+    #[arg(long, value_name = "DURATION")]
+    expires_in: Option<String>,
+    /// Id of the job, unique within its queue [default: a new id]
+    #[arg(long)]
+    id: Option<JobId>,
+    /// How long no other job may have the id: started, ended, or a duration from now [default: 12h after the end]
+    #[arg(long, value_name = "WHEN", requires = "id", value_parser = id_until)]
+    id_until: Option<IdUntil>,
+    /// If the job replaces or reschedules one that waits: the longest that this one may be put off
+    #[arg(long, value_name = "DURATION", requires = "id")]
+    at_latest: Option<String>,
+    /// Jobs with the same ordering key in a queue run one at a time, in order
+    #[arg(long, value_name = "KEY", conflicts_with = "limit_key")]
+    ordering_key: Option<String>,
+    /// Jobs with the same limit key share the limits in the manifest of their kind
+    #[arg(long, value_name = "KEY")]
+    limit_key: Option<String>,
+    /// Add the job, or all jobs of the file, to this batch
+    #[arg(long, value_name = "NAME")]
+    batch: Option<String>,
+    /// Enqueue a job of this kind too, which starts once all jobs of the batch have ended, and gets their numbers
+    #[arg(long, value_name = "KIND", requires = "batch")]
+    then: Option<Name>,
+    /// What to do if the id exists: keep, replace, reschedule or reject [default: keep]
+    #[arg(long, value_name = "HOW", requires = "id")]
+    on_conflict: Option<OnConflict>,
+    /// Queue of the job [default: the name of its kind]
+    #[arg(long)]
+    queue: Option<Name>,
+    /// Priority: high, normal or low [default: normal]
+    #[arg(long)]
+    priority: Option<Priority>,
+    /// Most attempts [default: as the handler says, else 5]
+    #[arg(long, value_name = "N")]
+    max_attempts: Option<u32>,
+    /// Timeout of an attempt, at most that of the handler [default: as the handler says, else 30s]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
+    timeout: Option<String>,
+    /// Metadata for the handler and for operators; may be given several times
+    #[arg(long, value_name = "KEY=VALUE", value_parser = meta)]
+    meta: Vec<(String, String)>,
+    /// Wait until the job has finished, print its outcome, and exit 0 only if it completed
+    #[arg(long, conflicts_with = "ndjson")]
+    wait: bool,
+    /// File with many jobs as JSON, one per line or in an array, keys named like these options; - for stdin
+    #[arg(long, value_name = "FILE", conflicts_with_all = SINGLE)]
+    ndjson: Option<PathBuf>,
+    /// Line of the file to start at, counted from 1; in an array each job counts as a line
+    #[arg(long, value_name = "N", requires = "ndjson", value_parser = clap::value_parser!(u64).range(1..))]
+    from_line: Option<u64>,
+}
+
+/// The batch of the jobs (`--batch`), and the kind of its follow-up job (`--then`).
+#[derive(Debug, Clone, Copy)]
+struct InBatch<'a> {
+    name: Option<&'a str>,
+    then: Option<&'a Name>,
+}
+
+impl InBatch<'_> {
+    /// The follow-up job of the batch. Its id is fixed, so repeating the command enqueues no second one.
+    fn follower(self, source: &str) -> Option<NewJob> {
+        let (name, kind) = self.name.zip(self.then)?;
+        let id = JobId::new(&format!("after {name}")).ok();
+        let job = NewJob { id, source: source.to_owned(), ..NewJob::new(kind.clone()) };
+        Some(job.with_key(Key::AfterBatch(name)))
+    }
+}
+
+/// Arguments of a single job. In NDJSON each line has its own.
+const SINGLE: [&str; 17] = [
+    "kind",
+    "payload",
+    "payload_file",
+    "delay",
+    "at",
+    "expires_in",
+    "id",
+    "id_until",
+    "at_latest",
+    "ordering_key",
+    "limit_key",
+    "on_conflict",
+    "queue",
+    "priority",
+    "max_attempts",
+    "timeout",
+    "meta",
+];
+
+/// The first and the longest pause between two reads of a job with `--wait`.
+const LOOK_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+
+/// Runs `enqueue`.
+pub(crate) async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, CliError> {
+    let of_batch = InBatch { name: args.batch.as_deref(), then: args.then.as_ref() };
+    if let Some(path) = &args.ndjson {
+        return ndjson::run(context, path, args.from_line.unwrap_or(1), of_batch).await;
+    }
+    let source = context.machine.source();
+    let mut job = new_job(args, if args.wait { awaited(&source) } else { source })?;
+    if args.wait && job.id.is_none() {
+        // The store remembers the final state of a job with a chosen id, even after its record is removed.
+        job.id = Some(unique_id("wait-")?);
+    }
+    let store = context.store_or_new()?;
+    let client = client(context, &store)?;
+    let jobs: Vec<NewJob> = std::iter::once(job.clone()).chain(of_batch.follower(&job.source)).collect();
+    let answers = client.enqueue(&jobs).await.map_err(|error| unsure(error, &job))?;
+    let answer = match &answers[..] {
+        [Accepted::Stored(answer), ..] => answer,
+        [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, args.wait),
+        _ => return Err(CliError::failed("the store returned no answer for the job")),
+    };
+    if answer.disposition == Disposition::Conflict {
+        return Err(conflict(&*store, &job, answer).await);
+    }
+    let waits = args.wait && context.out.json();
+    if !waits {
+        context.out.answer(&EnqueuedOut::from(answer), answer.id.as_str());
+        context.out.flush();
+    }
+    if answer.disposition == Disposition::Kept {
+        let text = match answer.state.is_finished() {
+            true => kept_text(&*store, &job.queue, answer).await,
+            false => format!("{} exists and is {}: nothing was enqueued", answer.id, answer.state),
+        };
+        note(&text);
+    }
+    if !answer.state.is_finished() {
+        warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
+    }
+    if args.wait { wait(context, &*store, &job, answer).await } else { Ok(ExitCode::Done) }
+}
+
+/// Prints the answer for a job in the spool.
+fn say_spooled(context: &mut Context, spooled: &Spooled, wait: bool) -> Result<ExitCode, CliError> {
+    context.out.answer(&EnqueuedOut::from(spooled), spooled.id.as_str());
+    context.out.flush();
+    let Spooled { id, position, why, .. } = spooled;
+    note(&format!("spooled: {}; {id} waits on this machine, at position {position}", plain(why)));
+    if wait {
+        return Err(CliError {
+            code: ExitCode::Unavailable,
+            message: format!(
+                "{id} is not lost: it waits in the spool, and runs after the spool is drained. --wait cannot wait for that"
+            ),
+        });
+    }
+    Ok(ExitCode::Done)
+}
+
+fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
+    // clap requires a kind without --ndjson.
+    let kind = args.kind.clone().ok_or_else(|| CliError::usage("expected a KIND"))?;
+    let timeout = args.timeout.as_deref().map(units::duration_ms).transpose();
+    for (at, (key, _)) in args.meta.iter().enumerate() {
+        if args.meta[..at].iter().any(|(k, _)| k == key) {
+            return Err(flag("--meta", &format!("expected each key once, got {key:?} twice")));
+        }
+    }
+    let mut job = NewJob {
+        id: args.id.clone(),
+        queue: args.queue.clone().unwrap_or_else(|| kind.clone()),
+        priority: args.priority.unwrap_or_default(),
+        due: due(args.delay.as_deref(), args.at.as_deref())?,
+        max_attempts: args.max_attempts,
+        timeout_ms: timeout.map_err(|e| flag("--timeout", &e))?,
+        meta: args.meta.clone(),
+        source,
+        on_conflict: args.on_conflict.unwrap_or_default(),
+        ..NewJob::new(kind)
+    };
+    if let Some(text) = &args.expires_in {
+        let ms = units::duration_ms(text).map_err(|e| flag("--expires-in", &e))?;
+        job = job
+            .expiring_in(ms, clock::wall_ms())
+            .map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
+    }
+    if let Some(until) = args.id_until {
+        job = job.id_until(until);
+    }
+    if let Some(text) = &args.at_latest {
+        job = job.at_latest(units::duration_ms(text).map_err(|e| flag("--at-latest", &e))?);
+    }
+    let ordering = args.ordering_key.as_deref().map(Key::Ordering);
+    if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
+        job = job.with_key(key);
+    }
+    if let Some(batch) = &args.batch {
+        job = job.in_batch(batch);
+    }
+    job.validate().map_err(CliError::usage)?;
+    // Last, so that wrong flags are reported before stdin is read.
+    job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
+    Ok(job)
+}
+
+/// Waits until the job has finished, and prints its outcome.
+async fn wait(
+    context: &mut Context,
+    store: &dyn Store,
+    job: &NewJob,
+    answer: &Enqueued,
+) -> Result<ExitCode, CliError> {
+    let view = finished(store, job, answer).await;
+    if view.is_err() && context.out.json() {
+        // The caller needs the id even if the store has failed.
+        context.out.value(&EnqueuedOut::from(answer));
+    }
+    let Some(view) = view? else {
+        note(&format!("the record of {} was removed by retention", answer.id));
+        // While a chosen id is taken, the store knows how its job ended.
+        let state = removed_job(store, &job.queue, &answer.id).await?.map_or(answer.state, |kept| kept.state);
+        let answer = Enqueued { state, ..answer.clone() };
+        context.out.answer(&EnqueuedOut::from(&answer), state.as_str());
+        return Ok(code_of(state));
+    };
+    if context.out.json() {
+        context.out.value(&JobOut::from(&view));
+    } else {
+        context.out.line(&outcome_line(&view));
+        match view.result.as_deref().map(std::str::from_utf8) {
+            Some(Ok(text)) => context.out.line(text),
+            Some(Err(_)) => {
+                note(&format!("the result is not text: hourhand job show {} --json prints it", view.job.id))
+            }
+            // If the job's result was not kept, prints why.
+            None => completion_note(&view).into_iter().for_each(note),
+        }
+    }
+    Ok(code_of(view.state))
+}
+
+fn code_of(state: State) -> ExitCode {
+    if state == State::Completed { ExitCode::Done } else { ExitCode::Failed }
+}
+
+/// Waits until the job has finished. `None` if its record was removed first.
+async fn finished(store: &dyn Store, job: &NewJob, answer: &Enqueued) -> Result<Option<JobView>, CliError> {
+    let mut seen: Option<JobView> = None;
+    // The job may have finished, and a job that it enqueued may have taken its id. That job has another `source`.
+    // The comparison is by prefix, as a spool appends to our `source`.
+    let is_ours = |view: &JobView| {
+        answer.disposition != Disposition::Created || view.job.source.starts_with(&job.source)
+    };
+    let (mut pause, pause_max) = LOOK_PAUSES;
+    let mut outage = Outage::new();
+    loop {
+        let looked = match &seen {
+            Some(seen) => find_same(store, seen).await,
+            None => find_matching(store, &job.queue, &answer.id, is_ours).await,
+        };
+        if let Some(view) = outage.bridge(looked)? {
+            if view.as_ref().is_none_or(|view| view.state.is_finished()) {
+                return Ok(view);
+            }
+            seen = view;
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 3 / 2).min(pause_max);
+    }
+}

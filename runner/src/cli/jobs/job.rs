@@ -1,0 +1,187 @@
+//! `job`: lists, shows and changes jobs by id.
+
+use std::str::FromStr;
+
+use clap::{Args, Subcommand};
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, ListQuery, Store};
+
+use super::action;
+use super::listing;
+use crate::cli::context::Context;
+use crate::cli::input::args::{PageArgs, due, filter, since};
+use crate::cli::print::output::note;
+use crate::cli::print::show;
+use crate::config;
+use crate::json::job_out::JobOut;
+use crate::operate::act::reschedule as reschedule_at;
+use crate::operate::exit::{CliError, ExitCode};
+use crate::operate::find::{RemovedOut, find, locate, removed_jobs, what_waits};
+
+mod logs;
+mod replay;
+
+use replay::ReplayArgs;
+
+/// Commands of `job`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum JobCommand {
+    /// List jobs
+    List(ListArgs),
+    /// Show all details of a job
+    Show(OneJob),
+    /// Print the logs of a job's attempts
+    Logs {
+        #[command(flatten)]
+        job: OneJob,
+        /// Keep printing until the job has finished
+        #[arg(long)]
+        follow: bool,
+    },
+    /// Run an attempt again on this machine, with what it was given and without any effect, and compare
+    Replay(ReplayArgs),
+    /// Cancel jobs, including running ones
+    Cancel(SomeJobs),
+    /// Run finished jobs again as new, and waiting ones now
+    Retry(SomeJobs),
+    /// Change the due time of a waiting job
+    Reschedule {
+        #[command(flatten)]
+        job: OneJob,
+        /// Time from now until the job is due
+        #[arg(long, value_name = "DURATION", allow_hyphen_values = true, required_unless_present = "at")]
+        delay: Option<String>,
+        /// Time at which the job is due, in RFC 3339
+        #[arg(long, value_name = "INSTANT", allow_hyphen_values = true, conflicts_with = "delay")]
+        at: Option<String>,
+    },
+    /// Delete jobs that are not running, with their logs and history
+    Delete(SomeJobs),
+}
+
+/// One job.
+#[derive(Debug, Args)]
+pub(crate) struct OneJob {
+    /// Id of the job
+    id: JobId,
+    /// Queue of the job [default: search all]
+    #[arg(long, value_parser = filter::<Name>)]
+    queue: Option<Name>,
+}
+
+/// Several jobs.
+#[derive(Debug, Args)]
+pub(crate) struct SomeJobs {
+    /// Ids of the jobs
+    #[arg(required = true)]
+    id: Vec<JobId>,
+    /// Queue of the jobs [default: search all]
+    #[arg(long, value_parser = filter::<Name>)]
+    queue: Option<Name>,
+}
+
+/// Which jobs to list.
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// List only jobs of this kind
+    #[arg(long, value_parser = filter::<Name>)]
+    kind: Option<Name>,
+    /// List only jobs in this queue
+    #[arg(long, value_parser = filter::<Name>)]
+    queue: Option<Name>,
+    /// List only jobs in these states
+    #[arg(long, value_delimiter = ',', value_parser = filter::<StateWord>)]
+    state: Vec<StateWord>,
+    #[command(flatten)]
+    page: PageArgs,
+}
+
+/// A state name as typed for `--state`, already validated.
+#[derive(Debug, Clone)]
+struct StateWord(String);
+
+impl FromStr for StateWord {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        ListQuery::default().in_states([text]).map(|_| Self(text.to_owned()))
+    }
+}
+
+/// Runs `job`.
+pub(crate) async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode, CliError> {
+    match command {
+        JobCommand::List(args) => list(context, args).await,
+        JobCommand::Show(job) => {
+            let store = context.store()?;
+            let view = match find(&*store, job.queue.as_ref(), &job.id).await {
+                Err(error) if error.code == ExitCode::NotFound && context.out.json() => {
+                    let gone = removed_jobs(&*store, job.queue.as_ref(), &job.id).await?.into_iter().next();
+                    gone.into_iter().for_each(|kept| context.out.value(&RemovedOut::new(&job.id, kept)));
+                    return Err(error);
+                }
+                found => found?,
+            };
+            show(context, &*store, &view).await
+        }
+        JobCommand::Logs { job, follow } => logs::run(context, job.queue.as_ref(), &job.id, *follow).await,
+        JobCommand::Replay(args) => replay::run(context, args).await,
+        JobCommand::Cancel(jobs) => {
+            let retention = config::retention(&context.layers)?.finished;
+            action::run(context, Change::Cancel(retention), &jobs.id, jobs.queue.as_ref()).await
+        }
+        JobCommand::Retry(jobs) => action::run(context, Change::Requeue, &jobs.id, jobs.queue.as_ref()).await,
+        JobCommand::Delete(jobs) => action::run(context, Change::Delete, &jobs.id, jobs.queue.as_ref()).await,
+        JobCommand::Reschedule { job, delay, at } => {
+            reschedule(context, job, delay.as_deref(), at.as_deref()).await
+        }
+    }
+}
+
+/// Prints all details of a job, with what it waits for.
+async fn show(context: &mut Context, store: &dyn Store, view: &JobView) -> Result<ExitCode, CliError> {
+    let (waits, now_ms) = what_waits(store, view).await?;
+    if context.out.json() {
+        context.out.value(&JobOut::from(view).waiting_for(&waits));
+    } else {
+        show::job(&mut context.out, view, &waits, now_ms);
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliError> {
+    let from = since(args.page.since.as_deref())?;
+    let store = context.store()?;
+    let query = ListQuery {
+        queue: args.queue.clone(),
+        kind: args.kind.clone(),
+        since_ms: from.ms(&*store).await?,
+        cursor: args.page.cursor.clone(),
+        ..ListQuery::default()
+    };
+    let query = query.in_states(args.state.iter().map(|word| &*word.0)).map_err(CliError::usage)?;
+    listing::jobs(context, &*store, query, args.page.limit).await
+}
+
+async fn reschedule(
+    context: &mut Context,
+    job: &OneJob,
+    delay: Option<&str>,
+    at: Option<&str>,
+) -> Result<ExitCode, CliError> {
+    let due = due(delay, at)?;
+    let store = context.store()?;
+    let place = locate(&*store, job.queue.as_ref(), &job.id).await?;
+    let Some(view) = reschedule_at(&*store, &place, due, &context.machine.source()).await? else {
+        note(&format!("{} was rescheduled, and has ended since: its record is gone", job.id));
+        return Ok(ExitCode::Done);
+    };
+    if context.out.json() {
+        context.out.value(&JobOut::from(&view));
+    } else {
+        let due = hourhand_util::units::rfc3339(view.due_ms);
+        context.out.line(&format!("{} is {} and due {due}", view.job.id, view.state));
+    }
+    Ok(ExitCode::Done)
+}

@@ -1,0 +1,249 @@
+//! `job replay`: reruns an attempt on this machine with its recorded inputs, and compares the two runs. A replay has no
+//! side effects.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use clap::Args;
+use hourhand_core::clock::monotonic;
+use hourhand_core::effects::{Progress, StateFound};
+use hourhand_core::names::Name;
+use hourhand_handlers::survey::find_module;
+use hourhand_handlers::{Handler, Versions};
+use hourhand_sandbox::grants::SecretText;
+use hourhand_sandbox::{Did, HostAccess, HostServices, JobLog, Journal, Limits, Scrub, StopSignal, Tape};
+use hourhand_store::{JobRef, Store, StoredJournal};
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+
+use super::OneJob;
+use crate::cli::context::Context;
+use crate::cli::handlers::local::load::{Artifact, LoadedHandlers, check_module};
+use crate::cli::print::output::{Out, note, plain};
+use crate::config;
+use crate::operate::exit::{CliError, ExitCode, flag};
+use crate::operate::find::find;
+
+/// Arguments of `job replay`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Handlers whose manifest has `record = \"failures\"` or \"all\" keep what their attempts were given.\n\
+                  Exit codes: 0 the same outcome, or a good one with --handler; 1 another one."
+)]
+pub(in crate::cli) struct ReplayArgs {
+    #[command(flatten)]
+    job: OneJob,
+    /// Number of the attempt [default: the last one with a journal]
+    #[arg(long, value_name = "N")]
+    attempt: Option<u32>,
+    /// Run it on this module, to see whether a fix would have worked [default: the version that ran it]
+    #[arg(long, value_name = "FILE")]
+    handler: Option<PathBuf>,
+}
+
+/// The answer.
+#[derive(Debug, Serialize)]
+struct ReplayOut<'a> {
+    id: &'a str,
+    queue: &'a str,
+    kind: &'a str,
+    attempt: u32,
+    recorded_at: String,
+    /// The hashes of the recorded and the replayed module.
+    recorded_on: &'a str,
+    replayed_on: &'a str,
+    same: bool,
+    /// The first difference.
+    difference: Option<String>,
+    recorded: DidOut<'a>,
+    replayed: DidOut<'a>,
+    /// Data that was deliberately left out of the journal.
+    left_out: &'a [String],
+    /// Inputs that the replay asked for and the journal does not have.
+    missing: Vec<String>,
+    log: String,
+}
+
+#[derive(Debug, Serialize)]
+struct DidOut<'a> {
+    outcome: &'a str,
+    reason: Option<&'a str>,
+    message: Option<&'a str>,
+    requests: usize,
+    jobs: usize,
+}
+
+/// Runs `job replay`.
+pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<ExitCode, CliError> {
+    let store = context.store()?;
+    let view = find(&*store, args.job.queue.as_ref(), &args.job.id).await?;
+    let place = JobRef { queue: view.job.queue.clone(), id: args.job.id.clone() };
+    let Some(stored) = store.journal(&place, args.attempt).await? else {
+        let which = args.attempt.map_or("any attempt".to_owned(), |attempt| format!("attempt {attempt}"));
+        return Err(CliError::not_found(format!(
+            "there is no journal of {which} of {}. The manifest of {} must have `record = \"failures\"` or \"all\" while the job \
+             runs, and a journal is kept for 7 days at most. One that is too large is named in the job's log",
+            args.job.id, view.job.kind
+        )));
+    };
+    let journal = Journal::read(&stored.journal).map_err(CliError::failed)?;
+    let (loaded, _dir) = load(context, args, &journal).await?;
+    let kind = Name::new(&journal.job.kind).map_err(|error| CliError::failed(error.to_string()))?;
+    let handler = loaded.handler(Some(&kind)).map_err(|message| flag("--handler", &message))?;
+
+    let scrub = Scrub::new(&[&handler.grants.secrets], &[&handler.recording.without]);
+    let given = scrub.restore(journal.clone());
+    let (tape, log) = (Tape::again(&given, scrub.clone()), Arc::new(JobLog::new(handler.limits.log_bytes)));
+    let access = HostAccess {
+        grants: Arc::clone(&handler.grants),
+        services: Some(Arc::new(ReadOnly(store))),
+        http_answers: None,
+        tape: Some(Arc::clone(&tape)),
+    };
+    let of_handler = handler.limits.timeout_ms;
+    let limits = Limits {
+        timeout_ms: view.job.timeout_ms.map_or(of_handler, |own| own.min(of_handler)),
+        ..handler.limits.clone()
+    };
+    let (stop, began) = (StopSignal::new(), monotonic());
+    let ran =
+        loaded.sandbox.run_with(&handler.module, given.guest_job(), &limits, access, stop, Arc::clone(&log));
+    let report = ran.await;
+    let took = monotonic().saturating_duration_since(began);
+    let again = scrub.clean(tape.journal(&report, took).map_err(CliError::failed)?);
+    let replay =
+        Replay { journal: &journal, stored: &stored, again: &again, handler, tape: &tape, log: &log };
+    if context.out.json() {
+        context.out.value(&replay.out());
+    } else {
+        replay.print(&mut context.out);
+    }
+    let is_good = if args.handler.is_some() { again.did.is_good() } else { replay.difference().is_none() };
+    Ok(if is_good { ExitCode::Done } else { ExitCode::Failed })
+}
+
+/// Loads the module of `--handler`, or else the module that ran the attempt.
+async fn load(
+    context: &Context,
+    args: &ReplayArgs,
+    journal: &Journal,
+) -> Result<(LoadedHandlers, Option<tempfile::TempDir>), CliError> {
+    if let Some(file) = &args.handler {
+        check_module(file)?;
+        let folder = file.parent().unwrap_or(Path::new(""));
+        let artifact = Artifact::with_manifest_in(file.clone(), folder);
+        return Ok((LoadedHandlers::load_for_replay(context, &artifact).await?, None));
+    }
+    let (handlers, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+    let versions = cache_dir.as_deref().map(|cache| Versions::of_folder(cache, &handlers).read_only());
+    let Some((stem, version, manifest)) = find_module(&handlers, versions.as_ref(), &journal.module) else {
+        return Err(CliError::not_found(format!(
+            "the version {} that ran this attempt is not on this machine: name a module with --handler, or the handlers \
+             directory of a runner with HOURHAND_HANDLERS",
+            journal.version()
+        )));
+    };
+    let failed = |error: std::io::Error| CliError::failed(format!("cannot write the module to run: {error}"));
+    let dir = tempfile::tempdir().map_err(failed)?;
+    let module = dir.path().join(format!("{stem}.wasm"));
+    fs::write(&module, version).map_err(failed)?;
+    if let Some(manifest) = manifest {
+        fs::write(module.with_extension("toml"), manifest).map_err(failed)?;
+    }
+    let artifact = Artifact::with_manifest_in(module, dir.path());
+    Ok((LoadedHandlers::load_for_replay(context, &artifact).await?, Some(dir)))
+}
+
+/// Read-only access to the store's state, for a version that reads entries which the recorded run did not read.
+struct ReadOnly(Arc<dyn Store>);
+
+#[async_trait]
+impl HostServices for ReadOnly {
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
+        self.0.read_state(bucket, keys).await.map_err(|error| error.to_string())
+    }
+
+    fn progress(&self, _: Progress) {}
+}
+
+/// The recorded run and its replay.
+struct Replay<'a> {
+    journal: &'a Journal,
+    stored: &'a StoredJournal,
+    again: &'a Journal,
+    handler: &'a Handler,
+    tape: &'a Tape,
+    log: &'a JobLog,
+}
+
+impl Replay<'_> {
+    fn difference(&self) -> Option<String> {
+        self.journal.did.difference(&self.again.did)
+    }
+
+    /// The secrets and journal entries that the replay lacked.
+    fn missing(&self) -> Vec<String> {
+        let secrets = self.handler.grants.secrets.iter();
+        let unknown = secrets.filter(|secret| secret.value == SecretText::stand_in(&secret.name));
+        let named =
+            unknown.map(|secret| format!("the secret {}, which this machine does not have", secret.name));
+        named.chain(self.tape.missing()).collect()
+    }
+
+    fn out(&self) -> ReplayOut<'_> {
+        ReplayOut {
+            id: &self.journal.job.id,
+            queue: &self.journal.job.queue,
+            kind: &self.journal.job.kind,
+            attempt: self.stored.attempt,
+            recorded_at: rfc3339(self.stored.at_ms),
+            recorded_on: &self.journal.module,
+            replayed_on: &self.handler.sha256,
+            same: self.difference().is_none(),
+            difference: self.difference(),
+            recorded: DidOut::from(&self.journal.did),
+            replayed: DidOut::from(&self.again.did),
+            left_out: &self.journal.left_out,
+            missing: self.missing(),
+            log: self.log.text(),
+        }
+    }
+
+    fn print(&self, out: &mut Out) {
+        let Journal { job, module, .. } = self.journal;
+        out.line(&format!(
+            "attempt {} of {}, recorded {} on {} {}",
+            self.stored.attempt,
+            plain(&job.id),
+            rfc3339(self.stored.at_ms),
+            job.kind,
+            self.journal.version()
+        ));
+        out.line(&format!("recorded  {}", plain(&self.journal.did.line())));
+        let on = if self.handler.sha256 == *module { "" } else { &*format!(" (on {})", self.handler.hash) };
+        out.line(&format!("replayed  {}{on}", plain(&self.again.did.line())));
+        match self.difference() {
+            None => out.line("both did the same"),
+            Some(difference) => out.line(&format!("first difference: {}", plain(&difference))),
+        }
+        for line in self.log.text().lines() {
+            out.line(&format!("  log: {}", plain(line)));
+        }
+        if !self.journal.left_out.is_empty() {
+            note(&format!("the journal leaves out: {}", plain(&self.journal.left_out.join("; "))));
+        }
+        for missing in self.missing() {
+            note(&format!("not in the journal: {}", plain(&missing)));
+        }
+    }
+}
+
+impl<'a> From<&'a Did> for DidOut<'a> {
+    fn from(did: &'a Did) -> Self {
+        let Did { end, reason, message, requests, jobs, .. } = did;
+        let (reason, message) = (reason.as_deref(), message.as_deref());
+        Self { outcome: end, reason, message, requests: requests.len(), jobs: jobs.len() }
+    }
+}

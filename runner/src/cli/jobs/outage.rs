@@ -1,0 +1,46 @@
+//! Lets commands that wait for a job keep polling while the store is briefly unavailable.
+
+use std::time::Duration;
+
+use hourhand_core::clock::{self, Monotonic};
+use hourhand_store::StoreError;
+
+use crate::cli::print::output::{note, plain};
+use crate::observe::telemetry::Throttled;
+
+/// How long a command waits for an unavailable store.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+
+/// Tracks how long the store has been unavailable to a polling command.
+pub(crate) struct Outage {
+    answered: Monotonic,
+    noted: Throttled,
+}
+
+impl Outage {
+    /// Starts as if the store had just answered.
+    pub(crate) fn new() -> Self {
+        Self { answered: clock::monotonic(), noted: Throttled::new() }
+    }
+
+    /// Returns the store's answer, or `None` while the store is unavailable: the caller then retries after a pause.
+    ///
+    /// # Errors
+    /// When the error is not transient, or the outage lasts over a minute.
+    pub(crate) fn bridge<T>(&mut self, answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+        let now = clock::monotonic();
+        match answer {
+            Ok(answer) => {
+                self.answered = now;
+                Ok(Some(answer))
+            }
+            Err(error) if error.is_passing() && now.duration_since(self.answered) < OUTAGE_MAX => {
+                if self.noted.admit(now).is_some() {
+                    note(&format!("waiting: {}", plain(&error.to_string())));
+                }
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Runs a command's background tasks on a separate thread beside its runner, so that they delay no job.
+
+use std::future::Future;
+use std::thread;
+
+use tokio::sync::oneshot;
+
+use crate::operate::exit::CliError;
+
+/// The background thread. Dropping it stops the tasks and joins the thread.
+pub(crate) struct Beside {
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl Beside {
+    /// Starts `tasks`. The receiver that they get resolves when this is dropped, and they must end soon after.
+    ///
+    /// # Errors
+    /// When the thread or its runtime cannot be created.
+    pub(crate) fn start<F: Future<Output = ()>>(
+        tasks: impl FnOnce(oneshot::Receiver<()>) -> F + Send + 'static,
+    ) -> Result<Self, CliError> {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let failed = |error| CliError::failed(format!("cannot start what runs beside the runner: {error}"));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let serve = move || {
+            runtime.block_on(tasks(stopped));
+            runtime.shutdown_background();
+        };
+        let thread = thread::Builder::new().name("beside".to_owned()).spawn(serve).map_err(failed)?;
+        Ok(Self { stop: Some(stop), thread: Some(thread) })
+    }
+}
+
+impl Drop for Beside {
+    fn drop(&mut self) {
+        self.stop.take();
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! `run`: starts a runner from the settings, and maps its end to an exit code.
+
+use std::sync::Arc;
+
+use hourhand_store::store_view::StoreView;
+use hourhand_store::{Store, StoreError};
+use tokio::sync::oneshot;
+
+use super::beside::Beside;
+use super::dashboard::announce;
+use crate::cli::context::{Context, store_flags};
+use crate::client::Client;
+use crate::config::{Problems, RunSettings, SpoolSettings};
+use crate::observe::alerts;
+use crate::observe::status::RunnerStatus;
+use crate::operate::exit::{CliError, ExitCode};
+use crate::runner::{Reread, Runner, RunnerEnd, RunnerHandle};
+use crate::setup;
+use crate::web::api::{Api, Certificate, LocalToken};
+use crate::web::dashboard;
+
+/// Runs a runner until it ends.
+pub(crate) fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, CliError> {
+    let settings = RunSettings::resolve(&context.layers, &context.machine, until_idle)?;
+    setup::check_handlers_dir(&settings.handlers).map_err(|e| CliError::usage(format!("{e:#}")))?;
+    let reread = Reread::new(&context.layers, &context.machine);
+    let certificate =
+        settings.http.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
+    let runner = Runner::new(settings.clone()).rereading(reread);
+    let status = runner.status();
+    // No sign-in link with `--json`: a JSON log must contain only JSON lines.
+    let shows_link = !context.out.json();
+    let _beside = Beside::start(move |stopped| beside(status, settings, certificate, shows_link, stopped))?;
+    code_of(runner.start().and_then(RunnerHandle::wait))
+}
+
+/// Runs the tasks beside the runner: the HTTP API, the dashboard and the alerts.
+pub(crate) async fn beside(
+    status: RunnerStatus,
+    settings: RunSettings,
+    certificate: Option<Certificate>,
+    shows_link: bool,
+    stopped: oneshot::Receiver<()>,
+) {
+    let local = LocalToken::new(&settings.state_dir);
+    let api =
+        Arc::new(Api::new(&settings.http, status.clone(), local.clone(), settings.retention, &settings.host));
+    let stopped = async { _ = stopped.await };
+    let opened = async {
+        let view = Arc::new(StoreView::new(store_beside(&status, &settings).await));
+        let client = Client::new(Arc::clone(view.store()));
+        api.open(Arc::clone(&view), client);
+        let watch = alerts::watch(settings.alerts.clone(), view, Some(status.clone()));
+        tokio::join!(watch, follow_spool(&api, &status, &settings.spool));
+    };
+    let served = async {
+        let Some(address) = settings.http.address.clone() else { return stopped.await };
+        if let Err(error) = local.make() {
+            tracing::warn!(%error, file = %local.path().display(), "cannot make the token of this machine's user");
+        }
+        let router = dashboard::router(&api, store_flags(&settings.store));
+        let opened = |url: Option<String>| announce(&api, url.filter(|_| shows_link));
+        crate::web::api::serve((Arc::clone(&api), router), address, certificate, opened, stopped).await;
+    };
+    tokio::select! {
+        () = opened => {}
+        () = served => {}
+    }
+}
+
+/// Gives the API the configured spool, and updates it when the settings are reloaded.
+async fn follow_spool(api: &Api, status: &RunnerStatus, settings: &SpoolSettings) {
+    let (mut changes, mut settings) = (status.spool.subscribe(), settings.clone());
+    loop {
+        api.set_spool(settings.on.then(|| setup::spool(&settings)));
+        // The sender lives as long as `status`.
+        let _ = changes.changed().await;
+        settings = changes.borrow_and_update().clone().unwrap_or(settings);
+    }
+}
+
+/// Waits until the runner has opened its store, and returns a store for the side tasks. For Redis it has separate connections,
+/// so that neither a large request nor a busy thread here delays the runner's calls.
+async fn store_beside(status: &RunnerStatus, settings: &RunSettings) -> Arc<dyn Store> {
+    let shared = status.opened().await.store;
+    if settings.store.url.file().is_some() {
+        return shared;
+    }
+    setup::open_again(&settings.store).unwrap_or(shared)
+}
+
+/// Maps the end of a runner to the command's exit code or error.
+pub(crate) fn code_of(end: anyhow::Result<RunnerEnd>) -> Result<ExitCode, CliError> {
+    match end {
+        Ok(RunnerEnd::Clean) => Ok(ExitCode::Done),
+        Ok(RunnerEnd::Unsettled) => Ok(ExitCode::Unavailable),
+        Err(error) => match error.downcast::<StoreError>() {
+            Ok(error) => Err(error.into()),
+            Err(error) => match error.downcast::<Problems>() {
+                Ok(problems) => Err(problems.into()),
+                Err(error) => Err(CliError::failed(format!("{error:#}"))),
+            },
+        },
+    }
+}

@@ -1,0 +1,76 @@
+//! `runner`: lists runners.
+
+use clap::Subcommand;
+use hourhand_core::names::Name;
+use hourhand_store::Counted;
+
+use crate::cli::context::Context;
+use crate::cli::jobs::listing;
+use crate::cli::print::output::Out;
+use crate::cli::print::table::Table;
+use crate::json::stats_out::{RunnerOut, runners};
+use crate::operate::exit::{CliError, ExitCode};
+use crate::operate::queues::look;
+
+/// Commands of `runner`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RunnerCommand {
+    /// List the runners that the store knows
+    List,
+}
+
+/// Runs `runner`.
+pub(crate) async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitCode, CliError> {
+    let RunnerCommand::List = command;
+    let store = context.store()?;
+    let (counts, sessions) = look(&*store, Counted::None).await?;
+    let runners = runners(&sessions, counts.now_ms);
+    if context.out.json() {
+        listing::whole(context, runners);
+    } else {
+        runner_table(&mut context.out, &runners);
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Writes a table of runners.
+pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>]) {
+    let mut table = Table::new(&["runner", "state", "running", "held", "slots", "seen", "version", "kinds"]);
+    for runner in runners {
+        let number = |n: Option<u32>| n.map(|n| n.to_string()).unwrap_or_default();
+        let state = match (runner.live, runner.stopping) {
+            (false, _) => "silent",
+            (true, true) => "stopping",
+            (true, false) => "live",
+        };
+        let kinds: Vec<&str> = runner.kinds.iter().map(Name::as_str).collect();
+        table.row([
+            runner.runner.unwrap_or(runner.session).to_owned(),
+            runner.share.map_or(state.to_owned(), |share| format!("{state}, {share} %")),
+            number(runner.running),
+            number(runner.held),
+            number(runner.concurrency),
+            runner.seen_at.clone().unwrap_or_default(),
+            runner.version.unwrap_or_default().to_owned(),
+            kinds.join(", "),
+        ]);
+    }
+    table.print(out, "no runners");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::print::output::tests::captured;
+    use crate::json::stats_out::tests::{NOW, session};
+
+    #[test]
+    fn a_runner_that_went_silent_is_shown_as_such() {
+        let sessions = [session(&["k"], 0), session(&["k"], 60_000)];
+        let (mut out, captured) = captured(false, None);
+        runner_table(&mut out, &runners(&sessions, NOW));
+        out.flush();
+        let text = captured.text();
+        assert!(text.contains("live") && text.contains("silent"), "{text}");
+    }
+}

@@ -1,0 +1,126 @@
+//! `token`: adds, lists and revokes tokens of the HTTP API.
+
+use clap::Subcommand;
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+
+use crate::cli::context::Context;
+use crate::cli::jobs::listing;
+use crate::cli::print::output::note;
+use crate::cli::print::table::Table;
+use crate::operate::exit::{CliError, ExitCode};
+use crate::web::api::access::tokens::{NewToken, Role, StoredRecord, check_name};
+
+/// Commands of `token`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Add a token and print it: this is the only time that it is shown
+    Add {
+        /// Name of the token, which jobs show that it has enqueued or changed
+        name: Name,
+        /// What it may do; several are written enqueue,read
+        #[arg(long, required = true, value_delimiter = ',')]
+        role: Vec<Role>,
+        /// Only queues that it may use and see [default: all]
+        #[arg(long, value_delimiter = ',', value_name = "A,B")]
+        queues: Vec<Name>,
+        /// Let it read payloads, results and logs
+        #[arg(long)]
+        payloads: bool,
+    },
+    /// List the tokens, without their secrets
+    List,
+    /// Revoke a token: within a second it works no more
+    Revoke {
+        /// Name of the token
+        name: Name,
+    },
+}
+
+/// A token in the answers.
+#[derive(Debug, Serialize)]
+struct TokenOut<'a> {
+    name: &'a str,
+    roles: Vec<Role>,
+    /// The queues that the token may access; all if empty.
+    queues: Vec<Name>,
+    payloads: bool,
+    created_at: String,
+    created_by: String,
+}
+
+/// Runs `token`.
+pub(crate) async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, CliError> {
+    match command {
+        TokenCommand::Add { name, role, queues, payloads } => {
+            check_name(name).map_err(CliError::usage)?;
+            let rights = (role.clone(), queues.clone(), *payloads);
+            let record = StoredRecord::new(rights, clock::wall_ms(), context.machine.source());
+            let token = NewToken::new(name.clone(), record)
+                .map_err(|error| CliError::failed(format!("cannot make a token: {error}")))?;
+            let store = context.store()?;
+            if !store.add_token(&token.stored).await? {
+                return Err(CliError::conflict(format!(
+                    "there is a token {name}: revoke it first, or choose another name"
+                )));
+            }
+            #[derive(Serialize)]
+            struct Added<'a> {
+                name: &'a str,
+                token: &'a str,
+            }
+            context.out.answer(&Added { name: name.as_str(), token: &token.text }, &token.text);
+        }
+        TokenCommand::List => list(context).await?,
+        TokenCommand::Revoke { name } => {
+            if !context.store()?.revoke_token(name).await? {
+                return Err(CliError::not_found(format!("there is no token {name}")));
+            }
+            #[derive(Serialize)]
+            struct Revoked<'a> {
+                name: &'a str,
+                revoked: bool,
+            }
+            context.out.answer(&Revoked { name: name.as_str(), revoked: true }, &format!("{name} revoked"));
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn list(context: &mut Context) -> Result<(), CliError> {
+    let tokens = context.store()?.tokens().await?;
+    let mut items = Vec::with_capacity(tokens.len());
+    for token in &tokens {
+        let Some(record) = StoredRecord::read(token) else {
+            note(&format!(
+                "warning: the record of token {} is damaged, and it does not work: revoke it",
+                token.name
+            ));
+            continue;
+        };
+        let StoredRecord { roles, queues, payloads, created_ms, created_by, .. } = record;
+        let created_at = rfc3339(created_ms);
+        items.push(TokenOut { name: token.name.as_str(), roles, queues, payloads, created_at, created_by });
+    }
+    if context.out.json() {
+        listing::whole(context, items);
+        return Ok(());
+    }
+    let mut table = Table::new(&["name", "roles", "queues", "payloads", "created", "by"]);
+    for item in items {
+        let roles: Vec<String> = item.roles.iter().map(ToString::to_string).collect();
+        let queues: Vec<&str> = item.queues.iter().map(Name::as_str).collect();
+        table.row([
+            item.name.to_owned(),
+            roles.join(", "),
+            if queues.is_empty() { "all".to_owned() } else { queues.join(", ") },
+            if item.payloads { "yes" } else { "no" }.to_owned(),
+            item.created_at,
+            item.created_by,
+        ]);
+    }
+    table.print(&mut context.out, "no tokens");
+    Ok(())
+}

@@ -1,0 +1,5 @@
+//! Commands on a whole store.
+
+pub(crate) mod copy;
+pub(crate) mod doctor;
+pub(crate) mod shards;

@@ -1,0 +1,177 @@
+//! `doctor`: checks the data in the store and its server, and repairs damage. With `--smoke` it checks that a job runs
+//! on time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use hourhand_core::names::Name;
+use hourhand_store::maintain::examination::{Facts, Value};
+use hourhand_store::{Counted, Examination, Finding, SetAside, Severity, Store, StoreError};
+use hourhand_util::units;
+use serde::Serialize;
+
+use self::smoke::SmokeOut;
+use crate::cli::context::Context;
+use crate::cli::print::output::{note, plain};
+use crate::operate::exit::{CliError, ExitCode, flag};
+
+mod report;
+mod smoke;
+mod unserved;
+
+/// Most quarantined entries that are printed.
+const ASIDE_SHOWN: usize = 20;
+/// Default time after its due time in which a smoke job must finish.
+const SMOKE_WITHIN_MS: u64 = 30_000;
+
+/// Flags of `doctor`.
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArgs {
+    /// Repair damage in the store. Nothing is deleted: entries that cannot be repaired are quarantined
+    #[arg(long)]
+    repair: bool,
+    /// Exit with code 1 for warnings too
+    #[arg(long)]
+    strict: bool,
+    /// Run a real job and report how late it started: on a runner that the doctor starts, or with =KIND on the live
+    /// runners' handler of that kind, with the payload null
+    #[arg(long, value_name = "KIND", num_args = 0..=1, require_equals = true)]
+    smoke: Option<Option<Name>>,
+    /// Time after its due time in which the smoke job must finish [default: 30s]
+    #[arg(long, value_name = "DURATION", requires = "smoke")]
+    within: Option<String>,
+}
+
+/// The answer of the doctor.
+#[derive(Debug, Serialize)]
+struct DoctorOut {
+    items: Vec<Finding>,
+    /// Always `null`, as this list is complete.
+    cursor: Option<String>,
+    server: Facts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    smoke: Option<SmokeOut>,
+}
+
+/// Runs `doctor`.
+pub(crate) async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, CliError> {
+    let within = args.within.as_deref().map(units::duration_ms).transpose();
+    let within_ms = within.map_err(|error| flag("--within", &error))?.unwrap_or(SMOKE_WITHIN_MS);
+    // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely
+    // not the one that the runners use.
+    let may_be_new = args.smoke == Some(None) && context.layers.find("store").is_some();
+    let store = if may_be_new { context.store_or_new()? } else { context.store()? };
+    let (server, data) = look(&*store, args.repair).await?;
+    print_quarantined(&*store).await;
+    let left = data.iter().filter(|finding| finding.is_open_error()).count();
+    let damages = data.iter().filter(|finding| finding.severity == Severity::Error).count();
+    if damages > 0 {
+        note(&summary(damages, left, args.repair));
+    }
+    let mut out = DoctorOut { items: data, cursor: None, server: server.facts, smoke: None };
+    out.items.extend(server.findings);
+    // If the jobs cannot be counted and an error was found already, that finding explains it.
+    match unserved::look(&*store).await {
+        Ok(found) => out.items.extend(found),
+        Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => return Err(error.into()),
+        Err(_) => {}
+    }
+    if let Some(kind) = &args.smoke {
+        let store: Arc<dyn Store> = store;
+        let within = Duration::from_millis(within_ms);
+        match smoke::run(context, &store, kind.as_ref(), within).await {
+            Ok((smoke, found)) => {
+                out.smoke = smoke;
+                out.items.extend(found);
+            }
+            Err(error) => {
+                answer(context, &out);
+                return Err(error);
+            }
+        }
+    }
+    let is_risk =
+        |finding: &Finding| finding.severity == Severity::Warning && finding.check != unserved::CHECK;
+    let fails = |finding: &Finding| finding.is_open_error() || args.strict && is_risk(finding);
+    answer(context, &out);
+    Ok(if out.items.iter().any(fails) { ExitCode::Failed } else { ExitCode::Done })
+}
+
+fn answer(context: &mut Context, out: &DoctorOut) {
+    if context.out.json() {
+        context.out.value(out);
+    } else {
+        report::print(&mut context.out, out);
+    }
+}
+
+/// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
+async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Finding>), CliError> {
+    let (mut server, refused) = match store.examine().await {
+        Ok(examination) => (examination, None),
+        // The check of the data may show why the server refused, and whether that can be repaired.
+        Err(error @ StoreError::Refused(_)) => (Examination::default(), Some(error)),
+        Err(error) => return Err(error.into()),
+    };
+    let place = match server.facts.get("store") {
+        Some(Value::Text(place)) => place.clone(),
+        _ => store.describe(),
+    };
+    match store.doctor(repair).await {
+        Ok(data) => {
+            if data.iter().any(|finding| finding.repaired.is_some()) {
+                // The repair may have removed the cause.
+                server = store.examine().await?;
+            } else if let Some(error) = refused {
+                server.explain(error, "its configuration cannot be checked", &place)?;
+            }
+            Ok((server, data))
+        }
+        Err(error) => {
+            if repair {
+                note("some damage may have been repaired before the store failed: run the doctor again");
+            }
+            if refused.is_some() || server.findings.is_empty() {
+                return Err(error.into());
+            }
+            server.explain(error, "its data cannot be checked", &place)?;
+            Ok((server, Vec::new()))
+        }
+    }
+}
+
+/// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.
+async fn print_quarantined(store: &dyn Store) {
+    let Ok(counts) = store.counts_of(Counted::None).await else { return };
+    let count = counts.orphans + counts.quarantined;
+    if count == 0 {
+        return;
+    }
+    note(&format!("warning: the store has {count} quarantined index entries; the last ones:"));
+    for aside in store.set_aside(ASIDE_SHOWN).await.unwrap_or_default() {
+        let SetAside { at_ms, place, entry, job, why } = aside;
+        let job = job.map(|job| format!(", job {} of queue {}", job.id, job.queue)).unwrap_or_default();
+        note(&plain(&format!("  {} {place}: {entry}{job}: {why}", units::rfc3339(at_ms))));
+    }
+}
+
+fn summary(all: usize, left: usize, repair: bool) -> String {
+    match (left, repair) {
+        (0, _) => format!("all {all} repaired"),
+        (_, true) => format!("{} of {all} repaired, {left} left", all - left),
+        (_, false) => format!("{all} found: doctor --repair repairs what it can, and deletes nothing"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_says_what_is_left() {
+        assert_eq!(summary(3, 0, true), "all 3 repaired");
+        assert_eq!(summary(3, 1, true), "2 of 3 repaired, 1 left");
+        assert!(summary(3, 3, false).starts_with("3 found: doctor --repair"));
+    }
+}

@@ -1,0 +1,10 @@
+//! The JSON of jobs, counts, handlers and schedules, as programs send and get it. No IO and no clock: callers pass the
+//! time.
+
+pub(crate) mod grants_out;
+pub(crate) mod handler_out;
+pub mod job_in;
+pub mod job_out;
+pub mod schedule_out;
+pub mod stats_out;
+pub mod waits_out;

@@ -1,0 +1,327 @@
+//! The text of `GET /metrics`.
+
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_handlers::canary::What;
+use hourhand_store::StoreError;
+use hourhand_store::records::minutes::OUTCOMES;
+use hourhand_store::store_view::{Seen, StoreView};
+use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet, prometheus_text,
+};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::exemplar::Exemplar;
+use prometheus_client::registry::Registry;
+
+use super::histogram::Histogram;
+use super::queues::{QueueSample, STATES, ShownQueues, StoreSample};
+use super::recorded::Recorded;
+use super::{OTHERS, Slots};
+use crate::observe::status::RunnerStatus;
+
+/// The content type of the text, which all versions of Prometheus read.
+pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
+
+/// How long a page waits for a new reading of the store.
+const WAIT: Duration = Duration::from_millis(50);
+/// After so long, a page does not show the last reading in place of a new one.
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(90);
+
+/// Writes the page for one runner. To be made once, and kept.
+pub struct MetricsPage {
+    status: RunnerStatus,
+    view: Arc<StoreView>,
+    samples: Arc<Samples>,
+}
+
+/// What looks at the store have brought.
+#[derive(Default)]
+struct Samples {
+    /// Locked while a sample is made.
+    shown: Mutex<ShownQueues>,
+    /// `None` if the store failed. Locked for a moment, as pages wait for it.
+    last: Mutex<Option<LastSample>>,
+}
+
+#[derive(Clone)]
+struct LastSample {
+    sample: Arc<StoreSample>,
+    /// The reading that it was made from, and when.
+    of: Weak<Seen>,
+    at: Monotonic,
+}
+
+impl Samples {
+    fn take(&self, seen: Result<Arc<Seen>, StoreError>) {
+        let Ok(seen) = seen else {
+            *self.last.lock() = None;
+            return;
+        };
+        let is_known = |last: &LastSample| last.of.as_ptr() == Arc::as_ptr(&seen);
+        if !self.last.lock().as_ref().is_some_and(is_known) {
+            let at = monotonic();
+            let sample = Arc::new(self.shown.lock().sample(&seen, at));
+            *self.last.lock() = Some(LastSample { sample, of: Arc::downgrade(&seen), at });
+        }
+    }
+}
+
+impl MetricsPage {
+    /// For the runner with this status. `view` is the view of its store.
+    pub fn new(status: RunnerStatus, view: Arc<StoreView>) -> Self {
+        Self { status, view, samples: Arc::default() }
+    }
+
+    /// The text of one answer. It waits for no slow store: then it shows the last reading, or leaves out what needs the
+    /// store.
+    pub async fn text(&self) -> String {
+        let store = self.store().await;
+        let page = Page {
+            recorded: self.status.metrics.recorded.lock().clone(),
+            slots: self.status.metrics.slots(),
+            since_claim: self.status.claims.since_good(),
+            store,
+        };
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(page));
+        let mut text = String::new();
+        // A string takes everything.
+        let _ = prometheus_text::encode(&mut text, &registry);
+        text
+    }
+
+    async fn store(&self) -> Option<Arc<StoreSample>> {
+        let (view, samples) = (self.view.clone(), self.samples.clone());
+        // It goes on when the page no longer waits for it, so that the next page has it.
+        let look = tokio::spawn(async move {
+            let seen = view.look().await;
+            // A hundred thousand queues take their time.
+            let _ = tokio::task::spawn_blocking(move || samples.take(seen)).await;
+        });
+        let _ = tokio::time::timeout(WAIT, look).await;
+        let last = self.samples.last.lock().clone()?;
+        (monotonic().saturating_duration_since(last.at) < SAMPLE_AGE_MAX).then_some(last.sample)
+    }
+}
+
+/// What one page shows.
+#[derive(Debug)]
+struct Page {
+    recorded: Recorded,
+    slots: Option<Slots>,
+    since_claim: Duration,
+    store: Option<Arc<StoreSample>>,
+}
+
+impl Collector for Page {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metrics = Writer(encoder);
+        self.encode_claims(&mut metrics)?;
+        self.encode_jobs(&mut metrics)?;
+        self.encode_pool(&mut metrics)?;
+        let is_up = u64::from(self.store.is_some());
+        metrics.gauge("hourhand_store_up", "Whether the store has answered for this page", is_up)?;
+        match &self.store {
+            Some(store) => encode_store(store, &mut metrics),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Page {
+    /// How this runner's calls of the store fare.
+    fn encode_claims(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Recorded { claims, heartbeats, due_together, .. } = &self.recorded;
+        metrics.gauge(
+            "hourhand_last_claim_age_seconds",
+            "Time since the store last answered a claim of this runner",
+            self.since_claim.as_secs_f64(),
+        )?;
+        metrics.histograms(
+            "hourhand_claim_duration_seconds",
+            "Time until the store answered a claim",
+            [([], claims)],
+        )?;
+        metrics.histograms(
+            "hourhand_store_round_trip_seconds",
+            "Time until the store answered a heartbeat",
+            [([], heartbeats)],
+        )?;
+        metrics.gauge(
+            "hourhand_jobs_due_together",
+            "Most jobs in a row that claims found due in the same millisecond, in the last one to two minutes",
+            due_together.clone().most(monotonic()),
+        )
+    }
+
+    /// What became of jobs.
+    fn encode_jobs(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Recorded { kinds, reclaimed, .. } = &self.recorded;
+        let ran = || kinds.iter().filter(|(_, counts)| counts.run.count() > 0);
+        metrics.histograms(
+            "hourhand_start_delay_seconds",
+            "Time from when a job was due to its start",
+            ran().map(|(kind, counts)| ([("kind", kind)], &counts.start_delay)),
+        )?;
+        metrics.histograms(
+            "hourhand_run_duration_seconds",
+            "Time that a run of a job took",
+            ran().map(|(kind, counts)| ([("kind", kind)], &counts.run)),
+        )?;
+        let outcomes = kinds.iter().flat_map(|(kind, counts)| {
+            let of_kind = OUTCOMES.into_iter().zip(counts.outcomes);
+            of_kind.map(move |(outcome, jobs)| ([("kind", kind), ("outcome", outcome)], jobs))
+        });
+        metrics.counters(
+            "hourhand_outcomes",
+            "Outcomes of claimed jobs that the store has written",
+            outcomes,
+        )?;
+        let reclaimed =
+            [("ready", reclaimed.ready), ("dead", reclaimed.dead), ("cancelled", reclaimed.cancelled)];
+        metrics.counters(
+            "hourhand_reclaimed_jobs",
+            "Jobs that this runner has taken from lost runners",
+            reclaimed.map(|(outcome, jobs)| ([("outcome", outcome)], jobs)),
+        )?;
+        metrics.counters(
+            "hourhand_rejected_enqueues",
+            "Requests to enqueue that this runner has rejected, and jobs from the spool that the store has refused",
+            self.recorded.rejected().map(|(reason, times)| ([("reason", reason)], times)),
+        )
+    }
+
+    /// What this runner runs with.
+    fn encode_pool(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Recorded { modules_loaded, modules_failed, .. } = self.recorded;
+        metrics.counters(
+            "hourhand_handler_loads",
+            "Versions of handler modules that were loaded, or failed to load",
+            [([("outcome", "loaded")], modules_loaded), ([("outcome", "failed")], modules_failed)],
+        )?;
+        metrics.counters(
+            "hourhand_canary_decisions",
+            "Decisions of this runner about canaries of handlers",
+            What::ALL
+                .into_iter()
+                .zip(self.recorded.canaries)
+                .map(|(what, times)| ([("decision", what.as_str())], times)),
+        )?;
+        metrics.gauges(
+            "hourhand_canary_share_ratio",
+            "Share of the jobs of a kind that its candidate runs",
+            self.recorded.canary_shares.iter().map(|(kind, share)| ([("kind", kind.as_str())], *share)),
+        )?;
+        let Some(Slots { all, running, prefetched }) = self.slots else { return Ok(()) };
+        metrics.gauge("hourhand_slots", "Jobs that this runner may run at once", all as u64)?;
+        metrics.gauge("hourhand_slots_busy", "Jobs that run in this runner", running as u64)?;
+        metrics.gauge(
+            "hourhand_prefetched_jobs",
+            "Jobs that this runner has claimed a moment before they are due",
+            prefetched as u64,
+        )
+    }
+}
+
+/// What every runner of a store shows alike.
+fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
+    let StoreSample { queues, others, runners, quarantined } = store;
+    let own = queues.iter().map(|(queue, sample)| (queue.as_str(), sample));
+    let all: Vec<(&str, &QueueSample)> = own.chain(others.iter().map(|sample| (OTHERS, sample))).collect();
+    let by_queue = |value: fn(&QueueSample) -> u64| {
+        all.iter().map(move |(queue, sample)| ([("queue", *queue)], value(sample)))
+    };
+    let by_state = all.iter().flat_map(|(queue, sample)| {
+        let jobs = STATES.into_iter().zip(sample.jobs);
+        jobs.map(move |(state, jobs)| ([("queue", *queue), ("state", state)], jobs))
+    });
+    metrics.gauges("hourhand_jobs", "Jobs in the store", by_state)?;
+    metrics.gauges(
+        "hourhand_overdue_jobs",
+        "Jobs that have been due for a second or longer and have not started",
+        by_queue(|sample| sample.overdue),
+    )?;
+    metrics.gauges(
+        "hourhand_oldest_due_age_seconds",
+        "Time since the oldest waiting job was due; 0 if none is due",
+        all.iter().map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3)),
+    )?;
+    metrics.gauges(
+        "hourhand_unserved_queues",
+        "Queues with overdue jobs that no live runner has a handler for",
+        by_queue(|sample| sample.unserved),
+    )?;
+    metrics.gauges("hourhand_paused_queues", "Queues that are paused", by_queue(|sample| sample.paused))?;
+    metrics.gauge("hourhand_runners", "Runners with a heartbeat in the last 10 s", *runners)?;
+    metrics.gauge(
+        "hourhand_quarantined_entries",
+        "Damaged index entries that the store has put aside",
+        *quarantined,
+    )
+}
+
+/// Writes metrics with their samples, each with `N` labels.
+struct Writer<'a>(DescriptorEncoder<'a>);
+
+type Labels<'l, const N: usize> = [(&'static str, &'l str); N];
+
+impl Writer<'_> {
+    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.gauges(name, help, [([], value)])
+    }
+
+    fn gauges<'l, const N: usize, V: EncodeGaugeValue>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<'l, N>, V)>,
+    ) -> fmt::Result {
+        self.all(name, help, MetricType::Gauge, samples, |mut sample, value| sample.encode_gauge(&value))
+    }
+
+    /// `_total` is added to the name.
+    fn counters<'l, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
+    ) -> fmt::Result {
+        self.all(name, help, MetricType::Counter, samples, |mut sample, value| counted(&mut sample, &value))
+    }
+
+    fn histograms<'l, 'h, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<'l, N>, &'h Histogram)>,
+    ) -> fmt::Result {
+        self.all(name, help, MetricType::Histogram, samples, |mut sample, histogram| {
+            let (sum, count) = (histogram.sum(), histogram.count());
+            sample.encode_histogram::<NoLabelSet>(sum, count, &histogram.buckets(), None)
+        })
+    }
+
+    fn all<'l, const N: usize, V>(
+        &mut self,
+        name: &str,
+        help: &str,
+        kind: MetricType,
+        samples: impl IntoIterator<Item = (Labels<'l, N>, V)>,
+        write: impl Fn(MetricEncoder<'_>, V) -> fmt::Result,
+    ) -> fmt::Result {
+        let mut metric = self.0.encode_descriptor(name, help, None, kind)?;
+        for (labels, value) in samples {
+            write(metric.encode_family(&labels)?, value)?;
+        }
+        Ok(())
+    }
+}
+
+fn counted(sample: &mut MetricEncoder<'_>, value: &impl EncodeCounterValue) -> fmt::Result {
+    sample.encode_counter(value, None::<&Exemplar<NoLabelSet, f64>>)
+}

@@ -1,0 +1,5 @@
+//! Runs new versions of handlers as shadows and canaries.
+
+pub(crate) mod canary_keeper;
+pub(crate) mod shadows;
+pub(crate) mod versions;

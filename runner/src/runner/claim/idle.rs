@@ -1,0 +1,121 @@
+//! Detects that no work is left, for `run --until-idle`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::{JobView, State};
+use hourhand_handlers::schedule::Slot;
+use hourhand_store::{CLAIM_LANES_MAX, ClaimRequest, Lane, LaneClaim, LaneHead, ListQuery, StoreError};
+
+use crate::runner::liveness::session::Session;
+use crate::runner::liveness::store_link::StoreLink;
+use crate::runner::shared::in_flight::InFlight;
+use crate::runner::shared::next_due::NextDue;
+use crate::runner::upkeep::leases;
+
+/// How often the jobs in flight are looked at.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often all lanes are rechecked: no signal reports jobs that were cancelled, deleted or paused.
+const LOOK_AGAIN_EVERY: Duration = Duration::from_secs(3);
+
+pub(crate) struct IdleWatch {
+    pub(crate) link: Arc<StoreLink>,
+    pub(crate) session: Arc<Session>,
+    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) next_due: Arc<NextDue>,
+    /// Jobs may wait in the spool that this runner drains, and the store may still take them.
+    pub(crate) spool_waits: Arc<AtomicBool>,
+}
+
+impl IdleWatch {
+    /// Resolves once no job that this runner serves is scheduled, ready or running anywhere, nor waits in the
+    /// spool that it drains.
+    pub(crate) async fn idle(self) {
+        self.next_due.served.registry.settled().await;
+        let mut looked = monotonic();
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let looks_again = monotonic().duration_since(looked) >= LOOK_AGAIN_EVERY;
+            let may_come = self.spool_waits.load(SeqCst) || !self.link.slots.looked.load(SeqCst);
+            if !may_come && matches!(self.has_nothing_left(looks_again).await, Ok(true)) {
+                tracing::info!("no jobs left");
+                return;
+            }
+            if looks_again {
+                self.next_due.look_at_all();
+                looked = monotonic();
+            }
+        }
+    }
+
+    /// Whether no work is left. Jobs move between runners and lanes during the check. So leases are checked both before and
+    /// after the lanes, and this runner must claim nothing meanwhile. With `looks_at_jobs`, the upcoming jobs of schedules
+    /// don't count as work.
+    async fn has_nothing_left(&self, looks_at_jobs: bool) -> Result<bool, StoreError> {
+        let (store, served) = (&*self.link.store, &self.next_due.served);
+        let token = self.session.next_token();
+        let is_at_rest =
+            || !self.session.is_claiming() && self.in_flight.is_empty() && self.session.next_token() == token;
+        let only_schedules = looks_at_jobs && is_at_rest() && !self.has_work_waiting().await?;
+        let has_work = || !only_schedules && !self.next_due.lanes().are_empty();
+        if !is_at_rest() || has_work() || leases::any_served(store, served).await? {
+            return Ok(false);
+        }
+        if only_schedules {
+            return Ok(is_at_rest());
+        }
+        if self.has_jobs_waiting().await? {
+            // The claimer is unaware of these jobs: a signal is on its way, or was lost.
+            self.next_due.look_at_all();
+            return Ok(false);
+        }
+        Ok(!leases::any_served(store, served).await? && is_at_rest())
+    }
+
+    /// Whether a served lane has a waiting job other than the upcoming job of a schedule.
+    async fn has_work_waiting(&self) -> Result<bool, StoreError> {
+        let Some(now_ms) = self.link.now_ms() else { return Ok(true) };
+        let states = vec![State::Scheduled, State::Ready];
+        let mut query = ListQuery { states, limit: 1_000, ..ListQuery::default() };
+        loop {
+            let page = self.link.store.list(&query).await?;
+            let is_work = |view: &JobView| {
+                let job = &view.job;
+                let is_next = view.due_ms > now_ms && Slot::of(&job.id, &job.meta).is_some();
+                !is_next
+                    && self.next_due.served.has(&Lane { queue: job.queue.clone(), kind: job.kind.clone() })
+            };
+            if page.items.iter().any(is_work) {
+                return Ok(true);
+            }
+            query.cursor = page.cursor;
+            if query.cursor.is_none() {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Whether any job waits in the lanes that are served, by claims that take nothing.
+    async fn has_jobs_waiting(&self) -> Result<bool, StoreError> {
+        let mut lanes: Vec<Lane> = self.link.store.lanes().await?;
+        lanes.retain(|lane| self.next_due.served.has(lane));
+        for some in lanes.chunks(CLAIM_LANES_MAX) {
+            let look = ClaimRequest {
+                session: self.session.id.clone(),
+                lanes: some.iter().map(|lane| LaneClaim::new(lane.clone(), 1)).collect(),
+                due_max: 0,
+                ahead_max: 0,
+                look_ahead_ms: 0,
+                suspect: false,
+                first_token: 0,
+                beat: 0,
+            };
+            if self.link.store.claim(&look).await?.heads.iter().any(|head| *head != LaneHead::default()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

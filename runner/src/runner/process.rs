@@ -1,0 +1,7 @@
+//! The runner's process: start, reload, stop, and the service manager.
+
+pub(crate) mod handle;
+pub(crate) mod reload;
+pub(crate) mod starting;
+pub(crate) mod stopping;
+pub(crate) mod systemd;

@@ -1,0 +1,9 @@
+//! Starts claimed jobs on time, runs them, and decides their outcomes.
+
+pub(crate) mod events;
+pub(crate) mod executor;
+pub(crate) mod executor_pool;
+pub(crate) mod retry_policy;
+pub(crate) mod run_job;
+pub(crate) mod start_check;
+pub(crate) mod timer;

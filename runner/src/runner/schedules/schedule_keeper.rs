@@ -1,0 +1,174 @@
+//! Maintains schedules: enqueues the jobs of their next slots, syncs this runner's declared schedules to the store, and records
+//! how their jobs end.
+//!
+//! Every runner does this for all schedules. Changes are compare-and-swap, so it doesn't matter which runner is first.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_handlers::schedule::{CLOCK_MS, Record, unseen};
+use hourhand_store::records::schedules::AWAY_MS;
+use hourhand_store::{
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChanged, Store, StoreError, StoredSchedule,
+};
+use hourhand_util::loop_monitor::MonitoredLoop;
+
+use super::declared_schedules::DeclaredSchedules;
+use crate::runner::liveness::heartbeat::Heartbeat;
+use crate::runner::liveness::heartbeat::SchedulesSeen;
+use crate::runner::liveness::store_link::StoreLink;
+use crate::runner::shared::shutdown::Shutdown;
+
+/// Delay before the end of a schedule's job is recorded, so that jobs which end together share one write.
+const NOTE_AFTER: Duration = Duration::from_millis(200);
+/// How long to wait before a retry after the store has refused.
+const REFUSED_FOR: Duration = Duration::from_secs(60);
+
+pub(crate) struct ScheduleKeeper {
+    link: Arc<StoreLink>,
+    heartbeat: Arc<Heartbeat>,
+    declared: DeclaredSchedules,
+    shutdown: Arc<Shutdown>,
+    monitored: MonitoredLoop,
+    /// The number of restores at the last check. `latest_ms` is the latest time seen on the store's clock.
+    restored: u64,
+    latest_ms: u64,
+    refused_until: Option<Monotonic>,
+}
+
+impl ScheduleKeeper {
+    pub(crate) fn new(
+        link: Arc<StoreLink>,
+        heartbeat: Arc<Heartbeat>,
+        declared: DeclaredSchedules,
+        shutdown: Arc<Shutdown>,
+        monitored: MonitoredLoop,
+    ) -> Self {
+        let (restored, latest_ms, refused_until) = (0, 0, None);
+        Self { link, heartbeat, declared, shutdown, monitored, restored, latest_ms, refused_until }
+    }
+
+    /// Runs until shutdown is complete. An idle runner makes no call.
+    pub(crate) async fn run(mut self) {
+        let mut seen = self.heartbeat.schedules();
+        while !self.shutdown.is_over() {
+            let idle = self.monitored.idle();
+            tokio::select! {
+                changed = seen.changed() => if changed.is_err() { return },
+                () = self.link.slots.arrived.notified() => tokio::time::sleep(NOTE_AFTER).await,
+                () = self.declared.changed() => self.declared.read().await,
+            }
+            drop(idle);
+            if self.refused_until.is_some_and(|until| until > monotonic()) {
+                continue;
+            }
+            match self.look_after().await {
+                Ok(()) => self.link.health.succeeded("schedules"),
+                Err(error) if error.is_passing() => self.link.health.failed("schedules", &error),
+                // For example, the Redis user may lack access to schedules. Jobs don't depend on this.
+                Err(error) => {
+                    self.link.health.succeeded("schedules");
+                    self.link.slots.looked.store(true, Relaxed);
+                    self.refused_until = Some(monotonic() + REFUSED_FOR);
+                    tracing::warn!(%error, "the store refuses to look after schedules");
+                }
+            }
+        }
+    }
+
+    async fn look_after(&mut self) -> Result<(), StoreError> {
+        let store = self.link.store.clone();
+        let _blocked = self.monitored.blocked_on_os();
+        self.link.slots.report(&*store).await?;
+        let seen = *self.heartbeat.schedules().borrow();
+        if self.shutdown.is_begun() || seen.now_ms == 0 {
+            return Ok(());
+        }
+        let restored = self.heartbeat.rollback.times_restored();
+        // After a gap in contact with the store, other runners may have treated this one as gone.
+        let was_away = self.latest_ms > 0 && seen.now_ms > self.latest_ms + AWAY_MS;
+        if restored != self.restored || was_away || seen.now_ms + CLOCK_MS < self.latest_ms {
+            (self.restored, self.latest_ms) = (restored, seen.now_ms);
+            self.declared.again();
+        }
+        self.latest_ms = self.latest_ms.max(seen.now_ms);
+        // Before the files are synced, so that past slots are decided by the old schedules.
+        if seen.wake_ms.is_some_and(|wake_ms| wake_ms <= seen.now_ms) {
+            self.look_at_due(&*store, seen).await?;
+        }
+        self.link.slots.looked.store(true, Relaxed);
+        self.declared.bring(&*store, seen).await
+    }
+
+    async fn look_at_due(&self, store: &dyn Store, seen: SchedulesSeen) -> Result<(), StoreError> {
+        loop {
+            let due = store.schedules_due().await?;
+            let count = due.len();
+            let changes = self.changes_of(due, seen);
+            let answers = write(store, &changes).await?;
+            if count < BATCH_MAX || !answers.contains(&ScheduleChanged::Done) {
+                return Ok(());
+            }
+        }
+    }
+
+    fn changes_of(&self, due: Vec<StoredSchedule>, seen: SchedulesSeen) -> Vec<ScheduleChange> {
+        let SchedulesSeen { now_ms, away, .. } = seen;
+        let mut changes = Vec::with_capacity(due.len());
+        for stored in due {
+            let looked = Record::read(&stored).and_then(|record| {
+                let away = unseen(stored.wake_ms, now_ms, away);
+                record.look_after(&stored.name, stored.version, now_ms, away)
+            });
+            match looked {
+                Ok(change) => changes.push(change),
+                Err(error) => self.link.slots.log_refused(&error),
+            }
+        }
+        changes
+    }
+}
+
+/// Writes any number of changes in batches. An invalid change does not block the others.
+pub(crate) async fn write(
+    store: &dyn Store,
+    changes: &[ScheduleChange],
+) -> Result<Vec<ScheduleChanged>, StoreError> {
+    let mut answers = Vec::with_capacity(changes.len());
+    for some in calls(changes) {
+        match store.change_schedules(some).await {
+            Ok(some) => answers.extend(some),
+            Err(StoreError::Invalid(_)) => {
+                for one in some {
+                    match store.change_schedules(std::slice::from_ref(one)).await {
+                        Ok(answer) => answers.extend(answer),
+                        Err(StoreError::Invalid(error)) => {
+                            tracing::error!(schedule = %one.name, error, "the store does not take a schedule");
+                        }
+                        Err(error) => return Err(error),
+                    }
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(answers)
+}
+
+/// Splits changes into calls, by the number and payload size of their jobs. A change over these limits gets its own call.
+fn calls(changes: &[ScheduleChange]) -> impl Iterator<Item = &[ScheduleChange]> {
+    let mut rest = changes;
+    std::iter::from_fn(move || {
+        let (mut jobs, mut bytes) = (0, 0);
+        let fit = rest.iter().take(BATCH_MAX).take_while(|change| {
+            jobs += change.jobs.len() + change.withdrawn.len();
+            bytes += change.jobs.iter().map(|job| job.payload.len()).sum::<usize>();
+            jobs <= BATCH_MAX && bytes <= BATCH_PAYLOAD_BYTES_MAX
+        });
+        let (call, left) = rest.split_at_checked(fit.count().max(1))?;
+        rest = left;
+        Some(call)
+    })
+}

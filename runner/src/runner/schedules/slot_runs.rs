@@ -1,0 +1,107 @@
+//! Records how the last job of each schedule ended, for `cron list`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::AtomicBool;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::Outcome;
+use hourhand_core::throttled::Throttled;
+use hourhand_handlers::schedule::{LastRun, Record, Slot};
+use hourhand_store::{BATCH_MAX, ScheduleChanged, Settled, Settlement, Store, StoreError};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::runner::shared::active_job::ActiveJob;
+
+#[derive(Default)]
+pub(crate) struct SlotRuns {
+    /// Slots whose jobs run, by token.
+    running: Mutex<HashMap<u64, Slot>>,
+    /// The last finished run of each schedule, until it is written to the store.
+    ended: Mutex<BTreeMap<Name, LastRun>>,
+    pub(crate) arrived: Notify,
+    /// Whether schedules have been updated since startup, so that missed jobs are enqueued.
+    pub(crate) looked: AtomicBool,
+    refused: Mutex<Throttled>,
+}
+
+impl SlotRuns {
+    /// Remembers the schedule of a job until the job is settled.
+    pub(crate) fn begun(&self, job: &ActiveJob) {
+        if !job.job.meta.is_empty()
+            && let Some(slot) = Slot::of(&job.job.id, &job.job.meta)
+        {
+            self.running.lock().insert(job.token(), slot);
+        }
+    }
+
+    /// Logs, rate-limited, a schedule that can't be read, such as one that a newer runner wrote.
+    pub(crate) fn log_refused(&self, error: &StoreError) {
+        if let Some(left_out) = self.refused.lock().admit(monotonic()) {
+            tracing::warn!(%error, left_out, "cannot look after a schedule");
+        }
+    }
+
+    /// Records the last run of each schedule whose job these outcomes finish.
+    pub(crate) fn settled(&self, settlements: &[Settlement], answers: &[Settled], now_ms: u64) {
+        let mut running = self.running.lock();
+        if running.is_empty() {
+            return;
+        }
+        for (settlement, answer) in settlements.iter().zip(answers) {
+            let Some(slot) = running.remove(&settlement.lease.token) else { continue };
+            let state = match &settlement.outcome {
+                Outcome::Completed { .. } | Outcome::Dead { .. } | Outcome::Cancelled
+                    if *answer == Settled::Done =>
+                {
+                    settlement.outcome.as_str()
+                }
+                _ => continue,
+            };
+            let last = LastRun { slot_ms: slot.slot_ms, ended_ms: now_ms, state: state.to_owned() };
+            let mut ended = self.ended.lock();
+            if ended.get(&slot.schedule).is_none_or(|known| known.slot_ms <= last.slot_ms) {
+                ended.insert(slot.schedule, last);
+            }
+        }
+        self.arrived.notify_one();
+    }
+
+    /// Writes the pending last runs. Any that the store refuses are dropped: no job depends on them.
+    pub(crate) async fn report(&self, store: &dyn Store) -> Result<(), StoreError> {
+        loop {
+            let some: BTreeMap<Name, LastRun> = {
+                let ended = self.ended.lock();
+                ended.iter().take(BATCH_MAX).map(|(name, last)| (name.clone(), last.clone())).collect()
+            };
+            if some.is_empty() {
+                return Ok(());
+            }
+            let written = write(store, &some).await;
+            if written.as_ref().is_err_and(StoreError::is_passing) {
+                return written.map(drop);
+            }
+            let again = written.unwrap_or_default();
+            self.ended.lock().retain(|name, last| again.contains(name) || some.get(name) != Some(last));
+        }
+    }
+}
+
+/// Writes the last runs. Returns the schedules that need a retry because of a concurrent change.
+async fn write(store: &dyn Store, some: &BTreeMap<Name, LastRun>) -> Result<Vec<Name>, StoreError> {
+    let names: Vec<Name> = some.keys().cloned().collect();
+    let mut changes = Vec::with_capacity(names.len());
+    for stored in store.schedules_named(&names).await? {
+        let (Ok(record), Some(last)) = (Record::read(&stored), some.get(&stored.name)) else { continue };
+        if record.last.as_ref().is_none_or(|known| known.slot_ms <= last.slot_ms) {
+            changes.push(Record { last: Some(last.clone()), ..record }.noted(&stored));
+        }
+    }
+    if changes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let answers = store.change_schedules(&changes).await?;
+    let stale = changes.into_iter().zip(answers).filter(|(_, answer)| *answer != ScheduleChanged::Done);
+    Ok(stale.map(|(change, _)| change.name).collect())
+}

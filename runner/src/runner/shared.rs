@@ -1,0 +1,12 @@
+//! State that several of the runner's loops share.
+
+pub(crate) mod active_job;
+pub(crate) mod in_flight;
+pub(crate) mod lanes;
+pub(crate) mod memory_pressure;
+pub(crate) mod next_due;
+pub(crate) mod record_policy;
+pub(crate) mod run_counts;
+pub(crate) mod served;
+pub(crate) mod shutdown;
+pub(crate) mod turns;

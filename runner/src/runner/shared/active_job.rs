@@ -1,0 +1,156 @@
+//! A job from its claim until it is settled, and the host services (state reads, progress) that its handler uses.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use hourhand_core::clock::StoreClock;
+use hourhand_core::effects::{Progress, StateFound};
+use hourhand_core::names::Name;
+use hourhand_sandbox::{HostServices, JobLog, StopSignal};
+use hourhand_store::{ClaimedJob, JournalWrite, Lease, LogWrite, Store};
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+pub(crate) struct ActiveJob {
+    claimed: ClaimedJob,
+    /// The current record number. It can change when the job is restored in a store that lost data.
+    record: AtomicU64,
+    /// Memory that the outcome uses, in bytes, once there is an outcome.
+    outcome_bytes: AtomicUsize,
+    /// The store's clock as of the claim, for converting the due time.
+    pub(crate) clock: StoreClock,
+    pub(crate) stop: StopSignal,
+    pub(crate) log: Arc<JobLog>,
+    progress: Mutex<Option<Progress>>,
+    /// Grows with each progress that the job reports.
+    progress_version: AtomicU64,
+    state: StateReader,
+    /// The journal of its run, if that is kept.
+    journal: Mutex<Option<Bytes>>,
+}
+
+/// Reads state for running jobs.
+#[derive(Clone)]
+pub(crate) struct StateReader {
+    pub(crate) store: Arc<dyn Store>,
+    /// The IO runtime, where store calls make progress even while all guest threads are busy.
+    pub(crate) io: tokio::runtime::Handle,
+}
+
+impl ActiveJob {
+    pub(crate) fn new(claimed: ClaimedJob, clock: StoreClock, log_bytes: usize, state: StateReader) -> Self {
+        Self {
+            record: AtomicU64::new(claimed.lease.record),
+            claimed,
+            outcome_bytes: AtomicUsize::new(0),
+            clock,
+            stop: StopSignal::new(),
+            log: Arc::new(JobLog::new(log_bytes)),
+            progress: Mutex::default(),
+            progress_version: AtomicU64::new(0),
+            state,
+            journal: Mutex::default(),
+        }
+    }
+
+    /// Its token: unique in this session.
+    pub(crate) fn token(&self) -> u64 {
+        self.claimed.lease.token
+    }
+
+    /// The lease, with the current record number.
+    pub(crate) fn current_lease(&self) -> Lease {
+        Lease { record: self.record.load(Ordering::SeqCst), ..self.claimed.lease.clone() }
+    }
+
+    /// The job as it was claimed, with the current record number.
+    pub(crate) fn current(&self) -> ClaimedJob {
+        ClaimedJob { lease: self.current_lease(), ..self.claimed.clone() }
+    }
+
+    /// Sets the record number. True if it changed.
+    pub(crate) fn renumber(&self, record: u64) -> bool {
+        self.record.swap(record, Ordering::SeqCst) != record
+    }
+
+    /// Memory that the payload and the outcome use until the job is settled, in bytes.
+    pub(crate) fn ending_bytes(&self) -> usize {
+        self.claimed.job.payload.len() + self.outcome_bytes.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_outcome_bytes(&self, bytes: usize) {
+        self.outcome_bytes.store(bytes, Ordering::SeqCst);
+    }
+
+    /// Keeps the journal of its run with its outcome.
+    pub(crate) fn set_journal(&self, journal: Bytes) {
+        *self.journal.lock() = Some(journal);
+    }
+
+    /// The journal, for the store.
+    pub(crate) fn journal(&self) -> Option<JournalWrite> {
+        let journal = self.journal.lock().clone()?;
+        Some(JournalWrite { lease: self.current_lease(), attempt: self.claimed.attempt, journal })
+    }
+
+    /// Grows with each write to its log and each progress that it reports; 0 while there was none.
+    pub(crate) fn log_version(&self) -> u64 {
+        self.log.version() + self.progress_version.load(Ordering::Acquire)
+    }
+
+    /// Its log so far, and its progress.
+    pub(crate) fn log_write(&self) -> LogWrite {
+        let has_progress = self.progress_version.load(Ordering::Acquire) > 0;
+        LogWrite {
+            lease: self.current_lease(),
+            attempt: self.claimed.attempt,
+            text: self.log.text(),
+            progress: if has_progress { self.progress.lock().clone() } else { None },
+        }
+    }
+}
+
+impl Deref for ActiveJob {
+    type Target = ClaimedJob;
+
+    fn deref(&self) -> &ClaimedJob {
+        &self.claimed
+    }
+}
+
+#[async_trait]
+impl HostServices for ActiveJob {
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
+        let (store, bucket, keys) = (self.state.store.clone(), bucket.clone(), keys.to_vec());
+        // Not on the guests' threads: they may all be computing when the store answers.
+        let reading = self.state.io.spawn(async move { store.read_state(&bucket, &keys).await });
+        match AbortOnDrop(reading).join().await {
+            Ok(Ok(found)) => Ok(found),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err("the runner failed while it read the state; its log has the reason".to_owned()),
+        }
+    }
+
+    fn progress(&self, progress: Progress) {
+        *self.progress.lock() = Some(progress);
+        self.progress_version.fetch_add(1, Ordering::AcqRel);
+    }
+}
+
+/// A spawned store call that is aborted when the run that made it is dropped.
+struct AbortOnDrop<T>(JoinHandle<T>);
+
+impl<T> AbortOnDrop<T> {
+    async fn join(mut self) -> Result<T, tokio::task::JoinError> {
+        (&mut self.0).await
+    }
+}
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

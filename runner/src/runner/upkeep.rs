@@ -1,0 +1,7 @@
+//! Background work: pruning, draining the spool, and reclaiming the jobs of lost runners.
+
+pub(crate) mod leases;
+pub(crate) mod pruner;
+pub(crate) mod rescuer;
+pub(crate) mod session_lock;
+pub(crate) mod spool_drainer;

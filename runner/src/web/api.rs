@@ -1,0 +1,124 @@
+//! The HTTP API of a runner: programs enqueue through it, and people and monitoring look at jobs.
+//!
+//! [`routes`] has every route once: who may call it, what it takes and answers, and what runs. The OpenAPI document
+//! follows from the same table. [`call`] checks each request before its route sees it. Nothing here delays a job: the
+//! API has a thread of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_store::Store;
+use hourhand_store::store_view::StoreView;
+use parking_lot::RwLock;
+use tokio::sync::Semaphore;
+
+use self::access::{limits, origin, sign_in, tokens};
+use crate::client::{Client, Spool};
+use crate::config::{HttpSettings, RetentionSettings};
+use crate::observe::metrics::MetricsPage;
+use crate::observe::status::RunnerStatus;
+
+pub(crate) mod access;
+pub(crate) mod call;
+mod connections;
+mod openapi;
+mod patient;
+pub(crate) mod pinned;
+mod problem;
+pub(crate) mod query;
+pub(crate) mod routes;
+mod tls;
+
+pub use access::tokens::LocalToken;
+pub(crate) use connections::reached_here;
+pub use connections::serve;
+pub use problem::Problem;
+pub(crate) use routes::router;
+pub use tls::Certificate;
+
+/// Requests that are worked on at once. More are refused.
+const REQUESTS_MAX: usize = 256;
+/// Pages of jobs that are made at once. More wait.
+const PAGES_MAX: usize = 4;
+/// Bytes of all bodies that are being read or worked on, and of all answers until they are sent, in KiB.
+const BODIES_KIB_MAX: usize = 64 << 10;
+/// How long a request may take.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What all requests share.
+pub struct Api {
+    pub(crate) status: RunnerStatus,
+    /// The parts that need the store, once the runner has opened it.
+    opened: RwLock<Option<Arc<OpenedStore>>>,
+    tokens: Arc<tokens::Tokens>,
+    links: sign_in::Links,
+    pub(crate) origin: origin::OriginCheck,
+    rate: limits::RateLimit,
+    requests: Arc<Semaphore>,
+    bodies: Arc<Semaphore>,
+    /// In KiB, as `bodies`.
+    answers: Arc<Semaphore>,
+    /// Pages of jobs, each with megabytes of payload.
+    pub(crate) pages: Semaphore,
+    /// Whether browsers reach it by TLS.
+    pub(crate) has_tls: bool,
+    pub(crate) retention: RetentionSettings,
+}
+
+/// The store, as routes use it.
+pub(crate) struct OpenedStore {
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) view: Arc<StoreView>,
+    client: Client,
+    metrics: MetricsPage,
+}
+
+impl Api {
+    /// An API that answers for this runner. `host` is the name of this machine.
+    pub fn new(
+        settings: &HttpSettings,
+        status: RunnerStatus,
+        local: LocalToken,
+        retention: RetentionSettings,
+        host: &str,
+    ) -> Self {
+        Self {
+            status,
+            opened: RwLock::new(None),
+            tokens: Arc::new(tokens::Tokens::new(local)),
+            links: sign_in::Links::default(),
+            origin: origin::OriginCheck::new(host, &settings.hosts),
+            rate: limits::RateLimit::new(settings.rate),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            bodies: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+            answers: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+            pages: Semaphore::new(PAGES_MAX),
+            has_tls: settings.tls.is_some(),
+            retention,
+        }
+    }
+
+    /// The runner has opened its store. `client` enqueues into it.
+    pub fn open(&self, view: Arc<StoreView>, client: Client) {
+        let store = Arc::clone(view.store());
+        self.tokens.read_ahead(&store);
+        let metrics = MetricsPage::new(self.status.clone(), Arc::clone(&view));
+        *self.opened.write() = Some(Arc::new(OpenedStore { store, view, client, metrics }));
+    }
+
+    /// Uses another spool, or none.
+    pub fn set_spool(&self, spool: Option<Spool>) {
+        if let Some(opened) = &*self.opened.read() {
+            opened.client.set_spool(spool);
+        }
+    }
+
+    /// The store.
+    ///
+    /// # Errors
+    /// While the runner starts.
+    pub(crate) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
+        let opened = self.opened.read().clone();
+        opened.ok_or_else(|| Problem::unavailable("the runner starts, and has no store yet"))
+    }
+}

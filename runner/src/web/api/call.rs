@@ -1,0 +1,272 @@
+//! One request: checked, limited, and handed to its route.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use hourhand_core::clock::monotonic;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde::Serialize;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use super::access::tokens::{Caller, Role};
+use super::query::Query;
+use super::routes::{Needs, Route};
+use super::{Api, BODIES_KIB_MAX, OpenedStore, Problem, REQUEST_TIMEOUT};
+
+/// Largest body, in bytes: a payload of 1 MiB fits in base64, with all other keys.
+const BODY_BYTES_MAX: usize = 4 << 20;
+/// How long a body may take.
+const BODY_WITHIN: Duration = Duration::from_secs(10);
+/// How long a probe waits to learn whether its token is valid.
+const PROBE_WITHIN: Duration = Duration::from_millis(500);
+/// How many bytes of a refused request are still read, and for how long.
+const DISCARDED_MAX: usize = 32 << 20;
+const DISCARD_FOR: Duration = Duration::from_secs(1);
+/// Items of a page: by default, and at most.
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 1_000;
+
+/// A request that may be answered.
+pub(super) struct Call {
+    pub(super) api: Arc<Api>,
+    /// `None` for routes that need no token, when there is none.
+    caller: Option<Caller>,
+    /// The last part of the path that names something.
+    pub(super) name: Option<String>,
+    pub(super) query: Query,
+    pub(super) body: Bytes,
+}
+
+/// An answer.
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    pub(crate) content_type: &'static str,
+    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Answer {
+    pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Result<Self, Problem> {
+        let body = serde_json::to_vec(value);
+        let body = body.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
+        Ok(Self { status, content_type: "application/json", headers: Vec::new(), body })
+    }
+
+    pub(crate) fn text(content_type: &'static str, text: String) -> Self {
+        Self { status: StatusCode::OK, content_type, headers: Vec::new(), body: text.into_bytes() }
+    }
+
+    /// The answer, with its part of what all answers may hold until they are sent.
+    pub(crate) fn response(
+        self,
+        api: &Api,
+        place: Option<OwnedSemaphorePermit>,
+    ) -> Result<Response<Body>, Problem> {
+        let size = (self.body.len() >> 10).min(BODIES_KIB_MAX) as u32;
+        let room = Arc::clone(&api.answers).try_acquire_many_owned(size);
+        let room = room.map_err(|_| Problem::unavailable("too many large answers are being sent"))?;
+        let body = Bytes::from_owner(Sending { body: self.body, _room: room, _place: place });
+        let mut response = Response::new(Body::from(body));
+        *response.status_mut() = self.status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(self.content_type));
+        response.headers_mut().extend(self.headers);
+        Ok(response)
+    }
+}
+
+/// The body of an answer until it is sent, or its client is gone.
+struct Sending {
+    body: Vec<u8>,
+    _room: OwnedSemaphorePermit,
+    _place: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Sending {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+impl Call {
+    /// Who calls.
+    ///
+    /// # Errors
+    /// Without a token.
+    pub(super) fn caller(&self) -> Result<&Caller, Problem> {
+        self.caller.as_ref().ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "expected a token"))
+    }
+
+    pub(super) fn has_token(&self) -> bool {
+        self.caller.is_some()
+    }
+
+    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
+        self.api.store()
+    }
+
+    /// Most items of the page.
+    ///
+    /// # Errors
+    /// When it is out of bounds.
+    pub(super) fn limit(&self) -> Result<usize, Problem> {
+        let limit = self.query.parsed("limit")?.unwrap_or(LIMIT_DEFAULT);
+        if (1..=LIMIT_MAX).contains(&limit) {
+            return Ok(limit);
+        }
+        Err(Problem::wrong(format!("limit: expected 1 to {LIMIT_MAX}, got {limit}")))
+    }
+
+    /// The name in the path.
+    ///
+    /// # Errors
+    /// When it is not valid.
+    pub(super) fn named<T: std::str::FromStr<Err: std::fmt::Display>>(&self) -> Result<T, Problem> {
+        let name = self.name.as_deref().unwrap_or_default();
+        name.parse().map_err(|error: T::Err| Problem::wrong(error.to_string()))
+    }
+}
+
+/// Answers a request.
+pub(super) async fn answer(
+    api: Arc<Api>,
+    route: &'static Route,
+    name: Option<String>,
+    request: Request<Body>,
+) -> Response<Body> {
+    let (began, metrics) = (monotonic(), Arc::clone(&api.status.metrics));
+    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(api, route, name, request)).await;
+    let late = || Problem::unavailable("the request took too long: it may or may not have been done");
+    let response = answered.unwrap_or_else(|_| Err(late())).unwrap_or_else(|problem| problem.response());
+    if route.needs == Needs::Role(Role::Enqueue) && !response.status().is_success() {
+        metrics.enqueue_rejected(response.status());
+    }
+    let (status, took) = (response.status().as_u16(), monotonic().saturating_duration_since(began));
+    tracing::debug!(method = %route.method, route = route.path, status, ms = took.as_millis() as u64, "answered a request");
+    response
+}
+
+async fn answer_in_time(
+    api: Arc<Api>,
+    route: &'static Route,
+    name: Option<String>,
+    request: Request<Body>,
+) -> Result<Response<Body>, Problem> {
+    let (parts, mut body) = request.into_parts();
+    let read = async {
+        let (caller, place) = admit(&api, route, &parts.headers).await?;
+        let query = Query::read(parts.uri.query().unwrap_or_default(), route.query)?;
+        let (read, held) = match route.body {
+            Some(_) => read(&api, &parts.headers, &mut body, "application/json").await?,
+            None => (Bytes::new(), None),
+        };
+        Ok((Call { api: Arc::clone(&api), caller, name, query, body: read }, place, held))
+    };
+    match read.await {
+        Ok((call, place, _held)) => (route.run)(call).await?.response(&api, place),
+        Err(problem) => {
+            discard(body).await;
+            Err(problem)
+        }
+    }
+}
+
+/// Reads what a refused request still sends. Its client would not see the answer otherwise.
+pub(crate) async fn discard(mut body: Body) {
+    let rest = async {
+        let mut left = DISCARDED_MAX;
+        while let Some(Ok(frame)) = body.frame().await
+            && left > 0
+        {
+            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+        }
+    };
+    let _ = timeout(DISCARD_FOR, rest).await;
+}
+
+/// Checks where a request comes from and who sends it, and gives it a place among those that are worked on.
+async fn admit(
+    api: &Arc<Api>,
+    route: &Route,
+    headers: &HeaderMap,
+) -> Result<(Option<Caller>, Option<OwnedSemaphorePermit>), Problem> {
+    if route.needs != Needs::Nothing {
+        api.origin.check(headers)?;
+    }
+    let opened = api.opened.read().clone();
+    let caller = api.tokens.caller(headers, opened.as_ref().map(|opened| &opened.store));
+    if route.needs == Needs::Nothing {
+        // Probes are answered however busy API and store are.
+        return Ok((timeout(PROBE_WITHIN, caller).await.ok().and_then(Result::ok), None));
+    }
+    let (caller, place) = allowed(api, route.needs, caller.await)?;
+    Ok((Some(caller), Some(place)))
+}
+
+/// The caller, if it may have now what this needs, with its place among the requests.
+pub(crate) fn allowed(
+    api: &Api,
+    needs: Needs,
+    caller: Result<Caller, Problem>,
+) -> Result<(Caller, OwnedSemaphorePermit), Problem> {
+    let role = match needs {
+        Needs::Role(role) => role,
+        Needs::Nothing | Needs::AllQueues => Role::Read,
+    };
+    // Guesses have a limit of their own.
+    let name = caller.as_ref().map_or("", |caller| &caller.name);
+    if !api.rate.admits(name) {
+        let detail =
+            "more requests a second than http_rate allows: wait, or send several jobs in one request";
+        return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail));
+    }
+    let caller = caller?;
+    if !caller.may(role) {
+        return Err(Problem::forbidden(format!("this token may not do that: it needs the role {role}")));
+    }
+    if needs == Needs::AllQueues && caller.queues.is_some() {
+        return Err(Problem::forbidden("this answer is about all queues, and the token is bound to some"));
+    }
+    let place = Arc::clone(&api.requests).try_acquire_owned();
+    let place = place.map_err(|_| Problem::unavailable("too many requests are being worked on"))?;
+    Ok((caller, place))
+}
+
+/// Reads a body of this type, while there is room for it.
+pub(crate) async fn read(
+    api: &Api,
+    headers: &HeaderMap,
+    body: &mut Body,
+    wanted: &str,
+) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Problem> {
+    let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let kind = kind.split(';').next().unwrap_or_default().trim();
+    if !kind.eq_ignore_ascii_case(wanted) {
+        return Err(Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            format!("expected the header `Content-Type: {wanted}`, got {kind:?}"),
+        ));
+    }
+    let too_large = || {
+        let detail =
+            format!("expected a body of at most {BODY_BYTES_MAX} bytes: send the jobs in several requests");
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
+    };
+    let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
+    let length = length.unwrap_or(BODY_BYTES_MAX);
+    if length > BODY_BYTES_MAX {
+        return Err(too_large());
+    }
+    let room = Arc::clone(&api.bodies).try_acquire_many_owned((length >> 10) as u32 + 1);
+    let room = room.map_err(|_| Problem::unavailable("too many large requests are being worked on"))?;
+    match timeout(BODY_WITHIN, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+        Ok(Ok(body)) => Ok((body.to_bytes(), Some(room))),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+        Ok(Err(error)) => Err(Problem::wrong(format!("the body cannot be read: {error}"))),
+        Err(_) => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "the body comes too slowly")),
+    }
+}

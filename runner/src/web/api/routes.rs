@@ -1,0 +1,146 @@
+//! Every route, once.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::rejection::PathRejection;
+use axum::extract::{Path, Request};
+use axum::routing::{MethodFilter, on};
+use http::{Method, StatusCode};
+
+use super::access::sign_in;
+use super::access::tokens::Role;
+use super::call::{Answer, Call, answer};
+use super::{Api, Problem, openapi};
+
+pub(crate) mod dead;
+pub(crate) mod enqueue;
+pub(crate) mod health;
+pub(crate) mod jobs;
+pub(crate) mod page;
+pub(crate) mod queues;
+pub(crate) mod runner;
+pub(crate) mod schedules;
+
+/// What a caller must have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// No token.
+    Nothing,
+    /// A token with this role. One that is bound to queues sees only those.
+    Role(Role),
+    /// A token that may read, and is bound to no queues.
+    AllQueues,
+}
+
+type Running = Pin<Box<dyn Future<Output = Result<Answer, Problem>> + Send>>;
+
+/// A route, for the router and for the OpenAPI document.
+pub(super) struct Route {
+    pub(super) method: Method,
+    pub(super) path: &'static str,
+    pub(super) needs: Needs,
+    pub(super) summary: &'static str,
+    /// Its parameters, by name.
+    pub(super) query: &'static [&'static str],
+    /// The schema of its body.
+    pub(super) body: Option<&'static str>,
+    /// Good answers: status and schema.
+    pub(super) answers: &'static [(u16, &'static str)],
+    pub(super) run: fn(Call) -> Running,
+}
+
+const READ: Needs = Needs::Role(Role::Read);
+const ADMIN: Needs = Needs::Role(Role::Admin);
+const LIST: &[&str] = &["kind", "queue", "state", "error", "since", "limit", "cursor"];
+const DEAD: &[&str] = &["kind", "queue", "error", "since", "limit", "cursor"];
+
+macro_rules! routes {
+    ($($method:ident $path:literal $needs:expr, $summary:literal, $query:expr, $body:expr, $answers:expr, $run:path;)*) => {
+        /// All routes.
+        pub(super) static ROUTES: &[Route] = &[$(Route {
+            method: Method::$method,
+            path: $path,
+            needs: $needs,
+            summary: $summary,
+            query: $query,
+            body: $body,
+            answers: $answers,
+            run: |call| Box::pin($run(call)),
+        }),*];
+    };
+}
+
+routes! {
+    POST "/v1/jobs" Needs::Role(Role::Enqueue), "Enqueue a job, or several: all or none",
+        &[], Some("NewJobs"), &[(200, "EnqueuedOrList"), (201, "Enqueued"), (202, "Enqueued")], enqueue::enqueue;
+    GET "/v1/jobs" READ, "List jobs", LIST, None, &[(200, "Jobs")], jobs::list;
+    GET "/v1/jobs/{id}" READ, "Show a job, with what it waits for", &["queue"], None, &[(200, "Job")], jobs::show;
+    DELETE "/v1/jobs/{id}" ADMIN, "Delete a job that is not running", &["queue"], None, &[(200, "Changed")], jobs::delete;
+    GET "/v1/jobs/{id}/logs" READ, "The logs of a job's attempts", &["queue"], None, &[(200, "Logs")], jobs::logs;
+    POST "/v1/jobs/{id}/cancel" ADMIN, "Cancel a job, also a running one", &["queue"], None, &[(200, "Changed")], jobs::cancel;
+    POST "/v1/jobs/{id}/retry" ADMIN, "Run a finished job again as new, or a waiting retry now",
+        &["queue"], None, &[(200, "Changed")], jobs::retry;
+    POST "/v1/jobs/{id}/reschedule" ADMIN, "Change the due time of a waiting job",
+        &["queue", "delay", "at"], None, &[(200, "Job")], jobs::reschedule;
+    GET "/v1/dead" READ, "List dead letters", DEAD, None, &[(200, "Jobs")], dead::list;
+    GET "/v1/queues" READ, "Count the jobs of the queues that are in use", &["limit", "cursor"], None, &[(200, "Queues")], queues::list;
+    GET "/v1/queues/{queue}" READ, "Count the jobs of a queue", &[], None, &[(200, "Queue")], queues::show;
+    POST "/v1/queues/{queue}/pause" ADMIN, "Pause a queue: runners take no jobs from it",
+        &[], None, &[(200, "Paused")], queues::pause;
+    POST "/v1/queues/{queue}/resume" ADMIN, "Resume a paused queue", &[], None, &[(200, "Paused")], queues::resume;
+    GET "/v1/schedules" READ, "List schedules", &["limit", "cursor"], None, &[(200, "Schedules")], schedules::list;
+    POST "/v1/schedules" ADMIN, "Add a schedule, or change the one with this name",
+        &[], Some("NewSchedule"), &[(200, "ScheduleChanged")], schedules::add;
+    GET "/v1/schedules/{name}" READ, "Show a schedule, with its next times", &[], None, &[(200, "Schedule")], schedules::show;
+    DELETE "/v1/schedules/{name}" ADMIN, "Remove a schedule, with its jobs that have not started",
+        &[], None, &[(200, "ScheduleChanged")], schedules::remove;
+    POST "/v1/schedules/{name}/pause" ADMIN, "Pause a schedule: times that pass until it is resumed are left out",
+        &[], None, &[(200, "ScheduleChanged")], schedules::pause;
+    POST "/v1/schedules/{name}/resume" ADMIN, "Resume a paused schedule",
+        &[], None, &[(200, "ScheduleChanged")], schedules::resume;
+    POST "/v1/schedules/{name}/trigger" ADMIN, "Enqueue a job of a schedule now, beside its times",
+        &[], None, &[(200, "Enqueued")], schedules::trigger;
+    GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, "Handlers")], runner::handlers;
+    GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, "Runners")], runner::runners;
+    POST "/v1/sign-in" READ, "Make a link to the dashboard, which signs one browser in with the rights of this token",
+        &[], None, &[(200, "SignInLink")], sign_in::link;
+    GET "/metrics" Needs::AllQueues, "Metrics for Prometheus", &[], None, &[(200, "text")], runner::metrics;
+    GET "/openapi.json" READ, "This document", &[], None, &[(200, "Document")], openapi::show;
+    GET "/healthz" Needs::Nothing, "Whether the process goes on", &[], None, &[(200, "Health")], health::live;
+    GET "/readyz" Needs::Nothing, "Whether the runner claims jobs", &[], None, &[(200, "Health")], health::ready;
+}
+
+type PathParts = Result<Option<Path<Vec<(String, String)>>>, PathRejection>;
+
+/// A router for all routes.
+pub(crate) fn router(api: &Arc<Api>) -> Router {
+    let mut router = Router::new();
+    for route in ROUTES {
+        let api = Arc::clone(api);
+        let run = move |path: PathParts, request: Request<Body>| async move {
+            match path {
+                Ok(parts) => {
+                    let name = parts.and_then(|Path(parts)| parts.into_iter().next()).map(|(_, value)| value);
+                    answer(api, route, name, request).await
+                }
+                Err(error) => Problem::wrong(error.body_text()).response(),
+            }
+        };
+        let method = MethodFilter::try_from(route.method.clone()).expect("a usual method");
+        router = router.route(route.path, on(method, run));
+    }
+    let unknown = || async {
+        Problem::new(StatusCode::NOT_FOUND, "there is no such route: GET /openapi.json lists all").response()
+    };
+    let other = || async {
+        Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "this route has other methods: GET /openapi.json lists them",
+        )
+        .response()
+    };
+    router.fallback(unknown).method_not_allowed_fallback(other)
+}

@@ -1,0 +1,73 @@
+//! `POST /v1/jobs`.
+
+use hourhand_core::clock;
+use hourhand_core::job::NewJob;
+use hourhand_store::{BATCH_MAX, Disposition};
+use http::StatusCode;
+use serde_json::value::RawValue;
+
+use crate::client::Accepted;
+use crate::json::job_in;
+use crate::json::job_out::{EnqueuedOut, List};
+use crate::operate::enqueue::{conflict, unsure};
+use crate::web::api::Problem;
+use crate::web::api::call::{Answer, Call};
+
+pub(crate) async fn enqueue(call: Call) -> Result<Answer, Problem> {
+    let caller = call.caller()?;
+    let (jobs, is_list) = read(&call.body, &caller.source())?;
+    for job in &jobs {
+        caller.check_queue(&job.queue)?;
+    }
+    let opened = call.store()?;
+    let answers = match (opened.client.enqueue(&jobs).await, &jobs[..]) {
+        (Ok(answers), _) => answers,
+        (Err(error), [job]) => return Err(unsure(error, job).into()),
+        (Err(error), _) => return Err(error.into()),
+    };
+    if is_list {
+        let items: Vec<EnqueuedOut<'_>> = answers.iter().map(EnqueuedOut::from).collect();
+        return Answer::json(StatusCode::OK, &List { items, cursor: None });
+    }
+    let (Some(answer), Some(job)) = (answers.first(), jobs.first()) else {
+        return Err(Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the store returned no answer for the job",
+        ));
+    };
+    let status = match answer {
+        Accepted::Spooled(_) => StatusCode::ACCEPTED,
+        Accepted::Stored(stored) => match stored.disposition {
+            Disposition::Conflict => return Err(conflict(&*opened.store, job, stored).await.into()),
+            Disposition::Created => StatusCode::CREATED,
+            _ => StatusCode::OK,
+        },
+    };
+    Answer::json(status, &EnqueuedOut::from(answer))
+}
+
+/// Reads one job, or an array of them. Returns whether it was an array.
+fn read(body: &[u8], source: &str) -> Result<(Vec<NewJob>, bool), Problem> {
+    let now_ms = clock::wall_ms();
+    let parse = |text: &[u8]| job_in::parse(text, now_ms, source);
+    if body.trim_ascii_start().first() != Some(&b'[') {
+        return Ok((vec![parse(body).map_err(Problem::wrong)?], false));
+    }
+    let items: Vec<&RawValue> = serde_json::from_slice(body)
+        .map_err(|error| Problem::wrong(format!("expected a job, or an array of jobs: {error}")))?;
+    if items.is_empty() {
+        return Err(Problem::wrong("expected at least one job, got an empty array"));
+    }
+    if items.len() > BATCH_MAX {
+        let got = items.len();
+        return Err(Problem::wrong(format!(
+            "expected at most {BATCH_MAX} jobs, got {got}: send them in several requests"
+        )));
+    }
+    let mut jobs = Vec::with_capacity(items.len());
+    for (index, item) in items.iter().enumerate() {
+        let job = parse(item.get().as_bytes());
+        jobs.push(job.map_err(|error| Problem::wrong(format!("job {}: {error}", index + 1)))?);
+    }
+    Ok((jobs, true))
+}

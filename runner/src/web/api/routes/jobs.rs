@@ -1,0 +1,123 @@
+//! Routes of jobs.
+
+use hourhand_core::clock;
+use hourhand_core::job::{Due, JobView};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, JobRef, ListQuery, Store};
+use hourhand_util::units;
+use http::StatusCode;
+
+use super::page::{hide, hide_runners, of_jobs, shown};
+use crate::json::job_out::{List, LogOut};
+use crate::operate::act;
+use crate::operate::find::{self, ambiguous, what_waits};
+use crate::web::api::Problem;
+use crate::web::api::call::{Answer, Call};
+
+pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
+    let states = call.query.parsed::<String>("state")?.unwrap_or_default();
+    let wanted = ListQuery::default().in_states(states.split(',').filter(|text| !text.is_empty()));
+    of_jobs(&call, wanted.map_err(|error| Problem::wrong(format!("state: {error}")))?).await
+}
+
+pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
+    let opened = call.store()?;
+    answer_with(&call, &*opened.store, found(&call, &*opened.store).await?).await
+}
+
+async fn answer_with(call: &Call, store: &dyn Store, mut view: JobView) -> Result<Answer, Problem> {
+    let caller = call.caller()?;
+    let (mut waits, _) = what_waits(store, &view).await?;
+    hide(&mut view, caller);
+    hide_runners(&mut waits, caller);
+    Answer::json(StatusCode::OK, &shown(&view, caller).waiting_for(&waits))
+}
+
+pub(crate) async fn logs(call: Call) -> Result<Answer, Problem> {
+    if !call.caller()?.payloads {
+        return Err(Problem::forbidden("this token may not read logs"));
+    }
+    let opened = call.store()?;
+    let view = found(&call, &*opened.store).await?;
+    let logs = opened.store.logs(&JobRef { queue: view.job.queue, id: view.job.id }).await?;
+    let items: Vec<LogOut<'_>> = logs.iter().map(|log| LogOut::new(log, &log.text)).collect();
+    Answer::json(StatusCode::OK, &List { items, cursor: None })
+}
+
+pub(crate) async fn cancel(call: Call) -> Result<Answer, Problem> {
+    let retention = call.api.retention.finished;
+    apply(call, Change::Cancel(retention)).await
+}
+
+pub(crate) async fn retry(call: Call) -> Result<Answer, Problem> {
+    apply(call, Change::Requeue).await
+}
+
+pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
+    apply(call, Change::Delete).await
+}
+
+async fn apply(call: Call, change: Change) -> Result<Answer, Problem> {
+    let opened = call.store()?;
+    let (queue, id) = place(&call, &*opened.store).await?;
+    let ids = [id];
+    let (mut answers, ended) =
+        act::act(&*opened.store, change, &call.caller()?.source(), &ids, queue.as_ref()).await;
+    let answer = answers.pop();
+    if let Err(error) = ended {
+        // It may have been done: the answer says so.
+        return Err(answer.map_or(error.clone(), |answer| error.and(&answer.message)).into());
+    }
+    let answer = answer.ok_or_else(|| Problem::unavailable("the store returned no answer"))?;
+    if answer.code != crate::operate::exit::ExitCode::Done {
+        return Err(answer.into_error().into());
+    }
+    let caller = call.caller()?;
+    tracing::info!(token = %caller.name, id = %ids[0], done = answer.result(), "a job was changed over HTTP");
+    Answer::json(StatusCode::OK, &answer)
+}
+
+pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
+    let now_ms = clock::wall_ms();
+    let wrong = |name: &str, error: String| Problem::wrong(format!("{name}: {error}"));
+    let due = match (call.query.text("delay"), call.query.text("at")) {
+        (Some(text), None) => Due::In(units::delay_ms(text, now_ms).map_err(|e| wrong("delay", e))?),
+        (None, Some(text)) => Due::At(units::due_instant_ms(text, now_ms).map_err(|e| wrong("at", e))?),
+        _ => return Err(Problem::wrong("expected either delay or at")),
+    };
+    let opened = call.store()?;
+    let (queue, id) = place(&call, &*opened.store).await?;
+    let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
+    match act::reschedule(&*opened.store, &place, due, &call.caller()?.source()).await? {
+        Some(view) => answer_with(&call, &*opened.store, view).await,
+        None => {
+            Err(Problem::new(StatusCode::NOT_FOUND, format!("{id} was rescheduled, and has ended since")))
+        }
+    }
+}
+
+async fn found(call: &Call, store: &dyn Store) -> Result<JobView, Problem> {
+    let (queue, id) = place(call, store).await?;
+    Ok(find::find(store, queue.as_ref(), &id).await?)
+}
+
+/// The id in the path, and the queue in which to look: `None` for all, which only callers without bounds get.
+async fn place(call: &Call, store: &dyn Store) -> Result<(Option<Name>, JobId), Problem> {
+    let (caller, id) = (call.caller()?, call.named::<JobId>()?);
+    let queue: Option<Name> = call.query.parsed("queue")?;
+    let Some(queues) = &caller.queues else { return Ok((queue, id)) };
+    if let Some(queue) = queue {
+        caller.check_queue(&queue)?;
+        return Ok((Some(queue), id));
+    }
+    if let (Some(only), 1) = (queues.first(), queues.len()) {
+        return Ok((Some(only.clone()), id));
+    }
+    let mut own: Vec<Name> = store.find(None, &id).await?.into_iter().map(|view| view.job.queue).collect();
+    own.retain(|queue| queues.contains(queue));
+    match &own[..] {
+        [queue] => Ok((Some(queue.clone()), id)),
+        [] => Err(Problem::new(StatusCode::NOT_FOUND, format!("there is no job {id}"))),
+        several => Err(ambiguous(&id, several.iter()).into()),
+    }
+}

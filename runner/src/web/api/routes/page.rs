@@ -1,0 +1,105 @@
+//! Pages of jobs, within the queues of the caller.
+
+use hourhand_core::effects::META_PARENT;
+use hourhand_core::job::JobView;
+use hourhand_store::ListQuery;
+use http::StatusCode;
+
+use crate::json::job_out::{JobOut, List};
+use crate::json::waits_out::WaitOut;
+use crate::operate::search::{FoundJobs, Wanted, search, search_each};
+use crate::operate::since::Since;
+use crate::web::api::access::tokens::Caller;
+use crate::web::api::call::{Answer, Call};
+use crate::web::api::{Api, Problem};
+
+/// Answers with a page of jobs in the states of this query.
+pub(crate) async fn of_jobs(call: &Call, states: ListQuery) -> Result<Answer, Problem> {
+    let (caller, query) = (call.caller()?, &call.query);
+    let since =
+        Since::read(query.text("since")).map_err(|error| Problem::wrong(format!("since: {error}")))?;
+    let wanted = ListQuery {
+        kind: query.parsed("kind")?,
+        error: query.parsed("error")?,
+        since_ms: since.ms(&*call.store()?.store).await?,
+        limit: call.limit()?,
+        cursor: query.parsed("cursor")?,
+        queue: query.parsed("queue")?,
+        ..states
+    };
+    let FoundJobs { items, cursor, .. } = found(&call.api, caller, wanted, &Wanted::default()).await?;
+    let items = items.iter().map(|view| shown(view, caller)).collect();
+    Answer::json(StatusCode::OK, &List { items, cursor })
+}
+
+/// The jobs that are wanted, as far as the caller may see them.
+///
+/// # Errors
+/// When it may not, a part of the query is wrong, or the store fails.
+pub(crate) async fn found(
+    api: &Api,
+    caller: &Caller,
+    query: ListQuery,
+    wanted: &Wanted,
+) -> Result<FoundJobs, Problem> {
+    if !caller.payloads && (query.error.is_some() || wanted.group.is_some()) {
+        return Err(Problem::forbidden(
+            "texts of errors may quote payloads, and this token may not read those",
+        ));
+    }
+    query.queue.as_ref().map_or(Ok(()), |queue| caller.check_queue(queue))?;
+    let wanted = &Wanted { without_payloads: !caller.payloads, ..wanted.clone() };
+    let opened = api.store()?;
+    let _turn = api.pages.acquire().await;
+    let hide = |view: &mut JobView| hide(view, caller);
+    match (&caller.queues, &query.queue) {
+        (Some(queues), None) => {
+            let found = search_each(&*opened.store, queues, query, wanted, hide).await?;
+            found.ok_or_else(|| Problem::wrong("invalid cursor: expected the one of the previous page"))
+        }
+        _ => Ok(search(&*opened.store, query, wanted, hide).await?),
+    }
+}
+
+/// Removes the names of queues that the caller may not see, and texts of handlers if it may not read payloads.
+pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
+    if let Some(queues) = &caller.queues {
+        let is_own = |place: &str| {
+            place.split_once('/').is_some_and(|(queue, _)| queues.iter().any(|own| own.as_str() == queue))
+        };
+        view.job.meta.retain(|(key, value)| key != META_PARENT || is_own(value));
+        // A job that enqueued this one, maybe in another queue.
+        if view.job.source.starts_with("job:") {
+            view.job.source = "job".to_owned();
+        }
+        // It may name jobs of other queues that were not enqueued.
+        let completed = view.history.iter_mut().filter(|event| event.event == "completed");
+        completed.for_each(|event| event.message = None);
+    }
+    if !caller.payloads {
+        // They may quote the payload.
+        if let Some(error) = &mut view.error {
+            error.message = String::new();
+        }
+        if let Some(progress) = &mut view.progress {
+            progress.message = String::new();
+        }
+        for event in view.history.iter_mut().filter(|event| event.reason.is_some()) {
+            event.message = None;
+        }
+    }
+}
+
+/// What a job waits for, without names of modules and runners for a caller that is bound to queues.
+pub(crate) fn hide_runners(waits: &mut [WaitOut], caller: &Caller) {
+    if caller.queues.is_some() {
+        let of_runners = waits.iter_mut().filter(|wait| !["due_time", "paused_queue"].contains(&wait.reason));
+        of_runners.for_each(|wait| wait.message = "the runners: ask who runs them".to_owned());
+    }
+}
+
+/// The JSON of a job, as far as the caller may see it.
+pub(crate) fn shown<'a>(view: &'a JobView, caller: &Caller) -> JobOut<'a> {
+    let out = JobOut::from(view);
+    if caller.payloads { out } else { out.without_payload() }
+}

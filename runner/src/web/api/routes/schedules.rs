@@ -1,0 +1,102 @@
+//! Routes of schedules.
+
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::Record;
+use http::StatusCode;
+
+use crate::json::job_out::{EnqueuedOut, List};
+use crate::json::schedule_out::{self, ScheduleDetails, ScheduleOut};
+use crate::operate::schedules::{self, ScheduleAnswer};
+use crate::web::api::Problem;
+use crate::web::api::call::{Answer, Call};
+
+/// Schedules in order of name.
+pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
+    let (caller, limit) = (call.caller()?, call.limit()?);
+    let after = call.query.parsed::<Name>("cursor")?;
+    let (all, _, now_ms) = schedules::all(&*call.store()?.store).await?;
+    let mut wanted = all.iter().filter(|(name, record)| {
+        after.as_ref().is_none_or(|after| name > after) && caller.check_queue(&record.schedule.queue).is_ok()
+    });
+    let page: Vec<_> = wanted.by_ref().take(limit).collect();
+    let cursor = page.last().filter(|_| wanted.next().is_some()).map(|(name, _)| name.to_string());
+    let shown = |(name, record): &(Name, Record)| {
+        let mut out = ScheduleOut::new(name, record, now_ms);
+        out.payload = out.payload.filter(|_| caller.payloads);
+        out
+    };
+    Answer::json(StatusCode::OK, &List { items: page.into_iter().map(shown).collect(), cursor })
+}
+
+pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
+    let (name, record, now_ms) = found(&call).await?;
+    let details = ScheduleDetails::new(&name, &record, now_ms);
+    Answer::json(StatusCode::OK, &if call.caller()?.payloads { details } else { details.without_payload() })
+}
+
+pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
+    let (name, wanted) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
+    let schedule = wanted.read(&name).map_err(|wrong| Problem::wrong(wrong.to_string()))?;
+    let (caller, opened) = (call.caller()?, call.store()?);
+    caller.check_queue(&schedule.queue)?;
+    if caller.queues.is_some() {
+        // It may change one of its own queues only.
+        let known = opened.store.schedules_named(std::slice::from_ref(&name)).await?.pop();
+        if let Some(record) = known.map(|known| Record::read(&known)).transpose()? {
+            caller.check_queue(&record.schedule.queue).map_err(|_| taken(&name))?;
+        }
+    }
+    let (result, _) = schedules::add(&*opened.store, &name, &schedule, &caller.source()).await?;
+    let times = schedule.times().map_err(Problem::wrong)?;
+    answer(&call, &name, result, times.surprises(clock::wall_ms(), schedule.until_ms))
+}
+
+fn taken(name: &Name) -> Problem {
+    Problem::new(StatusCode::CONFLICT, format!("the name {name} is taken: choose another one"))
+}
+
+pub(crate) async fn remove(call: Call) -> Result<Answer, Problem> {
+    let (name, ..) = found(&call).await?;
+    schedules::remove(&*call.store()?.store, &name).await?;
+    changed(&call, &name, "removed")
+}
+
+pub(crate) async fn pause(call: Call) -> Result<Answer, Problem> {
+    let (name, ..) = found(&call).await?;
+    schedules::pause(&*call.store()?.store, &name, true).await?;
+    changed(&call, &name, "paused")
+}
+
+pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
+    let (name, ..) = found(&call).await?;
+    schedules::pause(&*call.store()?.store, &name, false).await?;
+    changed(&call, &name, "resumed")
+}
+
+pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
+    let (name, ..) = found(&call).await?;
+    let caller = call.caller()?;
+    let enqueued = schedules::trigger(&*call.store()?.store, &name, &caller.source()).await?;
+    tracing::info!(token = %caller.name, schedule = %name, id = %enqueued.id, "a schedule was triggered over HTTP");
+    Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))
+}
+
+fn changed(call: &Call, name: &Name, result: &'static str) -> Result<Answer, Problem> {
+    answer(call, name, result, Vec::new())
+}
+
+fn answer(call: &Call, name: &Name, result: &'static str, warnings: Vec<String>) -> Result<Answer, Problem> {
+    tracing::info!(token = %call.caller()?.name, schedule = %name, result, "a schedule was changed over HTTP");
+    Answer::json(StatusCode::OK, &ScheduleAnswer { name: name.as_str(), result, warnings })
+}
+
+/// The schedule in the path, if the caller may see it, and the store's clock.
+async fn found(call: &Call) -> Result<(Name, Record, u64), Problem> {
+    let name: Name = call.named()?;
+    let (record, now_ms) = schedules::find(&*call.store()?.store, &name).await?;
+    if call.caller()?.check_queue(&record.schedule.queue).is_err() {
+        return Err(Problem::new(StatusCode::NOT_FOUND, format!("there is no schedule {name}")));
+    }
+    Ok((name, record, now_ms))
+}

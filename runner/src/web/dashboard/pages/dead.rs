@@ -1,0 +1,262 @@
+//! Dead letters by error, each group retried or deleted at once.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::State;
+use hourhand_core::names::Name;
+use hourhand_store::{Change, JobRef, ListQuery};
+use maud::{Markup, html};
+
+use super::bulk::Bulk;
+use crate::operate::dead::{Group, error_group};
+use crate::operate::search::Wanted;
+use crate::web::api::call::Answer;
+use crate::web::api::{OpenedStore, Problem};
+use crate::web::dashboard::parts::frame::Frame;
+use crate::web::dashboard::parts::text::{from_now, job_link, link, number, time};
+use crate::web::dashboard::visit::{Visit, lead_to};
+
+pub(crate) const QUERY: &[&str] = &["queue", "kind"];
+
+/// How long dead letters are looked through for one page.
+const LOOK_FOR: Duration = Duration::from_millis(300);
+/// Groups on the page: the largest.
+const GROUPS_SHOWN: usize = 100;
+/// Groups that are counted, each by itself. Others are left out.
+const GROUPS_MAX: usize = 5_000;
+/// Dead letters that one call of the store returns.
+const STEP: usize = 500;
+
+/// The groups of the newest dead letters.
+#[derive(Default)]
+struct Groups {
+    /// By kind and error, each with one of its jobs.
+    groups: HashMap<(Name, String), (Group, JobRef)>,
+    seen: u64,
+    /// The oldest dead letter that was looked at, if there may be more.
+    reached_ms: Option<u64>,
+}
+
+pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+    if !visit.caller().payloads {
+        return Err(Problem::forbidden(
+            "texts of errors may quote payloads, and this token may not read those",
+        ));
+    }
+    let opened = visit.store()?;
+    let groups = look(&visit, &opened).await?;
+    let now_ms = opened.view.look().await?.counts.now_ms;
+    let bulks = visit.dashboard.bulks.seen_by(visit.caller());
+    let is_under_way = bulks.iter().any(|bulk| bulk.ended().is_none());
+    let mut sorted: Vec<_> = groups.groups.iter().collect();
+    sorted.sort_by(|((a_kind, a_error), (a, _)), ((b_kind, b_error), (b, _))| {
+        b.count.cmp(&a.count).then_with(|| (a_kind, a_error).cmp(&(b_kind, b_error)))
+    });
+    let more = sorted.len().saturating_sub(GROUPS_SHOWN);
+    let filter = visit.query.text("queue").or(visit.query.text("kind"));
+    let content = html! {
+        h1 {
+            @match (filter, visit.dead) {
+                (Some(filter), _) => { "Dead letters of " code { (filter) } }
+                (None, Some(0) | None) => "Dead letters",
+                (None, Some(dead)) => { (number(dead)) " dead letters" }
+            }
+        }
+        @if sorted.is_empty() && groups.reached_ms.is_none() {
+            p.dim { "None: no job has failed for good." }
+        } @else {
+            p.dim { "They have failed for good, and wait for your decision. Each line is one error." }
+        }
+        @if filter.is_some() { p { a href="/dead" { "Show all" } } }
+        @for bulk in &bulks { (under_way(&visit, bulk, now_ms)) }
+        @if let Some(reached_ms) = groups.reached_ms {
+            p { "These are the newest " (number(groups.seen)) ", back to " (time(reached_ms, now_ms)) "." }
+        }
+        @if !sorted.is_empty() {
+            section #groups {
+                h2.sr { "By error" }
+                table.cards {
+                    thead {
+                        tr {
+                            th.n scope="col" { "Number" } th scope="col" { "Kind" } th scope="col" { "Error" }
+                            th scope="col" { "First" } th scope="col" { "Last" } th scope="col" { "Example" }
+                            th scope="col" { span.sr { "Actions" } }
+                        }
+                    }
+                    tbody {
+                        @for (place, ((kind, error), group)) in sorted.into_iter().take(GROUPS_SHOWN).enumerate() {
+                            (row(&visit, place, (kind, error), group, groups.reached_ms.is_none(), now_ms))
+                        }
+                    }
+                }
+                @if more > 0 { p.dim { "And " (more) " errors with fewer dead letters." } }
+            }
+        }
+    };
+    let frame = Frame { title: "Dead letters", place: "/dead", reloads: is_under_way, ..Frame::default() };
+    Ok(frame.around(&visit, &content))
+}
+
+/// Groups the newest dead letters, for a bounded time.
+async fn look(visit: &Visit, opened: &OpenedStore) -> Result<Groups, Problem> {
+    let filter = query(visit, |name| visit.query.text(name))?;
+    let queues: Vec<Option<Name>> = match (&filter.queue, &visit.caller().queues) {
+        (None, Some(own)) => own.iter().cloned().map(Some).collect(),
+        (queue, _) => vec![queue.clone()],
+    };
+    let _turn = visit.dashboard.api.pages.acquire().await;
+    let (began, mut groups) = (monotonic(), Groups::default());
+    for queue in queues {
+        let mut query = ListQuery { queue, limit: STEP, ..filter.clone() };
+        loop {
+            let page = opened.store.list(&query).await?;
+            let mut reached_ms = None;
+            for view in page.items {
+                let at_ms = view.ended_us.unwrap_or_default() / 1_000;
+                reached_ms = Some(at_ms);
+                groups.seen += 1;
+                groups.add((view.job.kind.clone(), error_group(&view)), at_ms, || JobRef {
+                    queue: view.job.queue.clone(),
+                    id: view.job.id.clone(),
+                });
+            }
+            query.cursor = page.cursor;
+            if query.cursor.is_none() {
+                break;
+            }
+            if monotonic().saturating_duration_since(began) >= LOOK_FOR {
+                groups.reached_ms = reached_ms.or(groups.reached_ms).or(Some(0));
+                return Ok(groups);
+            }
+        }
+    }
+    Ok(groups)
+}
+
+impl Groups {
+    fn add(&mut self, key: (Name, String), at_ms: u64, example: impl Fn() -> JobRef) {
+        if self.groups.len() < GROUPS_MAX || self.groups.contains_key(&key) {
+            self.groups.entry(key).or_insert_with(|| (Group::from(at_ms), example())).0.add(at_ms);
+        }
+    }
+}
+
+/// The dead letters that the parameters or the fields of a form select.
+fn query<'a>(visit: &Visit, text: impl Fn(&str) -> Option<&'a str>) -> Result<ListQuery, Problem> {
+    let name = |name: &str| {
+        let given = text(name).filter(|text| !text.is_empty()).map(str::parse::<Name>);
+        given.transpose().map_err(|error| Problem::wrong(format!("{name}: {error}")))
+    };
+    let (queue, kind) = (name("queue")?, name("kind")?);
+    queue.as_ref().map_or(Ok(()), |queue| visit.caller().check_queue(queue))?;
+    Ok(ListQuery { queue, kind, states: vec![State::Dead], limit: STEP, ..ListQuery::default() })
+}
+
+fn row(
+    visit: &Visit,
+    place: usize,
+    (kind, error): (&Name, &str),
+    (group, example): &(Group, JobRef),
+    is_all: bool,
+    now_ms: u64,
+) -> Markup {
+    let queue = visit.query.text("queue").unwrap_or_default();
+    let (count, id) = (number(group.count), format!("ask-{place}"));
+    let how_many = match (group.count, is_all) {
+        (1, true) => "it".to_owned(),
+        (_, true) => format!("all {count}"),
+        (_, false) => "all".to_owned(),
+    };
+    let listed =
+        link("/jobs", &[("state", "dead"), ("kind", kind.as_str()), ("queue", queue), ("group", error)]);
+    let (reason, message) = error.split_once(": ").unwrap_or(("", error));
+    html! {
+        tr id=(format!("group-{kind}-{error}")) {
+            td.n.big { a href=(listed) { (count) } }
+            th scope="row" { span.name { (kind) } }
+            td.long { @if !reason.is_empty() { b { (reason) ":" } " " } (message) }
+            td data-label="first" { (time(group.first_ms, now_ms)) }
+            td data-label="last" { (time(group.last_ms, now_ms)) }
+            td data-label="example" { a.cut href=(job_link("/job", example)) title=(example.id) { (example.id) } }
+            td.act {
+                @if visit.may_change() {
+                    form method="post" action="/dead" {
+                        (visit.form_key())
+                        input type="hidden" name="kind" value=(kind);
+                        input type="hidden" name="queue" value=(queue);
+                        input type="hidden" name="group" value=(error);
+                        button.small name="action" value="retry" { "Retry " (how_many) } " "
+                        button.small.bad type="button" popovertarget=(id) { "Delete " (how_many) "…" }
+                        div id=(id) popover role="dialog" aria-labelledby=(format!("{id}-title")) {
+                            h2 id=(format!("{id}-title")) { "Delete " (how_many) "?" }
+                            p { "Payloads and logs of " b { (kind) } " with this error are deleted. This can’t be undone." }
+                            p.row {
+                                button.bad name="action" value="delete" { "Delete " (how_many) } " "
+                                button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { "Keep" }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// One that was started from this page.
+fn under_way(visit: &Visit, bulk: &Bulk, now_ms: u64) -> Markup {
+    let (counts, ended) = (bulk.counts(), bulk.ended());
+    let what = bulk.change.done();
+    let state = match &ended {
+        None => "under way".to_owned(),
+        Some(Err(error)) => format!("stopped by an error: {error}"),
+        Some(Ok(())) if bulk.was_stopped() => "stopped".to_owned(),
+        Some(Ok(())) => "done".to_owned(),
+    };
+    html! {
+        section.bulk id=(format!("bulk-{}", bulk.id)) {
+            div.head {
+                h2 { (bulk.which) ": " (state) } " "
+                @if ended.is_none() && visit.may_change() {
+                    form method="post" action="/dead" {
+                        (visit.form_key())
+                        input type="hidden" name="bulk" value=(bulk.id);
+                        button.small name="action" value="stop" { "Stop" }
+                    }
+                }
+            }
+            @if ended.is_none() { progress aria-label=(format!("{} {what}", counts.done)) {} }
+            p.dim {
+                (number(counts.done)) " " (what)
+                @if counts.changed + counts.later > 0 {
+                    ", " (number(counts.changed + counts.later)) " skipped because they changed meanwhile"
+                }
+                ". Started " (from_now(bulk.began_ms, now_ms.max(bulk.began_ms))) "."
+            }
+        }
+    }
+}
+
+pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+    let bulks = &visit.dashboard.bulks;
+    let to: fn(u64) -> Change = match visit.field("action").unwrap_or_default() {
+        "retry" => Change::RequeueDead,
+        "delete" => Change::DeleteDead,
+        "stop" => {
+            let id = visit.field("bulk").and_then(|id| id.parse().ok());
+            bulks.stop(id.unwrap_or_default(), visit.caller());
+            return Ok(lead_to("/dead"));
+        }
+        other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
+    };
+    let query = query(&visit, |name| visit.field(name))?;
+    let group = visit.field("group").filter(|group| !group.is_empty());
+    let group = group.ok_or_else(|| Problem::wrong("expected the error of the dead letters"))?.to_owned();
+    let verb = if matches!(to(0), Change::RequeueDead(_)) { "Retry" } else { "Delete" };
+    let kind = query.kind.as_ref().map_or("all kinds", Name::as_str);
+    let which = format!("{verb} dead letters of {kind} with “{group}”");
+    let wanted = Wanted { group: Some(group), ..Wanted::default() };
+    bulks.start(&visit.dashboard.api, visit.caller().clone(), to, (which, query, wanted)).await?;
+    Ok(lead_to("/dead"))
+}

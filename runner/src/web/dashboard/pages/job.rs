@@ -1,0 +1,404 @@
+//! One job: its life, attempts with their logs, payload and result, and what one can do with it.
+
+use bytes::Bytes;
+use hourhand_core::job::{
+    AGE_MS_MAX, Due, JobView, META_BYTES_MAX, META_LIMIT_KEY, META_ORDERING_KEY, NewJob, OnConflict, State,
+};
+use hourhand_core::names::JobId;
+use hourhand_store::{Change, Counted, Disposition, JobRef};
+use http::HeaderValue;
+use http::header::{CONTENT_DISPOSITION, HeaderName};
+use maud::{Markup, html};
+
+use super::jobs::state_of;
+use crate::json::job_out::{duration_us as ran_for, finished_us};
+use crate::json::stats_out::is_live;
+use crate::operate::exit::ExitCode;
+use crate::operate::find::what_waits;
+use crate::operate::{act, find};
+use crate::web::api::access::tokens::secret;
+use crate::web::api::call::Answer;
+use crate::web::api::routes::page::{hide, hide_runners};
+use crate::web::api::{OpenedStore, Problem};
+use crate::web::dashboard::parts::content::{self, plain_text};
+use crate::web::dashboard::parts::frame::{Frame, note};
+use crate::web::dashboard::parts::text::{duration_us, exact_time, from_now, full_time, job_link, link};
+use crate::web::dashboard::parts::{attempts, timeline};
+use crate::web::dashboard::visit::{Visit, changed_us, lead_to};
+
+pub(crate) const QUERY: &[&str] = &["queue", "id", "payload", "result"];
+/// Those of the pages with the bytes of a payload or result.
+pub(crate) const BYTES: &[&str] = &["queue", "id", "view"];
+
+/// Metadata that belongs to one job alone.
+const OWN_META: &str = "hourhand.";
+/// Metadata of a job that was made from another one.
+const EDITED_FROM: &str = "hourhand.edited_from";
+/// The longest payload that the page offers to edit, in bytes.
+const EDITED_MAX: usize = 256 << 10;
+pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+    page(&visit, None).await
+}
+
+async fn look(visit: &Visit, opened: &OpenedStore) -> Result<(JobRef, JobView), Problem> {
+    let place = visit.job()?;
+    let mut view = find::find(&*opened.store, Some(&place.queue), &place.id).await?;
+    hide(&mut view, visit.caller());
+    Ok((place, view))
+}
+
+async fn page(visit: &Visit, said: Option<&str>) -> Result<Answer, Problem> {
+    let opened = visit.store()?;
+    let (place, view) = look(visit, &opened).await?;
+    let (mut waits, now_ms) = what_waits(&*opened.store, &view).await?;
+    hide_runners(&mut waits, visit.caller());
+    let logs = if visit.caller().payloads { opened.store.marked_logs(&place).await? } else { Vec::new() };
+    let is_over = view.state.is_finished();
+    let seen = opened.view.look().await?;
+    let is_lost = view.state == State::Running
+        && !seen.sessions.iter().any(|session| {
+            let own = session.info.as_ref().is_some_and(|info| Some(&info.name) == view.runner.as_ref());
+            own && is_live(session, seen.counts.now_ms)
+        });
+    let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
+    // The line above has the due time, in the zone of the viewer.
+    waits.retain(|wait| wait.reason != "due_time");
+    let content = html! {
+        div.job {
+            div {
+                @if !is_over {
+                    p.as-of {
+                        span { span #live-word { "As of" } " " span #as-of { (exact_time(now_ms * 1_000)) } }
+                        button #live-pause type="button" hidden { "Pause updates" }
+                    }
+                }
+                h1 { span.dim { (view.job.kind) } " " code #job-id { (place.id) } }
+                p #state { (state_of(&view)) @if is_waiting { "," } " " (standing(&view, now_ms)) }
+                @for wait in &waits { p.dim { "Waits for " (wait.message) } }
+                @if is_lost { p.late { "Its runner has not been heard of for a while. A live one takes the job over." } }
+            }
+            @if visit.may_change() { (buttons(visit, &place, &view)) }
+        }
+        @if let Some(said) = said { p.said role="status" { (said) } }
+        @if let Some(progress) = &view.progress {
+            div.progress #progress {
+                progress value=(progress.percent) max="100" aria-label="Progress of the job" {}
+                p {
+                    b { (progress.percent) " %" } " " (progress.message) " "
+                    span.dim { (from_now(progress.at_us / 1_000, now_ms)) }
+                }
+            }
+        }
+        (timeline::show(&view, now_ms))
+        div.pair {
+            div { (attempts::show(&view, &logs, visit.caller().payloads)) }
+            div {
+                @if visit.caller().payloads {
+                    (content::show(visit, &place, "payload", &view.job.payload))
+                    @if let Some(result) = &view.result { (content::show(visit, &place, "result", result)) }
+                } @else {
+                    section { h2 { "Payload" } p.dim { "This token may not see payloads, results and logs." } }
+                }
+                (facts(&view, now_ms))
+            }
+        }
+    };
+    let title = format!("{} {}", view.job.kind, place.id);
+    let frame = Frame { title: &title, place: "/jobs", reloads: !is_over, ..Frame::default() };
+    Ok(frame.around(visit, &content))
+}
+
+/// What follows the state of a job.
+fn standing(view: &JobView, now_ms: u64) -> Markup {
+    if let Some(ended_us) = finished_us(view) {
+        let attempts =
+            if view.attempt == 1 { "1 attempt".to_owned() } else { format!("{} attempts", view.attempt) };
+        return html! {
+            @if view.state == State::Completed {
+                @if let Some(us) = ran_for(view) { "in " (duration_us(us)) ", " }
+                @if let Some(us) = view.lateness_us { "started " (duration_us(us)) " late, " }
+            } @else {
+                "after " (attempts) ", "
+            }
+            "ended " (full_time(ended_us / 1_000))
+        };
+    }
+    html! {
+        @if let (State::Running, Some(started_us)) = (view.state, view.started_us) {
+            "for " (duration_us((now_ms * 1_000).saturating_sub(started_us))) ", attempt " (view.attempt) " of " (view.max_attempts)
+        } @else {
+            "due " (from_now(view.due_ms, now_ms))
+            @if view.attempt > 0 { ", after attempt " (view.attempt) " of " (view.max_attempts) }
+        }
+    }
+}
+
+fn buttons(visit: &Visit, place: &JobRef, view: &JobView) -> Markup {
+    let (again, edit) = match view.state {
+        State::Dead => ("Retry", "Edit and retry…"),
+        State::Completed | State::Cancelled => ("Run again", "Edit and run again…"),
+        _ => ("", "Edit…"),
+    };
+    let waits = matches!(view.state, State::Scheduled | State::Ready);
+    let payload =
+        plain_text(&view.job.payload).filter(|text| view.state != State::Running && can_be_edited(text));
+    html! {
+        form.row method="post" action=(job_link("/job", place)) {
+            (visit.form_key())
+            input type="hidden" name="seen" value=(changed_us(view));
+            @if view.state.is_finished() {
+                button.main[view.state == State::Dead] name="action" value="retry" { (again) }
+            }
+            @if view.state == State::Scheduled { button name="action" value="run-now" { "Run now" } }
+            @if let Some(payload) = payload {
+                button type="button" popovertarget="edit" { (edit) }
+                div #edit popover role="dialog" aria-labelledby="edit-title" {
+                    h2 #edit-title { (edit.trim_end_matches('…')) }
+                    div {
+                        label for="edit-payload" { "Payload" }
+                        // The browser drops the first line end.
+                        textarea #edit-payload name="payload" rows="12" spellcheck="false" { "\n" (payload) }
+                    }
+                    @if waits {
+                        p.dim {
+                            "The job keeps its id and its due time."
+                            @if view.attempt > 0 { " Its earlier attempts are forgotten." }
+                        }
+                    } @else {
+                        p.dim { "A new job with this payload runs at once. It has an id of its own, and names this one in its metadata." }
+                        @if view.state == State::Dead {
+                            label.row { input type="checkbox" name="drop" value="yes" checked; " Delete this dead letter" }
+                        }
+                    }
+                    p.row {
+                        @if waits {
+                            button.main name="action" value="save" { "Save" } " "
+                        } @else {
+                            // A second press finds the job of the first.
+                            input type="hidden" name="new" value=(secret().unwrap_or_default().get(..16).unwrap_or_default());
+                            button.main name="action" value="edit" { "Run with this payload" } " "
+                        }
+                        button type="button" popovertarget="edit" popovertargetaction="hide" { "Close" }
+                    }
+                }
+            }
+            @if !view.state.is_finished() { button name="action" value="cancel" { "Cancel" } }
+            @if view.state != State::Running {
+                button.bad type="button" popovertarget="ask-delete" { "Delete…" }
+                div #ask-delete popover role="dialog" aria-labelledby="ask-delete-title" {
+                    h2 #ask-delete-title { "Delete this job?" }
+                    p { "Its payload, result and logs are deleted too. This can’t be undone." }
+                    p.row {
+                        button.bad name="action" value="delete" { "Delete" } " "
+                        button type="button" popovertarget="ask-delete" popovertargetaction="hide" autofocus { "Keep it" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn facts(view: &JobView, now_ms: u64) -> Markup {
+    let job = &view.job;
+    let others = view.history.iter().filter(|event| {
+        matches!(event.event.as_str(), "rescheduled" | "requeued" | "restored" | "cancelling" | "cancelled")
+    });
+    html! {
+        section #facts {
+            h2 { "Facts" }
+            dl.facts {
+                dt { "Queue" } dd { a href=(link("/jobs", &[("queue", job.queue.as_str())])) { (job.queue) } }
+                dt { "Priority" } dd { (job.priority) }
+                dt { "Due" } dd { (full_time(view.due_ms)) " " span.dim { (from_now(view.due_ms, now_ms)) } }
+                dt { "Enqueued" } dd { (full_time(job.enqueued_ms)) }
+                @if !job.source.is_empty() { dt { "Enqueued by" } dd { code { (job.source) } } }
+                @if !job.meta.is_empty() {
+                    dt { "Metadata" }
+                    dd { ul { @for (key, value) in &job.meta { li { (key) ": " a href=(link("/jobs", &[("q", value)])) { (value) } } } } }
+                }
+                @if let Some(trace) = &job.traceparent { dt { "Trace" } dd { code { (trace) } } }
+                @for event in others {
+                    dt { (event.event) }
+                    dd { (full_time(event.at_us / 1_000)) @if let Some(message) = &event.message { " " (message) } }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+    let opened = visit.store()?;
+    let place = visit.job()?;
+    if let Some(made) = made_before(&visit, &opened, &place).await? {
+        return Ok(made);
+    }
+    let view = find::find(&*opened.store, Some(&place.queue), &place.id).await?;
+    visit.check_seen(&view)?;
+    let (by, retention) = (visit.caller().source(), visit.dashboard.api.retention.finished);
+    let change = match visit.field("action").unwrap_or_default() {
+        "retry" => Change::Requeue,
+        "cancel" => Change::Cancel(retention),
+        "delete" => Change::Delete,
+        "run-now" => {
+            act::reschedule(&*opened.store, &place, Due::NOW, &by).await?;
+            tracing::info!(token = %visit.caller().name, id = %place.id, done = "rescheduled", "a job was changed over HTTP");
+            return page(&visit, Some("The job is due now.")).await;
+        }
+        "save" => return save(&visit, &opened, &place, &view).await,
+        "edit" => return run_edited(&visit, &opened, &place, &view).await,
+        other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
+    };
+    let ids = [place.id.clone()];
+    let (mut answers, ended) = act::act(&*opened.store, change, &by, &ids, Some(&place.queue)).await;
+    let answer = answers.pop();
+    if let Err(error) = ended {
+        return Err(answer.map_or(error.clone(), |answer| error.and(&answer.message)).into());
+    }
+    let answer = answer.ok_or_else(|| Problem::unavailable("the store returned no answer"))?;
+    if answer.code != ExitCode::Done {
+        return Err(answer.into_error().into());
+    }
+    tracing::info!(token = %visit.caller().name, id = %place.id, done = answer.result(), "a job was changed over HTTP");
+    if change == Change::Delete {
+        return Ok(note(&visit, "The job is deleted", &answer.message));
+    }
+    page(&visit, Some(&answer.message)).await
+}
+
+/// The answer for a form that has made its new job already: the button was pressed twice.
+async fn made_before(visit: &Visit, opened: &OpenedStore, place: &JobRef) -> Result<Option<Answer>, Problem> {
+    let id = visit.field("new").filter(|_| visit.field("action") == Some("edit"));
+    let Some(id) = id.and_then(|id| JobId::new(id).ok()) else { return Ok(None) };
+    let Some(made) = opened.store.find(Some(&place.queue), &id).await?.pop() else { return Ok(None) };
+    if typed(visit.field("payload").unwrap_or_default(), &made.job.payload).as_bytes() != made.job.payload {
+        let detail = "this page has started a job already: open that one to run it with another payload";
+        return Err(Problem::new(http::StatusCode::CONFLICT, detail));
+    }
+    Ok(Some(lead_to(&job_link("/job", &JobRef { queue: place.queue.clone(), id }))))
+}
+
+/// Gives a waiting job another payload.
+async fn save(
+    visit: &Visit,
+    opened: &OpenedStore,
+    place: &JobRef,
+    view: &JobView,
+) -> Result<Answer, Problem> {
+    // A due time in the past is kept by the time of the enqueue.
+    let now_ms = opened.store.counts_of(Counted::None).await?.now_ms;
+    let new = NewJob {
+        id: Some(place.id.clone()),
+        due: Due::At(view.due_ms),
+        age_ms: now_ms.saturating_sub(view.job.enqueued_ms).min(AGE_MS_MAX),
+        on_conflict: OnConflict::Replace,
+        ..edited(visit, view)
+    };
+    // Without a record there is nothing to replace, and a job that has ended would run again.
+    let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
+    let stored = if is_waiting { opened.store.enqueue(&[new]).await?.pop() } else { None };
+    if !stored.is_some_and(|stored| stored.disposition == Disposition::Replaced) {
+        let detail = format!("{} waits no longer: its payload stays as it is", place.id);
+        return Err(Problem::new(http::StatusCode::CONFLICT, detail));
+    }
+    tracing::info!(token = %visit.caller().name, id = %place.id, done = "edited", "a job was changed over HTTP");
+    Ok(lead_to(&job_link("/job", place)))
+}
+
+/// Runs a new job like this one, with another payload.
+async fn run_edited(
+    visit: &Visit,
+    opened: &OpenedStore,
+    place: &JobRef,
+    view: &JobView,
+) -> Result<Answer, Problem> {
+    // The page has chosen the id: pressed twice, the button still makes one job.
+    let id = visit.field("new").filter(|id| !id.is_empty()).map(JobId::new).transpose();
+    let mut new =
+        NewJob { id: id.map_err(|error| Problem::wrong(error.to_string()))?, ..edited(visit, view) };
+    let is_key = |name: &str| matches!(name, META_ORDERING_KEY | META_LIMIT_KEY);
+    new.meta.retain(|(name, _)| !name.starts_with(OWN_META) || is_key(name));
+    let from = (EDITED_FROM.to_owned(), format!("{}/{}", place.queue, place.id));
+    let bytes: usize = new.meta.iter().chain([&from]).map(|(key, value)| key.len() + value.len()).sum();
+    new.meta.extend((bytes <= META_BYTES_MAX).then_some(from));
+    let now_ms = opened.store.counts_of(Counted::None).await?.now_ms;
+    let stored = opened.store.enqueue(&[new]).await?.pop();
+    let stored = stored.ok_or_else(|| Problem::unavailable("the store returned no answer"))?;
+    let now = JobRef { queue: place.queue.clone(), id: stored.id };
+    tracing::info!(token = %visit.caller().name, id = %now.id, done = "enqueued", "a job was changed over HTTP");
+    if visit.field("drop") == Some("yes") && view.state == State::Dead {
+        // The new job is stored: if this fails, the dead letter stays, and can be deleted by hand.
+        let change = Change::DeleteDead(now_ms);
+        opened.store.change(std::slice::from_ref(place), change, &visit.caller().source()).await?;
+    }
+    Ok(lead_to(&job_link("/job", &now)))
+}
+
+/// A job like this one with the payload of the form, due now.
+fn edited(visit: &Visit, view: &JobView) -> NewJob {
+    let job = &view.job;
+    NewJob {
+        queue: job.queue.clone(),
+        priority: job.priority,
+        payload: Bytes::from(typed(visit.field("payload").unwrap_or_default(), &job.payload)),
+        max_attempts: job.max_attempts,
+        timeout_ms: job.timeout_ms,
+        meta: job.meta.clone(),
+        traceparent: job.traceparent.clone(),
+        source: visit.caller().source(),
+        ..NewJob::new(job.kind.clone())
+    }
+}
+
+/// Whether a text is not too long, and a browser returns it as it is: all line ends are LF, or all are CR LF.
+fn can_be_edited(text: &str) -> bool {
+    let (cr, lf, both) =
+        (text.matches('\r').count(), text.matches('\n').count(), text.matches("\r\n").count());
+    text.len() <= EDITED_MAX && cr == both && (cr == 0 || lf == both)
+}
+
+/// The payload that was typed. Browsers send each line end as CR LF: that is undone if the stored payload has none.
+fn typed(text: &str, stored: &[u8]) -> String {
+    let had = stored.windows(2).any(|pair| pair == b"\r\n");
+    if had { text.to_owned() } else { text.replace("\r\n", "\n") }
+}
+
+pub(crate) async fn payload(visit: Visit) -> Result<Answer, Problem> {
+    bytes(&visit, "payload", |view| Some(view.job.payload.clone())).await
+}
+
+pub(crate) async fn result(visit: Visit) -> Result<Answer, Problem> {
+    bytes(&visit, "result", |view| view.result.clone()).await
+}
+
+/// The bytes as a download, or as a picture if they are one.
+async fn bytes(visit: &Visit, what: &str, of: impl Fn(&JobView) -> Option<Bytes>) -> Result<Answer, Problem> {
+    if !visit.caller().payloads {
+        return Err(Problem::forbidden("this token may not see payloads, results and logs"));
+    }
+    let (_, view) = look(visit, &*visit.store()?).await?;
+    let bytes =
+        of(&view).ok_or_else(|| Problem::new(http::StatusCode::NOT_FOUND, "the job has no result"))?;
+    let picture = content::picture(&bytes).filter(|_| visit.query.text("view") == Some("picture"));
+    let mut answer = Answer::text(picture.unwrap_or("application/octet-stream"), String::new());
+    answer.body = bytes.to_vec();
+    if picture.is_none() {
+        // A name of our own: ids hold any text.
+        let name = format!("attachment; filename=\"{}-{what}.bin\"", view.job.kind);
+        let header: HeaderName = CONTENT_DISPOSITION;
+        answer.headers.extend(HeaderValue::from_str(&name).ok().map(|name| (header, name)));
+    }
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_ends_of_a_typed_payload_are_those_of_the_stored_one() {
+        assert_eq!(typed("a\r\nb", b"a\nb\n"), "a\nb");
+        assert_eq!(typed("a\r\nb", b"a\r\n"), "a\r\nb");
+        let texts = ["", "a\nb\n", "a\r\nb\r\n", "a\r\nb\n", "a\rb", "a\rb\r\n"];
+        assert_eq!(texts.map(can_be_edited), [true, true, true, false, false, false]);
+    }
+}

@@ -1,0 +1,96 @@
+//! The overview as it changes: one stream of events for each viewer, from what is read once for all.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use bytes::Bytes;
+use futures_util::stream;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::sleep;
+
+use super::overview::View;
+use crate::web::api::Problem;
+use crate::web::api::access::sign_in::SignedIn;
+use crate::web::api::access::tokens::Role;
+use crate::web::dashboard::Dashboard;
+use crate::web::dashboard::visit::guarded;
+
+/// The pause between two messages.
+const EVERY: Duration = Duration::from_secs(1);
+
+/// One viewer.
+struct Viewer {
+    dashboard: Arc<Dashboard>,
+    /// What its browser sends: the sign-in may end while it looks.
+    headers: HeaderMap,
+    is_first: bool,
+    _place: OwnedSemaphorePermit,
+}
+
+/// `GET /live`.
+pub(crate) async fn stream(
+    State(dashboard): State<Arc<Dashboard>>,
+    request: Request<Body>,
+) -> Response<Body> {
+    let (parts, _) = request.into_parts();
+    if let Err(problem) = signed_in(&dashboard, &parts.headers).await {
+        return guarded(problem.response());
+    }
+    let Ok(place) = Arc::clone(&dashboard.viewers).try_acquire_owned() else {
+        let many = "too many pages are live: this one stays as it is until it is loaded again";
+        return guarded(Problem::unavailable(many).response());
+    };
+    let viewer = Viewer { dashboard, headers: parts.headers, is_first: true, _place: place };
+    let messages = stream::unfold(viewer, |mut viewer| async move {
+        if !std::mem::take(&mut viewer.is_first) {
+            sleep(EVERY).await;
+        }
+        let message = message(&viewer).await?;
+        Some((Ok::<_, Infallible>(Bytes::from(message)), viewer))
+    });
+    let mut response = Response::new(Body::from_stream(messages));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    guarded(response)
+}
+
+async fn signed_in(dashboard: &Dashboard, headers: &HeaderMap) -> Result<SignedIn, Problem> {
+    dashboard.api.origin.check(headers)?;
+    let viewer = dashboard.api.signed_in(headers).await?;
+    if viewer.caller.may(Role::Read) {
+        return Ok(viewer);
+    }
+    Err(Problem::forbidden("this token may not look at jobs"))
+}
+
+/// The next message; `None` once the sign-in has ended. While the store fails, the page stays as it is.
+async fn message(viewer: &Viewer) -> Option<String> {
+    let signed_in = match signed_in(&viewer.dashboard, &viewer.headers).await {
+        Ok(signed_in) => signed_in,
+        Err(problem) if problem.status.is_client_error() => return None,
+        Err(_) => return Some(":\n\n".to_owned()),
+    };
+    let opened = viewer.dashboard.api.store().ok()?;
+    let Ok(outlook) = viewer.dashboard.outlooks.look(&opened).await else { return Some(":\n\n".to_owned()) };
+    let parts = View { outlook: &outlook, viewer: &signed_in }.parts().into_string();
+    Some(event(&parts))
+}
+
+/// HTML as one event. A line end would end its field.
+fn event(html: &str) -> String {
+    format!("data: {}\n\n", html.replace('\r', "&#13;").replace('\n', "\ndata: "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_cannot_end_an_event() {
+        assert_eq!(event("<p>a\n\nevent: x\r</p>"), "data: <p>a\ndata: \ndata: event: x&#13;</p>\n\n");
+    }
+}

@@ -1,0 +1,9 @@
+//! The parts that pages are made of.
+
+pub(crate) mod attempts;
+pub(crate) mod charts;
+pub(crate) mod content;
+pub(crate) mod frame;
+pub(crate) mod json_tree;
+pub(crate) mod text;
+pub(crate) mod timeline;

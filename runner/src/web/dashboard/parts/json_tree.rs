@@ -1,0 +1,121 @@
+//! JSON that folds. Numbers, and the order of keys, stay as they were written.
+
+use std::fmt;
+
+use maud::{Markup, html};
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+
+/// Deeper parts are shown as they were written.
+const DEPTH_MAX: usize = 16;
+/// Entries of a tree. A larger one is shown as text.
+const ENTRIES_MAX: usize = 2_000;
+/// Parts with more entries than this are folded.
+const OPEN_MAX: usize = 30;
+
+enum Entries<'a> {
+    /// Keys may come twice.
+    Object(Vec<(String, &'a RawValue)>),
+    Array(Vec<&'a RawValue>),
+}
+
+impl<'de> Deserialize<'de> for Entries<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Reader;
+        impl<'de> Visitor<'de> for Reader {
+            type Value = Entries<'de>;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an object or an array")
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+                let mut entries = Vec::new();
+                while let Some(entry) = map.next_entry()? {
+                    entries.push(entry);
+                }
+                Ok(Entries::Object(entries))
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+                let mut entries = Vec::new();
+                while let Some(entry) = list.next_element()? {
+                    entries.push(entry);
+                }
+                Ok(Entries::Array(entries))
+            }
+        }
+        deserializer.deserialize_any(Reader)
+    }
+}
+
+/// The tree of an object or an array; `None` for other texts, and for large ones.
+pub(crate) fn show(text: &str) -> Option<Markup> {
+    let entries = serde_json::from_str::<Entries<'_>>(text).ok()?;
+    let mut left = ENTRIES_MAX;
+    let rows = rows(&entries, DEPTH_MAX, &mut left)?;
+    Some(html! { ul.json { (rows) } })
+}
+
+fn rows(entries: &Entries<'_>, depth: usize, left: &mut usize) -> Option<Markup> {
+    let mut rows = Vec::new();
+    let mut add = |key: &str, value: &RawValue| {
+        *left = left.checked_sub(1)?;
+        rows.push(row(key, value, depth, left)?);
+        Some(())
+    };
+    match entries {
+        Entries::Object(entries) => entries.iter().try_for_each(|(key, value)| add(key, value))?,
+        Entries::Array(entries) => {
+            entries.iter().enumerate().try_for_each(|(place, value)| add(&place.to_string(), value))?;
+        }
+    }
+    Some(html! { @for row in &rows { (row) } })
+}
+
+fn row(key: &str, value: &RawValue, depth: usize, left: &mut usize) -> Option<Markup> {
+    let text = value.get();
+    let inner = if depth > 0 { serde_json::from_str::<Entries<'_>>(text).ok() } else { None };
+    let (count, what) = match &inner {
+        Some(Entries::Object(entries)) => (entries.len(), "keys"),
+        Some(Entries::Array(entries)) => (entries.len(), "items"),
+        None => (0, ""),
+    };
+    let Some(inner) = inner.filter(|_| count > 0) else {
+        return Some(html! { li { b { (key) } " " (text) } });
+    };
+    let inner = rows(&inner, depth - 1, left)?;
+    Some(html! {
+        li {
+            details open[count <= OPEN_MAX] {
+                summary { b { (key) } " " span.dim { (count) " " (what) } }
+                ul { (inner) }
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_keys_and_their_order_stay_as_they_were_written() {
+        let text = r#"{"z":12345678901234567890123,"a":1.10,"z":[1e400,{"x":"A\u00e9"}],"e":{}}"#;
+        let page = show(text).expect("a tree").0;
+        let places: Vec<usize> = ["12345678901234567890123", "1.10", "1e400", r"A\u00e9", "{}"]
+            .iter()
+            .map(|part| page.find(part).unwrap_or_else(|| panic!("{part}: {page}")))
+            .collect();
+        assert!(places.is_sorted(), "{page}");
+    }
+
+    #[test]
+    fn what_is_no_tree_or_too_large_is_left_to_the_text() {
+        for text in ["1", "\"a\"", "{", "[1] [2]", &format!("[{}1]", "1,".repeat(ENTRIES_MAX))] {
+            assert!(show(text).is_none());
+        }
+        let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
+        assert!(show(&deep).is_some_and(|tree| tree.0.contains("[[[")));
+    }
+}

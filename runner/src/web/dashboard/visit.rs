@@ -1,0 +1,261 @@
+//! One request of a browser: checked, handed to its page, and answered with HTML whatever happens.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::routing::{get, post};
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::JobRef;
+use http::header::{
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use maud::{Markup, html};
+use tokio::time::timeout;
+use url::form_urlencoded;
+
+use super::pages::{dead, handlers, job, jobs, live, overview, schedules, sign_in};
+use super::parts::frame;
+use super::{Dashboard, assets};
+use crate::web::api::access::sign_in::SignedIn;
+use crate::web::api::access::tokens::{Caller, Role};
+use crate::web::api::call::{Answer, allowed, discard, read};
+use crate::web::api::query::Query;
+use crate::web::api::routes::Needs;
+use crate::web::api::{OpenedStore, Problem, REQUEST_TIMEOUT};
+
+/// Nothing from elsewhere, and nothing inside the page that could be a script or a style.
+const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
+                      form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
+
+/// A request from a browser that is signed in.
+pub(super) struct Visit {
+    pub(super) dashboard: Arc<Dashboard>,
+    pub(super) viewer: SignedIn,
+    pub(super) query: Query,
+    form: Vec<(String, String)>,
+    /// Dead letters in the queues of the viewer, if they are known.
+    pub(super) dead: Option<u64>,
+}
+
+type Running = Pin<Box<dyn Future<Output = Result<Answer, Problem>> + Send>>;
+
+/// A page, and what its forms do.
+struct Page {
+    path: &'static str,
+    query: &'static [&'static str],
+    show: fn(Visit) -> Running,
+    act: Option<fn(Visit) -> Running>,
+}
+
+macro_rules! pages {
+    (@act) => { None };
+    (@act $act:path) => { Some(|visit| Box::pin($act(visit))) };
+    ($($path:literal $query:expr, $show:path $(, $act:path)?;)*) => {
+        static PAGES: &[Page] = &[$(Page {
+            path: $path,
+            query: $query,
+            show: |visit| Box::pin($show(visit)),
+            act: pages!(@act $($act)?),
+        }),*];
+    };
+}
+
+pages! {
+    "/" &[], overview::show, overview::act;
+    "/jobs" jobs::QUERY, jobs::show, jobs::act;
+    "/job" job::QUERY, job::show, job::act;
+    "/job/payload" job::BYTES, job::payload;
+    "/job/result" job::BYTES, job::result;
+    "/dead" dead::QUERY, dead::show, dead::act;
+    "/schedules" schedules::QUERY, schedules::show, schedules::act;
+    "/handlers" &[], handlers::show;
+}
+
+/// The routes of the API, with those of the pages.
+pub(super) fn router(dashboard: &Arc<Dashboard>, mut router: Router) -> Router {
+    for page in PAGES {
+        let dashboard = Arc::clone(dashboard);
+        let run = move |request: Request<Body>| answer(dashboard, page, request);
+        let method = if page.act.is_some() { get(run.clone()).post(run) } else { get(run) };
+        router = router.route(page.path, method);
+    }
+    let (signing_in, out, streaming) = (Arc::clone(dashboard), Arc::clone(dashboard), Arc::clone(dashboard));
+    let signing = get(sign_in::show).post(sign_in::with_token).with_state(signing_in);
+    let unknown = |request: Request<Body>| async move {
+        let what = "there is no such page, and no such route: GET /openapi.json lists those of the API";
+        let problem = Problem::new(StatusCode::NOT_FOUND, what);
+        if wants_html(request.headers()) {
+            guarded(frame::message(None, &problem))
+        } else {
+            problem.response()
+        }
+    };
+    router
+        .route("/sign-in", signing)
+        .route("/sign-out", post(sign_in::out).with_state(out))
+        .route("/live", get(live::stream).with_state(streaming))
+        .route("/assets/{name}", get(assets::serve))
+        .fallback(unknown)
+}
+
+fn wants_html(headers: &HeaderMap) -> bool {
+    headers
+        .get(ACCEPT)
+        .and_then(|accepted| accepted.to_str().ok())
+        .is_some_and(|text| text.contains("text/html"))
+}
+
+/// With what keeps a page to itself.
+pub(super) fn guarded(mut response: Response<Body>) -> Response<Body> {
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+async fn answer(dashboard: Arc<Dashboard>, page: &'static Page, request: Request<Body>) -> Response<Body> {
+    let late = || Err(Problem::unavailable("the request took too long: it may or may not have been done"));
+    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(dashboard, page, request)).await;
+    guarded(answered.unwrap_or_else(|_| late()).unwrap_or_else(|problem| frame::message(None, &problem)))
+}
+
+async fn answer_in_time(
+    dashboard: Arc<Dashboard>,
+    page: &'static Page,
+    request: Request<Body>,
+) -> Result<Response<Body>, Problem> {
+    let api = Arc::clone(&dashboard.api);
+    let (parts, mut body) = request.into_parts();
+    let acts = parts.method == Method::POST;
+    if acts { api.origin.check_form(&parts.headers) } else { api.origin.check_host(&parts.headers) }?;
+    let viewer = match api.signed_in(&parts.headers).await {
+        Ok(viewer) => viewer,
+        Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
+            discard(body).await;
+            let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
+            return Ok(sign_in::instead(&parts.headers, path, &problem));
+        }
+        Err(problem) => return Err(problem),
+    };
+    let needs = Needs::Role(if acts { Role::Admin } else { Role::Read });
+    let (caller, place) = allowed(&api, needs, Ok(viewer.caller.clone()))?;
+    let (form, _room) = if acts {
+        let (bytes, room) =
+            read(&api, &parts.headers, &mut body, "application/x-www-form-urlencoded").await?;
+        (form_urlencoded::parse(&bytes).into_owned().collect(), room)
+    } else {
+        (Vec::new(), None)
+    };
+    let query_text = parts.uri.query().unwrap_or_default().to_owned();
+    // A form that is sent with an empty field means all.
+    let given = form_urlencoded::parse(query_text.as_bytes()).filter(|(_, value)| !value.is_empty());
+    let given = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
+    let query = Query::read(&given, page.query)?;
+    let dead = dead_letters(&dashboard, &caller).await;
+    let visit = Visit { dashboard, viewer: viewer.clone(), query, form, dead };
+    let answered = match page.act {
+        Some(act) if acts => match viewer.check_form(visit.field("form")) {
+            Ok(()) => act(visit).await,
+            Err(problem) => Err(problem),
+        },
+        _ => (page.show)(visit).await,
+    };
+    match answered {
+        Ok(answer) => answer.response(&api, Some(place)),
+        Err(problem) => Ok(frame::message(Some(&caller), &problem)),
+    }
+}
+
+/// How many dead letters there are, by the last counts.
+async fn dead_letters(dashboard: &Dashboard, caller: &Caller) -> Option<u64> {
+    let seen = dashboard.api.store().ok()?.view.look().await.ok()?;
+    let own = seen.counts.queues.iter().filter(|counts| caller.check_queue(&counts.queue).is_ok());
+    Some(own.map(|counts| counts.dead).sum())
+}
+
+impl Visit {
+    /// What every form that changes something has.
+    pub(super) fn form_key(&self) -> Markup {
+        html! { input type="hidden" name="form" value=(self.viewer.form_key); }
+    }
+
+    pub(super) fn caller(&self) -> &Caller {
+        &self.viewer.caller
+    }
+
+    /// Whether the buttons that change something are shown.
+    pub(super) fn may_change(&self) -> bool {
+        self.caller().may(Role::Admin)
+    }
+
+    pub(super) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
+        self.dashboard.api.store()
+    }
+
+    /// A field of the form; the first if there are several.
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
+        self.form.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(super) fn fields<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.form.iter().filter(move |(given, _)| given == name).map(|(_, value)| value.as_str())
+    }
+
+    /// # Errors
+    /// When it is not valid, or the caller may not use it.
+    pub(super) fn queue(&self, text: &str) -> Result<Name, Problem> {
+        let queue: Name = text.parse().map_err(|error| Problem::wrong(format!("{error}")))?;
+        self.caller().check_queue(&queue)?;
+        Ok(queue)
+    }
+
+    /// The job that the query names.
+    ///
+    /// # Errors
+    /// When it names none, or the caller may not use its queue.
+    pub(super) fn job(&self) -> Result<JobRef, Problem> {
+        let text = |name| self.query.text(name).unwrap_or_default();
+        self.job_of(text("queue"), text("id"))
+    }
+
+    /// # Errors
+    /// When the job has changed since the page was made that has this form.
+    pub(super) fn check_seen(&self, view: &JobView) -> Result<(), Problem> {
+        let seen_us = self.field("seen").and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
+        if changed_us(view) <= seen_us {
+            return Ok(());
+        }
+        let (id, state) = (&view.job.id, view.state);
+        let detail =
+            format!("{id} has changed since this page was loaded, and is {state} now: nothing was done");
+        Err(Problem::new(StatusCode::CONFLICT, detail))
+    }
+
+    /// # Errors
+    /// When it is not valid, or the caller may not use the queue.
+    pub(super) fn job_of(&self, queue: &str, id: &str) -> Result<JobRef, Problem> {
+        let id = JobId::new(id).map_err(|error| Problem::wrong(error.to_string()))?;
+        Ok(JobRef { queue: self.queue(queue)?, id })
+    }
+}
+
+/// When a job changed last, in microseconds since 1970. A form has it, and changes nothing that has changed since.
+pub(super) fn changed_us(view: &JobView) -> u64 {
+    let event = view.history.last().map_or(0, |event| event.at_us);
+    event.max(view.started_us.unwrap_or(0))
+}
+
+/// An answer that leads to another page.
+pub(super) fn lead_to(path: &str) -> Answer {
+    let mut answer = Answer::text("text/plain", String::new());
+    answer.status = StatusCode::SEE_OTHER;
+    answer.headers.extend(HeaderValue::from_str(path).ok().map(|path| (LOCATION, path)));
+    answer
+}
