@@ -5,7 +5,7 @@
 //! the throughput beside it is that of jobs. On Redis every step is one Lua script.
 #![allow(unreachable_pub, reason = "the harness is shared between test binaries by path")]
 
-#[path = "../../tests/harness/redis_server.rs"]
+#[path = "../../tests/harness/servers/redis_server.rs"]
 mod redis_server;
 
 use std::time::Duration;

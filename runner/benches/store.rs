@@ -6,7 +6,7 @@
 #![allow(clippy::print_stdout, reason = "a benchmark's answer")]
 #![allow(unreachable_pub, reason = "the harness is shared between test binaries by path")]
 
-#[path = "../../tests/harness/redis_server.rs"]
+#[path = "../../tests/harness/servers/redis_server.rs"]
 mod redis_server;
 
 use std::time::Duration;

@@ -11,8 +11,8 @@ use hourhand::queue::sqlite::{SqliteOptions, SqliteStore};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-use super::at_redis;
-use super::redis_server::RedisServer;
+use super::servers::at_redis;
+use super::servers::redis_server::RedisServer;
 
 /// Makes two tests of each scenario, one a store: functions of this module that take a [`StoreKind`].
 macro_rules! on_both_stores {

@@ -53,7 +53,7 @@ def run(program: str, store: str, fault: dict | None) -> tuple[int, int, list[st
         environment.pop(variable, None)
     if fault:
         environment[STORES[store][1]] = fault["told"]
-    command = [program, f"conformance::{store}::", f"conformance::{store}_", *(word for test in SKIP for word in ("--skip", test))]
+    command = [program, f"conformance::{store}::", f"conformance::on_{store}::", *(word for test in SKIP for word in ("--skip", test))]
     try:
         ran = subprocess.run(command, cwd=ROOT, env=environment, timeout=PATIENCE_SECONDS,
                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace")

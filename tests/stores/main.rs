@@ -3,13 +3,13 @@
 
 #![allow(unreachable_pub, reason = "modules that the end-to-end tests share")]
 
-#[path = "../harness/cluster.rs"]
+#[path = "../harness/servers/cluster.rs"]
 mod cluster;
 #[path = "../harness/disk.rs"]
 mod disk;
-#[path = "../harness/proxy.rs"]
+#[path = "../harness/servers/proxy.rs"]
 mod proxy;
-#[path = "../harness/redis_server.rs"]
+#[path = "../harness/servers/redis_server.rs"]
 mod redis_server;
 #[allow(dead_code, reason = "the end-to-end tests use the rest")]
 #[path = "../harness/waiting.rs"]

@@ -7,10 +7,9 @@ mod built;
 #[path = "../../../tests/harness/waiting.rs"]
 mod waiting;
 #[allow(dead_code, reason = "the end-to-end tests use the rest")]
-#[path = "../../../tests/harness/web.rs"]
+#[path = "../../../tests/harness/servers/web.rs"]
 mod web;
 
-mod directory;
 #[path = "../guests/mod.rs"]
 mod guests;
 
@@ -31,7 +30,3 @@ mod odd;
 mod own_process;
 mod reach;
 mod registry;
-mod registry_files;
-mod registry_pins;
-mod registry_restarts;
-mod reloads;

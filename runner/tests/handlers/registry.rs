@@ -10,8 +10,14 @@ use hourhand::handlers::{FileCheck, Registry, RegistryConfig, Snapshot, Status, 
 use hourhand::names::Name;
 use hourhand::sandbox::Limits;
 
-use crate::directory::*;
 use crate::guests::{Guest, echo, guest, ok, spin};
+use crate::registry::directory::*;
+
+pub(crate) mod directory;
+pub(crate) mod files;
+pub(crate) mod pins;
+pub(crate) mod reloads;
+pub(crate) mod restarts;
 
 /// The result of `handler check`, without operator limits.
 fn looked_at(path: &Path, bytes: &[u8]) -> FileCheck {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::scene::PATIENCE;
 use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::clerks::{Clerks, Work};
-use crate::harness::dice::Dice;
-use crate::harness::fake_clock::FakeClock;
-use crate::harness::faults::{Plan, sized};
-use crate::harness::fleet::Fleet;
-use crate::harness::redis_server::RedisServer;
-use crate::harness::site::Site;
+use crate::harness::machine::fake_clock::FakeClock;
+use crate::harness::scenario::clerks::{Clerks, Work};
+use crate::harness::scenario::dice::Dice;
+use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::scenario::fleet::Fleet;
+use crate::harness::scenario::site::Site;
+use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::waiting::eventually;
 
 on_both_stores! {

@@ -3,12 +3,12 @@
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use crate::harness::balance::Balance;
-use crate::harness::clerks::Work;
-use crate::harness::cluster::Cluster;
-use crate::harness::faults::{Plan, sized};
-use crate::harness::ledger::QUEUES;
-use crate::harness::site::Site;
+use crate::harness::scenario::balance::Balance;
+use crate::harness::scenario::clerks::Work;
+use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::scenario::ledger::QUEUES;
+use crate::harness::scenario::site::Site;
+use crate::harness::servers::cluster::Cluster;
 
 const RUNNERS: usize = 3;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::clerks::Work;
-use crate::harness::faults::{Plan, sized};
-use crate::harness::site::Site;
+use crate::harness::scenario::clerks::Work;
+use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::scenario::site::Site;
 
 on_both_stores! {
     runners_and_command_lines_that_are_killed_all_the_time_lose_nothing

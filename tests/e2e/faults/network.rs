@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::scene::Scene;
-use crate::harness::clerks::Work;
-use crate::harness::dice::Dice;
-use crate::harness::faults::{Plan, sized};
-use crate::harness::proxy::Proxy;
-use crate::harness::redis_server::RedisServer;
+use crate::harness::scenario::clerks::Work;
+use crate::harness::scenario::dice::Dice;
+use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::servers::proxy::Proxy;
+use crate::harness::servers::redis_server::RedisServer;
 
 fn scene() -> Scene {
     Scene::on(RedisServer::start())

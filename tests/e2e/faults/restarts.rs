@@ -9,10 +9,10 @@ use std::time::Duration;
 use hourhand::clock::wall_us;
 
 use super::scene::PATIENCE;
-use crate::harness::clerks::Work;
-use crate::harness::faults::{Plan, sized};
-use crate::harness::redis_server::RedisServer;
-use crate::harness::site::Site;
+use crate::harness::scenario::clerks::Work;
+use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::scenario::site::Site;
+use crate::harness::servers::redis_server::RedisServer;
 
 /// How long the append-only file was at which moment.
 #[derive(Default)]

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::harness::balance::Balance;
-use crate::harness::clerks::Work;
-use crate::harness::dice::Dice;
-use crate::harness::fleet::Fleet;
-use crate::harness::links::Links;
-use crate::harness::redis_server::RedisServer;
-use crate::harness::site::Site;
+use crate::harness::scenario::balance::Balance;
+use crate::harness::scenario::clerks::Work;
+use crate::harness::scenario::dice::Dice;
+use crate::harness::scenario::fleet::Fleet;
+use crate::harness::scenario::site::Site;
+use crate::harness::servers::links::Links;
+use crate::harness::servers::redis_server::RedisServer;
 
 /// How long the rest of the work may take once the last fault is over.
 pub const PATIENCE: Duration = Duration::from_secs(90);
@@ -54,6 +54,6 @@ impl Scene {
 
     /// A command to the server, past all links.
     pub fn command(&self, words: &[&str]) -> redis::Value {
-        crate::harness::at_redis::command(&self.redis, words)
+        crate::harness::servers::at_redis::command(&self.redis, words)
     }
 }

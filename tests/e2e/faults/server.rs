@@ -5,10 +5,10 @@ use std::time::Duration;
 use hourhand::clock::monotonic;
 
 use super::scene::Scene;
-use crate::harness::at_redis;
-use crate::harness::clerks::Work;
-use crate::harness::faults::{Plan, sized};
-use crate::harness::redis_server::{RedisServer, free_port};
+use crate::harness::scenario::clerks::Work;
+use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::servers::at_redis;
+use crate::harness::servers::redis_server::{RedisServer, free_port};
 
 fn scene() -> Scene {
     Scene::on(RedisServer::start())
@@ -31,8 +31,9 @@ fn scripts_that_are_flushed_ten_times_a_second_fail_no_command() {
 #[test]
 fn clients_that_are_thrown_out_at_random_come_back() {
     let balance = scene().under_load("client kill", work(), |scene, _, _, dice| {
-        let which =
-            |dice: &mut crate::harness::dice::Dice| if dice.percent(60) { "normal" } else { "pubsub" };
+        let which = |dice: &mut crate::harness::scenario::dice::Dice| {
+            if dice.percent(60) { "normal" } else { "pubsub" }
+        };
         Plan::draw(dice, sized(25, 200), 20..=400, which).run(|which| {
             scene.command(&["CLIENT", "KILL", "TYPE", which, "SKIPME", "yes"]);
         });

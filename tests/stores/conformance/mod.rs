@@ -3,73 +3,42 @@
 //! Each function is one claim. [`conformance!`] makes a test of each for a store with a [`fixture::Fixture`].
 //! tests/mutants proves that the suite notices faults.
 
-mod batches;
 mod bulk;
-mod canaries;
-mod change;
-mod claim;
-mod cluster_fixture;
-mod commit;
 mod concurrency;
-mod copy;
-mod copy_across;
-mod copy_again;
-mod damage;
-mod doctor;
-mod enqueue;
 pub(crate) mod fixture;
-mod heartbeat;
-mod id_until;
-mod ids;
-mod keys;
-mod lanes;
-mod list;
-mod minutes;
-mod mixed_versions;
+mod maintain;
 mod model;
-mod offer;
-mod progress;
-mod queues;
+mod on_cluster;
+mod on_redis;
+pub(crate) mod on_sqlite;
+mod operate;
 mod random;
 mod random_keys;
-mod reclaim;
-mod redis_audit;
-mod redis_corruption;
-mod redis_enqueue_ways;
-mod redis_fixture;
-mod redis_heads;
-mod redis_internals;
-mod redis_short_ways;
-mod retention;
-mod retention_dead;
-mod schedules;
-mod settle;
-mod shards;
-mod shards_random;
-pub(crate) mod sqlite_audit;
-mod sqlite_corruption;
-mod sqlite_fixture;
-mod state;
-mod state_commit;
-mod subscriber;
-mod tokens;
+mod records;
+mod work;
 
 /// Makes a test of each claim for one store. With `cfg(true)` they always run, with `ignore` on demand.
 macro_rules! conformance {
-    ($store:ident, $fixture:ty, $when:meta; $($area:ident: $($claim:ident)+;)+) => {
+    ($store:ident, $fixture:ty, $when:meta; $($($area:ident)::+: $($claim:ident)+;)+) => {
         mod $store {
-            $($(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                #[$when]
-                async fn $claim() {
-                    super::$area::$claim(<$fixture as super::fixture::Fixture>::start().await).await;
-                }
-            )+)+
+            $(conformance!(@claims $fixture, $when, ($($area)::+): $($claim)+);)+
         }
+    };
+    (@claims $fixture:ty, $when:meta, $area:tt: $($claim:ident)+) => {
+        $(
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[$when]
+            async fn $claim() {
+                conformance!(@claim $area $claim)(<$fixture as super::fixture::Fixture>::start().await).await;
+            }
+        )+
+    };
+    (@claim ($($area:ident)::+) $claim:ident) => {
+        super::$($area)::+::$claim
     };
     ($store:ident, $fixture:ty, $when:meta) => {
         conformance! { $store, $fixture, $when;
-            enqueue:
+            work::enqueue:
                 a_job_comes_back_as_it_went_in
                 payloads_are_opaque_bytes
                 a_payload_of_a_mebibyte_travels_alone
@@ -90,7 +59,7 @@ macro_rules! conformance {
                 generated_ids_and_ids_that_look_like_them_never_collide
                 a_queue_is_known_before_its_first_job_runs
                 two_namespaces_never_meet;
-            claim:
+            work::claim:
                 jobs_of_one_millisecond_are_claimed_in_the_order_of_their_enqueue
                 a_claim_removes_exactly_what_it_returns
                 nothing_is_claimed_before_its_due_time
@@ -108,7 +77,7 @@ macro_rules! conformance {
                 tokens_count_up_from_the_first
                 a_claim_against_the_rules_is_refused
                 sixty_four_lanes_fit_one_claim;
-            settle:
+            work::settle:
                 a_stale_token_changes_nothing
                 a_token_from_before_a_retry_is_stale
                 a_settle_whose_reply_was_lost_is_done_again
@@ -126,7 +95,7 @@ macro_rules! conformance {
                 the_attempts_cap_is_told_to_whoever_asks
                 logs_need_the_lease_and_belong_to_their_attempt
                 logs_after_a_requeue_come_behind_those_before_it;
-            commit:
+            work::commit:
                 children_come_with_the_completion
                 children_of_any_other_outcome_are_dropped
                 a_stale_lease_commits_nothing
@@ -144,7 +113,7 @@ macro_rules! conformance {
                 a_job_that_completes_before_its_cancel_commits
                 foreign_data_stops_a_commit_before_it_writes
                 one_run_that_is_at_fault_keeps_no_other_from_completing;
-            state_commit:
+            records::state_commit:
                 state_comes_with_the_completion_and_totals_are_exact
                 state_that_changed_since_it_was_read_is_a_conflict
                 runs_at_once_keep_a_bucket_within_its_bounds
@@ -160,21 +129,21 @@ macro_rules! conformance {
                 state_of_any_other_outcome_or_a_stale_lease_is_dropped
                 a_cancelled_job_in_conflict_does_not_come_back
                 a_conflict_keeps_place_and_priority;
-            state:
+            records::state:
                 operators_see_and_change_state
                 buckets_of_two_namespaces_never_meet
                 a_copy_brings_state_and_a_repeat_only_what_is_missing;
-            progress:
+            work::progress:
                 progress_needs_the_lease_and_the_last_word_counts
                 progress_of_an_older_attempt_is_not_shown
                 progress_of_an_earlier_run_of_the_attempt_is_not_shown
                 progress_goes_with_its_job
                 a_copy_brings_progress;
-            heartbeat:
+            work::heartbeat:
                 a_heartbeat_shows_every_session
                 a_heartbeat_tells_when_its_lanes_have_something_to_do
                 a_session_is_known_by_its_leases_alone;
-            reclaim:
+            work::reclaim:
                 every_lease_is_listed
                 a_crash_uses_an_attempt_and_keeps_the_place
                 a_late_settle_counts_when_nobody_took_the_job_back
@@ -188,7 +157,7 @@ macro_rules! conformance {
                 a_cancelled_job_does_not_come_back
                 an_old_recall_does_not_touch_a_new_lease
                 a_dead_letter_of_a_lost_runner_follows_retention;
-            offer:
+            work::offer:
                 a_beat_that_was_told_is_lost_only_when_the_store_went_back
                 a_claim_takes_nothing_from_a_store_that_knows_less
                 an_offer_to_a_store_that_has_lost_nothing_changes_nothing
@@ -203,7 +172,7 @@ macro_rules! conformance {
                 one_job_offered_twice_in_a_batch_is_one
                 offers_against_the_rules_are_refused
                 a_full_batch_of_offers_is_one_step;
-            retention:
+            work::retention:
                 an_age_of_zero_keeps_nothing
                 a_count_keeps_the_newest
                 a_limit_in_bytes_keeps_the_newest
@@ -217,11 +186,11 @@ macro_rules! conformance {
                 the_memory_of_ids_is_bounded_in_bytes
                 dead_letters_without_a_cap_all_stay
                 a_deleted_job_leaves_nothing_to_count;
-            retention_dead:
+            work::retention_dead:
                 of_ten_thousand_and_fifty_dead_letters_fifty_are_over_the_cap_and_counted
                 dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others
                 a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue;
-            change:
+            operate::change:
                 cancel_ends_what_has_not_ended
                 requeue_brings_back_what_has_ended
                 a_requeued_poison_pill_starts_clean
@@ -234,15 +203,15 @@ macro_rules! conformance {
                 held_jobs_answer_to_operators
                 the_history_names_who_made_a_change
                 the_history_names_who_cancels_a_running_job;
-            tokens:
+            records::tokens:
                 a_token_is_kept_until_it_is_revoked
                 a_thousand_tokens_are_the_most
                 a_copy_brings_tokens_and_a_later_one_no_revoked_ones;
-            canaries:
+            records::canaries:
                 the_record_of_canaries_changes_once_from_each_version
                 a_heartbeat_tells_the_version_of_the_canaries
                 a_journal_needs_the_lease_and_goes_with_its_job;
-            schedules:
+            records::schedules:
                 a_schedule_and_its_jobs_change_in_one_step
                 a_job_that_has_started_stays_when_its_schedule_goes
                 a_prefetched_job_of_a_schedule_is_recalled_first
@@ -251,7 +220,7 @@ macro_rules! conformance {
                 a_time_without_runners_is_known
                 changes_of_schedules_against_the_rules_are_refused
                 ten_thousand_schedules_are_listed_and_there_is_a_limit;
-            keys:
+            work::keys:
                 jobs_of_an_ordering_key_run_one_at_a_time_in_order
                 a_job_that_has_run_keeps_its_ordering_key_until_its_end
                 a_job_that_never_ran_holds_no_key
@@ -269,27 +238,27 @@ macro_rules! conformance {
                 other_limits_hold_at_once
                 payloads_say_nothing_of_keys
                 keys_against_the_rules_are_refused;
-            batches:
+            work::batches:
                 a_job_comes_after_all_of_its_batch
                 batches_of_one_name_follow_each_other;
-            id_until:
+            operate::id_until:
                 a_job_says_how_long_its_id_is_taken
                 a_job_is_put_off_so_long_and_no_longer;
             random_keys:
                 random_steps_exceed_no_limit_and_leave_nothing;
-            minutes:
+            records::minutes:
                 runs_of_all_sessions_are_added_up_and_a_repeat_adds_nothing
                 of_many_kinds_in_a_minute_the_last_are_counted_together
                 counts_of_old_minutes_go
                 viewers_share_a_reading_and_earlier_minutes_are_read_once
                 a_report_against_the_rules_is_refused;
-            queues:
+            operate::queues:
                 a_paused_queue_is_left_alone
                 pause_recalls_what_is_held
                 purge_deletes_what_waits_and_nothing_else
                 purge_recalls_what_is_held
                 a_purge_by_steps_leaves_what_came_after_the_first;
-            ids:
+            operate::ids:
                 an_id_is_its_jobs_until_some_time_after_its_end
                 a_job_whose_id_a_newer_one_has_is_found_by_its_record
                 an_id_without_a_record_is_told_and_freed
@@ -297,7 +266,7 @@ macro_rules! conformance {
                 a_job_that_is_left_out_is_told_in_the_history
                 ids_that_clients_made_are_forgotten_before_chosen_ones
                 the_memory_of_ids_is_that_of_the_store;
-            list:
+            operate::list:
                 every_job_is_listed_once_whatever_the_page
                 filters_leave_out_what_does_not_fit
                 waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first
@@ -308,23 +277,23 @@ macro_rules! conformance {
                 find_answers_for_every_queue
                 hundreds_of_lanes_are_counted_and_listed
                 counts_follow_every_step;
-            damage:
+            maintain::damage:
                 an_entry_without_a_record_goes_to_the_orphans
                 an_impossible_due_time_is_quarantined_and_never_run
                 foreign_data_under_our_names_stops_a_call_before_it_writes
                 a_lost_record_under_a_lease_harms_nobody_else
                 an_entry_that_names_another_lane_s_job_is_set_aside_and_shown;
-            lanes:
+            work::lanes:
                 queues_at_rest_leave_the_way_and_are_found_all_the_same
                 a_claim_tells_what_it_has_left_in_each_lane;
-            doctor:
+            maintain::doctor:
                 a_store_in_use_has_no_findings
                 an_examination_measures_and_changes_nothing
                 what_moves_is_never_reported
                 an_entry_without_a_record_is_found_and_mended
                 a_record_lost_under_a_lease_is_found_and_mended
                 what_an_operator_did_by_hand_is_no_damage;
-            copy:
+            maintain::copy:
                 a_copy_is_what_it_was
                 a_copy_there_and_back_is_what_it_was
                 a_repeated_copy_brings_only_what_is_missing
@@ -333,14 +302,14 @@ macro_rules! conformance {
                 an_id_that_exists_is_left_alone
                 what_a_lost_runner_had_is_taken_back
                 an_import_against_the_rules_is_refused;
-            copy_again:
+            maintain::copy_again:
                 what_has_gone_on_in_the_source_goes_on_in_the_copy
                 what_was_done_elsewhere_comes_back
                 a_source_that_is_another_one_now_is_told_by_its_jobs
                 an_id_that_its_job_has_left_is_free_for_one_that_comes
                 a_job_keeps_its_own_id_when_a_newer_one_has_it
                 what_a_backup_has_and_may_have_run_is_not_run_again;
-            subscriber:
+            work::subscriber:
                 what_makes_a_job_claimable_earlier_wakes
                 a_backlog_wakes_nobody
                 a_recall_wakes_its_session;
@@ -357,22 +326,30 @@ macro_rules! conformance {
     };
 }
 
-conformance!(redis, crate::conformance::redis_fixture::RedisFixture, cfg(true));
-conformance!(sqlite, crate::conformance::sqlite_fixture::SqliteFixture, cfg(true));
-conformance!(one_shard, crate::conformance::cluster_fixture::ClusterFixture<1>, ignore = "make cluster");
-conformance!(three_shards, crate::conformance::cluster_fixture::ClusterFixture<3>, ignore = "make cluster");
+conformance!(redis, crate::conformance::on_redis::redis_fixture::RedisFixture, cfg(true));
+conformance!(sqlite, crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture, cfg(true));
+conformance!(
+    one_shard,
+    crate::conformance::on_cluster::cluster_fixture::ClusterFixture<1>,
+    ignore = "make cluster"
+);
+conformance!(
+    three_shards,
+    crate::conformance::on_cluster::cluster_fixture::ClusterFixture<3>,
+    ignore = "make cluster"
+);
 
 /// Runs of the model for as long as `make soak` asks.
 mod soak {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "it takes as long as it is told to: make soak"]
     async fn redis() {
-        super::model::soak::<crate::conformance::redis_fixture::RedisFixture>("redis").await;
+        super::model::soak::<crate::conformance::on_redis::redis_fixture::RedisFixture>("redis").await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "it takes as long as it is told to: make soak"]
     async fn sqlite() {
-        super::model::soak::<crate::conformance::sqlite_fixture::SqliteFixture>("sqlite").await;
+        super::model::soak::<crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture>("sqlite").await;
     }
 }

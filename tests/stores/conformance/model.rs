@@ -30,8 +30,8 @@ mod window;
 use hourhand_core::clock::monotonic;
 
 use self::driver::World;
-use crate::conformance::cluster_fixture::ClusterFixture;
 use crate::conformance::fixture::Fixture;
+use crate::conformance::on_cluster::cluster_fixture::ClusterFixture;
 use crate::conformance::random::{given_seed, new_seed};
 
 /// Steps of one run. Eight runs of each store are part of the suite.

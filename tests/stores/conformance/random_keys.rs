@@ -7,8 +7,8 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{Change, ClaimRequest, ClaimedJob, FleetLimits, JobRef, LaneClaim, ListQuery, Store};
 
 use crate::conformance::fixture::*;
-use crate::conformance::keys::at_once;
 use crate::conformance::random::Random;
+use crate::conformance::work::keys::at_once;
 
 const STEPS: usize = 400;
 /// Jobs of kind `a` at once, and jobs of a limit key.

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_sqlite::{Durability, SqliteOptions, SqliteStore};
+
 use rusqlite::Connection;
 
 use crate::conformance::fixture::name;
-use crate::conformance::sqlite_audit::audit;
+use crate::conformance::on_sqlite::sqlite_audit::audit;
 
 /// The longest time for what should be fast.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);

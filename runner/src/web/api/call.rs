@@ -32,7 +32,7 @@ const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
 /// A request that may be answered.
-pub(super) struct Call {
+pub(crate) struct Call {
     pub(super) api: Arc<Api>,
     /// `None` for routes that need no token, when there is none.
     caller: Option<Caller>,

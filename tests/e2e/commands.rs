@@ -1,0 +1,12 @@
+//! The commands of operators.
+
+pub(crate) mod bench;
+pub(crate) mod cli;
+pub(crate) mod cli_input;
+pub(crate) mod cli_jobs;
+pub(crate) mod copying;
+pub(crate) mod doctor;
+pub(crate) mod doctor_server;
+pub(crate) mod doctor_smoke;
+pub(crate) mod lost_replies;
+pub(crate) mod planning;

@@ -1,0 +1,7 @@
+//! The examples, with real input and real servers.
+
+pub(crate) mod clients;
+pub(crate) mod order_service;
+pub(crate) mod pictures;
+pub(crate) mod reports;
+pub(crate) mod webhook;

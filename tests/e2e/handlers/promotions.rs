@@ -1,0 +1,113 @@
+//! Candidates that were promoted or aborted, and what becomes of them when files change.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::handlers::canaries::{canary_in, deployment, does, enqueue, followed, put_next, versions_of};
+use crate::harness::backing::StoreKind;
+use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::versions::marked;
+use crate::harness::waiting::eventually;
+
+const LONG: Duration = Duration::from_secs(60);
+
+/// Puts another stable version into the directory.
+fn put_stable(here: &Hourhand, module: &[u8]) -> String {
+    let staged = here.handlers().join(".stable.staged");
+    fs::write(&staged, module).unwrap();
+    fs::rename(staged, here.handlers().join("versioned.wasm")).unwrap();
+    hourhand::handlers::sha256_of(module)[..12].to_owned()
+}
+
+fn runs_on(here: &Hourhand, id: &str) -> String {
+    enqueue(here, id, 1, &json!({}));
+    here.job_in(&format!("{id}-0"), "completed", LONG);
+    versions_of(here, &format!("{id}-0")).remove(0)
+}
+
+#[test]
+fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
+    let store = StoreKind::Sqlite.start();
+    let here = deployment(&store.url(), &does(""), "");
+    fs::remove_file(here.handlers().join("versioned.next.toml")).unwrap();
+    let runner = here.runner(&[]);
+    let canary = here.json(&["handler", "canary", "versioned", "promote"]);
+    followed();
+    let lines: Vec<String> = (0..240)
+        .map(|n| json!({"kind": "versioned", "id": format!("j-{n}"), "payload": {}, "delay": format!("{}ms", n * 50)}))
+        .map(|line| line.to_string())
+        .collect();
+    fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).unwrap();
+    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.manifest("versioned", "this is no manifest");
+    eventually("it is rejected", LONG, || runner.log().contains("manifest rejected").then_some(()));
+    here.manifest("versioned", &format!("timeout = \"9s\"\n{}", does("")));
+    std::thread::sleep(Duration::from_secs(1));
+    let module = |name: &str| here.handlers().join(name);
+    fs::rename(module("versioned.next.wasm"), module("versioned.wasm")).unwrap();
+    // The next candidate comes at once, with a manifest of its own.
+    here.manifest("versioned.next", &does("ms 1"));
+    put_next(&here, "third");
+    here.counts("versioned", "all complete", LONG, |q| q["completed"] == 240);
+    let candidate = canary["candidate"].as_str().unwrap();
+    let jobs = here.all_jobs(&["--queue", "versioned"]);
+    let elsewhere: Vec<_> = jobs.iter().filter(|job| job["handler"] != candidate).collect();
+    assert!(elsewhere.is_empty(), "{} jobs, as {}", elsewhere.len(), elsewhere[0]);
+
+    fs::remove_file(module("versioned.next.wasm")).unwrap();
+    followed();
+    let said = here.run(&["handler", "canary", "versioned", "abort"]);
+    let text = String::from_utf8_lossy(&said.stderr).into_owned();
+    assert!(said.status.code() == Some(4) && text.contains("hourhand handler rollback versioned"), "{text}");
+}
+
+#[test]
+fn a_machine_that_has_not_moved_the_promoted_version_runs_it_beside_the_next_canary() {
+    let store = StoreKind::Sqlite.start();
+    let one = deployment(&store.url(), &does(""), &does(""));
+    let mut runner = one.runner(&[]);
+    let canary = one.json(&["handler", "canary", "versioned", "promote"]);
+    let promoted = canary["candidate"].as_str().unwrap();
+    // The other machine has both files still.
+    let other = deployment(&store.url(), &does(""), &does(""));
+    let module = |name: &str| one.handlers().join(name);
+    fs::rename(module("versioned.next.wasm"), module("versioned.wasm")).unwrap();
+    put_next(&one, "third");
+    eventually("the next canary begins", LONG, || {
+        let out = one.run(&["handler", "canary", "versioned", "--percent", "10", "--json"]);
+        let canary: serde_json::Value = serde_json::from_slice(&out.stdout).ok()?;
+        (canary["stable"] == promoted).then_some(())
+    });
+    // Which does not concern the promoted one.
+    one.ok(&["handler", "canary", "versioned", "restart"]);
+    assert!(runner.stop().success());
+    let _runner = other.runner(&[]);
+    assert_eq!(runs_on(&other, "late"), promoted);
+}
+
+#[test]
+fn a_candidate_that_was_decided_about_does_not_begin_again_beside_a_hotfix() {
+    let store = StoreKind::Sqlite.start();
+    let ramp = format!("{}[canary]\nramp = [50, 100]\ndwell = \"1h\"\n", does(""));
+    let here = deployment(&store.url(), &does(""), &ramp);
+    let runner = here.runner(&[]);
+    canary_in(&here, "running");
+    here.ok(&["handler", "canary", "versioned", "abort"]);
+    let hotfix = put_stable(&here, &marked("versioned", "hotfix", 0));
+    eventually("the hotfix serves", LONG, || {
+        runner.log().contains(&format!("hash=\"{hotfix}\" was=")).then_some(())
+    });
+    followed();
+    canary_in(&here, "aborted");
+    assert_eq!(runs_on(&here, "fixed"), hotfix);
+    // A pin holds whatever was decided about the candidate.
+    here.ok(&["handler", "canary", "versioned", "restart"]);
+    here.ok(&["handler", "canary", "versioned", "promote"]);
+    followed();
+    assert_ne!(runs_on(&here, "promoted"), hotfix);
+    here.ok(&["handler", "pin", "versioned"]);
+    followed();
+    assert_eq!(runs_on(&here, "pinned"), hotfix);
+}

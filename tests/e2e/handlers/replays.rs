@@ -1,0 +1,183 @@
+//! Attempts that are run again with what they were given.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::versions::marked;
+use crate::harness::servers::web::{Reply, Web};
+use crate::harness::waiting::eventually;
+
+const LONG: Duration = Duration::from_secs(90);
+
+on_both_stores! {
+    recorded_failures_replay_to_the_same_failure_without_any_effect
+}
+
+const SECRET: &str = "s3cret/of the operator";
+
+fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind) {
+    let full = std::env::var_os("HOURHAND_TEST_FULL").is_some();
+    let jobs = if full { 100 } else { 6 };
+    let web = Web::start(|seen| {
+        let secret = seen.header("x-key").unwrap_or_default().to_owned();
+        let fields = vec![("Set-Cookie", "session=s3cret-cookie".to_owned())];
+        Reply::Plain(200, fields, format!("{} has {secret}", seen.target).into_bytes())
+    });
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["versioned"]);
+    let settings = "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n[secrets]\nkey = { env = \"KEY\" }\n";
+    fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
+    let manifest = |does: &str| {
+        format!(
+            "record = \"failures\"\nrecord_without = [\"/card/number\"]\n[retry]\nattempts = 2\nbase = \"1ms\"\n[allow]\nstate = true\n\
+             enqueue = [\"after\"]\nhttp = [\"{0}\"]\nenv.DOES = \"{does}\"\nsecrets.key = {{ to = \"{0}\", header = \"x-key\" }}\n",
+            web.url("")
+        )
+    };
+    here.manifest("versioned", &manifest("ms 2 tells"));
+    let runner = here.runner_with(&[], &[("KEY", SECRET)]);
+    for n in 0..jobs {
+        let payload = json!({"url": web.url(&format!("/{n}")), "key": format!("k{n}"), "card": {"number": "s3cret-card"}});
+        here.ok(&["enqueue", "versioned", &payload.to_string(), "--id", &format!("j{n}")]);
+    }
+    here.counts("versioned", "all fail", LONG, |q| q["dead"] == jobs);
+    let requests = web.seen().len();
+    assert_eq!(requests, 4 * jobs, "two attempts with two requests each");
+
+    let replay = |args: &[&str]| {
+        let mut command = here.command(&[&["--json", "job", "replay"], args].concat());
+        let out = command.env("KEY", SECRET).output().expect("it runs");
+        let text = String::from_utf8_lossy(&out.stdout).into_owned();
+        let error = String::from_utf8_lossy(&out.stderr).into_owned();
+        let answer: serde_json::Value =
+            serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}{error}"));
+        (out.status.code(), answer)
+    };
+    for n in 0..jobs {
+        let id = format!("j{n}");
+        let (code, answer) = replay(&[&id]);
+        assert_eq!((code, &answer["same"]), (Some(0), &json!(true)), "{answer}");
+        assert_eq!(answer["attempt"], 2, "the last one");
+        let recorded = answer["recorded"]["message"].as_str().unwrap();
+        assert_eq!(here.job(&id)["error"]["message"], recorded.replace("(secret key)", SECRET), "{recorded}");
+        let left_out = answer["left_out"].to_string();
+        for what in ["header authorization", "header set-cookie", "/card/number of the payload"] {
+            assert!(left_out.contains(what), "{left_out}");
+        }
+    }
+    assert_eq!(replay(&["j0", "--attempt", "1"]).1["same"], true);
+    // Would a fix have worked?
+    fs::write(here.dir.path().join("fixed.wasm"), marked("versioned", "fixed", 0)).unwrap();
+    fs::write(here.dir.path().join("fixed.toml"), manifest("ms 1")).unwrap();
+    let (code, fixed) = replay(&["j0", "--handler", "fixed.wasm"]);
+    assert_eq!(
+        (code, &fixed["replayed"]["outcome"], &fixed["same"]),
+        (Some(0), &json!("completed"), &json!(false))
+    );
+    assert!(fixed["difference"].as_str().unwrap().starts_with("outcome: failed: error: "), "{fixed}");
+
+    assert_eq!(web.seen().len(), requests, "no request leaves a replay");
+    assert!(here.all_jobs(&["--queue", "after"]).is_empty(), "no job comes of it");
+    assert_eq!(here.run(&["state", "list", "versioned"]).status.code(), Some(3), "nor state");
+    drop(runner);
+    nothing_has_it(&store, &here, &["s3cret-cookie", "of-the-handler"]);
+
+    here.ok(&["job", "delete", "j0"]);
+    assert_eq!(here.run(&["job", "replay", "j0"]).status.code(), Some(3), "it goes with its job");
+    // A machine that knows neither the secrets nor the limits of the operator.
+    let other = Hourhand::new(&store.url(), &[]);
+    for file in ["fixed.wasm", "fixed.toml"] {
+        fs::copy(here.dir.path().join(file), other.dir.path().join(file)).unwrap();
+    }
+    other.ok(&["job", "replay", "j1", "--handler", "fixed.wasm"]);
+    let elsewhere = other.run(&["--handlers", "handlers", "job", "replay", "j1"]);
+    assert_eq!(elsewhere.status.code(), Some(2), "there is no such flag");
+}
+
+#[test]
+fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
+    let web = Web::start(|seen| {
+        Reply::Stall(match &*seen.target {
+            "/half" => b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n0123456789".to_vec(),
+            _ => Vec::new(),
+        })
+    });
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &["versioned"]);
+    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n").unwrap();
+    let manifest = |timeout: &str| {
+        let reach = format!("[allow]\nhttp = [\"{}\"]\nenv.DOES = \"ms 1200\"\n", web.url(""));
+        format!("record = \"failures\"\ntimeout = \"{timeout}\"\n[retry]\nattempts = 1\n{reach}")
+    };
+    here.manifest("versioned", &manifest("2s"));
+    let mut runner = here.runner(&[]);
+    for id in ["/silent", "/half"] {
+        here.ok(&["enqueue", "versioned", &json!({"url": web.url(id)}).to_string(), "--id", id]);
+        here.job_in(id, "dead", LONG);
+        let answer = here.json(&["job", "replay", id]);
+        assert_eq!(
+            (&answer["same"], &answer["recorded"]["reason"]),
+            (&json!(true), &json!("timeout")),
+            "{answer}"
+        );
+    }
+    here.manifest("versioned", &manifest("1s"));
+    assert!(runner.stop().success());
+    let _runner = here.runner(&[]);
+    here.ok(&["enqueue", "versioned", "{}", "--id", "slow"]);
+    here.job_in("slow", "dead", LONG);
+    fs::copy(here.handlers().join("versioned.wasm"), here.dir.path().join("versioned.wasm")).unwrap();
+    for (timeout, code) in [("1s", 1), ("3s", 0)] {
+        fs::write(here.dir.path().join("versioned.toml"), manifest(timeout)).unwrap();
+        let out = here.run(&["job", "replay", "slow", "--handler", "versioned.wasm"]);
+        assert_eq!(out.status.code(), Some(code), "{}", String::from_utf8_lossy(&out.stdout));
+    }
+}
+
+#[test]
+fn a_shadow_shows_differences_without_secrets() {
+    let web = Web::start(|seen| {
+        let secret = seen.header("x-key").unwrap_or_default().to_owned();
+        Reply::Plain(200, Vec::new(), format!("it has {secret}").into_bytes())
+    });
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &["versioned"]);
+    let settings = "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n[secrets]\nkey = { env = \"KEY\" }\n";
+    fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
+    for (name, does) in [("versioned", ""), ("versioned.next", "tells")] {
+        let to = web.url("");
+        let reach = format!("http = [\"{to}\"]\nenv.DOES = \"{does}\"\n");
+        let secret = format!("secrets.key = {{ to = \"{to}\", header = \"x-key\" }}\n");
+        here.manifest(name, &format!("[allow]\n{reach}{secret}"));
+    }
+    fs::write(here.handlers().join("versioned.next.wasm"), marked("versioned", "next", 0)).unwrap();
+    let _runner = here.runner_with(&[], &[("KEY", SECRET)]);
+    here.ok(&["handler", "canary", "versioned", "--shadow"]);
+    let shown = eventually("a shadow did something else", LONG, || {
+        here.ok(&["enqueue", "versioned", &json!({"url": web.url("/x")}).to_string()]);
+        let canary = here.ok(&["handler", "canary", "versioned", "--json"]);
+        canary.contains("then failed").then_some(canary)
+    });
+    assert!(shown.contains("it has (secret key)") && !shown.contains("s3cret"), "{shown}");
+}
+
+/// The store has none of these texts.
+fn nothing_has_it(store: &crate::harness::backing::Backing, here: &Hourhand, texts: &[&str]) {
+    if let Some(path) = store.url().strip_prefix("sqlite://") {
+        for end in ["", "-wal"] {
+            let bytes = fs::read(format!("{path}{end}")).unwrap_or_default();
+            for text in texts {
+                assert!(
+                    !bytes.windows(text.len()).any(|part| part == text.as_bytes()),
+                    "{text} is in {path}{end}"
+                );
+            }
+        }
+    }
+    // `job show` has what the attempt has said itself, and nothing else.
+    assert!(here.job("j1").to_string().contains("/1 has"));
+}

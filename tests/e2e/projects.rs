@@ -1,0 +1,7 @@
+//! Writing and trying handlers, in each language.
+
+pub(crate) mod dev;
+pub(crate) mod handler_check;
+pub(crate) mod handler_new;
+pub(crate) mod handler_run;
+pub(crate) mod languages;

@@ -1,0 +1,99 @@
+//! A machine that was suspended: its runner wakes up with jobs that others have by then, and touches nothing before it has asked.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use hourhand::names::Name;
+use hourhand::queue::Retention;
+use hourhand::queue::redis::{RedisOptions, RedisStore};
+use serde_json::json;
+
+use crate::handlers::http::fetching;
+use crate::harness::hourhand::Runner;
+use crate::harness::machine::sleepy_machine::SleepyMachine;
+use crate::harness::servers::proxy::Proxy;
+use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::servers::web::{Reply, Web};
+use crate::harness::waiting::eventually;
+
+const SOON: Duration = Duration::from_secs(30);
+/// Far longer than a test: only the sleep makes a runner lose touch.
+const LEASE: [&str; 2] = ["--lease", "10m"];
+
+/// What other runners do once they have seen no heartbeat for the lease.
+async fn take_over(redis: &RedisServer) {
+    let namespace = Name::new("hourhand").expect("a name");
+    let store = RedisStore::connect(&redis.url(), &namespace, RedisOptions::default()).expect("a URL");
+    let leases = store.leases(None).await.expect("leases").items;
+    assert_eq!(leases.len(), 1, "the runner has the job");
+    store.reclaim(&leases, Retention::DEAD).await.expect("reclaimed");
+    store.end_session(&leases[0].lease.session).await.expect("ended");
+}
+
+fn its_outcome_is_refused(runner: &Runner) {
+    eventually("its outcome is refused", SOON, || runner.log().contains("outcomes rejected").then_some(()));
+}
+
+#[test]
+fn a_job_makes_no_call_after_its_machine_has_slept() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let redis = RedisServer::start();
+    let asked = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
+    let of_server = Arc::clone(&asked);
+    let server = Web::start(move |_| {
+        let [begun, answered] = &*of_server;
+        begun.store(true, SeqCst);
+        while !answered.load(SeqCst) {
+            std::thread::sleep(Duration::from_millis(2));
+        }
+        Reply::text("ok")
+    });
+    let here = fetching(&redis.url(), &[&server.url("")], "");
+    let machine = SleepyMachine::new();
+    let runner = here.runner_made(&LEASE, |command| _ = command.envs(machine.variables()));
+    let asks = json!([{"url": server.url("/before")}, {"url": server.url("/after")}]).to_string();
+    here.ok(&["enqueue", "fetch", &asks, "--id", "x", "--max-attempts", "1"]);
+    eventually("the job calls", SOON, || asked[0].load(SeqCst).then_some(()));
+    machine.sleeps(&runner, || {
+        runtime.block_on(take_over(&redis));
+        // The answer waits for the guest, which goes on at once.
+        asked[1].store(true, SeqCst);
+        server.wait_for_requests(1);
+    });
+    its_outcome_is_refused(&runner);
+    assert_eq!(here.job("x")["error"]["reason"], "lost");
+    let targets: Vec<String> = server.seen().into_iter().map(|seen| seen.target).collect();
+    assert_eq!(targets, ["/before"], "{}", runner.log());
+}
+
+#[test]
+fn a_job_that_was_claimed_before_its_machine_slept_does_not_start_after_it() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let redis = RedisServer::start();
+    let proxy = runtime.block_on(Proxy::start(redis.port()));
+    let server = Web::start(|_| Reply::text("ok"));
+    let here = fetching(&redis.url(), &[&server.url("")], "");
+    let machine = SleepyMachine::new();
+    let url = proxy.url();
+    let args = [&LEASE[..], &["--store", &url]].concat();
+    let runner = here.runner_made(&args, |command| _ = command.envs(machine.variables()));
+    let ask = |target: &str| json!([{"url": server.url(target)}]).to_string();
+    // After it the server knows the script of a claim.
+    here.ok(&["enqueue", "fetch", &ask("/before"), "--wait"]);
+    here.ok(&["enqueue", "fetch", &ask("/once"), "--id", "x", "--delay", "1s"]);
+    // The runner hears of it and looks, which nothing shows; it claims it in time, and is asleep when the answer comes.
+    std::thread::sleep(Duration::from_millis(300));
+    proxy.hold(false, true);
+    here.job_in("x", "running", SOON);
+    let mut other = None;
+    machine.sleeps(&runner, || {
+        runtime.block_on(take_over(&redis));
+        other = Some(here.runner(&["--state-dir", "other"]));
+        here.job_in("x", "completed", SOON);
+        proxy.hold(false, false);
+    });
+    its_outcome_is_refused(&runner);
+    let targets: Vec<String> = server.seen().into_iter().map(|seen| seen.target).collect();
+    assert_eq!(targets, ["/before", "/once"], "{}", runner.log());
+}

@@ -1,0 +1,205 @@
+//! One slow or bad thing never stops the rest: a reader that hangs, a slow way to the store, a job that takes all the room.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
+
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::at_redis::command;
+use crate::harness::servers::links::Links;
+use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::waiting::eventually;
+
+const SOON: Duration = Duration::from_secs(30);
+
+on_both_stores! {
+    a_runner_that_ends_when_idle_does_not_end_before
+    a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need
+    a_runner_that_can_start_nothing_says_why
+}
+
+fn signal(pid: u32, signal: i32) {
+    // SAFETY: a process that this test has started, and not waited for yet.
+    unsafe { libc::kill(pid as i32, signal) };
+}
+
+fn set_mode(file: &File, flags: i32) {
+    // SAFETY: the file is open.
+    assert_ne!(unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) }, -1);
+}
+
+/// A pipe that is full already: whoever writes into it waits for its reader.
+fn full_pipe() -> (File, File) {
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let (reader, mut writer) = (File::from(OwnedFd::from(reader)), File::from(OwnedFd::from(writer)));
+    set_mode(&writer, libc::O_NONBLOCK);
+    while writer.write(&[b'.'; 4_096]).is_ok() {}
+    set_mode(&writer, 0);
+    (reader, writer)
+}
+
+#[test]
+fn a_runner_whose_log_nobody_reads_goes_on_and_ends_when_it_is_told() {
+    let store = StoreKind::Redis.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (reader, writer) = full_pipe();
+    let start =
+        |log: &File| here.runner_made(&[], |command| _ = command.stderr(log.try_clone().expect("a pipe")));
+    let mut runner = start(&writer);
+    here.ok(&["enqueue", "echo", "1", "--wait"]);
+    here.install("nonce", "nonce");
+    here.ok(&["enqueue", "nonce", "1", "--wait"]);
+    assert_eq!(runner.stop().code(), Some(0), "in good order");
+    drop(reader);
+}
+
+fn a_runner_that_ends_when_idle_does_not_end_before(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["command"]);
+    here.manifest("command", "[retry]\nbase = \"5ms\"\nmax = \"60ms\"\n");
+    for n in 0..3 {
+        here.ok(&["enqueue", "command", "do exit 1", "--max-attempts", "40", "--id", &format!("j{n}")]);
+    }
+    here.ok(&["run", "--handlers", "handlers", "--until-idle"]);
+    for n in 0..3 {
+        let job = here.job(&format!("j{n}"));
+        assert_eq!((&job["state"], &job["attempt"]), (&"dead".into(), &40.into()), "{job:#}");
+    }
+}
+
+#[test]
+fn a_runner_far_from_its_store_ends_when_idle_and_not_before() {
+    let redis = RedisServer::start();
+    let links = Links::to(redis.port(), 1);
+    links.link(0).delay(Duration::from_millis(15), Duration::from_millis(15));
+    let here = Hourhand::new(&redis.url(), &["command"]);
+    here.manifest("command", "[retry]\nbase = \"20ms\"\nmax = \"60ms\"\n");
+    here.ok(&["enqueue", "command", "do exit 1", "--max-attempts", "15", "--id", "j"]);
+    here.ok(&["run", "--handlers", "handlers", "--until-idle", "--store", &links.url(0)]);
+    assert_eq!(here.job("j")["attempt"], 15);
+}
+
+fn a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["command"]);
+    let runner = here.runner(&["--concurrency", "16", "--memory-total", "128MiB"]);
+    here.ok(&["enqueue", "command", "do sleep 20000", "--id", "sleeps"]);
+    here.job_in("sleeps", "running", SOON);
+    here.ok(&["enqueue", "command", "hi", "--wait"]);
+    assert_eq!(here.job("sleeps")["state"], "running", "it kept nobody waiting: {}", runner.log());
+}
+
+fn a_runner_that_can_start_nothing_says_why(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["command"]);
+    let runner = here.runner(&["--concurrency", "1"]);
+    here.ok(&["enqueue", "command", "do sleep 15000", "--id", "sleeps"]);
+    here.job_in("sleeps", "running", SOON);
+    here.ok(&["enqueue", "command", "hi"]);
+    let said = "all 1 slots are busy";
+    eventually("it says why", Duration::from_secs(12), || runner.log().contains(said).then_some(()));
+}
+
+/// 16 KiB a second in each direction of each connection, and 300 ms there and back.
+#[test]
+fn on_a_slow_way_every_job_completes_once() {
+    let redis = RedisServer::start();
+    let links = Links::to(redis.port(), 2);
+    links.each(|link| {
+        link.rate(16 << 10);
+        link.delay(Duration::from_millis(150), Duration::from_millis(150));
+    });
+    let here = Hourhand::new(&redis.url(), &["nonce"]);
+    // One that takes ten seconds alone, and small ones that come after it.
+    let payload = "x".repeat(160_000);
+    fs::write(here.dir.path().join("large"), &payload).expect("a file");
+    let far = links.url(1);
+    here.ok(&["enqueue", "nonce", "--payload-file", "large", "--id", "large", "--store", &far]);
+    let lines: String = (0..40)
+        .map(|n| format!("{{\"kind\":\"nonce\",\"payload\":\"{n}{}\"}}\n", "x".repeat(2_000)))
+        .collect();
+    fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
+    here.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--store", &far]);
+    let runner = here.runner(&["--store", &links.url(0)]);
+    here.counts("nonce", "all complete", Duration::from_secs(90), |queue| queue["completed"] == 41);
+    let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
+    assert!(jobs.iter().all(|job| job["attempt"] == 1 && job["crashes"] == 0), "each once: {}", runner.log());
+    assert!(!runner.log().contains("out of touch"), "{}", runner.log());
+}
+
+#[test]
+fn a_store_far_away_is_no_store_that_is_away() {
+    let redis = RedisServer::start();
+    let links = Links::to(redis.port(), 1);
+    links.link(0).delay(Duration::from_millis(150), Duration::from_millis(150));
+    let here = Hourhand::new(&links.url(0), &["echo"]);
+    for n in 0..2 {
+        let said = here.json(&["enqueue", "echo", "1", "--spool", "--id", &format!("j{n}")]);
+        assert_eq!(said["state"], "ready", "{said:#}");
+    }
+}
+
+#[test]
+fn a_log_line_that_could_not_be_written_is_written_before_its_job_ends() {
+    let redis = RedisServer::start();
+    let here = Hourhand::new(&redis.url(), &["nap"]);
+    let _runner = here.runner(&[]);
+    here.ok(&["enqueue", "nap", r#"{"ms":12000}"#, "--id", "naps"]);
+    signal(redis.pid(), libc::SIGSTOP);
+    std::thread::sleep(Duration::from_secs(6));
+    signal(redis.pid(), libc::SIGCONT);
+    let log = eventually("its log", Duration::from_secs(10), || {
+        let log = here.ok(&["job", "logs", "naps"]);
+        log.contains("nap").then_some(log)
+    });
+    assert_eq!(here.job("naps")["state"], "running", "{log}");
+}
+
+#[test]
+fn a_queue_whose_outcomes_are_refused_keeps_no_other_waiting() {
+    let redis = RedisServer::start();
+    let here = Hourhand::new(&redis.url(), &["echo"]);
+    command(&redis, &["SET", "hourhand:{0}:done:bad:echo:c", "foreign"]);
+    // With one slot, so many outcomes in its hand stop a runner.
+    let lines = |queue: &str, jobs: usize| {
+        format!("{{\"kind\":\"echo\",\"queue\":\"{queue}\",\"payload\":1}}\n").repeat(jobs)
+    };
+    fs::write(here.dir.path().join("bad.ndjson"), lines("bad", 1_500)).expect("a file");
+    here.ok(&["enqueue", "--ndjson", "bad.ndjson"]);
+    let runner = here.runner(&["--concurrency", "1"]);
+    eventually("the queue is left alone", SOON, || {
+        runner.log().contains("no more of them start until it accepts one").then_some(())
+    });
+    fs::write(here.dir.path().join("good.ndjson"), lines("good", 300)).expect("a file");
+    here.ok(&["enqueue", "--ndjson", "good.ndjson"]);
+    // What counts all queues names the foreign key and no more.
+    eventually("the others run", SOON, || {
+        (here.all_jobs(&["--queue", "good", "--state", "completed"]).len() == 300).then_some(())
+    });
+    command(&redis, &["DEL", "hourhand:{0}:done:bad:echo:c"]);
+    here.counts("bad", "it goes on", Duration::from_secs(90), |queue| queue["completed"] == 1_500);
+}
+
+#[test]
+fn a_runner_that_stops_gives_back_jobs_whose_outcomes_are_refused() {
+    let redis = RedisServer::start();
+    let here = Hourhand::new(&redis.url(), &["echo"]);
+    command(&redis, &["SET", "hourhand:{0}:done:bad:echo:c", "foreign"]);
+    for n in 0..4 {
+        here.ok(&["enqueue", "echo", "1", "--queue", "bad", "--id", &format!("j{n}")]);
+    }
+    // A job is dead once three runners have gone away with it.
+    for _ in 0..4 {
+        let mut runner = here.runner(&[]);
+        eventually("outcomes are refused", SOON, || runner.log().contains("settle_alone").then_some(()));
+        assert_eq!(runner.stop().code(), Some(0), "nothing is left to recovery: {}", runner.log());
+    }
+    command(&redis, &["DEL", "hourhand:{0}:done:bad:echo:c"]);
+    let _runner = here.runner(&[]);
+    for n in 0..4 {
+        let job = here.job_in(&format!("j{n}"), "completed", SOON);
+        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+    }
+}

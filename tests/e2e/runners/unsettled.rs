@@ -1,0 +1,113 @@
+//! The store takes claims and no outcomes: what waits is bounded, and nothing of it is lost.
+
+use std::fs;
+use std::time::Duration;
+
+use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::at_redis;
+use crate::harness::waiting::eventually;
+
+on_both_stores! {
+    claims_pause_when_too_many_outcomes_wait
+}
+
+/// What keeps outcomes out while everything else goes on, and its end.
+struct NoOutcomes<'a>(&'a Backing, Vec<String>);
+
+impl<'a> NoOutcomes<'a> {
+    fn begin(store: &'a Backing, queues: usize) -> Self {
+        let keys: Vec<String> = (0..queues).map(|n| format!("hourhand:{{0}}:done:q{n}:echo:c")).collect();
+        match store {
+            Backing::Redis(server) => keys.iter().for_each(|key| {
+                at_redis::command(server, &["SET", key, "somebody else's"]);
+            }),
+            Backing::Sqlite(file) => file
+                .client()
+                .execute_batch(
+                    "CREATE TRIGGER no_end BEFORE DELETE ON leases BEGIN SELECT RAISE(ABORT, 'a test'); END",
+                )
+                .expect("a trigger"),
+        }
+        Self(store, keys)
+    }
+
+    fn end(self) {
+        match self.0 {
+            Backing::Redis(server) => self.1.iter().for_each(|key| {
+                at_redis::command(server, &["DEL", key]);
+            }),
+            Backing::Sqlite(file) => {
+                file.client().execute_batch("DROP TRIGGER no_end").expect("the trigger goes");
+            }
+        }
+    }
+}
+
+/// How many leases there are, behind the store's back.
+fn leases(store: &Backing) -> u64 {
+    match store {
+        Backing::Redis(server) => {
+            let count = at_redis::command(server, &["HLEN", "hourhand:{0}:running"]);
+            redis::from_redis_value(count).expect("a count")
+        }
+        Backing::Sqlite(file) => {
+            let count: i64 = file
+                .client()
+                .query_row("SELECT count(*) FROM leases", [], |row| row.get(0))
+                .expect("leases are a table");
+            count as u64
+        }
+    }
+}
+
+/// Enqueues so many jobs, lets the runner do what it will without being able to settle, and says how many it has taken. They are in many
+/// queues: of a single one whose outcomes are refused a runner begins no more after a few.
+fn taken(here: &Hourhand, store: &Backing, jobs: usize, queues: usize, payload: &str, at_least: u64) -> u64 {
+    let line =
+        |n: usize| format!("{{\"kind\":\"echo\",\"queue\":\"q{}\",\"payload\":{payload}}}\n", n % queues);
+    fs::write(here.dir.path().join("jobs.ndjson"), (0..jobs).map(line).collect::<String>()).expect("a file");
+    let kept_out = NoOutcomes::begin(store, queues);
+    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    eventually("it takes what it may", Duration::from_secs(60), || (leases(store) >= at_least).then_some(()));
+    std::thread::sleep(Duration::from_secs(2));
+    let taken = leases(store);
+    kept_out.end();
+    eventually("all complete", Duration::from_secs(90), || {
+        let stats = here.json(&["stats"]);
+        let completed =
+            stats["queues"].as_array()?.iter().filter_map(|queue| queue["completed_total"].as_u64());
+        (completed.sum::<u64>() == jobs as u64).then_some(())
+    });
+    taken
+}
+
+fn all_in_one_attempt(here: &Hourhand) {
+    for job in here.all_jobs(&["--state", "completed"]) {
+        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+    }
+}
+
+fn claims_pause_when_too_many_outcomes_wait(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let runner = here.runner(&["--concurrency", "4"]);
+    let taken = taken(&here, &store, 2_000, 200, "1", 1_016);
+    assert!(taken < 1_300, "{taken} outcomes wait");
+    all_in_one_attempt(&here);
+    let lines = runner.log().lines().filter(|line| line.contains("store unavailable")).count();
+    assert!(lines <= 20, "{lines} lines:\n{}", runner.log());
+}
+
+/// The runner's doing, whatever the store.
+#[test]
+fn claims_pause_when_the_outcomes_that_wait_are_too_large() {
+    let store = StoreKind::Redis.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    here.manifest("echo", "[retention]\nresults = true\n");
+    let _runner = here.runner(&["--concurrency", "4"]);
+    let payload = format!("\"{}\"", "x".repeat(1_000_000));
+    let taken = taken(&here, &store, 48, 8, &payload, 33);
+    assert!(taken < 43, "{taken} outcomes of a megabyte wait");
+    all_in_one_attempt(&here);
+}

@@ -1,0 +1,9 @@
+//! What is shipped: sources, pages, packages, and compatibility with releases.
+
+pub(crate) mod architecture;
+pub(crate) mod demo;
+pub(crate) mod docs;
+pub(crate) mod docs_log_lines;
+pub(crate) mod packaging;
+pub(crate) mod readme;
+pub(crate) mod released;

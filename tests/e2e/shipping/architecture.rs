@@ -1,0 +1,163 @@
+//! Who may import whom (ARCHITECTURE.md). The compiler keeps each crate to its dependencies: these tests check the
+//! dependencies, and the rules inside a crate.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+/// Every source file, with its name and its code without comments.
+fn sources() -> Vec<(String, String)> {
+    let without_comments = |text: &str| {
+        text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+    };
+    crate::harness::inputs::sources::all()
+        .into_iter()
+        .map(|(name, text)| (name, without_comments(&text)))
+        .collect()
+}
+
+/// The names of the packages that `cargo tree` lists with these arguments, sorted.
+fn tree(arguments: &str) -> Vec<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--frozen", "--prefix", "none"])
+        .args(arguments.split(' '))
+        .output()
+        .expect("run cargo");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8(output.stdout).expect("text");
+    let mut names: Vec<String> =
+        text.lines().filter_map(|l| l.split(' ').next()).map(str::to_owned).collect();
+    names.sort();
+    names.dedup();
+    names
+}
+
+fn is_test(name: &str) -> bool {
+    name.ends_with("tests.rs") || name.contains("/tests/")
+}
+
+/// Fails when `word` stands in a file, other than tests, whose path starts with none of `allowed`.
+#[track_caller]
+fn only_in(word: &str, allowed: &[&str]) {
+    let strays: Vec<String> = sources()
+        .into_iter()
+        .filter(|(name, code)| {
+            !is_test(name) && !allowed.iter().any(|a| name.starts_with(a)) && code.contains(word)
+        })
+        .map(|(name, _)| name)
+        .collect();
+    assert!(strays.is_empty(), "{word:?} belongs in {allowed:?}, and stands in {strays:?}");
+}
+
+#[test]
+fn each_crate_uses_only_the_crates_below_it() {
+    for (name, uses) in [
+        ("core", "core"),
+        ("util", "core util"),
+        ("store", "core store"),
+        ("redis", "core redis store"),
+        ("sqlite", "core sqlite store"),
+        ("sandbox", "core sandbox util"),
+        ("handlers", "core handlers sandbox store util"),
+    ] {
+        let all = tree(&format!("--package hourhand-{name}"));
+        let own: Vec<&str> = all.iter().filter_map(|name| name.strip_prefix("hourhand-")).collect();
+        assert_eq!(own.join(" "), uses, "hourhand-{name}");
+    }
+}
+
+#[test]
+fn redis_sqlite_and_wasmtime_are_each_used_by_one_crate() {
+    for (library, user) in [("redis", "redis"), ("rusqlite", "sqlite"), ("wasmtime", "sandbox")] {
+        let mut users = tree(&format!("--workspace --edges normal --depth 1 --invert {library}"));
+        users.retain(|name| name.starts_with("hourhand"));
+        assert_eq!(users, [format!("hourhand-{user}")], "{library}");
+    }
+}
+
+#[test]
+fn the_library_and_the_tests_of_the_stores_link_no_sandbox() {
+    for package in ["hourhand --no-default-features --edges normal", "hourhand-store-tests"] {
+        let all = tree(&format!("--package {package}"));
+        assert!(all.iter().any(|name| name == "hourhand-redis"), "{package}: {all:?}");
+        assert!(!all.iter().any(|name| name.contains("wasm")), "{package}: {all:?}");
+    }
+}
+
+#[test]
+fn only_the_set_up_and_commands_choose_a_store() {
+    let choosers = ["setup.rs", "queue.rs", "config", "cli/"];
+    only_in("hourhand_redis", &choosers);
+    only_in("SqliteStore", &[&choosers[..], &["sqlite/"]].concat());
+}
+
+/// Each crate must build from its own directory, as `cargo package` packs it: links in it lead to what others need too.
+#[test]
+fn nothing_outside_of_a_crate_is_included() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates");
+    for (name, code) in sources().into_iter().filter(|(name, _)| !is_test(name)) {
+        let code = code.split("#[cfg(test)]").next().unwrap_or_default();
+        for path in code.split("\"../").skip(1) {
+            let path = format!("../{}", path.split('"').next().unwrap_or_default());
+            // The name of a file of the top crate has no directory that stands for `src/`.
+            let is_top = !crates.join(name.split('/').next().unwrap_or_default()).is_dir();
+            let (ups, depth) = (path.matches("../").count(), name.matches('/').count() + usize::from(is_top));
+            assert!(ups <= depth, "{name}: {path} is outside of the crate: add a link to it");
+        }
+    }
+}
+
+#[test]
+fn only_the_dashboard_makes_html() {
+    only_in("maud", &["web/dashboard"]);
+    only_in("web::dashboard", &["cli/", "web/dashboard"]);
+}
+
+#[test]
+fn only_the_clock_reads_time() {
+    only_in("Instant::now", &["core/clock.rs"]);
+    only_in("SystemTime::now", &["core/clock.rs"]);
+    only_in("Timestamp::now", &["core/clock.rs"]);
+    only_in("Zoned::now", &["core/clock.rs"]);
+}
+
+#[test]
+fn runners_are_started_by_the_command_line_alone() {
+    only_in("crate::runner", &["cli", "main.rs", "runner"]);
+}
+
+#[test]
+fn the_domain_does_no_io() {
+    let sources = sources();
+    for file in ["core/job.rs", "core/outcome.rs", "core/backoff.rs", "core/names.rs"] {
+        let (_, code) = sources.iter().find(|(name, _)| name == file).expect(file);
+        for word in ["std::fs", "std::net", "tokio::", "std::io", "std::env"] {
+            assert!(!code.contains(word), "{file} uses {word}");
+        }
+    }
+}
+
+/// Text without line breaks, and without what Rust joins lines with.
+fn joined(text: &str) -> String {
+    text.replace("\\\n", "").split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn every_deliberate_fault_has_its_place() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let read = |path: &str| fs::read_to_string(root.join(path)).expect("a file");
+    let faults = |path: &str| -> Vec<serde_json::Value> { serde_json::from_str(&read(path)).expect("JSON") };
+    let sql: String = sources()
+        .into_iter()
+        .filter(|(name, _)| name.contains("sqlite"))
+        .map(|(_, code)| joined(&code))
+        .collect();
+    for fault in faults("tests/mutants/sql_mutants.json") {
+        let find = fault["find"].as_str().expect("a text");
+        assert!(sql.contains(&joined(find)), "{find:?} is in no statement");
+    }
+    for fault in faults("tests/mutants/mutants.json") {
+        let (file, find) = (fault["file"].as_str().expect("a file"), fault["find"].as_str().expect("a text"));
+        assert!(read(&format!("lua/{file}.lua")).contains(find), "{find:?} is not in lua/{file}.lua");
+    }
+}

@@ -1,0 +1,337 @@
+//! The documentation beside the program: links, command lines, settings, exit codes and the keys of JSON answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use hourhand::config::settings;
+use serde_json::Value;
+
+use crate::commands::cli::text;
+use crate::harness::backing::SqliteFile;
+use crate::harness::hourhand::Hourhand;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the source")
+}
+
+/// Every page for users, by its path.
+fn pages() -> BTreeMap<PathBuf, String> {
+    let mut paths: Vec<PathBuf> = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"]
+        .map(|name| root().join(name))
+        .into();
+    let mut folders = vec![root().join("docs")];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).expect("a directory of pages") {
+            let path = entry.expect("an entry").path();
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|end| end == "md") {
+                paths.push(path);
+            }
+        }
+    }
+    paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("a page"))).collect()
+}
+
+/// The lines outside of fenced blocks.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    let mut fenced = false;
+    page.lines().filter(move |line| {
+        let is_fence = line.trim_start().starts_with("```");
+        fenced ^= is_fence;
+        !fenced && !is_fence
+    })
+}
+
+/// The anchors of a page's headings, as code hosts make them.
+fn anchors(page: &str) -> BTreeSet<String> {
+    let headings = prose(page).filter(|line| line.starts_with('#'));
+    headings
+        .map(|line| {
+            let heading = line.trim_start_matches('#').trim().to_lowercase();
+            let kept = heading.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+            kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+        })
+        .collect()
+}
+
+#[test]
+fn every_link_leads_to_a_file_and_a_heading() {
+    let pages = pages();
+    let mut broken = Vec::new();
+    for (path, page) in &pages {
+        for target in prose(page).flat_map(|line| line.split("](").skip(1)) {
+            let target = target.split(')').next().unwrap_or_default();
+            if target.starts_with("http") {
+                continue;
+            }
+            let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+            let to = if file.is_empty() { path.clone() } else { path.parent().expect("a folder").join(file) };
+            let known = to.canonicalize().ok().filter(|to| {
+                anchor.is_empty() || pages.get(to).is_some_and(|page| anchors(page).contains(anchor))
+            });
+            if known.is_none() {
+                broken.push(format!("{}: {target}", path.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "links that lead nowhere:\n{}", broken.join("\n"));
+}
+
+/// The words of a shell line, without quotes. Operators are words of their own.
+fn words(line: &str) -> Vec<String> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut characters = line.chars().peekable();
+    while let Some(c) = characters.next() {
+        match (quote, c) {
+            (Some(open), c) if c == open => quote = None,
+            (None, '\'' | '"') => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            (None | Some('"'), '\\') => word.get_or_insert_default().extend(characters.next()),
+            (None, c) if c.is_whitespace() => words.extend(word.take()),
+            (None, '|' | '&' | ';' | '<' | '>' | '(' | ')') => {
+                words.extend(word.take());
+                words.push(c.to_string());
+            }
+            (_, c) => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// The arguments of each call of `hourhand` in a line.
+fn calls(line: &str) -> Vec<Vec<String>> {
+    let is_operator = |word: &String| matches!(word.as_str(), "|" | "&" | ";" | "<" | ">" | "(" | ")" | "#");
+    let begins_command = |before: &str| {
+        matches!(before, "" | "|" | "&" | ";" | "(" | "exec" | "do" | "then" | "--" | "!" | "time")
+            || before.contains('=')
+    };
+    let words = words(line);
+    let mut found = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let before = at.checked_sub(1).map_or("", |at| words[at].as_str());
+        // A container can have this name too.
+        let is_name = words.get(at + 1).is_some_and(|next| next == "hourhand");
+        if word == "hourhand" && begins_command(before) && !is_name {
+            let arguments = words[at + 1..].iter().take_while(|word| !is_operator(word)).cloned();
+            found.push(arguments.collect());
+        }
+    }
+    found
+}
+
+/// All lines of shell code: those of `sh` blocks, those after a prompt in `console` blocks, and inline code.
+fn shell_lines(page: &str) -> Vec<String> {
+    let (mut lines, mut language, mut open) = (Vec::new(), None, String::new());
+    for line in page.lines() {
+        if let Some(named) = line.trim_start().strip_prefix("```") {
+            language = if language.is_none() { Some(named.to_owned()) } else { None };
+            continue;
+        }
+        let code = match language.as_deref() {
+            Some("sh") => Some(line),
+            Some("console") if open.is_empty() => line.strip_prefix("$ ").or_else(|| line.strip_prefix("# ")),
+            Some("console") => Some(line),
+            Some(_) => None,
+            None => {
+                let inline = line.split('`').skip(1).step_by(2).filter(|code| code.starts_with("hourhand "));
+                lines.extend(inline.map(|code| code.replace(['[', ']', '…'], "")));
+                None
+            }
+        };
+        if let Some(code) = code {
+            match code.strip_suffix('\\') {
+                Some(part) => open += part,
+                None => lines.push(std::mem::take(&mut open) + code),
+            }
+        }
+    }
+    lines
+}
+
+#[test]
+fn every_command_line_is_one_that_the_program_takes() {
+    let mut calls: BTreeMap<Vec<String>, &Path> = BTreeMap::new();
+    let pages = pages();
+    for (path, page) in &pages {
+        calls.extend(
+            shell_lines(page).iter().flat_map(|line| self::calls(line)).map(|call| (call, path.as_path())),
+        );
+    }
+    assert!(calls.len() > 100, "{} command lines", calls.len());
+    let mut wrong = Vec::new();
+    for (call, path) in &calls {
+        // Help comes after everything else was read. A value such as DURATION stands for one.
+        let answer =
+            Command::new(env!("CARGO_BIN_EXE_hourhand")).args(call).arg("--help").env_clear().output();
+        let answer = answer.expect("run the binary");
+        let error = text(&answer.stderr);
+        let is_placeholder = error.contains("invalid value '") && {
+            let value = error.split('\'').nth(1).unwrap_or_default();
+            !value.is_empty() && value.chars().all(|c| c.is_ascii_uppercase() || "_-~/.:".contains(c))
+        };
+        if !answer.status.success() && !is_placeholder {
+            let error = error.lines().next().unwrap_or_default();
+            wrong.push(format!("{}: hourhand {}: {error}", path.display(), call.join(" ")));
+        }
+    }
+    assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), calls.len(), wrong.join("\n"));
+}
+
+#[test]
+fn every_variable_exists_and_every_setting_is_explained() {
+    let known: BTreeSet<String> = settings::all().map(settings::Setting::variable).collect();
+    let mut sources = String::new();
+    let mut folders = ["runner/src", "runner/crates", "lua", "scripts", "examples", "tests/e2e"]
+        .map(|name| root().join(name))
+        .to_vec();
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).expect("a directory") {
+            let path = entry.expect("an entry").path();
+            let skipped = ["node_modules", "venv", "target"].iter().any(|name| path.ends_with(name));
+            if path.is_dir() && !skipped {
+                folders.push(path);
+            } else if !skipped {
+                sources += &fs::read_to_string(&path).unwrap_or_default();
+            }
+        }
+    }
+    let is_name = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
+    for (path, page) in pages() {
+        for name in
+            page.split("HOURHAND_").skip(1).map(|rest| rest.split(|c| !is_name(c)).next().unwrap_or_default())
+        {
+            let variable = format!("HOURHAND_{name}");
+            let setting = variable.replace("HOURHAND_DEFAULT_", "HOURHAND_");
+            let is_example = variable == "HOURHAND_META_NAME";
+            let exists =
+                name.is_empty() || is_example || known.contains(&setting) || sources.contains(&variable);
+            assert!(exists, "{}: there is no {variable}", path.display());
+        }
+    }
+    let page = fs::read_to_string(root().join("docs/configuration.md")).expect("a page");
+    for setting in settings::all() {
+        let named = [format!("`{}`", setting.flag()), format!("`{}`", setting.variable())];
+        assert!(named.iter().any(|name| page.contains(name)), "docs/configuration.md lacks {}", named[0]);
+    }
+}
+
+#[test]
+fn the_exit_codes_are_those_of_the_help() {
+    let page = fs::read_to_string(root().join("docs/cli.md")).expect("a page");
+    let table = page.split_once("| code | meaning |\n").expect("a table of exit codes").1;
+    let rows = table.lines().skip(1).take_while(|line| line.starts_with('|'));
+    let documented: Vec<&str> = rows.map(|row| row.split('|').nth(1).unwrap_or_default().trim()).collect();
+    let help = Command::new(env!("CARGO_BIN_EXE_hourhand")).arg("--help").output().expect("run the binary");
+    let help = text(&help.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
+    let codes = help.split_once("Exit codes: ").expect("exit codes in the help").1;
+    let codes: Vec<&str> = codes.split([' ', ',']).filter(|word| word.parse::<u8>().is_ok()).collect();
+    assert_eq!(documented, codes);
+}
+
+/// A row of a table of keys.
+#[derive(Clone)]
+struct Key {
+    kind: String,
+    /// Whether answers can be without it.
+    is_optional: bool,
+}
+
+/// The tables of keys in docs/json-output.md, by command.
+fn key_tables() -> BTreeMap<String, BTreeMap<String, Key>> {
+    let page = fs::read_to_string(root().join("docs/json-output.md")).expect("a page");
+    let mut tables = BTreeMap::new();
+    for section in page.split("\n## ").skip(1) {
+        let (heading, body) = section.split_once('\n').expect("a heading");
+        let mut keys = BTreeMap::new();
+        for row in body.lines().skip_while(|line| !line.starts_with("| key |")).skip(2) {
+            let [_, names, kind, meaning, ..] = row.split('|').collect::<Vec<_>>()[..] else { break };
+            let key = Key { kind: kind.trim().to_owned(), is_optional: meaning.trim().starts_with("only ") };
+            keys.extend(names.split('`').skip(1).step_by(2).map(|name| (name.to_owned(), key.clone())));
+        }
+        tables.extend(heading.split(", ").map(|command| (command.to_owned(), keys.clone())));
+    }
+    tables
+}
+
+/// How an object differs from its table: keys more or less, or `null` where the table doesn't allow it.
+fn differences(table: &BTreeMap<String, Key>, answer: &Value) -> Vec<String> {
+    let Some(given) = answer.as_object() else { return vec![format!("expected an object, got {answer}")] };
+    let missing = table
+        .iter()
+        .filter(|(name, key)| !name.contains('.') && !key.is_optional && !given.contains_key(name.as_str()));
+    let missing = missing.map(|(name, _)| format!("{name} is not in the answer"));
+    let given = given.iter().filter_map(|(name, value)| match table.get(name) {
+        None => Some(format!("{name} is not in the table")),
+        Some(key) if value.is_null() && !key.kind.ends_with('?') => {
+            Some(format!("{name} is null, not {}", key.kind))
+        }
+        Some(_) => None,
+    });
+    missing.chain(given).collect()
+}
+
+#[test]
+fn the_keys_of_json_answers_are_those_of_the_page() {
+    let tables = key_tables();
+    let file = SqliteFile::new();
+    let here = Hourhand::new(&file.url(), &["echo", "boom"]);
+    here.ok(&["enqueue", "boom", "--id", "dead", "--max-attempts", "1"]);
+    here.ok(&["enqueue", "echo", "1", "--id", "done"]);
+    here.ok(&["run", "--until-idle"]);
+    let mut problems = BTreeSet::new();
+    for command in [
+        "enqueue echo 1 --id new --delay 1h",
+        "job show done",
+        "job list",
+        "job logs done",
+        "job cancel new",
+        "dead list",
+        "dead list --by error",
+        "dead retry --all",
+        "queue list",
+        "queue pause default",
+        "queue purge default --yes",
+        "runner list",
+        "stats",
+        "token add shop --role enqueue",
+        "token list",
+        "token revoke shop",
+        "spool list",
+        "handler list",
+        "handler check handlers/echo.wasm",
+        "handler versions echo",
+        "handler run handlers/echo.wasm",
+        "handler new fresh",
+        "doctor",
+    ] {
+        let answer = here.json(&command.split(' ').collect::<Vec<_>>());
+        // The longest heading that begins the command line; `job list` and `dead list` have the keys of `job show`.
+        let named = match command {
+            "job list" | "dead list" => "job show",
+            _ => command,
+        };
+        let headings = tables.keys().filter(|heading| {
+            heading
+                .strip_prefix("hourhand ")
+                .is_some_and(|words| format!("{named} ").starts_with(&format!("{words} ")))
+        });
+        let heading = headings.max_by_key(|heading| heading.len());
+        let table =
+            &tables[heading.unwrap_or_else(|| panic!("docs/json-output.md lacks hourhand {command}"))];
+        let items = answer.get("items").and_then(Value::as_array).filter(|_| !table.contains_key("items"));
+        let items = items.map_or(std::slice::from_ref(&answer), Vec::as_slice);
+        let differences = items.iter().flat_map(|item| self::differences(table, item));
+        problems.extend(differences.map(|difference| format!("hourhand {command}: {difference}")));
+    }
+    assert!(
+        problems.is_empty(),
+        "answers and docs/json-output.md differ:\n{}",
+        Vec::from_iter(problems).join("\n")
+    );
+}

@@ -1,0 +1,300 @@
+//! What is shipped: one binary that needs no files beside it, the systemd unit, the Dockerfile.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use hourhand::config::settings;
+use hourhand::wire::units::duration_ms;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::commands::cli::check;
+use crate::harness::guests::guest;
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::redis_server::RedisServer;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_hourhand");
+
+fn from_root(path: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// Runs a binary that stands alone: nothing beside it, and nothing in its environment but where temporary files go.
+fn alone(dir: &Path, store: Option<&str>, args: &[&str]) -> Output {
+    let output = Command::new(dir.join("hourhand"))
+        .args(args)
+        .args(store.map(|store| ["--store", store]).into_iter().flatten())
+        .current_dir(dir)
+        .env_clear()
+        .env("TMPDIR", dir.join("tmp"))
+        .stdin(Stdio::null())
+        .output()
+        .expect("run the binary");
+    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    output
+}
+
+#[test]
+fn the_binary_alone_in_an_empty_folder_with_an_empty_environment_is_enough() {
+    let redis = RedisServer::start();
+    for store in [None, Some(redis.url().as_str())] {
+        a_binary_alone_does_its_work(store);
+    }
+}
+
+/// On the store that is named, or on the embedded one that it makes.
+fn a_binary_alone_does_its_work(store: Option<&str>) {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::copy(BINARY, dir.path().join("hourhand")).expect("copy the binary");
+    fs::create_dir(dir.path().join("tmp")).expect("a directory for temporary files");
+    fs::create_dir(dir.path().join("handlers")).expect("a handlers directory");
+    let handler = dir.path().join("handlers/echo.wasm");
+    fs::copy(guest("echo"), &handler).expect("copy a handler");
+
+    let run = |args: &[&str]| alone(dir.path(), store, args);
+    run(&["handler", "check", "handlers/echo.wasm"]);
+    run(&["enqueue", "echo", "[1]", "--id", "one"]);
+    run(&["run", "--until-idle"]);
+    let shown = run(&["job", "show", "one", "--json"]);
+    let job: Value = serde_json::from_slice(&shown.stdout).expect("JSON");
+    assert_eq!((&job["state"], &job["result"]), (&"completed".into(), &"[1]".into()), "{job:#}");
+    assert_eq!(dir.path().join("hourhand.db").exists(), store.is_none());
+}
+
+#[test]
+fn a_new_store_is_for_all_who_share_its_directory() {
+    let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
+    for (directory, umask, wanted) in
+        [(0o700, "007", 0o660), (0o700, "022", 0o640), (0o700, "077", 0o600), (0o2770, "022", 0o660)]
+    {
+        let dir = tempfile::tempdir().expect("a directory");
+        set_mode(dir.path(), directory).expect("a mode");
+        // Only root may give a directory away.
+        let _ = chown(dir.path(), Some(10_001), None);
+        let line = format!("umask {umask}; exec {BINARY} enqueue echo 1");
+        let output = Command::new("sh").args(["-c", &line]).current_dir(&dir).env_clear().output();
+        assert!(output.expect("run a shell").status.success(), "umask {umask}");
+        let metadata = fs::metadata(dir.path().join("hourhand.db")).expect("a store");
+        assert_eq!(metadata.mode() & 0o777, wanted, "umask {umask}");
+        assert_eq!(metadata.uid(), fs::metadata(dir.path()).expect("a directory").uid());
+    }
+}
+
+#[test]
+fn the_printed_steps_back_up_a_store_and_restore_it_for_its_group() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (lib, backups) = (root.path().join("lib"), root.path().join("backups"));
+    fs::create_dir(&lib).expect("a directory");
+    fs::create_dir(&backups).expect("a directory");
+    let here = Hourhand::new(&format!("sqlite://{}/hourhand.db", lib.display()), &[]);
+    let follow = |steps: &str| {
+        // There is no systemd here, and only root may give files away or become another user.
+        let steps: Vec<String> = steps
+            .lines()
+            .filter(|line| !line.contains("systemctl"))
+            .map(|line| line.trim_start_matches("# ").replace("-o hourhand -g hourhand ", ""))
+            .map(|line| line.replace("runuser -u hourhand -- hourhand", BINARY))
+            .map(|line| line.replace("/var/lib/hourhand", &lib.display().to_string()))
+            .map(|line| line.replace("/var/backups", &backups.display().to_string()))
+            .collect();
+        let ended = Command::new("sh").args(["-ec", &steps.join("\n")]).status().expect("run a shell");
+        assert!(ended.success(), "{steps:#?}");
+    };
+    let page = from_root("docs/backup.md");
+    let section = page.split_once("\n## Embedded store\n").expect("a section").1;
+    let section = section.split("\n## ").next().expect("its text");
+    let blocks: Vec<&str> =
+        section.split("```console\n").skip(1).filter_map(|b| b.split("```").next()).collect();
+    let [back_up, restore, ..] = blocks[..] else { panic!("{blocks:#?}") };
+
+    here.ok(&["enqueue", "k", "--id", "before"]);
+    follow(back_up);
+    here.ok(&["enqueue", "k", "--id", "after"]);
+    follow(restore);
+    assert_eq!(here.job("before")["state"], "ready");
+    check(&here.run(&["job", "show", "after"]), 3, "no job after");
+    let mode = |path: &Path| fs::metadata(path).expect("a file").mode() & 0o777;
+    assert_eq!(mode(&lib.join("hourhand.db")), 0o660, "the group may enqueue");
+    for backup in fs::read_dir(&backups).expect("a directory") {
+        assert_eq!(mode(&backup.expect("an entry").path()), 0o600, "payloads are private");
+    }
+}
+
+/// A package as it is installed, below a root of its own.
+struct Package {
+    root: TempDir,
+    defaults: Vec<(String, String)>,
+}
+
+impl Package {
+    /// `directories` have their modes, `defaults` are `NAME=value`.
+    fn install<'a>(
+        directories: &[(String, &str)],
+        defaults: impl Iterator<Item = &'a str>,
+        handler: &str,
+    ) -> Self {
+        let root = tempfile::tempdir().expect("a directory");
+        let place = root.path().canonicalize().expect("a path").display().to_string();
+        for (directory, mode) in directories {
+            let path = format!("{place}{directory}");
+            fs::create_dir_all(&path).expect("a directory");
+            let mode = u32::from_str_radix(mode, 8).expect("a mode");
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("a mode");
+        }
+        fs::create_dir_all(format!("{place}/etc/hourhand")).expect("a directory");
+        fs::copy(guest(handler), format!("{place}/var/lib/hourhand/handlers/{handler}.wasm")).expect("copy");
+        let default = |text: &str| {
+            let (name, value) = text.split_once('=').expect("a value");
+            (name.to_owned(), value.replace("/var/", &format!("{place}/var/")))
+        };
+        Self { defaults: defaults.map(default).collect(), root }
+    }
+
+    fn run(&self, args: &[&str]) -> Output {
+        let output = Command::new(BINARY)
+            .args(args)
+            .current_dir(self.root.path().join("etc/hourhand"))
+            .env_clear()
+            .envs(self.defaults.iter().cloned())
+            .output()
+            .expect("run the binary");
+        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        output
+    }
+}
+
+#[test]
+fn each_package_keeps_versions_and_leaves_the_last_word_to_the_settings_file() {
+    let (unit, dockerfile) = (unit(), from_root("Dockerfile"));
+    let of_unit = |base: &str, key: &str| {
+        let mode = &*unit[&format!("{key}Mode")][0];
+        unit[key][0].split(' ').map(|name| (format!("{base}/{name}"), mode)).collect::<Vec<_>>()
+    };
+    let install = dockerfile.lines().find_map(|line| line.split_once("install -d ")?.1.split_once("-m "));
+    let (mode, paths) = install.expect("directories").1.split_once(' ').expect("a mode and paths");
+    let of_image: Vec<_> = paths.split(' ').map(|path| (path.to_owned(), mode)).collect();
+    let words = dockerfile.split_whitespace().filter(|word| word.starts_with("HOURHAND_"));
+    for package in [
+        Package::install(
+            &[of_unit("/var/lib", "StateDirectory"), of_unit("/var/cache", "CacheDirectory")].concat(),
+            unit["Environment"].iter().map(String::as_str),
+            "echo",
+        ),
+        Package::install(&of_image, words, "echo"),
+    ] {
+        package.run(&["enqueue", "echo", "1"]);
+        package.run(&["run", "--until-idle"]);
+        let versions = package.run(&["handler", "versions", "echo", "--json"]);
+        let versions: Value = serde_json::from_slice(&versions.stdout).expect("JSON");
+        assert_eq!(versions["items"][0]["kept"], true, "{versions:#}");
+        let root = package.root.path();
+        assert!(root.join("var/lib/hourhand/hourhand.db").exists());
+        let own = format!("store = 'sqlite://{}/own.db'\n", root.display());
+        fs::write(root.join("etc/hourhand/hourhand.toml"), own).expect("a file");
+        package.run(&["enqueue", "echo", "1"]);
+        assert!(root.join("own.db").exists(), "the settings file names the store");
+    }
+}
+
+#[test]
+fn the_binary_needs_no_library_but_those_of_every_debian() {
+    let output = Command::new("ldd").arg(BINARY).output().expect("ldd is there");
+    let text = String::from_utf8_lossy(&output.stdout);
+    let allowed =
+        ["linux-vdso", "libc.so", "libm.so", "libgcc_s.so", "libdl.so", "libpthread.so", "librt.so"];
+    for line in text.lines() {
+        let name = line.trim().split(' ').next().unwrap_or_default();
+        let known = allowed.iter().any(|known| name.starts_with(known)) || name.contains("/ld-linux");
+        assert!(known, "{name} is none of {allowed:?}:\n{text}");
+    }
+    assert!(text.contains("libc.so"), "{text}");
+}
+
+/// The keys of a unit's section, each with its values in order.
+fn unit() -> BTreeMap<String, Vec<String>> {
+    let mut keys: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for line in from_root("runner/packaging/hourhand.service").lines() {
+        if let Some((key, value)) = line.split_once('=').filter(|_| !line.starts_with('#')) {
+            keys.entry(key.to_owned()).or_default().push(value.to_owned());
+        }
+    }
+    keys
+}
+
+#[track_caller]
+fn is_setting(variable: &str) {
+    // Anything else would count before the operator's settings file.
+    let key = variable.strip_prefix("HOURHAND_DEFAULT_").unwrap_or_default().to_lowercase();
+    assert!(settings::find(&key).is_some(), "{variable} is no setting");
+}
+
+#[test]
+fn the_unit_sets_what_exists_and_leaves_time_for_a_graceful_stop() {
+    let unit = unit();
+    for setting in &unit["Environment"] {
+        is_setting(setting.split_once('=').expect("a value").0);
+    }
+    let time_of = |key: &str| {
+        let text = unit[key].last().expect("a value");
+        Duration::from_millis(duration_ms(text).unwrap_or_else(|e| panic!("{key}: {e}")))
+    };
+    // The default grace, the last words of guests and outcomes, and one call to the store.
+    assert!(time_of("TimeoutStopSec") >= Duration::from_secs(25 + 2 + 2 + 10));
+    // A step of a loop ends within a call to the store and a second, and three looks of four may be missed.
+    assert!(time_of("WatchdogSec") >= Duration::from_secs(30));
+    assert_eq!(unit["Type"], ["notify"]);
+    // Whoever may install handlers must not write the file that binds them.
+    assert_eq!(unit["WorkingDirectory"], ["/etc/hourhand"]);
+}
+
+#[test]
+fn the_dockerfile_builds_with_the_rust_that_the_workspace_names() {
+    let manifest: toml::Table = from_root("Cargo.toml").parse().expect("TOML");
+    let rust = manifest["workspace"]["package"]["rust-version"].as_str().expect("a version").to_owned();
+    let dockerfile = from_root("Dockerfile");
+    assert!(dockerfile.lines().any(|line| line.starts_with(&format!("FROM rust:{rust}-"))), "not {rust}");
+    for line in dockerfile.lines() {
+        for word in line.split_whitespace().filter(|word| word.starts_with("HOURHAND_")) {
+            is_setting(word.split_once('=').expect("a value").0);
+        }
+    }
+}
+
+#[test]
+fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
+    let out = tempfile::tempdir().expect("a directory");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/package.sh");
+    let built = Command::new(script).arg(out.path()).env("HOURHAND_BIN", BINARY).output().expect("run it");
+    assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    let sums = Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&out).output();
+    assert!(sums.expect("run sha256sum").status.success());
+    let package = fs::read_dir(&out).expect("a directory").map(|entry| entry.expect("an entry").path());
+    let package =
+        package.into_iter().find(|path| path.extension().is_some_and(|end| end == "deb")).expect("a .deb");
+    let unpacked = tempfile::tempdir().expect("a directory");
+    let unpack = Command::new("dpkg-deb").arg("--raw-extract").args([&package, unpacked.path()]).status();
+    assert!(unpack.expect("run dpkg-deb").success());
+    let at = |path: &str| unpacked.path().join(path);
+    for path in [
+        "usr/bin/hourhand",
+        "usr/share/man/man1/hourhand.1.gz",
+        "usr/share/man/man1/hourhand-enqueue.1.gz",
+        "usr/share/bash-completion/completions/hourhand",
+        "usr/share/doc/hourhand/docs/deploy.md",
+    ] {
+        assert!(at(path).metadata().is_ok_and(|file| file.len() > 0), "{path}");
+    }
+    let unit = fs::read_to_string(at("usr/lib/systemd/system/hourhand.service")).expect("a unit");
+    assert!(unit.contains("\nExecStart=/usr/bin/hourhand run\n"), "{unit}");
+    for script in ["postinst", "prerm", "postrm"] {
+        let script = at(&format!("DEBIAN/{script}"));
+        let text = fs::read_to_string(&script).expect("a script");
+        assert!(!text.contains("rm -") && !text.contains("userdel"), "{text}");
+        assert!(Command::new("sh").arg("-n").arg(&script).status().expect("run a shell").success());
+    }
+}

@@ -1,0 +1,89 @@
+//! A Redis Cluster: our slot's primary dies under load, our slot moves to another node under load, and wrong URLs.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::cluster::Cluster;
+use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::waiting::eventually;
+use crate::stores::sentinel::{Acknowledged, RESUMES_WITHIN, load, works_on};
+
+/// Every job that was acknowledged ran to its end, and none is dead. Returns how many ran more than once.
+fn all_ran(here: &Hourhand, acknowledged: &Acknowledged, loaded: usize) -> usize {
+    here.counts("nonce", "all end", Duration::from_secs(40), |q| {
+        q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
+    });
+    let jobs = here.all_jobs(&[]);
+    let by_id: BTreeMap<&str, &serde_json::Value> =
+        jobs.iter().map(|job| (job["id"].as_str().unwrap(), job)).collect();
+    assert_eq!(by_id.keys().filter(|id| id.starts_with("load")).count(), loaded);
+    let ids = acknowledged.ids();
+    let lost: Vec<&String> = ids.iter().filter(|id| !by_id.contains_key(&***id)).collect();
+    assert_eq!(lost, Vec::<&String>::new(), "acknowledged and lost");
+    assert!(jobs.iter().all(|job| job["state"] == "completed"));
+    jobs.iter().filter(|job| job["attempt"] != 1).count()
+}
+
+#[test]
+fn our_slot_moves_under_load_and_back() {
+    let cluster = Cluster::start();
+    let here = Hourhand::new(&cluster.url(), &["nonce"]);
+    let runner = here.runner(&[]);
+    let (acknowledged, over) = (Acknowledged::default(), AtomicBool::new(false));
+    load(&here, 2_000, 6_000);
+    std::thread::scope(|scope| {
+        scope.spawn(|| acknowledged.enqueue_until(&here, &over));
+        for (changes, to) in [(1, 0), (2, 2)] {
+            let so_far = acknowledged.count();
+            eventually("there is load", Duration::from_secs(20), || {
+                (acknowledged.count() > so_far + 20).then_some(())
+            });
+            cluster.move_slot(to);
+            assert_eq!(cluster.owner().map(RedisServer::port), Some(cluster.nodes[to].port()));
+            works_on(&here, &runner, &cluster.nodes[to], changes);
+        }
+        over.store(true, Ordering::Relaxed);
+    });
+    assert_eq!(all_ran(&here, &acknowledged, 2_000), 0, "a move is no crash");
+}
+
+#[test]
+fn a_replica_takes_over_from_a_primary_that_dies_under_load() {
+    let mut cluster = Cluster::start();
+    let here = Hourhand::new(&cluster.url(), &["nonce"]);
+    // The runner's URL names the node that dies: the others are known from its answers.
+    let url = format!("redis+cluster://127.0.0.1:{}", cluster.nodes[2].port());
+    let runner = here.runner(&["--store", &url]);
+    load(&here, 2_000, 6_000);
+    here.ok(&["enqueue", "nonce", "null", "--id", "before"]);
+    here.job_in("before", "completed", RESUMES_WITHIN);
+    cluster.nodes[2].kill();
+    eventually("the replica is promoted", Duration::from_secs(30), || cluster.owner().map(drop));
+    works_on(&here, &runner, cluster.owner().expect("a primary"), 1);
+    all_ran(&here, &Acknowledged::default(), 2_000);
+}
+
+#[test]
+fn mistakes_in_the_url_of_a_cluster_are_told_without_its_secrets() {
+    let (cluster, alone) = (Cluster::start(), RedisServer::start());
+    let here = Hourhand::new(&cluster.url(), &[]);
+    let (node, alone) = (cluster.nodes[0].port(), alone.port());
+    for (url, code, said) in [
+        (format!("redis://127.0.0.1:{node}"), 1, "begin the store's URL with redis+cluster instead of redis"),
+        (
+            format!("redis+cluster://127.0.0.1:{alone}"),
+            1,
+            "begin the store's URL with redis instead of redis+cluster",
+        ),
+        (format!("redis+cluster://127.0.0.1:{node}/3"), 2, "a cluster has database 0 alone"),
+        (format!("redis+cluster://:S3cr3t@127.0.0.1:{node}"), 5, "remove it from the URL"),
+        (format!("redis://:S3cr3t@127.0.0.1:{node},127.0.0.1:{alone}"), 2, "redis+cluster://"),
+    ] {
+        let output = here.command(&["stats"]).env("HOURHAND_STORE", &url).output().expect("run the binary");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{url}: {message}");
+        assert!(message.contains(said) && !message.contains("S3cr3t"), "{url}: {message}");
+    }
+}

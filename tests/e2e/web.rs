@@ -1,0 +1,9 @@
+//! What goes over HTTP: the API, the dashboard, metrics and alerts.
+
+pub(crate) mod alerts;
+pub(crate) mod api;
+pub(crate) mod api_load;
+pub(crate) mod api_rights;
+pub(crate) mod browser;
+pub(crate) mod dashboard;
+pub(crate) mod metrics;

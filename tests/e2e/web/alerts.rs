@@ -1,0 +1,290 @@
+//! Alerts without Prometheus: what is late, dead or cut off is reported once, to one webhook, with its cause, and again when it is over.
+//! And readiness, which answers from the same claims.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::api::{Api, runner_with_api};
+use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::signing::hmac_sha256;
+use crate::harness::servers::at_redis;
+use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::servers::web::{Reply, Seen, Web};
+use crate::harness::waiting::eventually;
+
+const LONG: Duration = Duration::from_secs(60);
+/// Soon enough for a test.
+const SOON: [&str; 2] = ["--alert-after", "1s"];
+/// The path of every webhook here, which nothing may show.
+const SECRET: &str = "/T0/s3cret-path";
+
+on_both_stores! {
+    a_dead_fleet_is_reported_by_watch_until_a_runner_is_live
+    late_jobs_are_reported_with_their_cause
+    dead_letters_are_summed_up_without_the_handler_s_words
+    one_of_several_runners_calls_the_webhook
+}
+
+fn receiver() -> Web {
+    Web::start(|_| Reply::status(200))
+}
+
+fn said(seen: &Seen) -> Value {
+    assert_eq!((seen.method.as_str(), seen.target.as_str()), ("POST", SECRET));
+    serde_json::from_slice(&seen.body).expect("JSON")
+}
+
+/// Waits for the first message that is about this, as far as it says.
+#[track_caller]
+fn message(web: &Web, about: &Value) -> Value {
+    let wanted = about.as_object().expect("an object");
+    let fits = |message: &Value| wanted.iter().all(|(name, value)| message[name] == *value);
+    eventually(&format!("a message about {about}"), LONG, || web.seen().iter().map(said).find(fits))
+}
+
+fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let web = receiver();
+    here.ok(&["enqueue", "echo", "\"s3cret-payload\"", "--id", "x"]);
+    let url = web.url(SECRET);
+    let mut watch = here.watch(&[&SOON[..], &["--alert-webhook", &url]].concat());
+    let arguments = fs::read_to_string(format!("/proc/{}/cmdline", watch.child.id())).expect("a process");
+    assert!(arguments.contains("watch") && !arguments.contains("s3cret"), "{arguments}");
+
+    let firing = message(&web, &json!({"status": "firing"}));
+    assert_eq!((&firing["alert"], &firing["cause"]), (&json!("overdue"), &json!("no_runner")));
+    assert_eq!((&firing["overdue"], &firing["slots"]), (&json!(1), &json!(0)));
+    let text = firing["text"].as_str().expect("a text");
+    assert!(text.starts_with("Hourhand: 1 job of queues echo, overdue by up to "), "{text}");
+    assert!(text.ends_with("no runner is live, start one with `hourhand run`"), "{text}");
+
+    let _runner = here.runner(&["--alert-after", "off"]);
+    message(&web, &json!({"status": "resolved", "key": firing["key"]}));
+    here.job_in("x", "completed", LONG);
+    assert!(watch.stop().success());
+    assert_eq!(web.seen().len(), 2, "one message each");
+    let log = watch.log();
+    assert_eq!((log.matches("alert: 1 job").count(), log.matches("alert over: ").count()), (1, 1), "{log}");
+    assert!(!log.contains("s3cret"), "{log}");
+    assert!(web.seen().iter().all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-payload")));
+}
+
+fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["nap", "nonce"]);
+    here.manifest("nap", "concurrency = 1\n");
+    here.ok(&["queue", "pause", "later"]);
+    let web = receiver();
+    let url = web.url(SECRET);
+    let runner =
+        here.runner_with(&[&SOON[..], &["--name", "one"]].concat(), &[("HOURHAND_ALERT_WEBHOOK", &url)]);
+    for [kind, queue, payload] in [
+        ["typo", "orders", "1"],
+        ["nonce", "later", "1"],
+        ["nap", "nap", "{\"ms\":600000}"],
+        ["nap", "nap", "{\"ms\":0}"],
+    ] {
+        here.ok(&["enqueue", kind, payload, "--queue", queue]);
+    }
+    for (queue, cause, why) in [
+        ("orders", "no_handler", "no live runner has a handler for typo, or takes this queue"),
+        ("later", "paused_queue", "the queue is paused"),
+        ("nap", "limit", "the limit of its kinds (`concurrency` and `[fleet]` in the manifest)"),
+    ] {
+        let firing = message(&web, &json!({"alert": "overdue", "queue": queue}));
+        assert_eq!(
+            (&firing["cause"], &firing["status"], &firing["runner"]),
+            (&json!(cause), &json!("firing"), &json!("one"))
+        );
+        assert!(firing["text"].as_str().expect("a text").contains(why), "{firing}");
+        assert!(firing["last_claim_seconds"].is_u64() && firing["round_trip_ms"].is_u64(), "{firing}");
+        assert_eq!((&firing["slots"], &firing["overdue"]), (&json!(128), &json!(1)));
+        let line = format!("alert=\"overdue\" cause=\"{cause}\" queue=\"{queue}\" overdue=1 late_seconds=");
+        eventually(&line, LONG, || runner.log().contains(&line).then_some(()));
+    }
+    here.ok(&["queue", "resume", "later"]);
+    message(&web, &json!({"status": "resolved", "queue": "later"}));
+
+    // A runner with one slot has no other for the next job.
+    here.ok(&["queue", "pause", "orders"]);
+    drop(runner);
+    let small = [&SOON[..], &["--name", "two", "--concurrency", "1"]].concat();
+    let _runner = here.runner_with(&small, &[("HOURHAND_ALERT_WEBHOOK", &url)]);
+    here.counts("nap", "one naps on", LONG, |queue| queue["running"] == 1);
+    here.ok(&["enqueue", "nonce", "1", "--queue", "crowded"]);
+    let firing = message(&web, &json!({"runner": "two", "queue": "crowded"}));
+    assert_eq!(firing["cause"], "full_runners", "{firing}");
+    assert!(
+        firing["text"].as_str().expect("a text").ends_with("all 1 slots of its runners are busy"),
+        "{firing}"
+    );
+
+    // A job without a handler hides no other cause, and a new one is reported.
+    let firing = message(&web, &json!({"runner": "two", "queue": "orders"}));
+    assert_eq!(firing["cause"], "no_handler", "to resume it would not help: {firing}");
+    here.ok(&["enqueue", "nonce", "1", "--queue", "orders"]);
+    here.ok(&["queue", "resume", "orders"]);
+    message(&web, &json!({"key": firing["key"], "cause": "full_runners", "status": "firing"}));
+}
+
+fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["boom", "nap"]);
+    let web = receiver();
+    let die = |kind, count| {
+        here.counts(kind, "they have failed", LONG, |queue| {
+            queue["failed_total"] == count && queue["dead"] != 0
+        })
+    };
+    // A page of a list has fewer of these.
+    let payload = json!({"msg": "s3cret-words", "large": "x".repeat(1_000_000)});
+    let line = json!({"kind": "boom", "payload": payload, "max_attempts": 1});
+    fs::write(here.dir.path().join("jobs.ndjson"), format!("{line}\n").repeat(6)).expect("a file");
+    let _runner = here.runner(&["--alert-after", "off"]);
+    // Dead letters from before are no news.
+    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    here.ok(&["enqueue", "nap", "\"s3cret-words\"", "--max-attempts", "1"]);
+    die("boom", 6);
+    die("nap", 1);
+    here.ok(&["enqueue", "typo"]);
+    let watch = here.watch(&[&SOON[..], &["--alert-webhook", &web.url(SECRET)]].concat());
+    message(&web, &json!({"alert": "overdue", "queue": "typo"}));
+    // Its next look finds all of them.
+    watch.signal(libc::SIGSTOP);
+    here.ok(&["dead", "retry", "--kind", "nap"]);
+    die("nap", 2);
+    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    die("boom", 12);
+    watch.signal(libc::SIGCONT);
+    for (kind, dead, letters, reason) in
+        [("boom", 6, "6 new dead letters", "error"), ("nap", 1, "1 new dead letter", "decode")]
+    {
+        let firing = message(&web, &json!({"alert": "dead_letters", "kind": kind}));
+        assert_eq!((&firing["dead"], &firing["reason"]), (&json!(dead), &json!(reason)));
+        let text = format!("Hourhand: {letters} of kind {kind}; the commonest reason: {reason}");
+        assert_eq!(firing["text"], text);
+    }
+
+    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+    die("boom", 18);
+    // Something else is reported after those, and they are not.
+    here.ok(&["enqueue", "other"]);
+    message(&web, &json!({"alert": "overdue", "queue": "other"}));
+    assert_eq!(web.seen().len(), 4);
+    assert!(web.seen().iter().all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-words")));
+}
+
+fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let web = Web::start(|seen| Reply::status(if said(seen)["queue"] == "typo" { 400 } else { 200 }));
+    let url = web.url(SECRET);
+    let start = |name| {
+        let variables = [("HOURHAND_ALERT_WEBHOOK", &*url)];
+        here.runner_with(&[&SOON[..], &["--name", name]].concat(), &variables)
+    };
+    let mut first = start("first");
+    let second = start("second");
+    here.ok(&["enqueue", "typo"]);
+    web.wait_for_requests(3);
+    // It has given up on that message for now, and goes on with others.
+    here.ok(&["enqueue", "other"]);
+    message(&web, &json!({"queue": "other"}));
+    assert!(web.seen().iter().all(|seen| said(seen)["runner"] == "first"));
+    assert!(!second.log().contains("alert: "), "{}", second.log());
+
+    // Who takes over reports what is still wrong, under the same keys.
+    first.stop();
+    for queue in ["typo", "other"] {
+        let key = message(&web, &json!({"queue": queue, "runner": "first"}))["key"].clone();
+        message(&web, &json!({"runner": "second", "key": key, "status": "firing"}));
+    }
+}
+
+#[test]
+fn a_call_is_signed_tried_again_and_never_redirected() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    here.ok(&["enqueue", "k"]);
+    let elsewhere = receiver();
+    let (asked, to) = (Arc::new(AtomicUsize::new(0)), elsewhere.url("/"));
+    let web = Web::start(move |_| match asked.fetch_add(1, SeqCst) {
+        0 => Reply::status(500),
+        1 => Reply::redirect(to.clone()),
+        _ => Reply::status(204),
+    });
+    fs::write(here.dir.path().join("webhook"), format!("{}\n", web.url(SECRET))).expect("a file");
+    fs::write(here.dir.path().join("hourhand.toml"), "alert_webhook = '@webhook'\nalert_secret = 'k3y'\n")
+        .expect("a file");
+    let _watch = here.watch(&SOON);
+    web.wait_for_requests(3);
+    let seen = web.seen();
+    for call in &seen {
+        assert_eq!((said(call), call.header("content-type")), (said(&seen[0]), Some("application/json")));
+        let time = call.header("webhook-timestamp").expect("a time");
+        let signed = [time.as_bytes(), b".", &call.body].concat();
+        let code: String = hmac_sha256(b"k3y", &signed).iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(call.header("webhook-signature"), Some(&*code));
+    }
+    assert_eq!(elsewhere.connections(), 0);
+}
+
+/// Waits until a runner is ready.
+#[track_caller]
+fn turns_green(api: &Api) {
+    eventually("it is ready", LONG, || (api.get("/readyz").status == 200).then_some(()));
+}
+
+/// Waits until a runner is not ready for this reason.
+#[track_caller]
+fn turns_red(api: &Api, why: &str) {
+    let found = || Some(api.get("/readyz")).filter(|answer| answer.status == 503);
+    let reason = eventually("it is not ready", Duration::from_secs(30), found).json()["reason"].clone();
+    assert!(reason.as_str().expect("a reason").contains(why), "{why:?} is missing in {reason}");
+}
+
+/// All at once, because each takes a while.
+#[test]
+fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
+    let redis = RedisServer::start();
+    let here = Hourhand::new(&redis.url(), &["nap"]);
+    let web = receiver();
+    let url = web.url(SECRET);
+    let args = ["--name", "a", "--kinds", "other", "--alert-webhook", &url];
+    let (_idle, idle) = runner_with_api(&here, &[&SOON[..], &args].concat());
+    let (_full, full) = runner_with_api(&here, &["--kinds", "nap", "--concurrency", "1"]);
+    here.ok(&["enqueue", "nap", "{\"ms\":600000}", "--id", "hung"]);
+    here.job_in("hung", "running", LONG);
+    let mut stores = [StoreKind::Redis, StoreKind::Sqlite].map(StoreKind::start_lasting);
+    let worlds = [&stores[0], &stores[1]].map(|store| Hourhand::new(&store.url(), &[]));
+    let others = [&worlds[0], &worlds[1]].map(|here| runner_with_api(here, &[]));
+    let quiet_store = StoreKind::Sqlite.start();
+    let quiet_here = Hourhand::new(&quiet_store.url(), &[]);
+    let (_quiet, quiet) = runner_with_api(&quiet_here, &[]);
+    [&idle, &quiet, &others[0].1, &others[1].1].into_iter().for_each(turns_green);
+
+    // Heartbeats and PING work on.
+    at_redis::command(&redis, &["ACL", "SETUSER", "default", "-zrangebyscore"]);
+    stores.iter_mut().for_each(Backing::take_away);
+    turns_red(&idle, "the user lacks a permission");
+    turns_red(&full, "all 1 slots are busy");
+    others.iter().for_each(|(_, api)| turns_red(api, "store unavailable"));
+    assert_eq!(quiet.get("/readyz").status, 200, "it has no jobs, and goes on claiming");
+    let firing = message(&web, &json!({"alert": "claims", "key": "claims/a", "status": "firing"}));
+    assert!(firing["text"].as_str().expect("a text").contains("the user lacks a permission"), "{firing}");
+
+    at_redis::command(&redis, &["ACL", "SETUSER", "default", "+zrangebyscore"]);
+    stores.iter_mut().for_each(Backing::bring_back);
+    here.ok(&["job", "cancel", "hung"]);
+    [&idle, &full, &others[0].1, &others[1].1].into_iter().for_each(turns_green);
+    message(&web, &json!({"key": "claims/a", "status": "resolved"}));
+    drop(others);
+    // Their stores are looked at when they end.
+    drop(worlds);
+}

@@ -1,0 +1,309 @@
+//! The HTTP API: enqueuing, looking and changing, as programs do it.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::api::{Api, api_of, runner_with_api};
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::redis_server::free_port;
+use crate::harness::waiting::eventually;
+use crate::stores::tls::certificates;
+
+const SOON: Duration = Duration::from_secs(20);
+
+on_both_stores! {
+    a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
+    jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom
+    lists_go_on_from_page_to_page
+}
+
+fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let shop = local.with_token(&here, "shop", &["--role", "enqueue"]);
+    let payload = r#"{"b": 1,"a":[1.50, "é"],"b":2}"#;
+    let posted = shop.post("/v1/jobs", &format!(r#"{{"kind":"echo","id":"order 7/é","payload":{payload}}}"#));
+    assert_eq!((posted.status, &posted.json()["id"]), (201, &json!("order 7/é")), "{posted:?}");
+    let job = here.job_in("order 7/é", "completed", SOON);
+    assert_eq!(
+        (&job["payload"], &job["result"], &job["source"]),
+        (&json!(payload), &json!(payload), &json!("http:shop"))
+    );
+
+    let again = shop.post("/v1/jobs", r#"{"kind":"echo","id":"order 7/é"}"#);
+    let kept = json!({"id": "order 7/é", "created": false, "state": "completed", "due_at": job["due_at"], "result": "kept"});
+    assert_eq!((again.status, again.json()), (200, kept));
+    let refused = shop.post("/v1/jobs", r#"{"kind":"echo","id":"order 7/é","on_conflict":"reject"}"#);
+    assert_eq!(refused.status, 409, "{refused:?}");
+    assert!(
+        refused.json()["detail"].as_str().is_some_and(|text| text.ends_with("nothing was enqueued")),
+        "{refused:?}"
+    );
+
+    // All or none.
+    let wrong =
+        shop.post("/v1/jobs", r#"[{"kind":"echo","id":"a"},{"kind":"echo","id":"b","delay":"soon"}]"#);
+    assert_eq!(wrong.status, 400, "{wrong:?}");
+    assert!(
+        wrong.json()["detail"].as_str().is_some_and(|text| text.starts_with("job 2: delay: ")),
+        "{wrong:?}"
+    );
+    let several =
+        shop.post("/v1/jobs", r#" [{"kind":"echo","id":"a","delay":"1h"},{"kind":"echo","id":"b"}]"#);
+    let items = several.json()["items"].clone();
+    assert_eq!(
+        (several.status, &items[0]["state"], &items[1]["id"]),
+        (200, &json!("scheduled"), &json!("b"))
+    );
+    assert_eq!(here.job("a")["attempt"], 0);
+
+    let shown = local.get("/v1/jobs/order%207%2F%C3%A9").json();
+    assert_eq!(shown, job, "as `job show` prints it");
+}
+
+fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo", "nap"]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let ops = local.with_token(&here, "ops", &["--role", "admin"]);
+    let done = |path: &str, result: &str| {
+        let answer = ops.send("POST", path, &[], None);
+        assert_eq!((answer.status, &answer.json()["result"]), (200, &json!(result)), "{path}: {answer:?}");
+    };
+    here.ok(&["enqueue", "echo", "1", "--id", "x", "--delay", "1h"]);
+    let moved = ops.send("POST", "/v1/jobs/x/reschedule?delay=2h", &[], None);
+    assert_eq!((moved.status, &moved.json()["state"]), (200, &json!("scheduled")), "{moved:?}");
+    done("/v1/jobs/x/cancel", "cancelled");
+    done("/v1/jobs/x/retry", "requeued");
+    let job = here.job_in("x", "completed", SOON);
+    let by_ops: Vec<&Value> = job["history"]
+        .as_array()
+        .expect("events")
+        .iter()
+        .filter(|event| event["message"] == "by http:ops")
+        .map(|event| &event["event"])
+        .collect();
+    assert_eq!(by_ops, ["rescheduled", "cancelled", "requeued"], "{job:#}");
+    let late = ops.send("POST", "/v1/jobs/x/reschedule?delay=2h", &[], None);
+    assert_eq!(late.status, 409, "{late:?}");
+    assert_eq!(ops.send("DELETE", "/v1/jobs/x", &[], None).status, 200);
+    assert_eq!(ops.get("/v1/jobs/x").status, 404);
+
+    here.ok(&["enqueue", "nap", r#"{"ms":60000}"#, "--id", "n", "--timeout", "100s"]);
+    here.job_in("n", "running", SOON);
+    assert_eq!(ops.send("DELETE", "/v1/jobs/n", &[], None).status, 409);
+    done("/v1/jobs/n/cancel", "cancelled");
+
+    assert_eq!(
+        ops.send("POST", "/v1/queues/echo/pause", &[], None).json(),
+        json!({"queue": "echo", "paused": true})
+    );
+    here.ok(&["enqueue", "echo", "2", "--id", "y"]);
+    let waits = ops.get("/v1/jobs/y").json()["waits_for"][0]["reason"].clone();
+    assert_eq!(waits, "paused_queue");
+    assert_eq!(ops.send("POST", "/v1/queues/echo/resume", &[], None).status, 200);
+    here.job_in("y", "completed", SOON);
+    assert_eq!(ops.send("POST", "/v1/queues/nothing/resume", &[], None).status, 404);
+}
+
+fn lists_go_on_from_page_to_page(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let jobs: Vec<Value> = (0..25)
+        .map(|n| json!({"kind": "echo", "queue": format!("q{}", n % 3), "id": n.to_string(), "delay": "1h"}))
+        .collect();
+    assert_eq!(local.post("/v1/jobs", &json!(jobs).to_string()).status, 200);
+    let bound = local.with_token(&here, "two", &["--role", "read", "--queues", "q0,q2"]);
+    for (api, expected) in [(&local, 25), (&bound, 17)] {
+        let (mut ids, mut cursor) = (Vec::new(), Value::Null);
+        loop {
+            let from = cursor
+                .as_str()
+                .map(|cursor| format!("&cursor={}", cursor.replace('+', "%2B")))
+                .unwrap_or_default();
+            let page = api.get(&format!("/v1/jobs?limit=4{from}")).json();
+            let items = page["items"].as_array().expect("jobs").clone();
+            assert!(items.len() <= 4);
+            ids.extend(items.iter().map(|job| job["id"].as_str().expect("an id").to_owned()));
+            cursor = page["cursor"].clone();
+            if cursor.is_null() {
+                break;
+            }
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        assert_eq!(ids.len(), expected, "{ids:?}");
+    }
+    assert_eq!(local.get("/v1/jobs?limit=0").status, 400);
+    assert_eq!(local.get("/v1/jobs?cursor=nonsense").status, 400);
+    assert_eq!(bound.get("/v1/jobs?cursor=q1/").status, 400);
+    assert_eq!(local.get("/v1/jobs?kinds=echo").status, 400);
+    assert_eq!(local.get("/v1/jobs?queue=").status, 400);
+}
+
+#[test]
+fn only_requests_that_no_web_page_can_send_are_let_in_and_all_others_change_nothing() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &["--http-hosts", "jobs.example.com"]);
+    let job = r#"{"kind":"echo","delay":"1h"}"#;
+    let json = ("Content-Type", "application/json");
+    for (status, headers) in [
+        (421, vec![json, ("Host", "evil.example")]),
+        (403, vec![json, ("Origin", "https://evil.example")]),
+        (403, vec![json, ("Origin", "null")]),
+        (403, vec![json, ("Sec-Fetch-Site", "cross-site")]),
+        (415, vec![("Content-Type", "text/plain")]),
+        (415, vec![("Content-Type", "application/x-www-form-urlencoded")]),
+        (401, vec![json, ("Authorization", "Basic YTpi")]),
+        (401, vec![json, ("Authorization", "Bearer hh_local_0123")]),
+        (401, vec![json, ("Authorization", "Bearer hh_shop_0123")]),
+    ] {
+        let answer = local.send("POST", "/v1/jobs", &headers, Some(job));
+        assert_eq!(answer.status, status, "{headers:?}: {answer:?}");
+        assert!(answer.head.contains("application/problem+json"), "{answer:?}");
+    }
+    let nobody = Api { token: None, ..local.clone() };
+    assert_eq!(nobody.post("/v1/jobs", job).status, 401);
+    // What changes something has no GET.
+    for path in ["/v1/jobs/x/cancel", "/v1/jobs/x/retry", "/v1/queues/q/pause"] {
+        assert_eq!(local.get(path).status, 405, "{path}");
+    }
+    assert_eq!(local.get("/nothing").status, 404);
+    assert_eq!(local.get("/v1/jobs").json()["items"], json!([]));
+    assert_eq!(local.send("POST", "/v1/jobs", &[json, ("Host", "Jobs.example.com")], Some(job)).status, 201);
+}
+
+#[test]
+fn what_is_too_much_is_refused_at_once() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &["--http-rate", "20"]);
+    let headers = [("Content-Type", "application/json"), ("Content-Length", "4194305")];
+    let large = local.send("POST", "/v1/jobs", &headers, None);
+    assert_eq!(large.status, 413, "{large:?}");
+    let shop = local.with_token(&here, "shop", &["--role", "read"]);
+    let refused =
+        (0..200).map(|_| shop.get("/v1/jobs")).find(|answer| answer.status != 200).expect("a limit");
+    assert_eq!(refused.status, 429, "{refused:?}");
+    assert!(refused.head.to_lowercase().contains("retry-after: 1"), "{refused:?}");
+    // It is that of one token.
+    assert_eq!(local.get("/v1/queues").status, 200);
+    assert_eq!(shop.get("/healthz").status, 200);
+}
+
+#[test]
+fn a_token_is_shown_once_and_works_until_it_is_revoked() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let file = here.dir.path().join("state/api-token");
+    assert_eq!(fs::metadata(&file).expect("a file").permissions().mode() & 0o777, 0o600);
+    let shop = local.with_token(&here, "shop", &["--role", "enqueue,read", "--queues", "a,b"]);
+    assert_eq!(shop.get("/v1/jobs").status, 200);
+    let token = shop.token.clone().expect("a token");
+    let (_, secret) = token.rsplit_once('_').expect("a secret");
+    let stored = here.json(&["token", "list"]);
+    assert_eq!(stored["items"][0]["roles"], json!(["enqueue", "read"]));
+    assert!(!stored.to_string().contains(secret));
+    for entry in fs::read_dir(store_dir(&store.url())).expect("the store's folder") {
+        let bytes = fs::read(entry.expect("an entry").path()).unwrap_or_default();
+        assert!(
+            !bytes.windows(secret.len()).any(|part| part == secret.as_bytes()),
+            "the store has the secret"
+        );
+    }
+    assert_eq!(here.run(&["token", "add", "shop", "--role", "read"]).status.code(), Some(4));
+    assert_eq!(here.run(&["token", "add", "local", "--role", "read"]).status.code(), Some(2));
+    here.ok(&["token", "revoke", "shop"]);
+    eventually("the token works no more", SOON, || (shop.get("/v1/jobs").status == 401).then_some(()));
+    assert_eq!(here.run(&["token", "revoke", "shop"]).status.code(), Some(3));
+}
+
+fn store_dir(url: &str) -> std::path::PathBuf {
+    let path = std::path::PathBuf::from(url.trim_start_matches("sqlite://"));
+    path.parent().expect("a folder").to_owned()
+}
+
+#[test]
+fn the_command_line_calls_the_api_over_a_socket_and_a_taken_port_is_taken_over() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let socket = format!("unix:{}", here.dir.path().join("api.sock").display());
+    let runner = here.runner(&["--http", &socket]);
+    api_of(&runner, &here);
+    let posted = here.ok(&["api", "/v1/jobs", "-d", r#"{"kind":"echo","id":"s"}"#, "--http", &socket]);
+    assert!(posted.contains(r#""result":"created""#), "{posted}");
+    here.ok(&["api", "/readyz", "--http", &socket]);
+    assert_eq!(here.run(&["api", "/v1/jobs/none", "--http", &socket]).status.code(), Some(3));
+    drop(runner);
+    let away = here.run(&["api", "/readyz", "--http", &socket]);
+    assert_eq!(away.status.code(), Some(5), "{away:?}");
+
+    let port = format!("127.0.0.1:{}", free_port());
+    let first = here.runner(&["--http", &port]);
+    let second = here.runner(&["--http", &port]);
+    eventually("a warning", SOON, || second.log().contains("the HTTP API is closed").then_some(()));
+    here.ok(&["enqueue", "echo", "--id", "t", "--wait"]);
+    drop(first);
+    assert_eq!(api_of(&second, &here).get("/readyz").status, 200);
+}
+
+#[test]
+fn other_machines_are_served_over_tls_alone_unless_somebody_says_so() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let open = here.run(&["run", "--handlers", "handlers", "--http", "0.0.0.0:0"]);
+    assert_eq!(open.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&open.stderr).contains("http_plain = on"), "{open:?}");
+    certificates(here.dir.path());
+    let runner =
+        here.runner(&["--http", "127.0.0.1:0", "--http-cert", "redis.pem", "--http-key", "redis.key"]);
+    let api = api_of(&runner, &here);
+    let port = api.address.rsplit(':').next().expect("a port");
+    let program = "import ssl, sys, urllib.request as u\n\
+                   c = ssl.create_default_context(cafile='ca.pem')\n\
+                   print(u.urlopen(f'https://localhost:{sys.argv[1]}/readyz', context=c, timeout=20).read().decode())";
+    let output = Command::new("python3").args(["-c", program, port]).current_dir(here.dir.path()).output();
+    let output = output.expect("python3 is installed");
+    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), r#"{"ok":true}"#, "{output:?}");
+    let tls = ["--http", &api.address, "--http-cert", "redis.pem", "--http-key", "redis.key"];
+    here.ok(&[&["api", "/readyz"][..], &tls].concat());
+    certificates(here.dir.path());
+    assert_eq!(
+        here.run(&[&["api", "/readyz"][..], &tls].concat()).status.code(),
+        Some(5),
+        "another certificate"
+    );
+}
+
+/// Schemathesis makes requests from the document, and compares the answers with it.
+#[test]
+fn the_openapi_document_says_what_the_server_does() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let (_runner, local) = runner_with_api(&here, &["--http-rate", "100000"]);
+    for (kind, id) in [("echo", "1"), ("boom", "2")] {
+        here.ok(&["enqueue", kind, "{}", "--id", id, "--max-attempts", "1"]);
+    }
+    fs::write(here.dir.path().join("openapi.json"), local.get("/openapi.json").text).expect("a file");
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/schemathesis.sh"))
+        .args(["run", "openapi.json", "--url", &format!("http://{}", local.address), "--max-examples", "20"])
+        .args([
+            "--checks",
+            "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance",
+        ])
+        .args(["--seed", "7", "--phases", "examples,coverage,fuzzing", "--suppress-health-check", "all"])
+        .args(["--header", &format!("Authorization: Bearer {}", local.token.as_deref().expect("a token"))])
+        .current_dir(here.dir.path())
+        .output()
+        .expect("run schemathesis");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+}

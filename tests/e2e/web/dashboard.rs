@@ -1,0 +1,412 @@
+//! The dashboard without a browser: who may see and do what, and what keeps a page to itself.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::harness::api::{Answer, Api, api_of, runner_with_api};
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+
+const SOON: Duration = Duration::from_secs(20);
+
+on_both_stores! {
+    a_link_signs_one_browser_in_and_ends_with_its_token
+    a_reader_sees_no_button_and_changes_nothing
+    a_token_for_one_queue_sees_no_other_on_any_page
+    text_of_others_stays_text_on_every_page
+    jobs_are_changed_by_forms
+}
+
+/// A browser that is signed in.
+struct Browser {
+    api: Api,
+    cookie: String,
+}
+
+impl Browser {
+    /// Signs in with the rights of this API's token.
+    fn sign_in(api: &Api) -> Self {
+        let path = api.post("/v1/sign-in", "").json()["path"].as_str().expect("a path").to_owned();
+        let nobody = Api { token: None, ..api.clone() };
+        let answer = nobody.get(&path);
+        assert_eq!(answer.status, 200, "{answer:?}");
+        assert_eq!(nobody.get(&path).status, 410, "it works once");
+        let line = answer.head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect("a cookie");
+        assert!(line.contains("HttpOnly; SameSite=Strict") && line.contains("Path=/"), "{line}");
+        Self { api: nobody, cookie: line.split(';').next().expect("a value").to_owned() }
+    }
+
+    fn send(&self, method: &str, path: &str, body: Option<&str>) -> Answer {
+        let headers = [
+            ("Cookie", self.cookie.as_str()),
+            ("Accept", "text/html"),
+            ("Content-Type", "application/x-www-form-urlencoded"),
+            // What a browser sends with a form of a page that wants no referrer.
+            ("Origin", "null"),
+        ];
+        let headers = if body.is_some() { &headers[..] } else { &headers[..2] };
+        self.api.send(method, path, headers, body)
+    }
+
+    fn get(&self, path: &str) -> Answer {
+        self.send("GET", path, None)
+    }
+
+    /// Sends a form of a page, with what every form of this browser has.
+    fn submit(&self, path: &str, fields: &str) -> Answer {
+        let page = self.get("/jobs").text;
+        let key = page.split("name=\"form\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
+        self.send("POST", path, Some(&format!("form={}&{fields}", key.unwrap_or_default())))
+    }
+}
+
+/// The paths of all pages, from their table, with a job in those that want one.
+fn pages() -> Vec<String> {
+    let table = include_str!("../../../runner/src/web/dashboard/visit.rs");
+    let table =
+        table.split("\npages! {").nth(1).and_then(|rest| rest.split("\n}").next()).expect("the table");
+    let paths = table.lines().filter_map(|line| line.trim().strip_prefix('"')?.split('"').next());
+    let paths: Vec<String> = paths
+        .map(|path| {
+            if path.starts_with("/job") && path != "/jobs" {
+                format!("{path}?queue=own&id=own-1")
+            } else {
+                path.to_owned()
+            }
+        })
+        .collect();
+    assert!(paths.len() >= 7, "{paths:?}");
+    paths
+}
+
+/// The first part of the stream of a page that is open.
+fn live(browser: &Browser) -> String {
+    use std::io::{Read, Write};
+    let mut stream = std::net::TcpStream::connect(&browser.api.address).expect("the dashboard is open");
+    stream.set_read_timeout(Some(SOON)).expect("a timeout");
+    let head =
+        format!("GET /live HTTP/1.1\r\nHost: {}\r\nCookie: {}\r\n\r\n", browser.api.address, browser.cookie);
+    stream.write_all(head.as_bytes()).expect("send the request");
+    let (mut text, mut part) = (Vec::new(), [0; 65_536]);
+    while !text.windows(5).any(|end| end == b"\n\n\r\n0" || end.starts_with(b"\n\n\r\n")) {
+        let read = stream.read(&mut part).expect("the stream goes on");
+        text.extend_from_slice(&part[..read]);
+    }
+    String::from_utf8(text).expect("UTF-8")
+}
+
+fn a_link_signs_one_browser_in_and_ends_with_its_token(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    here.ok(&["enqueue", "own", "--id", "own-1", "--delay", "1h"]);
+    let nobody = Api { token: None, ..local.clone() };
+    for path in pages() {
+        let answer = nobody.get(&path);
+        assert_eq!(answer.status, 401, "{path}");
+        assert!(
+            answer.text.contains("hourhand dashboard") && !answer.text.contains("own-1"),
+            "{path}: {answer:?}"
+        );
+    }
+    assert_eq!(nobody.get("/live").status, 401);
+    assert_eq!(nobody.get("/sign-in?code=1234").status, 410);
+
+    let ada = local.with_token(&here, "ada", &["--role", "read"]);
+    let browser = Browser::sign_in(&ada);
+    let page = browser.get("/");
+    assert_eq!(page.status, 200, "{page:?}");
+    for header in [
+        "content-security-policy: default-src 'none';",
+        "referrer-policy: no-referrer",
+        "nosniff",
+        "no-store",
+    ] {
+        assert!(page.head.contains(header), "{header}: {}", page.head);
+    }
+    // A changed cookie is none.
+    let forged = Browser {
+        cookie: browser.cookie.replace(":ada:", ":local:").replace("ada", "local"),
+        api: browser.api.clone(),
+    };
+    assert_eq!(forged.get("/").status, 401);
+    // Another site may lead here, and gets nothing from a request of its own.
+    let from_elsewhere = |mode| {
+        let headers = [("Sec-Fetch-Site", "cross-site"), ("Sec-Fetch-Mode", mode), ("Accept", "text/html")];
+        nobody.send("GET", "/jobs", &headers, None)
+    };
+    assert!(from_elsewhere("navigate").text.contains("http-equiv=\"refresh\""));
+    assert_eq!(from_elsewhere("no-cors").status, 401);
+    assert_eq!(nobody.send("GET", "/", &[("Host", "evil.example")], None).status, 421);
+
+    here.ok(&["token", "revoke", "ada"]);
+    crate::harness::waiting::eventually("the sign-in ends with the token", SOON, || {
+        (browser.get("/").status == 401).then_some(())
+    });
+
+    // A token that is typed works too, and a wrong one says why not.
+    let eve = local.with_token(&here, "eve", &["--role", "read"]);
+    let typed = |token: &str| {
+        let headers = [("Content-Type", "application/x-www-form-urlencoded")];
+        nobody.send("POST", "/sign-in", &headers, Some(&format!("token={token}")))
+    };
+    let answer = typed(eve.token.as_deref().expect("a token"));
+    assert!(answer.status == 200 && answer.head.contains("set-cookie: "), "{answer:?}");
+    assert_eq!(typed(&"x".repeat(5_000)).status, 400);
+    let wrong = typed("hh_eve_0123");
+    assert!(wrong.status == 401 && !wrong.head.contains("set-cookie"), "{wrong:?}");
+}
+
+fn a_reader_sees_no_button_and_changes_nothing(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    here.ok(&["enqueue", "own", "confidential", "--id", "own-1", "--delay", "1h"]);
+    let before = local.get("/v1/jobs").text;
+    let admin = Browser::sign_in(&local);
+    let reader = Browser::sign_in(&local.with_token(&here, "reader", &["--role", "read"]));
+    let forms = |browser: &Browser, path: &str| browser.get(path).text.matches("method=\"post\"").count();
+    for path in pages() {
+        let answer = reader.get(&path);
+        assert!(!answer.text.contains("confidential"), "{path}");
+        assert!(forms(&reader, &path) <= 2, "{path}: signing out, and the frame of the list");
+        assert!(!answer.text.contains("name=\"action\""), "{path}");
+        for fields in ["action=pause&queue=own", "action=delete&job=own/own-1", "action=cancel"] {
+            let status = reader.submit(&path, fields).status;
+            assert!([403, 405].contains(&status), "{path}: {status}");
+        }
+        // An administrator's browser, on a form that another site has made.
+        let status = admin.send("POST", &path, Some("action=cancel&job=own/own-1&queue=own")).status;
+        assert!([403, 405].contains(&status), "{path}: {status}");
+    }
+    assert!(forms(&admin, "/") > 1 && admin.get("/job?queue=own&id=own-1").text.contains("confidential"));
+    assert_eq!(local.get("/v1/jobs").text, before);
+    let only_enqueue = Browser::sign_in(&local.with_token(&here, "both", &["--role", "enqueue,read"]));
+    assert_eq!(only_enqueue.get("/").status, 200);
+    assert_eq!(
+        local.with_token(&here, "enqueue", &["--role", "enqueue"]).post("/v1/sign-in", "").status,
+        403
+    );
+}
+
+fn a_token_for_one_queue_sees_no_other_on_any_page(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["faults"]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    for queue in ["own", "secret"] {
+        for (id, kind) in [("1", "work"), ("2", "unwrap_none")] {
+            let id = format!("{queue}-{id}");
+            here.ok(&[
+                "enqueue",
+                kind,
+                "--queue",
+                queue,
+                "--id",
+                &id,
+                "--max-attempts",
+                "1",
+                "--meta",
+                "hourhand.parent=secret/x",
+            ]);
+        }
+        here.job_in(&format!("{queue}-2"), "dead", SOON);
+    }
+    let own = Browser::sign_in(&local.with_token(&here, "own", &["--role", "admin", "--queues", "own"]));
+    let mut seen = 0;
+    for path in pages().iter().map(String::as_str).chain([
+        "/jobs?q=e",
+        "/jobs?state=dead",
+        "/jobs?kind=work",
+        "/job?queue=own&id=own-2",
+    ]) {
+        let answer = own.get(path);
+        assert!(!answer.text.contains("secret"), "{path}: {answer:?}");
+        seen += usize::from(answer.text.contains("own-"));
+    }
+    assert!(seen >= 6, "{seen}");
+    // What is hidden is not found either.
+    assert!(!own.get("/jobs?q=secret%2Fx").text.contains("own-"));
+    let live = live(&own);
+    assert!(live.contains("queue-own") && !live.contains("secret"), "{live}");
+    for path in [
+        "/jobs?queue=secret",
+        "/job?queue=secret&id=secret-1",
+        "/job/payload?queue=secret&id=secret-1",
+        "/dead?queue=secret",
+    ] {
+        assert_eq!(own.get(path).status, 403, "{path}");
+    }
+    for (path, fields) in [
+        ("/", "action=pause&queue=secret"),
+        ("/jobs", "action=delete&job=secret/secret-1"),
+        ("/job?queue=secret&id=secret-1", "action=cancel"),
+        ("/dead", "action=delete&kind=unwrap_none&queue=secret&group=x"),
+    ] {
+        assert_eq!(own.submit(path, fields).status, 403, "{path}");
+    }
+    // All dead letters are those of its queues.
+    let group = here.json(&["dead", "list", "--by", "error"])["items"][0]["error"]
+        .as_str()
+        .expect("an error")
+        .to_owned();
+    let group = group.replace('%', "%25").replace('&', "%26").replace('#', "%23").replace('+', "%2B");
+    assert_eq!(own.submit("/dead", &format!("action=delete&kind=unwrap_none&group={group}")).status, 303);
+    crate::harness::waiting::eventually("its dead letter is deleted", SOON, || {
+        (own.get("/jobs?state=dead").text.contains("No job matches")).then_some(())
+    });
+    assert_eq!(here.job("secret-2")["state"], json!("dead"));
+}
+
+fn text_of_others_stays_text_on_every_page(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let hostile = "\"><script>alert(1)</script></pre></textarea><img src=x onerror=alert(1)>'&amp;";
+    let ids = [hostile, "..", "a/../b?c#d&e=f%2F", "é😀\u{202e}x"];
+    for id in ids {
+        let job =
+            json!({"kind": "echo", "queue": "own", "id": id, "payload": hostile, "meta": {hostile: hostile}});
+        assert_eq!(local.post("/v1/jobs", &job.to_string()).status, 201);
+        here.job_in(id, "completed", SOON);
+    }
+    let browser = Browser::sign_in(&local);
+    let links: Vec<String> = browser
+        .get("/jobs")
+        .text
+        .split("href=\"/job?")
+        .skip(1)
+        .filter_map(|rest| Some(format!("/job?{}", rest.split('"').next()?.replace("&amp;", "&"))))
+        .collect();
+    assert_eq!(links.len(), ids.len());
+    let paths = pages().into_iter().filter(|path| !path.starts_with("/job?") && !path.starts_with("/job/"));
+    let search = format!("/jobs?q={}", "%22%3E%3Cscript%3E");
+    for path in paths.chain(links.iter().cloned()).chain([search]) {
+        let answer = browser.get(&path);
+        assert_eq!(answer.status, 200, "{path}");
+        for part in ["<script>", "<img src=x", "</pre></textarea>", "onerror=alert(1)>'"] {
+            assert!(!answer.text.contains(part), "{path}: {part}");
+        }
+    }
+    for link in &links {
+        let download = browser.get(&link.replace("/job?", "/job/payload?"));
+        assert_eq!(download.text, json!(hostile).to_string(), "byte for byte");
+        assert!(
+            download.head.contains("content-type: application/octet-stream")
+                && download.head.contains("attachment; filename=\"echo-payload.bin\"")
+                && download.head.contains("nosniff"),
+            "{}",
+            download.head
+        );
+    }
+}
+
+fn jobs_are_changed_by_forms(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let browser = Browser::sign_in(&local);
+    for id in ["a", "b", "c", "d"] {
+        here.ok(&["enqueue", "echo", "old", "--id", id, "--delay", "1h", "--meta", "order=7"]);
+    }
+    let said = browser.submit("/jobs?q=order", "action=run-now&job=echo/a&job=echo/b&job=echo/none").text;
+    assert!(said.contains("2 rescheduled, 1 skipped, because they are gone"), "{said}");
+    assert_eq!(here.job_in("a", "completed", SOON)["result"], json!("old"));
+    assert_eq!(browser.submit("/job?queue=echo&id=c", "action=cancel").status, 200);
+    let cancelled = here.job_in("c", "cancelled", SOON);
+    assert!(cancelled["history"].to_string().contains("by http:local"), "{cancelled:#}");
+
+    // A waiting job keeps its id and its time, and a finished one is followed by a new job.
+    let due = here.job("d")["due_at"].clone();
+    assert_eq!(browser.submit("/job?queue=echo&id=d", "action=save&payload=x%0D%0Ay%2B").status, 303);
+    let edited = here.job("d");
+    assert_eq!(
+        (&edited["payload"], &edited["due_at"], &edited["state"]),
+        (&json!("x\ny+"), &due, &json!("scheduled"))
+    );
+    let twice = || browser.submit("/job?queue=echo&id=a", "action=edit&payload=new&new=other");
+    let answer = twice();
+    assert_eq!(twice().status, 303, "the same job");
+    let path = answer.head.lines().find_map(|line| line.strip_prefix("location: ")).expect("a new job");
+    let id = path.split("id=").nth(1).expect("an id");
+    let new = here.job_in(id, "completed", SOON);
+    assert_eq!(
+        (&new["result"], &new["meta"]["order"], &new["meta"]["hourhand.edited_from"]),
+        (&json!("new"), &json!("7"), &json!("echo/a"))
+    );
+
+    // A form of a page that was loaded before the job changed.
+    let old = browser.submit("/job?queue=echo&id=a", "action=retry&seen=1");
+    assert!(old.status == 409 && old.text.contains("has changed since"), "{old:?}");
+    let said = browser.submit("/jobs", "action=retry&job=echo/a&seen=1").text;
+    assert!(said.contains("0 requeued, 1 skipped, because they have changed"), "{said}");
+    assert_eq!(browser.submit("/job?queue=echo&id=a", "action=save&payload=x").status, 409);
+    assert_eq!((here.all_jobs(&[]).len(), here.job("a")["state"].clone()), (5, json!("completed")));
+
+    assert_eq!(browser.submit("/", "action=pause&queue=echo").status, 303);
+    assert_eq!(here.json(&["queue", "show", "echo"])["paused"], json!(true));
+    assert_eq!(browser.submit("/", "action=resume&queue=echo").status, 303);
+    assert_eq!(here.json(&["queue", "show", "echo"])["paused"], json!(false));
+    let deleted = browser.submit("/job?queue=echo&id=c", "action=delete");
+    assert!(deleted.status == 200 && deleted.text.contains("The job is deleted"), "{deleted:?}");
+    assert!(here.all_jobs(&[]).iter().all(|job| job["id"] != json!("c")));
+    assert_eq!(browser.submit("/job?queue=echo&id=c", "action=retry").status, 404);
+    assert_eq!(browser.submit("/job?queue=echo&id=d", "action=retry").status, 200, "due now");
+}
+
+/// The first line of a process on stderr. Ends the process.
+fn first_line(mut process: std::process::Child) -> String {
+    use std::io::{BufRead, BufReader};
+    let mut line = String::new();
+    BufReader::new(process.stderr.take().expect("a pipe")).read_line(&mut line).expect("a line");
+    process.kill().and_then(|()| process.wait()).expect("end it");
+    line
+}
+
+#[test]
+fn the_command_prints_a_link_on_a_terminal_only_and_serves_a_store_without_a_runner() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (mut runner, local) = runner_with_api(&here, &[]);
+    here.ok(&["enqueue", "echo", "x", "--id", "a", "--wait"]);
+    let address = format!("--http={}", local.address);
+    let link = |text: &str| {
+        let path =
+            text.split(&format!("http://{}", local.address)).nth(1)?.split_whitespace().next()?.to_owned();
+        path.starts_with("/sign-in?code=").then_some(path)
+    };
+    let printed = here.on_terminal(&["dashboard", &address]);
+    let path = link(&printed).unwrap_or_else(|| panic!("{printed}"));
+    let nobody = Api { token: None, ..local.clone() };
+    assert_eq!(nobody.get(&path).status, 200);
+    let elsewhere = here.run(&["dashboard", &address]);
+    let said = String::from_utf8_lossy(&elsewhere.stderr).into_owned();
+    assert!(said.contains(&local.address) && !said.contains("code="), "{said}");
+    assert!(!runner.log().contains("code="), "no link is in a log");
+    // A copy of the store is another one.
+    let copy = here.dir.path().join("copy.db");
+    let file = store.url().trim_start_matches("sqlite://").to_owned();
+    let made = std::process::Command::new("sqlite3")
+        .args([&file, &format!("VACUUM INTO '{}'", copy.display())])
+        .status();
+    assert!(made.is_ok_and(|status| status.success()));
+    let mut other =
+        here.command(&["dashboard", &address, "--store", &format!("sqlite://{}", copy.display())]);
+    let other = other.stderr(std::process::Stdio::piped()).spawn().expect("start it");
+    let said = first_line(other);
+    assert!(said.starts_with("no runner of this user serves ") && said.contains("copy.db"), "{said}");
+    runner.stop();
+
+    let mut alone = here.dashboard();
+    let api = api_of(&alone, &here);
+    let browser = Browser::sign_in(&api);
+    assert!(
+        browser.get("/").text.contains("No runner is live") || browser.get("/").text.contains("All on time")
+    );
+    assert!(browser.get("/jobs").text.contains("id=a\""));
+    assert!(browser.submit("/job?queue=echo&id=a", "action=retry").text.contains("ready"));
+    assert_eq!(api.get("/v1/handlers").status, 404);
+    assert!(api.get("/readyz").text.contains("runs no jobs"));
+    assert_eq!(here.job("a")["state"], json!("ready"), "nothing runs it");
+    assert!(alone.stop().success());
+}

@@ -1,0 +1,14 @@
+//! Real servers and proxies on free ports.
+
+// Other test programs include some of these files by path, beside their own `waiting`.
+use super::waiting;
+
+pub mod at_redis;
+pub mod cluster;
+pub mod links;
+pub mod orders;
+pub mod proxy;
+pub mod redis_server;
+pub mod sentinel;
+pub mod stand_in;
+pub mod web;

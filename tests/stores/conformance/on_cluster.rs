@@ -1,0 +1,5 @@
+//! The fixture of a Redis Cluster, and claims about shards.
+
+pub(crate) mod cluster_fixture;
+pub(crate) mod shards;
+pub(crate) mod shards_random;

@@ -1,0 +1,73 @@
+//! Jobs with keys beside runners of the first release, which know no keys: what those do to such jobs is put right.
+
+use hourhand_store::{FleetLimits, LeaseSeen};
+
+use redis::{Connection, Script};
+
+use crate::conformance::fixture::*;
+use crate::conformance::on_redis::redis_fixture::{RedisFixture, key};
+use crate::conformance::work::keys::{at_once, claim_with, ids, limited, ordered};
+
+/// The first release's script that takes jobs back from lost runners.
+const RECLAIM: &str = include_str!("../../../released/reclaim.lua");
+const GLOBALS: [&str; 19] = [
+    "seq", "jobs", "past", "running", "recalls", "ids", "memory", "lanes", "paused", "totals", "sizes",
+    "sessions", "holders", "logs", "orphans", "dirt", "meta", "buckets", "holdings",
+];
+
+/// Takes a job back as a runner of the first release does.
+fn reclaim_as_released(client: &mut Connection, seen: &LeaseSeen) -> Vec<u64> {
+    let LeaseSeen { lease, lane, .. } = seen;
+    let text = RECLAIM.split_once('\n').expect("a first line").1;
+    let script = Script::new(text);
+    let mut call = script.prepare_invoke();
+    for name in GLOBALS {
+        call.key(key(name));
+    }
+    for part in ["h", "n", "l", "s"] {
+        call.key(key(&format!("due:{}:{}:{part}", lane.queue, lane.kind)));
+    }
+    for state in ["c", "x", "d"] {
+        call.key(key(&format!("done:{}:{state}", lane.queue)));
+    }
+    call.arg(1).arg(lane.queue.as_str()).arg(lane.kind.as_str());
+    for _ in 0..2 {
+        call.arg(&["-", "-", "-", "0", "-"]);
+    }
+    call.arg(1).arg(format!("{:014}", lease.record)).arg(lease.session.0.as_ref()).arg(lease.token);
+    call.invoke(client).expect("the script of the first release works")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_key_leaks_and_no_limit_is_exceeded_beside_a_runner_of_the_first_release() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    enqueue_all(store, &[ordered("a", "one", "7"), ordered("a", "two", "7")]).await;
+    enqueue_all(store, &[limited("b", "one", "7"), limited("b", "two", "7")]).await;
+    let limits = FleetLimits { kind: at_once(1), key: at_once(1), dead_keeps_key: false };
+    let (mut lost, mut hand) = (Hand::new(store, "lost"), Hand::new(store, "s"));
+    for kind in ["a", "b"] {
+        assert_eq!(ids(&claim_with(&mut lost, kind, limits).await), ["one"]);
+    }
+
+    for seen in leases(store).await {
+        assert!(
+            seen.lane.kind.as_str().ends_with(".-"),
+            "no runner of the first release serves this: {seen:?}"
+        );
+        assert_eq!(reclaim_as_released(&mut fixture.client(), &seen), [1, 0, 0, 0]);
+    }
+    for kind in ["a", "b"] {
+        assert_eq!(claim_with(&mut hand, kind, limits).await, [], "its place is still taken: {kind}");
+    }
+    store.heartbeat(&hand.session, &info(&hand.session), 0, &[]).await.expect("a heartbeat");
+    for kind in ["a", "b"] {
+        assert_eq!(
+            ids(&claim_with(&mut hand, kind, limits).await),
+            ["one"],
+            "the job that has run goes first: {kind}"
+        );
+        assert_eq!(claim_with(&mut hand, kind, limits).await, [], "one at a time: {kind}");
+    }
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
