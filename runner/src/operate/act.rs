@@ -8,7 +8,7 @@ use std::time::Duration;
 use hourhand_core::clock;
 use hourhand_core::job::{Due, JobView, State};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{BATCH_MAX, Change, JobRef, Store, StoreError, Verdict};
+use hourhand_store::{BATCH_MAX, Change, ChangeJobs, JobIds, JobRef, Operate, StoreError, Verdict};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
@@ -41,7 +41,7 @@ pub(crate) struct Answer<'a> {
 
 /// Makes a change to the jobs with these ids. Returns an answer for each, in the same order, and how it ended.
 pub(crate) async fn act<'a>(
-    store: &dyn Store,
+    store: &dyn Operate,
     change: Change,
     by: &str,
     ids: &'a [JobId],
@@ -62,7 +62,7 @@ pub(crate) async fn act<'a>(
 
 /// Fills `slots` with the answers for `ids`. After an error the remaining slots stay empty.
 async fn chunk<'a>(
-    store: &dyn Store,
+    store: &dyn Operate,
     change: Change,
     by: &str,
     ids: &'a [JobId],
@@ -120,7 +120,7 @@ enum Unfit<'a> {
 
 /// Finds the queue of the job.
 async fn place<'a>(
-    store: &dyn Store,
+    store: &dyn Operate,
     change: Change,
     queue: Option<&Name>,
     id: &'a JobId,
@@ -140,7 +140,7 @@ async fn place<'a>(
 
 /// The answer for an id without a record. If the id is still taken, another delete frees it.
 async fn absent<'a>(
-    store: &dyn Store,
+    store: &dyn JobIds,
     change: Change,
     queue: Option<&Name>,
     id: &'a JobId,
@@ -170,7 +170,7 @@ async fn absent<'a>(
 
 /// The answer for a verdict of the store. If a runner was asked, waits for it.
 async fn settle<'a>(
-    store: &dyn Store,
+    store: &dyn Operate,
     change: Change,
     by: &str,
     id: &'a JobId,
@@ -216,7 +216,7 @@ async fn settle<'a>(
 /// # Errors
 /// When there is no such job, its state does not allow it, or the store fails.
 pub(crate) async fn reschedule(
-    store: &dyn Store,
+    store: &dyn Operate,
     place: &JobRef,
     due: Due,
     by: &str,
@@ -237,7 +237,7 @@ pub(crate) async fn reschedule(
 }
 
 /// Waits until a running job has stopped.
-async fn stopped<'a>(store: &dyn Store, id: &'a JobId, place: JobRef) -> Result<Answer<'a>, StoreError> {
+async fn stopped<'a>(store: &dyn Operate, id: &'a JobId, place: JobRef) -> Result<Answer<'a>, StoreError> {
     let told = clock::monotonic();
     let mut view = store.find(Some(&place.queue), id).await?.into_iter().next();
     while let Some(seen) = view.as_ref().filter(|view| !view.state.is_finished()) {
@@ -266,7 +266,7 @@ async fn stopped<'a>(store: &dyn Store, id: &'a JobId, place: JobRef) -> Result<
 /// Changes several jobs. Repeats that for those that a runner has prefetched, until it has released them, or time runs
 /// out.
 pub(crate) async fn change_released_all(
-    store: &dyn Store,
+    store: &dyn ChangeJobs,
     jobs: &[JobRef],
     change: Change,
     by: &str,
@@ -289,7 +289,7 @@ pub(crate) async fn change_released_all(
 
 /// The same for one job.
 async fn change_released(
-    store: &dyn Store,
+    store: &dyn ChangeJobs,
     job: &JobRef,
     change: Change,
     by: &str,
@@ -318,7 +318,7 @@ impl<'a> Answer<'a> {
     }
 
     /// Adds how long the id of a deleted job stays taken.
-    async fn say_if_taken(&mut self, store: &dyn Store, place: &JobRef) {
+    async fn say_if_taken(&mut self, store: &dyn JobIds, place: &JobRef) {
         // An error here only makes the answer shorter.
         if let Ok(Some(kept)) = removed_job(store, &place.queue, &place.id).await {
             let until = rfc3339(kept.until_ms);

@@ -1,7 +1,7 @@
 //! Many dead letters at once: grouped by error, and retried or deleted page by page.
 
 use hourhand_core::job::{JobView, State};
-use hourhand_store::{BATCH_MAX, Change, JobRef, ListQuery, Store, Verdict};
+use hourhand_store::{BATCH_MAX, Change, JobRef, ListQuery, Operate, Verdict};
 
 use super::exit::CliError;
 
@@ -74,7 +74,7 @@ impl Counts {
 /// Changes the dead letters of a query for which `is_wanted` is true, page by page, while `goes_on` returns true for what
 /// was done so far. Returns the counts also after an error: the same call goes on with the rest.
 pub(crate) async fn change_all(
-    store: &dyn Store,
+    store: &dyn Operate,
     change: Change,
     by: &str,
     mut query: ListQuery,

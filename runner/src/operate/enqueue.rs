@@ -2,7 +2,7 @@
 
 use hourhand_core::job::{NewJob, OnConflict};
 use hourhand_core::names::JobId;
-use hourhand_store::{Enqueued, Store, StoreError};
+use hourhand_store::{Enqueued, FindJobs, StoreError};
 
 use super::exit::CliError;
 use crate::client::EnqueueError;
@@ -30,7 +30,7 @@ pub(crate) fn unsure(error: EnqueueError, job: &NewJob) -> CliError {
 }
 
 /// The error for a job whose id another one has.
-pub(crate) async fn conflict(store: &dyn Store, job: &NewJob, answer: &Enqueued) -> CliError {
+pub(crate) async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> CliError {
     let there = conflict_text(store, job, answer).await;
     let refused = match job.on_conflict {
         OnConflict::Reject => "nothing was enqueued".to_owned(),
@@ -40,7 +40,7 @@ pub(crate) async fn conflict(store: &dyn Store, job: &NewJob, answer: &Enqueued)
 }
 
 /// Describes the job that already has the id. It may be of another kind: then no new job replaces it.
-pub(crate) async fn conflict_text(store: &dyn Store, job: &NewJob, answer: &Enqueued) -> String {
+pub(crate) async fn conflict_text(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> String {
     let found = store.find(Some(&job.queue), &answer.id).await.unwrap_or_default();
     let other = found.first().map(|view| &view.job.kind).filter(|kind| **kind != job.kind);
     let there = format!("{} exists in queue {} and is {}", answer.id, job.queue, answer.state);

@@ -4,7 +4,7 @@ use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{Job, JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::is_lasting_name_of;
-use hourhand_store::{Counted, JobRef, KeptId, ListQuery, Store, StoreError};
+use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, ListQuery, Operate, StoreError};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
@@ -35,7 +35,7 @@ impl<'a> RemovedOut<'a> {
 
 /// Finished jobs with this id whose records were removed: at most one per queue.
 pub(crate) async fn removed_jobs(
-    store: &dyn Store,
+    store: &dyn JobIds,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<Vec<KeptId>, StoreError> {
@@ -45,7 +45,7 @@ pub(crate) async fn removed_jobs(
 
 /// The one in this queue.
 pub(crate) async fn removed_job(
-    store: &dyn Store,
+    store: &dyn JobIds,
     queue: &Name,
     id: &JobId,
 ) -> Result<Option<KeptId>, StoreError> {
@@ -72,7 +72,11 @@ const LAST_ENDED: usize = 200;
 ///
 /// # Errors
 /// When there is none, or in several queues.
-pub(crate) async fn locate(store: &dyn Store, queue: Option<&Name>, id: &JobId) -> Result<JobRef, CliError> {
+pub(crate) async fn locate(
+    store: &dyn Operate,
+    queue: Option<&Name>,
+    id: &JobId,
+) -> Result<JobRef, CliError> {
     let queue = match queue {
         Some(queue) => queue.clone(),
         None => find(store, None, id).await?.job.queue,
@@ -84,7 +88,7 @@ pub(crate) async fn locate(store: &dyn Store, queue: Option<&Name>, id: &JobId) 
 ///
 /// # Errors
 /// When there is none, or in several queues.
-pub(crate) async fn find(store: &dyn Store, queue: Option<&Name>, id: &JobId) -> Result<JobView, CliError> {
+pub(crate) async fn find(store: &dyn Operate, queue: Option<&Name>, id: &JobId) -> Result<JobView, CliError> {
     let mut views = store.find(queue, id).await?;
     match views.len() {
         0 => Err(not_found(store, queue, id).await?),
@@ -95,7 +99,7 @@ pub(crate) async fn find(store: &dyn Store, queue: Option<&Name>, id: &JobId) ->
 
 /// The error for an id without a job. The id may belong to a job whose record was removed.
 pub(crate) async fn not_found(
-    store: &dyn Store,
+    store: &dyn JobIds,
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<CliError, StoreError> {
@@ -112,7 +116,10 @@ pub(crate) async fn not_found(
 ///
 /// # Errors
 /// When the store fails.
-pub(crate) async fn what_waits(store: &dyn Store, view: &JobView) -> Result<(Vec<WaitOut>, u64), StoreError> {
+pub(crate) async fn what_waits(
+    store: &dyn Operate,
+    view: &JobView,
+) -> Result<(Vec<WaitOut>, u64), StoreError> {
     if view.state.is_finished() {
         return Ok((Vec::new(), store.counts_of(Counted::None).await?.now_ms));
     }
@@ -123,7 +130,7 @@ pub(crate) async fn what_waits(store: &dyn Store, view: &JobView) -> Result<(Vec
 }
 
 /// Reads a job again that was `seen` before. A newer job may have its id by now. `None` if its record was removed.
-pub(crate) async fn find_same(store: &dyn Store, seen: &JobView) -> Result<Option<JobView>, StoreError> {
+pub(crate) async fn find_same(store: &dyn FindJobs, seen: &JobView) -> Result<Option<JobView>, StoreError> {
     let Job { enqueued_ms, source, .. } = &seen.job;
     find_matching(store, &seen.job.queue, &seen.job.id, |view| {
         view.job.enqueued_ms == *enqueued_ms && view.job.source == *source
@@ -134,7 +141,7 @@ pub(crate) async fn find_same(store: &dyn Store, seen: &JobView) -> Result<Optio
 /// Finds the job with this id for which `is_it` is true, even if a newer job has the id by now. Otherwise returns the
 /// job that replaced it, or `None` if its record was removed.
 pub(crate) async fn find_matching(
-    store: &dyn Store,
+    store: &dyn FindJobs,
     queue: &Name,
     id: &JobId,
     is_it: impl Fn(&JobView) -> bool,

@@ -1,7 +1,7 @@
 //! Looking at queues, pausing and resuming them.
 
 use hourhand_core::names::Name;
-use hourhand_store::{Counted, Counts, QueueCounts, SessionSeen, Store};
+use hourhand_store::{CountJobs, Counted, Counts, Operate, QueueCounts, SessionSeen};
 use serde::Serialize;
 
 use super::exit::CliError;
@@ -25,7 +25,7 @@ pub(crate) struct PausedOut<'a> {
 
 /// Reads sessions, and counts of queues, with those first that need attention.
 pub(crate) async fn look(
-    store: &dyn Store,
+    store: &dyn Operate,
     queues: Counted<'_>,
 ) -> Result<(Counts, Vec<SessionSeen>), CliError> {
     let sessions = store.sessions().await?;
@@ -38,7 +38,7 @@ pub(crate) async fn look(
 ///
 /// # Errors
 /// When the store fails.
-pub(crate) async fn pause(store: &dyn Store, queue: &Name) -> Result<bool, CliError> {
+pub(crate) async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, CliError> {
     let known = is_known(store, queue).await?;
     let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "paused");
     store.pause(queue).await.map_err(unsure)?;
@@ -49,7 +49,7 @@ pub(crate) async fn pause(store: &dyn Store, queue: &Name) -> Result<bool, CliEr
 ///
 /// # Errors
 /// When there is no such queue, or the store fails.
-pub(crate) async fn resume(store: &dyn Store, queue: &Name) -> Result<(), CliError> {
+pub(crate) async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), CliError> {
     if !is_known(store, queue).await? {
         return Err(unknown(queue));
     }
@@ -57,7 +57,7 @@ pub(crate) async fn resume(store: &dyn Store, queue: &Name) -> Result<(), CliErr
     store.resume(queue).await.map_err(unsure)
 }
 
-async fn is_known(store: &dyn Store, queue: &Name) -> Result<bool, CliError> {
+async fn is_known(store: &dyn CountJobs, queue: &Name) -> Result<bool, CliError> {
     Ok(!store.counts_of(Counted::One(queue)).await?.queues.is_empty())
 }
 

@@ -8,8 +8,8 @@ use hourhand_core::job::{JobView, NewJob, State};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Slot};
 use hourhand_store::{
-    BATCH_MAX, Counted, Enqueued, JobRef, Lane, ListQuery, ScheduleChange, ScheduleChanged, SessionSeen,
-    Store, StoreError, StoredSchedule,
+    BATCH_MAX, Counted, Enqueued, JobRef, Lane, ListQuery, Operate, Records, ScheduleChange, ScheduleChanged,
+    SessionSeen, Store, StoreError, StoredSchedule,
 };
 use serde::Serialize;
 
@@ -31,7 +31,7 @@ pub(crate) struct ScheduleAnswer<'a> {
 
 /// All schedules in order of name, and the store's clock. Those that this version cannot read are returned as errors.
 pub(crate) async fn all(
-    store: &dyn Store,
+    store: &dyn Records,
 ) -> Result<(Vec<(Name, Record)>, Vec<StoreError>, u64), StoreError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
     let (mut schedules, mut errors, mut cursor) = (Vec::new(), Vec::new(), None);
@@ -57,7 +57,7 @@ pub(crate) async fn all(
 ///
 /// # Errors
 /// When there is none of this name, or the store fails.
-pub(crate) async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), CliError> {
+pub(crate) async fn find(store: &dyn Records, name: &Name) -> Result<(Record, u64), CliError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
     let stored =
         store.schedules_named(std::slice::from_ref(name)).await?.pop().ok_or_else(|| unknown(name))?;
@@ -74,7 +74,7 @@ fn unknown(name: &Name) -> CliError {
 /// # Errors
 /// When it would never fire, when the schedule of this name is in a file, or the store fails.
 pub(crate) async fn add(
-    store: &dyn Store,
+    store: &dyn Records,
     name: &Name,
     schedule: &Schedule,
     by: &str,
@@ -145,7 +145,7 @@ pub(crate) async fn remove(store: &dyn Store, name: &Name) -> Result<(), CliErro
 
 /// Deletes jobs that wait although many later times have passed too, as in a paused queue: a change of a schedule
 /// withdraws only the last ones.
-async fn delete_late(store: &dyn Store, name: &Name, lane: &Lane, until_ms: u64) -> Result<(), CliError> {
+async fn delete_late(store: &dyn Operate, name: &Name, lane: &Lane, until_ms: u64) -> Result<(), CliError> {
     let mut query = ListQuery {
         queue: Some(lane.queue.clone()),
         kind: Some(lane.kind.clone()),
@@ -207,7 +207,7 @@ pub(crate) async fn trigger(store: &dyn Store, name: &Name, by: &str) -> Result<
 
 /// Enqueues the next jobs of the schedules of a queue again, after all that waited there were deleted. Returns how many
 /// schedules there are.
-pub(crate) async fn renew(store: &dyn Store, queue: &Name) -> Result<usize, CliError> {
+pub(crate) async fn renew(store: &dyn Records, queue: &Name) -> Result<usize, CliError> {
     let (all, ..) = self::all(store).await?;
     let of_queue = all.iter().filter(|(_, record)| record.schedule.queue == *queue && !record.paused);
     let mut renewed = 0;
@@ -228,8 +228,8 @@ pub(crate) async fn renew(store: &dyn Store, queue: &Name) -> Result<usize, CliE
 /// Their next jobs are copied as any others. A later copy renews what an earlier one has brought, and removes what is gone
 /// from the source, unless it has changed in the target.
 pub(crate) async fn copy(
-    from: &dyn Store,
-    to: &dyn Store,
+    from: &dyn Records,
+    to: &dyn Records,
     line: &str,
     is_backup: bool,
 ) -> Result<(u64, Vec<Name>), StoreError> {
@@ -277,7 +277,7 @@ type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
 
 /// Makes the change that `decide` wants of the schedule as it is, until the store has taken it.
 async fn change<T>(
-    store: &dyn Store,
+    store: &dyn Records,
     name: &Name,
     decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), CliError>,
 ) -> Result<T, CliError> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
-use hourhand_store::{ListQuery, Store, StoreError};
+use hourhand_store::{FindJobs, ListQuery, StoreError};
 
 use super::dead::error_group;
 
@@ -113,7 +113,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 /// Fills a page as far as that goes quickly. When few jobs match, it may have some more than the limit. `hide` removes
 /// what the caller may not see.
 pub(crate) async fn search(
-    store: &dyn Store,
+    store: &dyn FindJobs,
     mut query: ListQuery,
     wanted: &Wanted,
     hide: impl Fn(&mut JobView),
@@ -152,7 +152,7 @@ pub(crate) async fn search(
 /// The same in several queues, one after the other. The cursor is `queue/` and the cursor in it. `None` if it is not one
 /// of these.
 pub(crate) async fn search_each(
-    store: &dyn Store,
+    store: &dyn FindJobs,
     queues: &BTreeSet<Name>,
     query: ListQuery,
     wanted: &Wanted,

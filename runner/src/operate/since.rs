@@ -1,6 +1,6 @@
 //! Since when jobs are listed.
 
-use hourhand_store::{Counted, Store, StoreError};
+use hourhand_store::{CountJobs, Counted, StoreError};
 use hourhand_util::units;
 
 /// The beginning of a list.
@@ -29,7 +29,7 @@ impl Since {
     }
 
     /// The time in milliseconds since 1970.
-    pub(crate) async fn ms(self, store: &dyn Store) -> Result<Option<u64>, StoreError> {
+    pub(crate) async fn ms(self, store: &dyn CountJobs) -> Result<Option<u64>, StoreError> {
         Ok(match self {
             Self::Always => None,
             Self::Ago(ms) => Some(store.counts_of(Counted::None).await?.now_ms.saturating_sub(ms)),

@@ -101,7 +101,7 @@ impl Api {
     /// The runner has opened its store. `client` enqueues into it.
     pub fn open(&self, view: Arc<StoreView>, client: Client) {
         let store = Arc::clone(view.store());
-        self.tokens.read_ahead(&store);
+        self.tokens.read_ahead(store.clone());
         let metrics = MetricsPage::new(self.status.clone(), Arc::clone(&view));
         *self.opened.write() = Some(Arc::new(OpenedStore { store, view, client, metrics }));
     }

@@ -4,3 +4,112 @@ pub mod change;
 pub mod counts;
 pub mod listing;
 pub(crate) mod verdict;
+
+use async_trait::async_trait;
+use hourhand_core::job::{Due, JobView};
+use hourhand_core::names::{JobId, Name};
+
+use crate::{
+    Change, Counted, Counts, JobRef, KeptId, ListQuery, Page, Purged, Retention, RunnerSessions, StoreError,
+    Verdict,
+};
+
+/// The role of a store for operators: it finds, counts and changes jobs, and lists runners.
+pub trait Operate: FindJobs + JobIds + ChangeJobs + ManageQueues + CountJobs + RunnerSessions {}
+
+impl<T: FindJobs + JobIds + ChangeJobs + ManageQueues + CountJobs + RunnerSessions> Operate for T {}
+
+/// Finds and lists jobs.
+#[async_trait]
+pub trait FindJobs: Send + Sync {
+    /// The jobs with this id in a queue, or in all queues. When a newer job has taken over an id, the older job is
+    /// named `<id>~<record>` here, in lists, and in operator commands. Its handler still sees the original id.
+    async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError>;
+
+    /// A page of jobs.
+    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError>;
+}
+
+/// The ids that are still reserved by finished jobs.
+#[async_trait]
+pub trait JobIds: Send + Sync {
+    /// The finished jobs that still reserve this id, in a queue or in all queues. Enqueueing a job with this id keeps
+    /// the old job or is a conflict, unless the new job asks to replace or reschedule.
+    async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError>;
+
+    /// Frees up to [`BATCH_MAX`](crate::BATCH_MAX) ids of finished jobs whose records are gone. Returns for each id whether it was still
+    /// reserved by such a job.
+    async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError>;
+}
+
+/// Operator actions on jobs.
+#[async_trait]
+pub trait ChangeJobs: Send + Sync {
+    /// Applies a change to each job, and returns a verdict for each in order. `by` names the actor for the job's
+    /// history, such as `http:shop` or `cli:ada@web-1`. It has at most 256 bytes without control characters, and may be
+    /// empty.
+    async fn change(&self, jobs: &[JobRef], change: Change, by: &str) -> Result<Vec<Verdict>, StoreError>;
+
+    /// Makes the change [`Change::Cancel`].
+    async fn cancel(&self, jobs: &[JobRef], retention: Retention) -> Result<Vec<Verdict>, StoreError> {
+        self.change(jobs, Change::Cancel(retention), "").await
+    }
+
+    /// Makes the change [`Change::Reschedule`].
+    async fn reschedule(&self, job: &JobRef, due: Due) -> Result<Verdict, StoreError> {
+        let verdicts = self.change(std::slice::from_ref(job), Change::Reschedule(due), "").await?;
+        verdicts.first().copied().ok_or_else(|| StoreError::Refused("no verdict".to_owned()))
+    }
+
+    /// Makes the change [`Change::Requeue`].
+    async fn requeue(&self, jobs: &[JobRef]) -> Result<Vec<Verdict>, StoreError> {
+        self.change(jobs, Change::Requeue, "").await
+    }
+
+    /// Makes the change [`Change::RequeueDead`].
+    async fn requeue_dead(&self, jobs: &[JobRef], until_ms: u64) -> Result<Vec<Verdict>, StoreError> {
+        self.change(jobs, Change::RequeueDead(until_ms), "").await
+    }
+
+    /// Makes the change [`Change::Delete`].
+    async fn delete(&self, jobs: &[JobRef]) -> Result<Vec<Verdict>, StoreError> {
+        self.change(jobs, Change::Delete, "").await
+    }
+
+    /// Makes the change [`Change::DeleteDead`].
+    async fn delete_dead(&self, jobs: &[JobRef], until_ms: u64) -> Result<Vec<Verdict>, StoreError> {
+        self.change(jobs, Change::DeleteDead(until_ms), "").await
+    }
+}
+
+/// Operator actions on whole queues.
+#[async_trait]
+pub trait ManageQueues: Send + Sync {
+    /// Stops claims from a queue, and recalls its prefetched jobs. The queue need not have a job yet.
+    async fn pause(&self, queue: &Name) -> Result<(), StoreError>;
+
+    /// Lets claims take from a queue again.
+    async fn resume(&self, queue: &Name) -> Result<(), StoreError>;
+
+    /// Deletes scheduled and ready jobs of a queue, up to a bound. Returns how many, and whether there are more.
+    async fn purge(&self, queue: &Name) -> Result<(u64, bool), StoreError> {
+        let step = self.purge_step(queue, None).await?;
+        Ok((step.jobs, step.more))
+    }
+
+    /// Like `purge`, but only for jobs that were waiting at the first step. Later steps pass the mark that the first
+    /// step returned. So a purge ends even while new jobs arrive, and does not delete them.
+    async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError>;
+}
+
+/// Counts jobs.
+#[async_trait]
+pub trait CountJobs: Send + Sync {
+    /// Counts of every queue.
+    async fn counts(&self) -> Result<Counts, StoreError> {
+        self.counts_of(Counted::All).await
+    }
+
+    /// Counts of some queues.
+    async fn counts_of(&self, queues: Counted<'_>) -> Result<Counts, StoreError>;
+}

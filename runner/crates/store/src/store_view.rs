@@ -8,7 +8,7 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use tokio::sync::Mutex;
 
-use crate::{Counted, Counts, KindMinute, SessionSeen, Store, StoreError};
+use crate::{Counted, Counts, KindMinute, Operate, SessionSeen, Store, StoreError};
 
 /// The shortest time between two readings.
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -130,7 +130,7 @@ impl StoreView {
     }
 }
 
-async fn read(store: &dyn Store, began: Monotonic) -> Result<Seen, StoreError> {
+async fn read(store: &dyn Operate, began: Monotonic) -> Result<Seen, StoreError> {
     let sessions = store.sessions().await?;
     let counts = store.counts_of(Counted::Busy).await?;
     Ok(Seen { counts, sessions, took: monotonic().saturating_duration_since(began) })

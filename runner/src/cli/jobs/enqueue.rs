@@ -9,7 +9,7 @@ use hourhand_core::clock;
 use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, awaited};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::unique_id;
-use hourhand_store::{Disposition, Enqueued, Store};
+use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
 use hourhand_util::units;
 
 use super::outage::Outage;
@@ -256,7 +256,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
 /// Waits until the job has finished, and prints its outcome.
 async fn wait(
     context: &mut Context,
-    store: &dyn Store,
+    store: &dyn Operate,
     job: &NewJob,
     answer: &Enqueued,
 ) -> Result<ExitCode, CliError> {
@@ -294,7 +294,11 @@ fn code_of(state: State) -> ExitCode {
 }
 
 /// Waits until the job has finished. `None` if its record was removed first.
-async fn finished(store: &dyn Store, job: &NewJob, answer: &Enqueued) -> Result<Option<JobView>, CliError> {
+async fn finished(
+    store: &dyn FindJobs,
+    job: &NewJob,
+    answer: &Enqueued,
+) -> Result<Option<JobView>, CliError> {
     let mut seen: Option<JobView> = None;
     // The job may have finished, and a job that it enqueued may have taken its id. That job has another `source`.
     // The comparison is by prefix, as a spool appends to our `source`.

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use clap::{Args, Subcommand};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, ListQuery, Store};
+use hourhand_store::{Change, ListQuery, Operate};
 
 use super::action;
 use super::listing;
@@ -140,7 +140,7 @@ pub(crate) async fn run(context: &mut Context, command: &JobCommand) -> Result<E
 }
 
 /// Prints all details of a job, with what it waits for.
-async fn show(context: &mut Context, store: &dyn Store, view: &JobView) -> Result<ExitCode, CliError> {
+async fn show(context: &mut Context, store: &dyn Operate, view: &JobView) -> Result<ExitCode, CliError> {
     let (waits, now_ms) = what_waits(store, view).await?;
     if context.out.json() {
         context.out.value(&JobOut::from(view).waiting_for(&waits));

@@ -3,7 +3,7 @@
 //! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
 //! continues from there.
 
-use hourhand_store::{ListQuery, Store};
+use hourhand_store::{FindJobs, ListQuery};
 use serde::Serialize;
 
 use crate::cli::context::Context;
@@ -17,7 +17,7 @@ pub(crate) const PAGE_MAX: u64 = 1_000;
 /// Lists at most `limit` jobs, from the cursor of `query` on.
 pub(crate) async fn jobs(
     context: &mut Context,
-    store: &dyn Store,
+    store: &dyn FindJobs,
     query: ListQuery,
     limit: u64,
 ) -> Result<ExitCode, CliError> {
@@ -30,7 +30,7 @@ pub(crate) async fn jobs(
 
 async fn jobs_json(
     context: &mut Context,
-    store: &dyn Store,
+    store: &dyn FindJobs,
     mut query: ListQuery,
     limit: u64,
 ) -> Result<ExitCode, CliError> {
@@ -73,7 +73,7 @@ async fn jobs_json(
 
 async fn jobs_table(
     context: &mut Context,
-    store: &dyn Store,
+    store: &dyn FindJobs,
     mut query: ListQuery,
     limit: u64,
 ) -> Result<ExitCode, CliError> {

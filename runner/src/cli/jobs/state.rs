@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
 use hourhand_core::effects::{BucketSeen, StateEntry, StateValue};
 use hourhand_core::names::Name;
-use hourhand_store::{Page, Store, StoreError};
+use hourhand_store::{HandlerState, Page, StoreError};
 use serde::Serialize;
 use serde_json::json;
 
@@ -141,7 +141,7 @@ async fn all<T>(
     }
 }
 
-async fn list_buckets(context: &mut Context, store: &dyn Store) -> Result<(), CliError> {
+async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result<(), CliError> {
     #[derive(Serialize)]
     struct BucketOut {
         bucket: Name,
@@ -162,7 +162,11 @@ async fn list_buckets(context: &mut Context, store: &dyn Store) -> Result<(), Cl
     Ok(())
 }
 
-async fn list_entries(context: &mut Context, store: &dyn Store, bucket: &Name) -> Result<(), CliError> {
+async fn list_entries(
+    context: &mut Context,
+    store: &dyn HandlerState,
+    bucket: &Name,
+) -> Result<(), CliError> {
     // Two pages may have the same entry.
     let entries = all(async |cursor| store.state_page(bucket, cursor).await).await?;
     let entries: BTreeMap<String, StateValue> =
@@ -188,7 +192,12 @@ fn no_bucket(bucket: &Name) -> CliError {
 }
 
 /// Prints a value byte for byte, or as text on a terminal.
-async fn get(context: &mut Context, store: &dyn Store, bucket: &Name, key: &str) -> Result<(), CliError> {
+async fn get(
+    context: &mut Context,
+    store: &dyn HandlerState,
+    bucket: &Name,
+    key: &str,
+) -> Result<(), CliError> {
     let mut found = store.read_state(bucket, &[key.to_owned()]).await?;
     let Some(found) = found.values.pop().flatten() else { return Err(missing(bucket, key)) };
     if context.out.json() {
@@ -202,7 +211,12 @@ async fn get(context: &mut Context, store: &dyn Store, bucket: &Name, key: &str)
 }
 
 /// Deletes a whole bucket. Asks first unless `yes`.
-async fn empty(context: &mut Context, store: &dyn Store, bucket: &Name, yes: bool) -> Result<(), CliError> {
+async fn empty(
+    context: &mut Context,
+    store: &dyn HandlerState,
+    bucket: &Name,
+    yes: bool,
+) -> Result<(), CliError> {
     let held = store.read_state(bucket, &[]).await?;
     if held.entries == 0 {
         return Err(no_bucket(bucket));

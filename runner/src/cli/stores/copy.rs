@@ -12,8 +12,9 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::{self, ExportedJob, IMPORT_BYTES_MAX, Line};
 use hourhand_store::{
-    BATCH_MAX, Counted, Exported, Imported, JobRef, LEASE_DEFAULT, Retention, SessionId, SessionSeen, Source,
-    Store, StoreError, Verdict,
+    ApiTokens, BATCH_MAX, Canaries, CountJobs, Counted, ExportJobs, Exported, Imported, JobRef, Journals,
+    LEASE_DEFAULT, ReclaimJobs, Records, Retention, RunnerSessions, SessionId, SessionSeen, Source, Store,
+    StoreError, Verdict, Work,
 };
 use serde::Serialize;
 
@@ -184,7 +185,7 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
 }
 
 /// Whether the namespace has nothing to export. Most likely its name is mistyped.
-async fn is_empty(store: &dyn Store) -> Result<bool, StoreError> {
+async fn is_empty(store: &dyn ExportJobs) -> Result<bool, StoreError> {
     let mut cursor = None;
     loop {
         let page = store.export(cursor).await?;
@@ -197,7 +198,7 @@ async fn is_empty(store: &dyn Store) -> Result<bool, StoreError> {
 
 /// Copies the canary decisions, unless the target has its own. Without them, a promoted candidate would be replaced by
 /// the previous version.
-async fn bring_canaries(from: &dyn Store, to: &dyn Store) -> Result<(), StoreError> {
+async fn bring_canaries(from: &dyn Canaries, to: &dyn Canaries) -> Result<(), StoreError> {
     let known = from.canaries().await?;
     if known.version > 0 && to.canaries().await?.version == 0 {
         to.change_canaries(0, &known.record).await?;
@@ -206,7 +207,7 @@ async fn bring_canaries(from: &dyn Store, to: &dyn Store) -> Result<(), StoreErr
 }
 
 /// Counts all jobs.
-async fn jobs_of(store: &dyn Store) -> Result<u64, CliError> {
+async fn jobs_of(store: &dyn CountJobs) -> Result<u64, CliError> {
     let counts = store.counts().await?;
     let of = |q: &hourhand_store::QueueCounts| {
         q.scheduled + q.ready + q.blocked + q.running + q.completed + q.cancelled + q.dead
@@ -222,7 +223,7 @@ struct RunnerWatch {
 }
 
 impl RunnerWatch {
-    async fn start(store: &dyn Store) -> Result<Self, CliError> {
+    async fn start(store: &dyn Work) -> Result<Self, CliError> {
         let sessions = store.sessions().await?;
         let holders = holders(store).await?;
         // An unregistered runner does not report its lease: assume the longest one in the store.
@@ -240,7 +241,7 @@ impl RunnerWatch {
     }
 
     /// Watches until it is certain that no runner is live.
-    async fn wait(self, store: &dyn Store) -> Result<Self, CliError> {
+    async fn wait(self, store: &dyn RunnerSessions) -> Result<Self, CliError> {
         if !self.time.is_zero() {
             let seconds = self.time.as_secs_f64().ceil();
             note(&format!("checking for {seconds} s that no runner works on the source"));
@@ -258,7 +259,7 @@ impl RunnerWatch {
     }
 
     /// Checks once more that no runner has started meanwhile.
-    async fn check_again(&self, store: &dyn Store) -> Result<(), CliError> {
+    async fn check_again(&self, store: &dyn RunnerSessions) -> Result<(), CliError> {
         match self.live(store).await? {
             None => Ok(()),
             Some(runner) => Err(CliError::conflict(format!(
@@ -268,7 +269,7 @@ impl RunnerWatch {
     }
 
     /// A runner whose heartbeat has changed since the start.
-    async fn live(&self, store: &dyn Store) -> Result<Option<String>, CliError> {
+    async fn live(&self, store: &dyn RunnerSessions) -> Result<Option<String>, CliError> {
         let sessions = store.sessions().await?;
         let live = sessions.iter().find(|seen| self.beats.get(&seen.session) != Some(&seen.beat));
         Ok(live.map(runner_name))
@@ -276,7 +277,7 @@ impl RunnerWatch {
 }
 
 /// Whether a runner works on the store.
-async fn has_live_runner(store: &dyn Store) -> Result<bool, CliError> {
+async fn has_live_runner(store: &dyn Work) -> Result<bool, CliError> {
     let watch = RunnerWatch::start(store).await?;
     if !watch.beats.is_empty() {
         tokio::time::sleep(WATCH).await;
@@ -292,7 +293,7 @@ fn runner_name(seen: &SessionSeen) -> String {
 }
 
 /// The sessions that hold leases on jobs.
-async fn holders(store: &dyn Store) -> Result<HashSet<SessionId>, CliError> {
+async fn holders(store: &dyn ReclaimJobs) -> Result<HashSet<SessionId>, CliError> {
     let (mut holders, mut cursor) = (HashSet::new(), None);
     loop {
         let page = store.leases(cursor).await?;
@@ -349,7 +350,7 @@ impl Copy<'_> {
     /// Copies the journals of jobs that the target has now.
     async fn bring_journals(
         &mut self,
-        from: &dyn Store,
+        from: &dyn Journals,
         batch: &[Exported],
         answers: &[Imported],
     ) -> Result<(), StoreError> {
@@ -436,7 +437,7 @@ impl Copy<'_> {
     }
 
     /// Copies the tokens of the HTTP API. If a store's user may not access tokens, prints a note, and the copy goes on.
-    async fn bring_tokens(&mut self, from: &dyn Store, line: &Line) -> Result<(), StoreError> {
+    async fn bring_tokens(&mut self, from: &dyn ApiTokens, line: &Line) -> Result<(), StoreError> {
         match copy::tokens(from, self.to, self.source, line).await {
             Ok((copied, left_out)) => {
                 self.done.tokens = copied;
@@ -458,7 +459,7 @@ impl Copy<'_> {
     }
 
     /// Copies the schedules, if the users of both stores may see them.
-    async fn bring_schedules(&mut self, from: &dyn Store, line: &Line) -> Result<(), StoreError> {
+    async fn bring_schedules(&mut self, from: &dyn Records, line: &Line) -> Result<(), StoreError> {
         match schedules::copy(from, self.to, &line.name, self.source.backup).await {
             Ok((copied, left_out)) => {
                 self.done.schedules = copied;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use hourhand_core::names::Name;
 use hourhand_store::maintain::examination::{Facts, Value};
-use hourhand_store::{Counted, Examination, Finding, SetAside, Severity, Store, StoreError};
+use hourhand_store::{Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError};
 use hourhand_util::units;
 use serde::Serialize;
 
@@ -142,7 +142,7 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
 }
 
 /// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.
-async fn print_quarantined(store: &dyn Store) {
+async fn print_quarantined(store: &dyn Maintain) {
     let Ok(counts) = store.counts_of(Counted::None).await else { return };
     let count = counts.orphans + counts.quarantined;
     if count == 0 {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::{Canaries, Event, What};
 use hourhand_store::store_view::Seen;
-use hourhand_store::{RunnerInfo, Store, StoreError};
+use hourhand_store::{RunnerInfo, StoreError};
 
 /// What was seen of canaries.
 #[derive(Default)]
@@ -24,7 +24,7 @@ impl CanaryEvents {
     /// What has been decided since the last look. The first look finds nothing new. Without candidates there is no call.
     pub(super) async fn look(
         &mut self,
-        store: &dyn Store,
+        store: &dyn hourhand_store::Canaries,
         seen: &Seen,
     ) -> Result<Vec<(Name, Event)>, StoreError> {
         let since_ms = *self.since_ms.get_or_insert(seen.counts.now_ms);

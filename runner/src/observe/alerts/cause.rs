@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hourhand_store::operate::counts::OVERDUE_MS;
 use hourhand_store::store_view::Seen;
-use hourhand_store::{QueueCounts, RunnerInfo, Store, StoreError};
+use hourhand_store::{FindJobs, QueueCounts, RunnerInfo, StoreError};
 
 use super::message::{jobs, span};
 use super::unserved;
@@ -33,7 +33,7 @@ pub(crate) struct Ended {
 
 /// Why jobs of a queue are overdue, for pages.
 pub(crate) async fn why_late(
-    store: &dyn Store,
+    store: &dyn FindJobs,
     seen: &Seen,
     queue: &QueueCounts,
     ended: Ended,
@@ -53,7 +53,7 @@ pub(super) fn no_runner() -> Cause {
 pub(super) async fn find(
     queue: &QueueCounts,
     ended: Ended,
-    store: &dyn Store,
+    store: &dyn FindJobs,
     seen: &Seen,
     after: Duration,
     claims: Option<StoreError>,
@@ -79,7 +79,7 @@ pub(super) async fn find(
 /// Whether jobs are late that a live runner has a handler for: a job without one stays late, whatever becomes of them.
 async fn are_others_late(
     counts: &QueueCounts,
-    store: &dyn Store,
+    store: &dyn FindJobs,
     seen: &Seen,
     after: Duration,
 ) -> Result<bool, StoreError> {

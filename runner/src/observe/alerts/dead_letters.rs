@@ -7,7 +7,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::State;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Reason;
-use hourhand_store::{Counts, ListQuery, Store, StoreError};
+use hourhand_store::{Counts, FindJobs, ListQuery, StoreError};
 
 /// A kind has at most one message in this time. Without new dead letters for so long, its alert is over.
 pub(super) const PERIOD: Duration = Duration::from_secs(600);
@@ -55,7 +55,7 @@ impl DeadLetters {
     }
 
     /// Takes in new counts, and reads the new dead letters if there may be any.
-    pub(super) async fn look(&mut self, store: &dyn Store, counts: &Counts) -> Result<(), StoreError> {
+    pub(super) async fn look(&mut self, store: &dyn FindJobs, counts: &Counts) -> Result<(), StoreError> {
         let age_ms = monotonic().saturating_duration_since(self.began).as_millis() as u64;
         let since_ms = self.since_ms.unwrap_or(counts.now_ms.saturating_sub(age_ms));
         let with_dead = counts.queues.iter().filter(|queue| queue.dead > 0);
@@ -70,7 +70,7 @@ impl DeadLetters {
     }
 
     /// Reads the dead letters since then, and adds those that were not read before.
-    async fn read_since(&mut self, store: &dyn Store, since_ms: u64) -> Result<(), StoreError> {
+    async fn read_since(&mut self, store: &dyn FindJobs, since_ms: u64) -> Result<(), StoreError> {
         let (mut read, mut new) = (HashSet::new(), Vec::new());
         let mut query = ListQuery {
             states: vec![State::Dead],

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use hourhand_core::job::State;
 use hourhand_core::names::Name;
-use hourhand_store::{ListQuery, QueueCounts, SessionSeen, Store, StoreError};
+use hourhand_store::{FindJobs, ListQuery, QueueCounts, SessionSeen, StoreError};
 
 use crate::json::stats_out::is_lane_served;
 
@@ -16,7 +16,7 @@ const NAMED_MAX: usize = 10;
 /// The kinds in these queues that no live runner has a handler for, or whose queue none takes jobs from. `now_ms` is the
 /// store's clock.
 pub(crate) async fn kinds<'a>(
-    store: &dyn Store,
+    store: &dyn FindJobs,
     queues: impl IntoIterator<Item = &'a QueueCounts>,
     sessions: &[SessionSeen],
     now_ms: u64,
@@ -37,7 +37,7 @@ pub(crate) async fn kinds<'a>(
 
 /// Since when a job of a kind has been due in a queue, if one is.
 pub(super) async fn oldest_due_ms(
-    store: &dyn Store,
+    store: &dyn FindJobs,
     queue: &Name,
     kind: &Name,
 ) -> Result<Option<u64>, StoreError> {

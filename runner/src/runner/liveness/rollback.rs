@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use hourhand_store::batch::calls;
 use hourhand_store::work::continuity::{Continuity, RollbackDetector, Watermark};
-use hourhand_store::{ClaimedJob, Offered, Pulse, Store, StoreError};
+use hourhand_store::{ClaimedJob, Offered, Pulse, RestoreJobs, Store, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
@@ -116,7 +116,7 @@ impl RollbackGuard {
 }
 
 async fn restore_batch(
-    store: &dyn Store,
+    store: &dyn RestoreJobs,
     in_flight: &InFlight,
     jobs: &[ClaimedJob],
     monitored: Option<&MonitoredLoop>,

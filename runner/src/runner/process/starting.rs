@@ -7,7 +7,7 @@ use anyhow::Context;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::{FOLLOW, Registry, RegistryConfig, Versions};
 use hourhand_sandbox::{Sandbox, SandboxConfig};
-use hourhand_store::{Retention, SessionId, Store, StoreError};
+use hourhand_store::{ExamineStore, Retention, SessionId, Store, StoreError};
 use hourhand_util::loop_monitor::LoopMonitor;
 
 use super::systemd::ServiceManager;
@@ -113,7 +113,7 @@ async fn first_contact(
 }
 
 /// Logs warnings about the store's configuration. The runner starts in any case.
-async fn log_warnings(store: &dyn Store) {
+async fn log_warnings(store: &dyn ExamineStore) {
     match store.warnings().await {
         Ok(warnings) => warnings.iter().for_each(|warning| tracing::warn!("{warning}")),
         Err(error) => tracing::warn!(%error, "cannot check how the store is set up"),

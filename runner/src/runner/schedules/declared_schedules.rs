@@ -14,7 +14,7 @@ use hourhand_handlers::Status;
 use hourhand_handlers::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Upheld};
 use hourhand_handlers::schedules_file::FileSchedules;
 use hourhand_store::{
-    Counted, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError, StoredSchedule,
+    Counted, RunnerSessions, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError, StoredSchedule,
 };
 use tokio::sync::watch;
 
@@ -332,7 +332,7 @@ fn of_module((name, schedule, path): (Name, Schedule, PathBuf)) -> (Name, Option
 }
 
 /// The ids of the sessions registered in the store.
-async fn live(store: &dyn Store) -> Result<BTreeSet<String>, StoreError> {
+async fn live(store: &dyn RunnerSessions) -> Result<BTreeSet<String>, StoreError> {
     Ok(store.sessions().await?.into_iter().map(|seen| seen.session.to_string()).collect())
 }
 

@@ -11,7 +11,8 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_handlers::schedule::{CLOCK_MS, Record, unseen};
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChanged, Store, StoreError, StoredSchedule,
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, ScheduleChange, ScheduleChanged, Schedules, StoreError,
+    StoredSchedule,
 };
 use hourhand_util::loop_monitor::MonitoredLoop;
 
@@ -102,7 +103,7 @@ impl ScheduleKeeper {
         self.declared.bring(&*store, seen).await
     }
 
-    async fn look_at_due(&self, store: &dyn Store, seen: SchedulesSeen) -> Result<(), StoreError> {
+    async fn look_at_due(&self, store: &dyn Schedules, seen: SchedulesSeen) -> Result<(), StoreError> {
         loop {
             let due = store.schedules_due().await?;
             let count = due.len();
@@ -133,7 +134,7 @@ impl ScheduleKeeper {
 
 /// Writes any number of changes in batches. An invalid change does not block the others.
 pub(crate) async fn write(
-    store: &dyn Store,
+    store: &dyn Schedules,
     changes: &[ScheduleChange],
 ) -> Result<Vec<ScheduleChanged>, StoreError> {
     let mut answers = Vec::with_capacity(changes.len());

@@ -8,7 +8,7 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_core::throttled::Throttled;
 use hourhand_handlers::schedule::{LastRun, Record, Slot};
-use hourhand_store::{BATCH_MAX, ScheduleChanged, Settled, Settlement, Store, StoreError};
+use hourhand_store::{BATCH_MAX, ScheduleChanged, Schedules, Settled, Settlement, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -69,7 +69,7 @@ impl SlotRuns {
     }
 
     /// Writes the pending last runs. Any that the store refuses are dropped: no job depends on them.
-    pub(crate) async fn report(&self, store: &dyn Store) -> Result<(), StoreError> {
+    pub(crate) async fn report(&self, store: &dyn Schedules) -> Result<(), StoreError> {
         loop {
             let some: BTreeMap<Name, LastRun> = {
                 let ended = self.ended.lock();
@@ -89,7 +89,7 @@ impl SlotRuns {
 }
 
 /// Writes the last runs. Returns the schedules that need a retry because of a concurrent change.
-async fn write(store: &dyn Store, some: &BTreeMap<Name, LastRun>) -> Result<Vec<Name>, StoreError> {
+async fn write(store: &dyn Schedules, some: &BTreeMap<Name, LastRun>) -> Result<Vec<Name>, StoreError> {
     let names: Vec<Name> = some.keys().cloned().collect();
     let mut changes = Vec::with_capacity(names.len());
     for stored in store.schedules_named(&names).await? {

@@ -8,7 +8,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{self, JobView};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason, capped};
-use hourhand_store::{ClaimedJob, Lane, LeaseSeen, ListQuery, Settled, Settlement, Store};
+use hourhand_store::{ClaimedJob, FindJobs, Lane, LeaseSeen, ListQuery, Settled, Settlement};
 use parking_lot::Mutex;
 
 use crate::runner::shared::in_flight::InFlight;
@@ -111,7 +111,7 @@ impl State {
 }
 
 /// Logs the dead letters of a lost runner: up to `dead` of these leases, which were reclaimed after `since_ms`.
-pub(crate) async fn log_lost(store: &dyn Store, leases: &[LeaseSeen], dead: u64, since_ms: u64) {
+pub(crate) async fn log_lost(store: &dyn FindJobs, leases: &[LeaseSeen], dead: u64, since_ms: u64) {
     let mut left = usize::try_from(dead).unwrap_or(usize::MAX).min(LINES_MAX);
     let lanes: BTreeSet<&Lane> = leases.iter().map(|seen| &seen.lane).collect();
     for lane in lanes {

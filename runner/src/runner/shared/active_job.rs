@@ -10,7 +10,7 @@ use hourhand_core::clock::StoreClock;
 use hourhand_core::effects::{Progress, StateFound};
 use hourhand_core::names::Name;
 use hourhand_sandbox::{HostServices, JobLog, StopSignal};
-use hourhand_store::{ClaimedJob, JournalWrite, Lease, LogWrite, Store};
+use hourhand_store::{ClaimedJob, HandlerState, JournalWrite, Lease, LogWrite};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -35,7 +35,7 @@ pub(crate) struct ActiveJob {
 /// Reads state for running jobs.
 #[derive(Clone)]
 pub(crate) struct StateReader {
-    pub(crate) store: Arc<dyn Store>,
+    pub(crate) store: Arc<dyn HandlerState>,
     /// The IO runtime, where store calls make progress even while all guest threads are busy.
     pub(crate) io: tokio::runtime::Handle,
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_store::records::minutes::{MINUTES_KEPT, OTHERS};
-use hourhand_store::{KindMinute, SessionId, Settled, Settlement, Store};
+use hourhand_store::{KindMinute, MinuteCounts, SessionId, Settled, Settlement};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -74,7 +74,7 @@ impl RunCounts {
     }
 
     /// Sends the unreported counts to the store.
-    pub(crate) async fn report(&self, store: &dyn Store, session: &SessionId) {
+    pub(crate) async fn report(&self, store: &dyn MinuteCounts, session: &SessionId) {
         let mut report = self.report.lock().await;
         loop {
             if report.counts.is_empty() {

@@ -2,7 +2,10 @@
 
 use std::collections::HashSet;
 
-use hourhand_store::{BATCH_MAX, Counted, LeaseSeen, Retention, SessionId, Settlement, Store, StoreError};
+use hourhand_store::{
+    BATCH_MAX, Counted, LeaseSeen, ReclaimJobs, Retention, SessionId, SettleJobs, Settlement, Store,
+    StoreError,
+};
 
 use crate::observe::metrics::Metrics;
 use crate::runner::settle::dead_letters::log_lost;
@@ -10,7 +13,7 @@ use crate::runner::shared::record_policy::RecordPolicy;
 use crate::runner::shared::served::Served;
 
 /// Every lease in the store, page by page. Bounded by the slots of the fleet.
-pub(crate) async fn all(store: &dyn Store) -> Result<Vec<LeaseSeen>, StoreError> {
+pub(crate) async fn all(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, StoreError> {
     let mut leases = Vec::new();
     let mut cursor = None;
     loop {
@@ -24,14 +27,14 @@ pub(crate) async fn all(store: &dyn Store) -> Result<Vec<LeaseSeen>, StoreError>
 }
 
 /// Whether any runner has a job of a lane that is served here.
-pub(crate) async fn any_served(store: &dyn Store, served: &Served) -> Result<bool, StoreError> {
+pub(crate) async fn any_served(store: &dyn ReclaimJobs, served: &Served) -> Result<bool, StoreError> {
     let lanes: HashSet<_> = all(store).await?.into_iter().map(|seen| seen.lane).collect();
     Ok(lanes.iter().any(|lane| served.has(lane)))
 }
 
 /// Releases leases of a session whose jobs are not in flight: the replies to their claims were lost.
 pub(crate) async fn release<'a>(
-    store: &dyn Store,
+    store: &dyn SettleJobs,
     policy: &RecordPolicy,
     leases: impl IntoIterator<Item = &'a LeaseSeen>,
     step: impl Fn(),

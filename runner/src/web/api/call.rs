@@ -198,7 +198,7 @@ async fn admit(
         api.origin.check(headers)?;
     }
     let opened = api.opened.read().clone();
-    let caller = api.tokens.caller(headers, opened.as_ref().map(|opened| &opened.store));
+    let caller = api.tokens.caller(headers, opened.as_ref().map(|opened| opened.store.clone() as _));
     if route.needs == Needs::Nothing {
         // Probes are answered however busy API and store are.
         return Ok((timeout(PROBE_WITHIN, caller).await.ok().and_then(Result::ok), None));

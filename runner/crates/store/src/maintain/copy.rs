@@ -19,7 +19,7 @@ pub use self::line::{MARKS_KEPT, Stretches, marks_of};
 use crate::checks::{lasting_name, random_text};
 use crate::history::{Owner, ReportedProgress, add_event, netstring};
 use crate::work::recovery::{Fate, LostLease};
-use crate::{AttemptLog, BATCH_MAX, IdMemory, JobRef, Retention, Store, StoreError};
+use crate::{ApiTokens, AttemptLog, BATCH_MAX, IdMemory, JobRef, Maintain, Retention, Store, StoreError};
 
 mod line;
 
@@ -54,7 +54,7 @@ pub struct Origin {
 ///
 /// # Errors
 /// When a store is unavailable, or the target refuses.
-pub async fn begin(from: &dyn Store, to: &dyn Store) -> Result<Option<(Source, Line)>, StoreError> {
+pub async fn begin(from: &dyn Maintain, to: &dyn Store) -> Result<Option<(Source, Line)>, StoreError> {
     // Contact the target first, so that the source stays unchanged if the target is unavailable.
     let target = to.identity().await?;
     let Origin { name, last, marks } = from.export_source().await?;
@@ -85,8 +85,8 @@ pub async fn begin(from: &dyn Store, to: &dyn Store) -> Result<Option<(Source, L
 /// # Errors
 /// When a store is unavailable, or refuses.
 pub async fn tokens(
-    from: &dyn Store,
-    to: &dyn Store,
+    from: &dyn ApiTokens,
+    to: &dyn ApiTokens,
     source: &Source,
     line: &Line,
 ) -> Result<(u64, Vec<Name>), StoreError> {

@@ -9,7 +9,7 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::checks::random_text;
-use crate::{ClaimRequest, Finding, Lane, LaneClaim, SessionId, Severity, Store, StoreError};
+use crate::{ClaimJobs, ClaimRequest, Finding, Lane, LaneClaim, SessionId, Severity, StoreError};
 
 /// A larger difference between the store's clock and this machine's is a finding, in milliseconds.
 const CLOCK_DIFFERENCE_MS: f64 = 1_000.0;
@@ -212,7 +212,7 @@ impl Measures {
 }
 
 /// Times real claims, using a lane and a session that do not exist. The claims take no jobs, and leave no data behind.
-pub async fn time_claims(store: &dyn Store) -> Result<Spread, StoreError> {
+pub async fn time_claims(store: &dyn ClaimJobs) -> Result<Spread, StoreError> {
     let mark = random_text(20)?;
     let name = |text: &str| Name::new(text).map_err(|error| StoreError::Invalid(error.to_string()));
     let lane = Lane { queue: name(&format!("doctor.{mark}"))?, kind: name("doctor")? };

@@ -12,7 +12,7 @@ use std::path::Path;
 use hourhand_core::clock;
 use hourhand_core::job::NewJob;
 use hourhand_core::names::Name;
-use hourhand_store::{Disposition, Enqueued, Store, StoreError};
+use hourhand_store::{Disposition, Enqueued, FindJobs, StoreError};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -170,7 +170,7 @@ fn progress(source: &Source) -> ProgressBar {
 
 /// Parses in another thread, and enqueues batch after batch.
 async fn enqueue(
-    store: &dyn Store,
+    store: &dyn FindJobs,
     client: &Client,
     (reading, of_batch): (Reading, InBatch<'_>),
     source: Source,

@@ -2,14 +2,14 @@
 
 use hourhand_core::names::Name;
 use hourhand_store::checks::lasting_record;
-use hourhand_store::{Counted, Counts, Enqueued, Store};
+use hourhand_store::{Counted, Counts, Enqueued, JobIds, Store};
 use hourhand_util::units::rfc3339;
 
 use crate::cli::print::output::{note, plain};
 use crate::json::stats_out;
 
 /// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
-pub(super) async fn kept_text(store: &dyn Store, queue: &Name, answer: &Enqueued) -> String {
+pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueued) -> String {
     let Enqueued { id, state, .. } = answer;
     // An error here only makes the note shorter.
     let kept = store.kept_ids(Some(queue), id).await.unwrap_or_default().into_iter().next();

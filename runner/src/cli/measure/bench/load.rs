@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::{Due, NewJob};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Store, StoreError};
+use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, EnqueueJobs, StoreError};
 
 use super::plan::Plan;
 
@@ -44,7 +44,7 @@ impl Load<'_> {
     /// Enqueues from one caller, one job per call. Stops after `jobs` jobs, or after `within`.
     pub(super) async fn single(
         &self,
-        store: &dyn Store,
+        store: &dyn EnqueueJobs,
         jobs: usize,
         within: Duration,
     ) -> Result<Taken, StoreError> {
@@ -54,7 +54,7 @@ impl Load<'_> {
     /// Enqueues from 16 concurrent callers, one job per call.
     pub(super) async fn pipelined(
         &self,
-        store: &dyn Store,
+        store: &dyn EnqueueJobs,
         jobs: usize,
         within: Duration,
     ) -> Result<Taken, StoreError> {
@@ -63,7 +63,7 @@ impl Load<'_> {
 
     async fn one_by_one(
         &self,
-        store: &dyn Store,
+        store: &dyn EnqueueJobs,
         callers: usize,
         jobs: usize,
         within: Duration,
@@ -83,7 +83,7 @@ impl Load<'_> {
     /// Enqueues one job per call at a constant rate, for `seconds`.
     pub(super) async fn paced(
         &self,
-        store: &dyn Store,
+        store: &dyn EnqueueJobs,
         per_second: f64,
         seconds: f64,
     ) -> Result<Taken, StoreError> {
@@ -109,7 +109,7 @@ impl Load<'_> {
     /// Enqueues in the largest batches that a call allows.
     pub(super) async fn bulk(
         &self,
-        store: &dyn Store,
+        store: &dyn EnqueueJobs,
         jobs: usize,
         due: impl Fn(usize) -> Due,
     ) -> Result<Taken, StoreError> {

@@ -10,7 +10,7 @@ use hourhand_core::job::State;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Failure, Outcome};
 use hourhand_sandbox::JobLog;
-use hourhand_store::{ClaimedJob, ListQuery, QueueCounts, Settlement, Store};
+use hourhand_store::{ClaimedJob, CountJobs, FindJobs, ListQuery, Operate, QueueCounts, Settlement};
 use parking_lot::Mutex;
 
 use crate::operate::exit::CliError;
@@ -123,7 +123,7 @@ impl Counter {
     /// As [`completed`].
     pub(super) async fn settled(
         &self,
-        store: &dyn Store,
+        store: &dyn Operate,
         queue: &Name,
         before: usize,
         jobs: usize,
@@ -147,7 +147,7 @@ impl Counter {
 }
 
 /// Counts of the queue; all 0 before its first job.
-pub(super) async fn counts(store: &dyn Store, queue: &Name) -> Result<QueueCounts, CliError> {
+pub(super) async fn counts(store: &dyn CountJobs, queue: &Name) -> Result<QueueCounts, CliError> {
     let counts = store.counts().await?;
     let found = counts.queues.into_iter().find(|counts| counts.queue == *queue);
     Ok(found.unwrap_or_else(|| QueueCounts::none(queue.clone())))
@@ -158,7 +158,7 @@ pub(super) async fn counts(store: &dyn Store, queue: &Name) -> Result<QueueCount
 /// # Errors
 /// When a job fails, or none completes for `STANDSTILL`.
 pub(super) async fn completed(
-    store: &dyn Store,
+    store: &dyn Operate,
     queue: &Name,
     jobs: usize,
     until: Option<Monotonic>,
@@ -190,7 +190,7 @@ pub(super) async fn completed(
 }
 
 /// Why a job of the queue has failed.
-async fn failure(store: &dyn Store, queue: &Name) -> CliError {
+async fn failure(store: &dyn FindJobs, queue: &Name) -> CliError {
     let why = first_error(store, queue).await.map_or_else(String::new, |error| {
         format!(": {} ({})", error.message.lines().next().unwrap_or_default(), error.reason.as_str())
     });
@@ -200,7 +200,7 @@ async fn failure(store: &dyn Store, queue: &Name) -> CliError {
 }
 
 /// The error of a failed job, if the first `PAGES` pages of the list have one.
-async fn first_error(store: &dyn Store, queue: &Name) -> Option<Failure> {
+async fn first_error(store: &dyn FindJobs, queue: &Name) -> Option<Failure> {
     let mut query = ListQuery {
         queue: Some(queue.clone()),
         states: vec![State::Dead, State::Scheduled],

@@ -11,7 +11,10 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{Due, JobView, NewJob, State};
 use hourhand_core::names::Name;
 use hourhand_store::checks::unique_id;
-use hourhand_store::{Counted, Finding, JobRef, ListQuery, Retention, Severity, Store, StoreError, Verdict};
+use hourhand_store::{
+    ChangeJobs, Counted, FindJobs, Finding, JobIds, JobRef, ListQuery, Operate, Retention, Severity, Store,
+    StoreError, Verdict,
+};
 use serde::Serialize;
 
 use self::own::SmokeRunner;
@@ -100,7 +103,7 @@ pub(super) async fn run(
 }
 
 /// A finding if no job of this kind would run now: no live runner serves it, or its queue is paused.
-async fn obstacle(store: &dyn Store, kind: &Name) -> Result<Option<Finding>, StoreError> {
+async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, StoreError> {
     let (sessions, counts) = (store.sessions().await?, store.counts_of(Counted::One(kind)).await?);
     if !is_lane_served(kind, kind, &sessions, counts.now_ms) {
         return Ok(Some(failed(
@@ -173,7 +176,12 @@ async fn smoke(
 }
 
 /// The error for a failed enqueue. If the job may be stored anyway, removes it. If that fails too, the error reports it.
-async fn not_enqueued(store: &dyn Store, place: &JobRef, error: StoreError, within: Duration) -> CliError {
+async fn not_enqueued(
+    store: &dyn ChangeJobs,
+    place: &JobRef,
+    error: StoreError,
+    within: Duration,
+) -> CliError {
     let nothing_done =
         matches!(error, StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_));
     let mut fault = CliError::from(error);
@@ -189,7 +197,7 @@ fn rounded(ms: f64) -> f64 {
 }
 
 /// Polls until the job has ended, and returns it. `None` if the deadline `until` passes, or its record is already gone.
-async fn ended(store: &dyn Store, place: &JobRef, until: Monotonic) -> Option<JobView> {
+async fn ended(store: &dyn Operate, place: &JobRef, until: Monotonic) -> Option<JobView> {
     loop {
         // Ignores errors: an unavailable store may come back before the deadline.
         let views = store.find(Some(&place.queue), &place.id).await.unwrap_or_default();
@@ -203,7 +211,7 @@ async fn ended(store: &dyn Store, place: &JobRef, until: Monotonic) -> Option<Jo
 }
 
 /// The final state of a job whose record was removed by retention.
-async fn how_it_ended(store: &dyn Store, place: &JobRef) -> Option<State> {
+async fn how_it_ended(store: &dyn JobIds, place: &JobRef) -> Option<State> {
     Some(removed_job(store, &place.queue, &place.id).await.ok()??.state)
 }
 
@@ -229,7 +237,7 @@ fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
 }
 
 /// The finding for a job that did not end in time, with the likely cause.
-async fn not_in_time(store: &dyn Store, kind: &Name, place: &JobRef, within: Duration) -> Finding {
+async fn not_in_time(store: &dyn FindJobs, kind: &Name, place: &JobRef, within: Duration) -> Finding {
     let views = store.find(Some(&place.queue), &place.id).await.unwrap_or_default();
     let (state, fix) = match views.first().map(|view| view.state) {
         Some(State::Running) => ("it still ran", "a handler that takes longer needs --within"),
@@ -251,7 +259,7 @@ fn interrupted(kind: &Name) -> Finding {
 }
 
 /// Cancels and deletes the job, so that it cannot run later. Returns a finding if that does not succeed in time.
-async fn take_back(store: &dyn Store, place: &JobRef, within: Duration) -> Option<Finding> {
+async fn take_back(store: &dyn ChangeJobs, place: &JobRef, within: Duration) -> Option<Finding> {
     let jobs = std::slice::from_ref(place);
     let until = monotonic() + within;
     loop {
@@ -288,7 +296,7 @@ fn in_words(finding: &Finding) -> String {
 }
 
 /// Deletes old smoke jobs of killed doctors, but not the job of a running doctor. After an error, the next doctor retries.
-async fn forget_left_behind(store: &dyn Store, kind: &Name) {
+async fn forget_left_behind(store: &dyn Operate, kind: &Name) {
     let query =
         ListQuery { queue: Some(kind.clone()), kind: Some(kind.clone()), limit: 250, ..ListQuery::default() };
     let (Ok(page), Ok(counts)) = (store.list(&query).await, store.counts_of(Counted::None).await) else {

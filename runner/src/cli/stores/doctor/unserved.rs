@@ -1,7 +1,7 @@
 //! Due jobs that nothing will start: no runner is live, their queue is paused, or no runner has a handler for their
 //! kind.
 
-use hourhand_store::{Counted, Finding, QueueCounts, Severity, Store, StoreError};
+use hourhand_store::{Counted, Finding, Operate, QueueCounts, Severity, StoreError};
 
 use crate::json::stats_out::is_live;
 use crate::observe::alerts::unserved::{kinds, listed};
@@ -11,7 +11,7 @@ use crate::observe::alerts::unserved::{kinds, listed};
 pub(super) const CHECK: &str = "unserved";
 
 /// The findings about due jobs.
-pub(super) async fn look(store: &dyn Store) -> Result<Vec<Finding>, StoreError> {
+pub(super) async fn look(store: &dyn Operate) -> Result<Vec<Finding>, StoreError> {
     let (sessions, counts) = (store.sessions().await?, store.counts_of(Counted::Busy).await?);
     let due: Vec<&QueueCounts> = counts.queues.iter().filter(|queue| queue.overdue > 0).collect();
     let jobs_due = |queues: &[&QueueCounts]| match queues.iter().map(|queue| queue.overdue).sum() {

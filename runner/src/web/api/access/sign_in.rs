@@ -99,7 +99,7 @@ impl Api {
     /// The same for a token that was typed.
     pub(crate) async fn exchange_token(&self, headers: &HeaderMap) -> Result<String, Problem> {
         let opened = self.store()?;
-        let caller = self.tokens.caller(headers, Some(&opened.store)).await;
+        let caller = self.tokens.caller(headers, Some(opened.store.clone())).await;
         if !self.rate.admits(caller.as_ref().map_or("", |caller| &caller.name)) {
             return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many tries: wait a second"));
         }
@@ -138,7 +138,7 @@ impl Api {
             (until_s.parse::<u64>().ok()? > wall_ms() / 1_000).then_some((name, mark))
         });
         let (name, mark) = fields.ok_or_else(|| refused("the sign-in of this browser has ended"))?;
-        let caller = self.tokens.marked(name, mark.to_owned(), Some(&opened.store)).await?;
+        let caller = self.tokens.marked(name, mark.to_owned(), Some(opened.store.clone())).await?;
         let form_key = self.sign("form", cookie).unwrap_or_default();
         Ok(SignedIn { caller, form_key })
     }
@@ -156,7 +156,7 @@ impl Api {
     /// Whether the token of this caller is still valid. While the store is unavailable, it is.
     pub(crate) async fn still_counts(&self, caller: &Caller) -> bool {
         let Ok(opened) = self.store() else { return true };
-        let known = self.tokens.marked(&caller.name, caller.mark.clone(), Some(&opened.store)).await;
+        let known = self.tokens.marked(&caller.name, caller.mark.clone(), Some(opened.store.clone())).await;
         known.err().is_none_or(|problem| problem.status != StatusCode::UNAUTHORIZED)
     }
 }

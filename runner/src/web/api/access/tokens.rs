@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_store::{Store, StoreError, StoredToken};
+use hourhand_store::{ApiTokens, StoreError, StoredToken};
 use hourhand_util::own_dir;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
@@ -280,8 +280,8 @@ impl Tokens {
     }
 
     /// Reads the tokens before the first request, so that they are known when the store fails later.
-    pub(crate) fn read_ahead(self: &Arc<Self>, store: &Arc<dyn Store>) {
-        tokio::spawn(Arc::clone(self).read(Arc::clone(store), monotonic()));
+    pub(crate) fn read_ahead(self: &Arc<Self>, store: Arc<dyn ApiTokens>) {
+        tokio::spawn(Arc::clone(self).read(store, monotonic()));
     }
 
     /// Finds out who calls. Without a store, only the token in the file counts.
@@ -291,7 +291,7 @@ impl Tokens {
     pub(crate) async fn caller(
         self: &Arc<Self>,
         headers: &HeaderMap,
-        store: Option<&Arc<dyn Store>>,
+        store: Option<Arc<dyn ApiTokens>>,
     ) -> Result<Caller, Problem> {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let Some(given) = given else {
@@ -315,7 +315,7 @@ impl Tokens {
         self: &Arc<Self>,
         name: &str,
         given: String,
-        store: Option<&Arc<dyn Store>>,
+        store: Option<Arc<dyn ApiTokens>>,
     ) -> Result<Caller, Problem> {
         let unknown = || refused("this token is not valid: it was revoked, or belongs to another store");
         if name == LOCAL {
@@ -363,7 +363,7 @@ impl Tokens {
         self: &Arc<Self>,
         name: &str,
         given: &str,
-        store: &Arc<dyn Store>,
+        store: Arc<dyn ApiTokens>,
     ) -> Result<Option<Caller>, Problem> {
         let (found, is_new) = {
             let stored = self.stored.lock();
@@ -373,7 +373,7 @@ impl Tokens {
             return Ok(found);
         }
         // It goes on when nobody waits for it any more.
-        let reading = tokio::spawn(Arc::clone(self).read(Arc::clone(store), monotonic()));
+        let reading = tokio::spawn(Arc::clone(self).read(store, monotonic()));
         if found.is_some() {
             // A known token does not wait for a store that hangs.
             let _ = timeout(ANSWER_WITHIN, reading).await;
@@ -391,7 +391,7 @@ impl Tokens {
     }
 
     /// Reads the tokens again, unless somebody has done so since `asked`.
-    async fn read(self: Arc<Self>, store: Arc<dyn Store>, asked: Monotonic) {
+    async fn read(self: Arc<Self>, store: Arc<dyn ApiTokens>, asked: Monotonic) {
         let _reading = self.reading.lock().await;
         let (is_done, is_young) = {
             let stored = self.stored.lock();

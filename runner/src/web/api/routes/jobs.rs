@@ -3,7 +3,7 @@
 use hourhand_core::clock;
 use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, JobRef, ListQuery, Store};
+use hourhand_store::{Change, FindJobs, JobRef, ListQuery, Operate};
 use hourhand_util::units;
 use http::StatusCode;
 
@@ -25,7 +25,7 @@ pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
     answer_with(&call, &*opened.store, found(&call, &*opened.store).await?).await
 }
 
-async fn answer_with(call: &Call, store: &dyn Store, mut view: JobView) -> Result<Answer, Problem> {
+async fn answer_with(call: &Call, store: &dyn Operate, mut view: JobView) -> Result<Answer, Problem> {
     let caller = call.caller()?;
     let (mut waits, _) = what_waits(store, &view).await?;
     hide(&mut view, caller);
@@ -96,13 +96,13 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
     }
 }
 
-async fn found(call: &Call, store: &dyn Store) -> Result<JobView, Problem> {
+async fn found(call: &Call, store: &dyn Operate) -> Result<JobView, Problem> {
     let (queue, id) = place(call, store).await?;
     Ok(find::find(store, queue.as_ref(), &id).await?)
 }
 
 /// The id in the path, and the queue in which to look: `None` for all, which only callers without bounds get.
-async fn place(call: &Call, store: &dyn Store) -> Result<(Option<Name>, JobId), Problem> {
+async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId), Problem> {
     let (caller, id) = (call.caller()?, call.named::<JobId>()?);
     let queue: Option<Name> = call.query.parsed("queue")?;
     let Some(queues) = &caller.queues else { return Ok((queue, id)) };

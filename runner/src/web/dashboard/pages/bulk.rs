@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
-use hourhand_store::{Change, Counted, ListQuery, Store};
+use hourhand_store::{Change, Counted, ListQuery, Operate};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -58,7 +58,7 @@ impl Bulk {
     }
 
     /// Works through all dead letters of the query, in each queue of a caller that is bound to some.
-    async fn run(&self, store: &dyn Store, query: ListQuery, wanted: &Wanted) -> Result<(), String> {
+    async fn run(&self, store: &dyn Operate, query: ListQuery, wanted: &Wanted) -> Result<(), String> {
         let queues: Vec<Option<Name>> = match (&query.queue, &self.by.queues) {
             (None, Some(own)) => own.iter().cloned().map(Some).collect(),
             (queue, _) => vec![queue.clone()],
