@@ -1,6 +1,7 @@
 //! The JSON of jobs, counts, handlers and schedules, as programs send and get it. No IO and no clock: callers pass the
 //! time.
 
+pub mod delay;
 pub(crate) mod grants_out;
 pub(crate) mod handler_out;
 pub mod job_in;

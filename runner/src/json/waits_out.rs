@@ -5,13 +5,14 @@ use hourhand_store::{BrokenModule, RunnerInfo, SessionSeen};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
+use super::delay::Delay;
 use super::stats_out::{serves, serving};
 
 /// One thing that a job waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct WaitOut {
     /// Its name, which stays the same for programs.
-    pub reason: &'static str,
+    pub reason: Delay,
     /// The same for people, with what helps: it follows the words "waits for".
     pub message: String,
 }
@@ -27,12 +28,12 @@ pub fn waits_for(view: &JobView, sessions: &[SessionSeen], paused: bool, now_ms:
     let mut add = |reason, message| waits.push(WaitOut { reason, message });
     if view.state == State::Scheduled {
         let what = if view.attempt > 0 { "its next attempt" } else { "its due time" };
-        add("due_time", format!("{what}, {}", rfc3339(view.due_ms)));
+        add(Delay::DueTime, format!("{what}, {}", rfc3339(view.due_ms)));
     }
     if let Some((Blocked { by }, key)) = view.blocked.as_ref().zip(view.job.key()) {
         let name = key.as_str();
         add(
-            "key",
+            Delay::Key,
             match (key, by) {
                 (Key::Ordering(_), Some(by)) => {
                     format!(
@@ -48,7 +49,7 @@ pub fn waits_for(view: &JobView, sessions: &[SessionSeen], paused: bool, now_ms:
         );
     }
     if paused {
-        add("paused_queue", format!("its queue, which is paused: hourhand queue resume {queue}"));
+        add(Delay::PausedQueue, format!("its queue, which is paused: hourhand queue resume {queue}"));
     }
     let live: Vec<&RunnerInfo> = serving(sessions, now_ms).collect();
     let with_handler: Vec<&RunnerInfo> =
@@ -57,29 +58,29 @@ pub fn waits_for(view: &JobView, sessions: &[SessionSeen], paused: bool, now_ms:
         with_handler.iter().copied().filter(|info| serves(info, kind, queue)).collect();
     let mut broken = live.iter().flat_map(|info| info.broken.iter().map(move |module| (&info.name, module)));
     if live.is_empty() {
-        add("no_runner", "a runner: none is live".to_owned());
+        add(Delay::NoRunner, "a runner: none is live".to_owned());
     } else if with_handler.is_empty() {
         // A module that does not load may have had this kind among others.
         let of_kind = broken.clone().find(|(_, module)| module.kind == kind.as_str());
         match (of_kind, broken.next()) {
             (Some((runner, BrokenModule { error, .. })), _) => {
                 add(
-                    "broken_module",
+                    Delay::BrokenModule,
                     format!("a module that loads: that of kind {kind} does not on {runner}: {error}"),
                 );
             }
             (None, Some((runner, BrokenModule { kind: other, error }))) => add(
-                "no_handler",
+                Delay::NoHandler,
                 format!(
                     "a handler: no live runner serves kind {kind}. Module {other} does not load on {runner}: {error}"
                 ),
             ),
-            (None, None) => add("no_handler", format!("a handler: no live runner serves kind {kind}")),
+            (None, None) => add(Delay::NoHandler, format!("a handler: no live runner serves kind {kind}")),
         }
     } else if taking.is_empty() {
         let name = &with_handler[0].name;
         add(
-            "no_runner",
+            Delay::NoRunner,
             format!("a runner that takes jobs of queue {queue}: {name} and others with a handler do not"),
         );
     } else if waits.is_empty() {
@@ -98,12 +99,12 @@ fn for_a_slot(serving: &[&RunnerInfo]) -> WaitOut {
     };
     if serving.iter().all(|info| info.running >= info.concurrency) {
         let message = format!("a free slot: all {slots} of {names} are busy");
-        return WaitOut { reason: "full_runners", message };
+        return WaitOut { reason: Delay::FullRunners, message };
     }
     let message = format!(
         "its turn on {names}, with free slots: a limit of its kind (`concurrency` or `[fleet]` in the manifest) or the memory for jobs may be used up"
     );
-    WaitOut { reason: "turn", message }
+    WaitOut { reason: Delay::Turn, message }
 }
 
 #[cfg(test)]
@@ -118,7 +119,7 @@ mod tests {
         let ready = JobView { state: State::Ready, ..sample() };
         let of = |view: &JobView, sessions: &[SessionSeen], paused| {
             let waits = waits_for(view, sessions, paused, NOW);
-            waits.iter().map(|wait| wait.reason).collect::<Vec<_>>().join(" ")
+            waits.iter().map(|wait| wait.reason.as_str()).collect::<Vec<_>>().join(" ")
         };
         let with = |change: fn(&mut RunnerInfo)| {
             let mut seen = session(&["order_close"], 0);
@@ -147,7 +148,7 @@ mod tests {
             info.broken = vec![BrokenModule { kind: "shop".to_owned(), error: "no export".to_owned() }];
         });
         let wait = waits_for(&ready, &[shop], false, NOW).remove(0);
-        assert_eq!(wait.reason, "no_handler");
+        assert_eq!(wait.reason.as_str(), "no_handler");
         assert!(wait.message.ends_with("Module shop does not load on host:7: no export"), "{}", wait.message);
         assert_eq!(of(&ready, &[with(|info| info.queues = vec![name("vip")])], false), "no_runner");
         assert_eq!(of(&ready, std::slice::from_ref(&good), true), "paused_queue");

@@ -133,16 +133,11 @@ mod tests {
 
     #[test]
     fn a_name_that_speaks_of_passwords_does_not_put_the_store_out_of_reach() {
-        let code = |text: &str| CliError::from(StoreError::Refused(text.to_owned())).code;
-        assert_eq!(code("redis://h:6379/0 wants a password"), ExitCode::Unavailable);
-        assert_eq!(code("redis://h:6379/0 does not accept the user name or password"), ExitCode::Unavailable);
-        assert_eq!(
-            code("redis://h:6379/0: TLS failed: invalid peer certificate: Expired"),
-            ExitCode::Unavailable
-        );
-        assert_eq!(
-            code("redis://h:6379/0: key hourhand:{0}:q:password_reset is not ours: it holds a string"),
-            ExitCode::Failed
-        );
+        let login =
+            StoreError::caused_by(hourhand_store::Cause::Login, StoreError::Refused, "h wants a password");
+        assert_eq!(CliError::from(login).code, ExitCode::Unavailable);
+        let foreign =
+            StoreError::Refused("h: key q:password_reset is not ours: it holds a string".to_owned());
+        assert_eq!(CliError::from(foreign).code, ExitCode::Failed);
     }
 }

@@ -199,6 +199,7 @@ impl Published {
                         status.status = Status::Broken;
                         let server = paths[first].display();
                         status.error = Some(format!("kind {} is already served by {server}", handler.kind));
+                        status.has_lost_kind = true;
                     }
                     // Another module that may take precedence for this kind is still loading.
                     None => continue,
@@ -255,12 +256,15 @@ impl Published {
 
     /// Logs problems and notes that are new in the list, and are not logged elsewhere.
     fn log_news(&self, statuses: &[HandlerStatus]) {
-        let errors = |of: &'_ [HandlerStatus]| -> BTreeSet<(PathBuf, String)> {
-            of.iter().filter_map(|status| Some((status.file.clone(), status.error.clone()?))).collect()
+        let errors = |of: &'_ [HandlerStatus]| -> BTreeSet<(PathBuf, String, bool)> {
+            let error = |status: &HandlerStatus| {
+                Some((status.file.clone(), status.error.clone()?, status.has_lost_kind))
+            };
+            of.iter().filter_map(error).collect()
         };
         let known = errors(&self.files);
-        for (file, error) in errors(statuses).difference(&known) {
-            if error.contains("is already served by") {
+        for (file, error, has_lost_kind) in errors(statuses).difference(&known) {
+            if *has_lost_kind {
                 tracing::error!(file = %file.display(), error, "handler does not serve");
             } else if file.extension().is_some_and(|extension| extension == "toml") {
                 tracing::error!(file = %file.display(), error, "manifest rejected");

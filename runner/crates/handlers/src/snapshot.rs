@@ -125,6 +125,8 @@ pub struct HandlerStatus {
     pub since_ms: u64,
     /// Why it is broken.
     pub error: Option<String>,
+    /// Whether it is broken because another module serves its kind.
+    pub has_lost_kind: bool,
     /// The resource limits of a job.
     pub limits: Limits,
     /// How its code was compiled; `None` for a module that never loaded.
@@ -152,6 +154,7 @@ impl HandlerStatus {
             status: Status::Active,
             since_ms,
             error: None,
+            has_lost_kind: false,
             limits: handler.limits.clone(),
             build: Some(handler.module.build().clone()),
             pin: None,
@@ -178,6 +181,7 @@ impl HandlerStatus {
             status: Status::Broken,
             since_ms,
             error: Some(one_line(error)),
+            has_lost_kind: false,
             limits: Limits::default(),
             build: None,
             pin: None,

@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_store::StoreError;
+use hourhand_store::{Cause, StoreError};
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, ConnectionInfo, RedisError, Value};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::connection::connect::dial;
-use crate::connection::errors::{Consequence, IS_MOVING, consequence, is_foreign_data, store_error};
+use crate::connection::errors::{Consequence, consequence, is_foreign_data, store_error};
 use crate::connection::primary::Finder;
 use crate::connection::traffic::{Traffic, in_time};
 use crate::format::keys::Keys;
@@ -277,7 +277,7 @@ impl SharedConnection {
         let began = monotonic();
         loop {
             let (number, mut connection, traffic) = match self.connection(deadline).await {
-                Err(error) if error.text().contains(IS_MOVING) && left(deadline) > MOVED_PAUSE => {
+                Err(error) if error.is_caused_by(Cause::SlotMoving) && left(deadline) > MOVED_PAUSE => {
                     sleep(MOVED_PAUSE).await;
                     continue;
                 }

@@ -1,38 +1,53 @@
 //! Why a call of a store failed.
 
-/// Part of the error message if the store has the jobs although the call failed.
-pub const HAS_TAKEN: &str = " has taken it, but ";
+/// What led to a [`StoreError`], where callers act on more than its variant. The code that makes the error sets it, with
+/// [`StoreError::caused_by`].
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// The store rejected the login, or a TLS certificate is invalid.
+    Login,
+    /// The store's user lacks a permission.
+    Permission,
+    /// The store has the jobs, but a step after the write failed.
+    AfterWrite,
+    /// The call did not run, because its slot is moving to another node of a cluster.
+    SlotMoving,
+    /// The call did not run, because the map of shards has changed.
+    ShardChanged,
+}
 
-/// Part of the error message for a login without a password.
-pub const WANTS_PASSWORD: &str = " wants a password";
-
-/// Part of the error message for a login with a wrong password.
-pub const WRONG_PASSWORD: &str = " does not accept the user name or password";
-
-/// Precedes the reason in the error message for a failed TLS connection.
-pub const NO_TLS: &str = ": TLS failed: ";
+/// The variants of [`StoreError`] are released, and can get no further field. So a cause is kept as a code before the
+/// message, which `Display` and [`StoreError::text`] leave out.
+const CODES: [(Cause, &str); 5] = [
+    (Cause::Login, "[login] "),
+    (Cause::Permission, "[permission] "),
+    (Cause::AfterWrite, "[after-write] "),
+    (Cause::SlotMoving, "[slot-moving] "),
+    (Cause::ShardChanged, "[shard-changed] "),
+];
 
 /// Why a call of a store failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The input is invalid. Nothing was done.
-    #[error("{0}")]
+    #[error("{}", self.text())]
     Invalid(String),
     /// The store is unavailable, or did not answer in time. The call may or may not have been done.
-    #[error("store unavailable: {0}")]
+    #[error("store unavailable: {}", self.text())]
     Unreachable(String),
     /// The call was done, but too few replicas have it by now, so a failover may lose it. Jobs with ids can be enqueued
     /// again safely, unless they replace or reschedule.
-    #[error("not on enough replicas: {0}")]
+    #[error("not on enough replicas: {}", self.text())]
     Unreplicated(String),
     /// The store cannot do it now: there is no connection, or it is loading, read-only or busy. Nothing was done.
-    #[error("store unavailable: {0}")]
+    #[error("store unavailable: {}", self.text())]
     NotReady(String),
     /// The store has no room for new jobs. Nothing was done.
-    #[error("store full: {0}")]
+    #[error("store full: {}", self.text())]
     Full(String),
     /// The store refused, and waiting does not help: wrong password, wrong version, foreign data under our names.
-    #[error("store refused: {0}")]
+    #[error("store refused: {}", self.text())]
     Refused(String),
 }
 
@@ -41,43 +56,76 @@ impl StoreError {
     pub fn after_lost_reply(&self) -> Self {
         let why = match self {
             // The new error has the same prefix, "store unavailable".
-            Self::Unreachable(text) | Self::NotReady(text) => text.clone(),
+            Self::Unreachable(_) | Self::NotReady(_) => self.text().to_owned(),
             _ => self.to_string(),
         };
         Self::Unreachable(format!("an answer was lost, and now: {why}"))
     }
 
+    /// An error of this variant, such as `StoreError::Refused`, with a cause.
+    #[doc(hidden)]
+    pub fn caused_by(cause: Cause, variant: fn(String) -> Self, message: &str) -> Self {
+        let code = CODES.iter().find(|(known, _)| *known == cause).map_or("", |(_, code)| code);
+        variant(format!("{code}{message}"))
+    }
+
+    /// Whether the error was made with this cause.
+    #[doc(hidden)]
+    pub fn is_caused_by(&self, cause: Cause) -> bool {
+        self.parts().0 == Some(cause)
+    }
+
     /// The message, without the variant's prefix.
     pub fn text(&self) -> &str {
-        match self {
-            Self::Invalid(text)
-            | Self::Unreachable(text)
-            | Self::Unreplicated(text)
-            | Self::NotReady(text)
-            | Self::Full(text)
-            | Self::Refused(text) => text,
-        }
+        self.parts().1
+    }
+
+    fn parts(&self) -> (Option<Cause>, &str) {
+        let (Self::Invalid(text)
+        | Self::Unreachable(text)
+        | Self::Unreplicated(text)
+        | Self::NotReady(text)
+        | Self::Full(text)
+        | Self::Refused(text)) = self;
+        let coded = CODES.iter().find_map(|(cause, code)| Some((Some(*cause), text.strip_prefix(code)?)));
+        coded.unwrap_or((None, text))
     }
 
     /// Whether the call may have been done although it failed.
     pub fn is_unsure(&self) -> bool {
-        match self {
-            Self::Unreachable(_) | Self::Unreplicated(_) => true,
-            Self::Refused(text) => text.contains(HAS_TAKEN),
-            _ => false,
-        }
+        matches!(self, Self::Unreachable(_) | Self::Unreplicated(_)) || self.is_caused_by(Cause::AfterWrite)
     }
 
-    /// Whether the store refused the login or the certificate. It is recognised by phrases with spaces, which no name
-    /// of a key, queue or kind has.
+    /// Whether the store refused the login, or its certificate is invalid.
     pub fn is_locked_out(&self) -> bool {
-        let Self::Refused(text) = self else { return false };
-        let no_tls = text.split_once(NO_TLS).is_some_and(|(_, why)| why.contains("certificate"));
-        no_tls || text.contains(WANTS_PASSWORD) || text.contains(WRONG_PASSWORD)
+        self.is_caused_by(Cause::Login)
     }
 
     /// Whether the same call may succeed later.
     pub fn is_passing(&self) -> bool {
         matches!(self, Self::Unreachable(_) | Self::Unreplicated(_) | Self::NotReady(_) | Self::Full(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_comes_back_and_is_never_shown() {
+        for (cause, _) in CODES {
+            let error = StoreError::caused_by(cause, StoreError::NotReady, "why");
+            assert_eq!(error.parts(), (Some(cause), "why"));
+            assert_eq!(error.to_string(), "store unavailable: why");
+            assert_eq!(error.after_lost_reply().text(), "an answer was lost, and now: why");
+        }
+    }
+
+    #[test]
+    fn the_words_of_a_message_decide_nothing() {
+        for text in ["h wants a password", "h has taken it, but no", "h: key [login] holds a string"] {
+            let error = StoreError::Refused(text.to_owned());
+            assert!(!error.is_locked_out() && !error.is_unsure(), "{error}");
+        }
     }
 }

@@ -10,8 +10,7 @@ use async_trait::async_trait;
 use hourhand_core::clock::Monotonic;
 
 pub use self::batch::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX};
-pub use self::error::StoreError;
-pub use self::error::{HAS_TAKEN, NO_TLS, WANTS_PASSWORD, WRONG_PASSWORD};
+pub use self::error::{Cause, StoreError};
 pub use self::lane::{Lane, served_kind};
 pub use self::maintain::copy::{Exported, Imported, Source};
 pub use self::maintain::examination::Examination;

@@ -175,7 +175,10 @@ mod tests {
             attempt: 2,
             at_us: 1_796_115_601_002_000,
         });
-        let waits = [WaitOut { reason: "no_runner", message: "a runner: none is live".to_owned() }];
+        let waits = [WaitOut {
+            reason: crate::json::delay::Delay::NoRunner,
+            message: "a runner: none is live".to_owned(),
+        }];
         job(&mut out, &view, &waits, view.due_ms + 60_000);
         let text = captured.text();
         for part in [

@@ -472,8 +472,8 @@ impl Copy<'_> {
                 }
                 Ok(())
             }
-            Err(StoreError::Refused(why)) => {
-                note(&format!("the schedules were not copied: {why}"));
+            Err(error @ StoreError::Refused(_)) => {
+                note(&format!("the schedules were not copied: {}", error.text()));
                 Ok(())
             }
             Err(error) => Err(error),

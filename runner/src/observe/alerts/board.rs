@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use super::message::{Message, Status, Subject};
 use super::post;
 use crate::config::alerts::Webhook;
+use crate::json::delay::Delay;
 
 /// When a message that could not be delivered is sent again.
 const REST: Duration = Duration::from_secs(60);
@@ -43,7 +44,7 @@ impl Board {
     }
 
     /// The cause that the open alert names, if there is one.
-    pub(super) fn cause(&self, key: &str) -> Option<&'static str> {
+    pub(super) fn cause(&self, key: &str) -> Option<Delay> {
         let open = self.open.lock();
         open.get(key).filter(|alert| alert.message.status == Status::Firing)?.message.cause
     }

@@ -8,18 +8,15 @@ use hourhand_store::{FindJobs, QueueCounts, RunnerInfo, StoreError};
 
 use super::message::{jobs, span};
 use super::unserved;
+use crate::json::delay::Delay;
 use crate::json::stats_out::{is_lane_served, serves, serving};
 
 /// A cause, by a word for programs and a text for people.
-pub(crate) type Cause = (&'static str, String);
+pub(crate) type Cause = (Delay, String);
 
 /// Jobs that runners with free slots complete in a second, at the least, unless a limit holds them back.
 const BUSY_RATE: u64 = 100;
 
-/// The cause of jobs whose kind no live runner serves.
-pub(super) const NO_HANDLER: &str = "no_handler";
-/// The cause of jobs that no live runner can start.
-pub(super) const NO_RUNNER: &str = "no_runner";
 const NO_RUNNER_TEXT: &str = "no runner is live, start one with `hourhand run`";
 
 /// What became of the jobs of a queue in a time.
@@ -45,7 +42,7 @@ pub(crate) async fn why_late(
 }
 
 pub(super) fn no_runner() -> Cause {
-    (NO_RUNNER, NO_RUNNER_TEXT.to_owned())
+    (Delay::NoRunner, NO_RUNNER_TEXT.to_owned())
 }
 
 /// The first cause that applies, in the order in which people can do something about it. Jobs count as late after `after`;
@@ -62,10 +59,13 @@ pub(super) async fn find(
     let unserved = unserved::kinds(store, [queue], &seen.sessions, now_ms).await?;
     if !unserved.is_empty() && !are_others_late(queue, store, seen, after).await? {
         let kinds = unserved::listed(unserved);
-        return Ok((NO_HANDLER, format!("no live runner has a handler for {kinds}, or takes this queue")));
+        return Ok((
+            Delay::NoHandler,
+            format!("no live runner has a handler for {kinds}, or takes this queue"),
+        ));
     }
     if queue.paused {
-        return Ok(("paused_queue", "the queue is paused".to_owned()));
+        return Ok((Delay::PausedQueue, "the queue is paused".to_owned()));
     }
     let takes = |info: &&RunnerInfo| queue.kinds.iter().any(|kind| serves(info, kind, &queue.queue));
     let mut runners: Vec<&RunnerInfo> = serving(&seen.sessions, now_ms).filter(takes).collect();
@@ -100,19 +100,19 @@ fn of_served(ended: Ended, runners: &[&RunnerInfo], claims: Option<StoreError>) 
     let since = span(ended.since);
     if !runners.is_empty() && runners.iter().all(|info| info.running >= info.concurrency) {
         let slots: u32 = runners.iter().map(|info| info.concurrency).sum();
-        return ("full_runners", format!("all {slots} slots of its runners are busy"));
+        return (Delay::FullRunners, format!("all {slots} slots of its runners are busy"));
     }
     if completed + failed == 0 {
         if let Some(error) = claims {
-            return ("failing_claims", format!("claims fail: {error}"));
+            return (Delay::FailingClaims, format!("claims fail: {error}"));
         }
         let text = "its runners have free slots, but no job has ended lately: look at the limit of its kinds \
                     (`concurrency` and `[fleet]` in the manifest), the memory for jobs, and the logs of the runners";
-        return ("limit", text.to_owned());
+        return (Delay::Limit, text.to_owned());
     }
     if failed > completed {
         let text = format!("{failed} attempts failed in the last {since}, and {} completed", jobs(completed));
-        return ("failing", text);
+        return (Delay::Failing, text);
     }
     let sum = |(running, slots), info: &&RunnerInfo| (running + info.running, slots + info.concurrency);
     let (running, slots) = runners.iter().fold((0, 0), sum);
@@ -123,9 +123,9 @@ fn of_served(ended: Ended, runners: &[&RunnerInfo], claims: Option<StoreError>) 
              kinds (`concurrency` and `[fleet]` in the manifest), and the memory for jobs",
             jobs(completed)
         );
-        return ("limit", text);
+        return (Delay::Limit, text);
     }
-    ("too_slow", format!("its runners are too slow: {} completed in the last {since}", jobs(completed)))
+    (Delay::TooSlow, format!("its runners are too slow: {} completed in the last {since}", jobs(completed)))
 }
 
 #[cfg(test)]
@@ -141,14 +141,14 @@ mod tests {
             of_served(Ended { since: Duration::from_secs(10), completed, failed }, runners, claims).0
         };
         let word = |completed, failed, runners: &[&RunnerInfo]| word_if(None, completed, failed, runners);
-        assert_eq!(word(3, 9, &[&full]), "full_runners");
-        assert_eq!(word(0, 0, &[&full, &info]), "limit");
+        assert_eq!(word(3, 9, &[&full]), Delay::FullRunners);
+        assert_eq!(word(0, 0, &[&full, &info]), Delay::Limit);
         let refused = StoreError::Refused("NOPERM".to_owned());
-        assert_eq!(word_if(Some(refused), 0, 0, &[&info]), "failing_claims");
-        assert_eq!(word(3, 9, &[&info]), "failing");
-        assert_eq!(word(9, 3, &[&info]), "limit", "most slots are free");
-        assert_eq!(word(9_000, 3, &[&info]), "too_slow");
+        assert_eq!(word_if(Some(refused), 0, 0, &[&info]), Delay::FailingClaims);
+        assert_eq!(word(3, 9, &[&info]), Delay::Failing);
+        assert_eq!(word(9, 3, &[&info]), Delay::Limit, "most slots are free");
+        assert_eq!(word(9_000, 3, &[&info]), Delay::TooSlow);
         let busy = RunnerInfo { running: info.concurrency - 1, ..info.clone() };
-        assert_eq!(word(9, 3, &[&busy]), "too_slow");
+        assert_eq!(word(9, 3, &[&busy]), Delay::TooSlow);
     }
 }

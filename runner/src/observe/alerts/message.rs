@@ -7,6 +7,8 @@ use hourhand_core::outcome::Reason;
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
+use crate::json::delay::Delay;
+
 /// What an alert is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -71,7 +73,7 @@ pub(super) struct Message {
     pub(super) status: Status,
     pub(super) alert: Subject,
     /// Why jobs are overdue.
-    pub(super) cause: Option<&'static str>,
+    pub(super) cause: Option<Delay>,
     pub(super) queue: Option<Name>,
     pub(super) kind: Option<Name>,
     /// Overdue jobs.
@@ -119,7 +121,7 @@ impl Message {
             ($level:ident, $begin:literal) => {
                 tracing::$level!(
                     alert = self.alert.as_str(),
-                    cause = self.cause,
+                    cause = self.cause.map(Delay::as_str),
                     queue = self.queue.as_ref().map(Name::as_str),
                     kind = self.kind.as_ref().map(Name::as_str),
                     overdue = self.overdue,

@@ -17,6 +17,7 @@ use super::dead_letters::{DeadLetters, News, PERIOD};
 use super::message::{Context, Message, Subject, jobs, span};
 use super::overdue::{Found, LateQueues};
 use super::unserved;
+use crate::json::delay::Delay;
 use crate::json::stats_out::{is_live, serving};
 use crate::observe::status::{NotReady, READY_FOR, RunnerStatus};
 
@@ -194,7 +195,7 @@ impl Watcher {
             let cause =
                 cause::find(one.queue, one.ended, &**self.view.store(), seen, self.after, claims).await?;
             // A runner that has just started may be loading that handler.
-            let is_early = cause.0 == cause::NO_HANDLER
+            let is_early = cause.0 == Delay::NoHandler
                 && serving(&seen.sessions, seen.counts.now_ms).any(|info| info.loading);
             if !is_early && board.cause(&self.key_of(&one)) != Some(cause.0) {
                 self.report_queue(board, &one, cause);

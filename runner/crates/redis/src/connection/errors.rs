@@ -1,6 +1,6 @@
 //! Classifies errors from Redis: what happens to the connection, and which error the caller gets.
 
-use hourhand_store::{StoreError, WANTS_PASSWORD, WRONG_PASSWORD};
+use hourhand_store::{Cause, StoreError};
 use redis::{ErrorKind, RedisError, ServerError};
 
 use crate::format::layout;
@@ -33,12 +33,6 @@ const BUSY: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
 const NEWER_LAYOUT: &str = "HOURHAND_LAYOUT";
 /// Error codes that an operator must act on. Until then, reconnecting doesn't help.
 const REFUSED: [&str; 6] = ["WRONGPASS", "NOAUTH", "NOPERM", "NOPROTO", "DENIED", NEWER_LAYOUT];
-
-/// Part of the error message for a call that did not run because its slot is migrating. The connection sends such a call again.
-pub(crate) const IS_MOVING: &str = ": the slot of Hourhand's keys is moving to another node";
-
-/// The end of the error message for a call that lua/includes/guard.lua rejected.
-pub(crate) const ELSEWHERE: &str = ": the shard of these jobs has just changed";
 
 /// The servers that Hourhand works with.
 pub(crate) const SUPPORTED: &str = "expected Redis 7.0 or newer, or Valkey";
@@ -95,7 +89,7 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
     match code {
         "HOURHAND_INVALID" => Invalid(invalid_text(detail)),
         "HOURHAND_WRONGTYPE" => Refused(format!("{place}: key {detail}; {FOREIGN_FIX}")),
-        "HOURHAND_ELSEWHERE" => NotReady(format!("{place}{ELSEWHERE}")),
+        "HOURHAND_ELSEWHERE" => shard_changed(place),
         NEWER_LAYOUT => Refused(layout::newer(place, detail)),
         "WRONGTYPE" => Refused(format!(
             "{place}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"
@@ -109,18 +103,19 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
                 true => "end the store's URL with ?sentinel_password=PASSWORD",
                 false => "write :PASSWORD@ before the host in the store's URL",
             };
-            Refused(format!("{place}{WANTS_PASSWORD}: {fix}"))
+            StoreError::caused_by(Cause::Login, Refused, &format!("{place} wants a password: {fix}"))
         }
-        "WRONGPASS" => Refused(format!("{place}{WRONG_PASSWORD} in the store's URL ({detail})")),
+        "WRONGPASS" => wrong_login(place, &format!(" in the store's URL ({detail})")),
         // Inside a script, a missing permission comes as ERR, with one of these two messages.
         "NOPERM" | "ERR"
             if code == "NOPERM"
                 || detail.starts_with("The user executing the script can't")
                 || detail.starts_with("ACL failure in script") =>
         {
-            Refused(format!(
+            let message = format!(
                 "{place}: the user lacks a permission ({code} {detail}): `hourhand doctor` names the rule that grants it"
-            ))
+            );
+            StoreError::caused_by(Cause::Permission, Refused, &message)
         }
         "DENIED" => Refused(format!(
             "{place} is in protected mode: without a password it accepts clients of its own machine alone. Set `requirepass` \
@@ -158,13 +153,28 @@ fn answered(code: &str, detail: &str, place: &str) -> StoreError {
             "{place}: CLUSTERDOWN {detail}; another node may have failed: `redis-cli CLUSTER NODES` lists all"
         )),
         code if MOVED.contains(&code) => {
-            NotReady(format!("{place}{IS_MOVING} ({code}): wait until it is there"))
+            let message = format!(
+                "{place}: the slot of Hourhand's keys is moving to another node ({code}): wait until it is there"
+            );
+            StoreError::caused_by(Cause::SlotMoving, NotReady, &message)
         }
         code if RECONNECT.contains(&code) || BUSY.contains(&code) => {
             NotReady(format!("{place}: {code} {detail}"))
         }
         code => Refused(format!("{place}: {code} {detail}")),
     }
+}
+
+/// The error for a rejected login. `rest` ends the sentence.
+pub(crate) fn wrong_login(place: &str, rest: &str) -> StoreError {
+    let message = format!("{place} does not accept the user name or password{rest}");
+    StoreError::caused_by(Cause::Login, StoreError::Refused, &message)
+}
+
+/// The error for a call that lua/includes/guard.lua rejected.
+pub(crate) fn shard_changed(place: &str) -> StoreError {
+    let message = format!("{place}: the shard of these jobs has just changed");
+    StoreError::caused_by(Cause::ShardChanged, StoreError::NotReady, &message)
 }
 
 /// Strips the source location from a script's error: ` script: <sha>, on @user_script:<line>.`
@@ -188,7 +198,6 @@ fn invalid_text(detail: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hourhand_store::NO_TLS;
 
     fn answer(text: &str) -> RedisError {
         let line = format!("-{text}\r\n");
@@ -259,9 +268,9 @@ mod tests {
             assert!(matches!(told, StoreError::Refused(_)) && !told.is_locked_out(), "{told:?}");
         }
         let in_script = "ERR The user executing the script can't run this command or subcommand";
-        assert!(refusal(in_script, "redis://h:6379/0").text().contains("lacks a permission"));
-        assert!(StoreError::Refused(format!("h{NO_TLS}invalid peer certificate: Expired")).is_locked_out());
-        assert!(!StoreError::Refused(format!("h{NO_TLS}corrupt message")).is_locked_out());
+        assert!(refusal(in_script, "redis://h:6379/0").is_caused_by(Cause::Permission));
+        let foreign = "HOURHAND_WRONGTYPE hourhand:{0}:q:NOPERM:ready holds a string, expected a zset";
+        assert!(!refusal(foreign, "redis://h:6379/0").is_caused_by(Cause::Permission));
     }
 
     #[test]

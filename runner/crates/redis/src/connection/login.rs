@@ -6,11 +6,11 @@
 use std::io;
 use std::sync::Arc;
 
-use hourhand_store::{StoreError, WRONG_PASSWORD};
+use hourhand_store::StoreError;
 use redis::{Cmd, ConnectionInfo};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use super::errors::refusal;
+use super::errors::{refusal, wrong_login};
 use super::no_connection::{NoConnection, cause, is_end};
 use super::stream::{self, Stream};
 use super::traffic::Traffic;
@@ -99,15 +99,14 @@ impl LoggedIn {
 
 fn no_login(reason: &str, place: &str) -> StoreError {
     if reason.contains("without any password configured") {
-        return StoreError::Refused(format!(
-            "{place}{WRONG_PASSWORD}: the server has no password, and the URL has one: remove it from the URL, or set \
-             `requirepass` there"
-        ));
+        return wrong_login(
+            place,
+            ": the server has no password, and the URL has one: remove it from the URL, or set \
+             `requirepass` there",
+        );
     }
     if reason.starts_with("ERR unknown command") {
-        return StoreError::Refused(format!(
-            "{place}{WRONG_PASSWORD}: it has no command AUTH; its settings may have renamed it"
-        ));
+        return wrong_login(place, ": it has no command AUTH; its settings may have renamed it");
     }
     refusal(reason, place)
 }

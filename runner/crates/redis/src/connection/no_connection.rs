@@ -3,7 +3,7 @@
 
 use std::io;
 
-use hourhand_store::{NO_TLS, StoreError};
+use hourhand_store::{Cause, StoreError};
 
 use super::errors::refusal;
 
@@ -16,6 +16,8 @@ pub(crate) enum NoConnection {
     Refused(io::Error),
     /// The TLS handshake failed.
     Tls(io::Error),
+    /// No certificate can be verified: this machine has no CA certificates, or the host name is invalid.
+    Unverifiable(String),
     /// The server closed the connection before its first answer.
     Closed(io::Error),
     /// The server sent this error, and then closed the connection.
@@ -45,6 +47,7 @@ impl NoConnection {
             }
             Self::Refused(error) => NotReady(format!("{place}: {}", refused(error))),
             Self::Tls(error) => tls(error, place),
+            Self::Unverifiable(why) => StoreError::caused_by(Cause::Login, Refused, &tls_failed(place, why)),
             Self::Closed(error) => NotReady(format!(
                 "{place} accepted the connection and closed it without an answer ({error}): look at the server's log; a \
                  proxy without a server behind it does so too"
@@ -79,9 +82,15 @@ fn refused(error: &io::Error) -> String {
     }
 }
 
+fn tls_failed(place: &str, why: &str) -> String {
+    format!("{place}: TLS failed: {why}")
+}
+
 fn tls(error: &io::Error, place: &str) -> StoreError {
     use rustls::{AlertDescription, CertificateError, Error};
-    let refused = |why: String| StoreError::Refused(format!("{place}{NO_TLS}{why}"));
+    let refused = |why: String| StoreError::Refused(tls_failed(place, &why));
+    let locked_out =
+        |why: String| StoreError::caused_by(Cause::Login, StoreError::Refused, &tls_failed(place, &why));
     match cause(error) {
         Some(Error::InvalidMessage(_)) => refused(WRITE_PLAIN.to_owned()),
         Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => refused(
@@ -98,8 +107,9 @@ fn tls(error: &io::Error, place: &str) -> StoreError {
                 }
                 _ => "renew it, and look at this machine's clock",
             };
-            refused(format!("{cause}: {fix}"))
+            locked_out(format!("{cause}: {fix}"))
         }
+        Some(cause @ (Error::NoCertificatesPresented | Error::InvalidCertRevocationList(_))) => locked_out(cause.to_string()),
         Some(cause) => refused(cause.to_string()),
         // A server that has reached `maxclients` closes the connection before the TLS handshake.
         None if is_end(error) => StoreError::NotReady(format!(
@@ -179,6 +189,7 @@ mod tests {
             ),
             (tls(Error::InvalidCertificate(CertificateError::UnknownIssuer)), false, true, "SSL_CERT_FILE"),
             (tls(Error::InvalidCertificate(CertificateError::Expired)), false, true, "renew it"),
+            (NoConnection::Unverifiable("install some".to_owned()), false, true, "install some"),
             (NoConnection::Foreign(b"HTTP/1.1 400 Bad Request\r\n".to_vec()), true, false, "a web server"),
             (NoConnection::Foreign(b"J\0\0\0\x0a8.0.36".to_vec()), true, false, "it answers"),
         ] {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use hourhand_core::clock::monotonic;
-use hourhand_store::StoreError;
+use hourhand_store::{Cause, StoreError};
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::io::tcp::socket2::TcpKeepalive;
@@ -346,6 +346,8 @@ fn no_primary(place: &str, faults: &[StoreError]) -> StoreError {
     let text = format!("{place}: no primary found: {}", said.join("; "));
     if faults.iter().any(StoreError::is_passing) {
         StoreError::NotReady(text)
+    } else if faults.iter().any(StoreError::is_locked_out) {
+        StoreError::caused_by(Cause::Login, StoreError::Refused, &text)
     } else {
         StoreError::Refused(text)
     }
@@ -354,6 +356,15 @@ fn no_primary(place: &str, faults: &[StoreError]) -> StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_login_that_one_guide_rejects_locks_out_unless_another_may_answer_later() {
+        let login = crate::connection::errors::wrong_login("a", "");
+        let other = StoreError::Refused("b is not a sentinel".to_owned());
+        assert!(no_primary("p", &[other.clone(), login.clone()]).is_locked_out());
+        assert!(!no_primary("p", &[other]).is_locked_out());
+        assert!(!no_primary("p", &[silent("b"), login]).is_locked_out());
+    }
     use crate::connection::cluster_address;
 
     #[test]

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_store::{HAS_TAKEN, StoreError};
+use hourhand_store::{Cause, StoreError};
 use redis::Value;
 use tokio::time::timeout;
 
@@ -111,9 +111,9 @@ impl Replicas {
             }
             Ok(Err(error)) => {
                 let error = store_error(&error, self.connection.place());
-                if let StoreError::Refused(why) = &error {
+                if matches!(error, StoreError::Refused(_)) {
                     self.connection.forget(sent.number).await;
-                    return Err(self.never_known(why));
+                    return Err(self.never_known(error.text()));
                 }
                 error.text().to_owned()
             }
@@ -126,17 +126,18 @@ impl Replicas {
     /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission, or turn off waiting for
     /// replicas.
     fn never_known(&self, why: &str) -> StoreError {
-        StoreError::Refused(format!(
-            "{}{HAS_TAKEN}cannot be asked whether {} replicas have it: {why}; waiting for replicas needs \
+        let message = format!(
+            "{} has taken it, but cannot be asked whether {} replicas have it: {why}; waiting for replicas needs \
              the permissions +expire and +wait",
             self.connection.place(),
             self.wanted
-        ))
+        );
+        StoreError::caused_by(Cause::AfterWrite, StoreError::Refused, &message)
     }
 
     fn too_few(&self, how: &str) -> StoreError {
         StoreError::Unreplicated(format!(
-            "{}{HAS_TAKEN}{how}: a failover may lose it",
+            "{} has taken it, but {how}: a failover may lose it",
             self.connection.place()
         ))
     }

@@ -32,9 +32,10 @@ pub(crate) async fn open(
             Ok(Box::new(Watched::new(tcp(host, *port, settings).await?, traffic)))
         }
         ConnectionAddr::TcpTls { host, port, .. } => {
-            let name = ServerName::try_from(host.clone())
-                .map_err(|_| no_tls("no certificate can be for this host name".to_owned()))?;
-            let connector = TlsConnector::from(tls::config().await.map_err(no_tls)?);
+            let name = ServerName::try_from(host.clone()).map_err(|_| {
+                NoConnection::Unverifiable("no certificate can be for this host name".to_owned())
+            })?;
+            let connector = TlsConnector::from(tls::config().await.map_err(NoConnection::Unverifiable)?);
             let stream = Watched::new(tcp(host, *port, settings).await?, traffic);
             Ok(Box::new(connector.connect(name, stream).await.map_err(NoConnection::Tls)?))
         }
@@ -55,10 +56,6 @@ pub(crate) async fn speaks_tls(server: &ConnectionInfo) -> bool {
         Ok(_) => true,
         Err(error) => error.is_about_certificates(),
     }
-}
-
-fn no_tls(why: String) -> NoConnection {
-    NoConnection::Tls(io::Error::other(why))
 }
 
 /// Connects to all addresses of the host at once, and keeps the first connection that succeeds.

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use hourhand_core::clock::{monotonic, wall_us};
 use hourhand_store::maintain::examination::{CALLS_TIMED, ClockSeen, Measures, Spread, time_claims};
-use hourhand_store::{Examination, ExamineStore, Finding, StoreError};
+use hourhand_store::{Cause, Examination, ExamineStore, Finding, StoreError};
 use redis::{Cmd, Value};
 
 use self::server::{Looked, Server};
@@ -135,7 +135,7 @@ impl RedisStore {
         match self.connection.command(cmd, Repeat::Once).await {
             Ok(Value::Nil) => Ok(Looked::Unknown),
             Ok(reply) => Ok(Looked::There(reply)),
-            Err(StoreError::Refused(text)) if text.contains("NOPERM") => Ok(Looked::Denied),
+            Err(error) if error.is_caused_by(Cause::Permission) => Ok(Looked::Denied),
             Err(StoreError::Refused(_)) => Ok(Looked::Unknown),
             Err(error) => Err(error),
         }

@@ -13,14 +13,14 @@ use std::sync::Arc;
 
 use hourhand_core::job::{NewJob, OnConflict, State};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::StoreError;
 use hourhand_store::checks::named_record;
+use hourhand_store::{Cause, StoreError};
 
 use super::map::Map;
 use super::{ClusterStore, HOME, by_shard, each};
 use crate::RedisStore;
 use crate::connection::Repeat;
-use crate::connection::errors::ELSEWHERE;
+use crate::connection::errors::shard_changed;
 use crate::format::keys::Keys;
 use crate::format::record::rid_text;
 use crate::format::reply::{Items, text, unexpected};
@@ -251,7 +251,7 @@ impl ClusterStore {
         answer: Result<T, StoreError>,
     ) -> Result<Option<T>, StoreError> {
         match answer {
-            Err(StoreError::NotReady(why)) if why.ends_with(ELSEWHERE) => {
+            Err(error) if error.is_caused_by(Cause::ShardChanged) => {
                 self.share_map(shard).await.map(|_| None).map_err(before_writing)
             }
             // A full Redis rejects the call before the guard runs. Choose again if the map is newer: shards may have been
@@ -265,7 +265,7 @@ impl ClusterStore {
 
     /// The error after [`TRIES`] refusals.
     pub(super) fn always_refused(&self) -> StoreError {
-        StoreError::NotReady(format!("{}{ELSEWHERE}", self.home().connection.place()))
+        shard_changed(self.home().connection.place())
     }
 }
 

@@ -61,7 +61,7 @@ impl Examination {
             return Err(error);
         }
         let text = match &error {
-            StoreError::Refused(text) | StoreError::NotReady(text) | StoreError::Full(text) => text.clone(),
+            StoreError::Refused(_) | StoreError::NotReady(_) | StoreError::Full(_) => error.text().to_owned(),
             error => error.to_string(),
         };
         let text = text.replacen(&format!("{place}: "), "", 1).replacen(place, "it", 1);

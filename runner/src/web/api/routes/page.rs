@@ -5,6 +5,7 @@ use hourhand_core::job::JobView;
 use hourhand_store::ListQuery;
 use http::StatusCode;
 
+use crate::json::delay::Delay;
 use crate::json::job_out::{JobOut, List};
 use crate::json::waits_out::WaitOut;
 use crate::operate::search::{FoundJobs, Wanted, search, search_each};
@@ -93,7 +94,8 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
 /// What a job waits for, without names of modules and runners for a caller that is bound to queues.
 pub(crate) fn hide_runners(waits: &mut [WaitOut], caller: &Caller) {
     if caller.queues.is_some() {
-        let of_runners = waits.iter_mut().filter(|wait| !["due_time", "paused_queue"].contains(&wait.reason));
+        let of_runners =
+            waits.iter_mut().filter(|wait| ![Delay::DueTime, Delay::PausedQueue].contains(&wait.reason));
         of_runners.for_each(|wait| wait.message = "the runners: ask who runs them".to_owned());
     }
 }

@@ -11,6 +11,7 @@ use http::header::{CONTENT_DISPOSITION, HeaderName};
 use maud::{Markup, html};
 
 use super::jobs::state_of;
+use crate::json::delay::Delay;
 use crate::json::job_out::{duration_us as ran_for, finished_us};
 use crate::json::stats_out::is_live;
 use crate::operate::exit::ExitCode;
@@ -62,7 +63,7 @@ async fn page(visit: &Visit, said: Option<&str>) -> Result<Answer, Problem> {
         });
     let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
     // The line above has the due time, in the zone of the viewer.
-    waits.retain(|wait| wait.reason != "due_time");
+    waits.retain(|wait| wait.reason != Delay::DueTime);
     let content = html! {
         div.job {
             div {

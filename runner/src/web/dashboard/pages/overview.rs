@@ -6,6 +6,7 @@ use hourhand_core::names::Name;
 use hourhand_store::{QueueCounts, SessionSeen};
 use maud::{Markup, html};
 
+use crate::json::delay::Delay;
 use crate::json::stats_out::{is_live, serving};
 use crate::observe::alerts::span;
 use crate::operate::queues;
@@ -337,12 +338,12 @@ fn late_queue(counts: &QueueCounts, late: &Late, is_bound: bool) -> Wrong {
     let queue = &counts.queue;
     let ready = ("/jobs", [("queue", queue.as_str()), ("state", "ready")]);
     let mut links = vec![(link(ready.0, &ready.1), "Show the late jobs")];
-    if !is_bound && late.cause.as_ref().is_some_and(|(word, _)| *word == "no_handler") {
+    if !is_bound && late.cause.as_ref().is_some_and(|(word, _)| *word == Delay::NoHandler) {
         links.insert(0, ("/handlers".to_owned(), "Show the handlers"));
     }
     let oldest = format!("The oldest job was due {} ago.", span(late.by));
     let (short, more) = match &late.cause {
-        Some((word, why)) => (in_short(word), format!("{}. {oldest}", why.trim_start_matches(TOO_SLOW))),
+        Some((word, why)) => (in_short(*word), format!("{}. {oldest}", why.trim_start_matches(TOO_SLOW))),
         None => ("", oldest),
     };
     Wrong {
@@ -358,15 +359,15 @@ fn late_queue(counts: &QueueCounts, late: &Late, is_bound: bool) -> Wrong {
 const TOO_SLOW: &str = "its runners are too slow: ";
 
 /// The cause of late jobs, as the end of a sentence.
-fn in_short(cause: &str) -> &'static str {
+fn in_short(cause: Delay) -> &'static str {
     match cause {
-        "no_handler" => " because no runner serves it",
-        "no_runner" => " because no runner is live",
-        "paused_queue" => " because it is paused",
-        "full_runners" => " because its runners are full",
-        "limit" => " because it is at its limit",
-        "failing" => " because its attempts fail",
-        "too_slow" => " because its runners lag behind",
+        Delay::NoHandler => " because no runner serves it",
+        Delay::NoRunner => " because no runner is live",
+        Delay::PausedQueue => " because it is paused",
+        Delay::FullRunners => " because its runners are full",
+        Delay::Limit => " because it is at its limit",
+        Delay::Failing => " because its attempts fail",
+        Delay::TooSlow => " because its runners lag behind",
         _ => "",
     }
 }

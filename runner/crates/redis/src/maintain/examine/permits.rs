@@ -1,6 +1,6 @@
 //! Checks the Redis user's ACL permissions with one script, so that a missing one is found before a call fails.
 
-use hourhand_store::{ApiTokens, Finding, MinuteCounts, Schedules, Severity, StoreError};
+use hourhand_store::{ApiTokens, Cause, Finding, MinuteCounts, Schedules, Severity, StoreError};
 
 use crate::RedisStore;
 use crate::connection::Repeat;
@@ -80,8 +80,8 @@ impl RedisStore {
                 }
             }
             // The user may not even run scripts.
-            Err(StoreError::Refused(text)) if text.contains("NOPERM") => {
-                let message = format!("this user may not run scripts: {text}");
+            Err(error) if error.is_caused_by(Cause::Permission) => {
+                let message = format!("this user may not run scripts: {}", error.text());
                 let fix =
                     format!("redis-cli ACL SETUSER <user> +eval +evalsha '~{}:*'", self.keys.namespace());
                 return Ok(vec![Finding::around("access", Severity::Error, place, message, fix)]);
@@ -115,7 +115,7 @@ impl RedisStore {
         let mut found = Vec::new();
         for ((keys, consequence), answer) in answers {
             match answer {
-                Err(StoreError::Refused(text)) if text.contains("NOPERM") => found.push(Finding::around(
+                Err(error) if error.is_caused_by(Cause::Permission) => found.push(Finding::around(
                     "access",
                     Severity::Warning,
                     self.connection.place(),
