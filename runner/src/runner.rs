@@ -5,57 +5,22 @@
 //! [`run_job`] runs it, [`completer`] writes its outcome.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use anyhow::Context;
 use hourhand_core::names::Name;
 use hourhand_store::Store;
 use hourhand_util::loop_monitor::LoopMonitor;
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
 
 use self::canaries::canary_keeper;
-use self::canaries::canary_keeper::CanaryKeeper;
-use self::canaries::shadows::Shadows;
-use self::claim::claimer::Claimer;
-use self::claim::fleet_share::follow_fleet;
-use self::claim::idle::IdleWatch;
-use self::claim::listeners::{follow_handlers, listen_to_store};
-use self::liveness::contact::Contact;
 use self::liveness::heartbeat::Heartbeat;
-use self::liveness::session::Session;
-use self::liveness::store_link::StoreLink;
-use self::process::starting::Started;
-use self::process::stopping::{StopSignals, Stopping};
+use self::process::stopping::StopSignals;
 use self::process::systemd::{Reported, ServiceManager};
 use self::process::{reload, starting};
-use self::run::executor::Executor;
-use self::run::executor_pool::ExecutorPool;
-use self::run::start_check::StartCheck;
-use self::schedules::declared_schedules::DeclaredSchedules;
-use self::schedules::schedule_keeper::ScheduleKeeper;
-use self::settle::completer::{Completer, OutcomeReceiver, Outcomes};
-use self::settle::dead_letters::DeadLetterLog;
-use self::settle::log_flusher::flush_logs;
-use self::shared::active_job::StateReader;
-use self::shared::in_flight::InFlight;
-use self::shared::memory_pressure::MemoryPressure;
-use self::shared::next_due::NextDue;
-use self::shared::record_policy::RecordPolicy;
-use self::shared::run_counts::report_runs;
-use self::shared::served::Served;
-use self::shared::shutdown::Shutdown;
-use self::upkeep::pruner::prune;
-use self::upkeep::rescuer::Rescuer;
-use self::upkeep::session_lock::SessionLock;
-use self::upkeep::spool_drainer::SpoolDrainer;
-use crate::client::Spool;
+use self::wiring::{Core, Loops};
 use crate::config::{RunSettings, machine};
 use crate::observe::status::RunnerStatus;
 use crate::setup;
@@ -69,6 +34,7 @@ mod schedules;
 mod settle;
 mod shared;
 mod upkeep;
+mod wiring;
 
 pub(crate) use canaries::versions::versions_here;
 pub use process::handle::{Parts, RunnerHandle};
@@ -209,172 +175,6 @@ impl Runner {
             Ok(()) => Ok(end),
             Err(name) => Err(anyhow::anyhow!("a loop of the runner ended ({name}); the log has the reason")),
         }
-    }
-}
-
-/// The parts of a runner that have state. Each loop gets only those that it needs.
-struct Core {
-    link: Arc<StoreLink>,
-    session: Arc<Session>,
-    lock: Arc<SessionLock>,
-    in_flight: Arc<InFlight>,
-    next_due: Arc<NextDue>,
-    heartbeat: Arc<Heartbeat>,
-    executor: Arc<Executor>,
-    shutdown: Arc<Shutdown>,
-    /// The directory of handlers.
-    handlers: PathBuf,
-}
-
-struct Loops {
-    /// The loops that run until the runner stops.
-    serving: JoinSet<()>,
-    /// Ends when every outcome is written after the executor is closed.
-    completer: JoinHandle<()>,
-    idle: IdleWatch,
-}
-impl Core {
-    /// Creates the parts, and the channel on which the completer receives the executor's outcomes.
-    fn new(
-        settings: &RunSettings,
-        Started { sandbox, registry, identity }: Started,
-        store: Arc<dyn Store>,
-        guests: Handle,
-        events: Option<Arc<dyn RunnerEvents>>,
-        status: &RunnerStatus,
-        loops: &LoopMonitor,
-    ) -> anyhow::Result<(Self, OutcomeReceiver)> {
-        let session = Arc::new(Session::new(starting::new_session()?, Contact::new(settings.lease)));
-        let lock = Arc::new(SessionLock::new(&settings.state_dir, &session.id));
-        lock.take(&identity);
-        let link = Arc::new(StoreLink::new(store.clone(), status.metrics.clone()));
-        let served = Arc::new(Served::new(registry, settings));
-        let in_flight = Arc::new(InFlight::new(settings.concurrency as usize));
-        let counted = in_flight.clone();
-        status.metrics.watch_slots(move || counted.use_of_slots());
-        let next_due = Arc::new(NextDue::new(served.clone()));
-        let shutdown = Arc::new(Shutdown::new());
-        let (of_link, of_next_due) = ((link.clone(), identity), next_due.clone());
-        let heartbeat = Arc::new(Heartbeat::new(
-            settings,
-            of_link,
-            session.clone(),
-            in_flight.clone(),
-            of_next_due,
-            shutdown.clone(),
-            status.reporter.clone(),
-        ));
-        let (outcomes, to_write) = Outcomes::new();
-        let shadows = Shadows::start(sandbox.clone()).context("cannot start the thread for shadows")?;
-        let executor = Executor {
-            shadows: Arc::new(shadows),
-            name: settings.name.clone(),
-            served,
-            sandbox,
-            session: session.clone(),
-            in_flight: in_flight.clone(),
-            outcomes,
-            policy: RecordPolicy::new(settings),
-            events,
-            state: StateReader { store: store.clone(), io: Handle::current() },
-            link: link.clone(),
-            start_check: StartCheck { store, io: Handle::current(), heartbeat: heartbeat.clone() },
-            memory: MemoryPressure::default(),
-            dead_letters: DeadLetterLog::default(),
-            pool: Arc::new(ExecutorPool::new(guests, hourhand_sandbox::guest_threads())),
-            timer: Mutex::new(None),
-        };
-        let executor = executor.start(loops.enter("timer")).context("cannot start the timer")?;
-        let handlers = std::path::absolute(&settings.handlers).unwrap_or_else(|_| settings.handlers.clone());
-        Ok((
-            Self { link, session, lock, in_flight, next_due, heartbeat, executor, shutdown, handlers },
-            to_write,
-        ))
-    }
-
-    /// Spawns the loops. `spool` holds the spool that the runner drains, if any.
-    fn start_loops(
-        &self,
-        outcomes: OutcomeReceiver,
-        spool: watch::Receiver<Option<Spool>>,
-        status: &RunnerStatus,
-        loops: &LoopMonitor,
-    ) -> Loops {
-        let monitored = |name| loops.enter(name);
-        let link = || self.link.clone();
-        let session = || self.session.clone();
-        let in_flight = || self.in_flight.clone();
-        let next_due = || self.next_due.clone();
-        let heartbeat = || self.heartbeat.clone();
-        let executor = || self.executor.clone();
-        let shutdown = || self.shutdown.clone();
-        let spool_waits = Arc::new(AtomicBool::new(true));
-
-        let mut serving = JoinSet::new();
-        let health = status.claims.clone();
-        let claimer = Claimer::new(
-            link(),
-            heartbeat(),
-            next_due(),
-            executor(),
-            shutdown(),
-            (health, monitored("claims")),
-        );
-        serving.spawn(claimer.run());
-        serving.spawn(listen_to_store(link(), next_due(), heartbeat(), monitored("wakes")));
-        let metrics = status.metrics.clone();
-        serving.spawn(follow_handlers(executor(), next_due(), heartbeat(), metrics, monitored("handlers")));
-        serving
-            .spawn(Rescuer::new(link(), heartbeat(), executor(), shutdown(), monitored("heartbeat")).run());
-        serving.spawn(prune(link(), in_flight(), shutdown(), monitored("prune")));
-        serving.spawn(follow_fleet(link(), self.heartbeat.share.clone(), shutdown(), monitored("share")));
-        serving.spawn(report_runs(link(), session(), shutdown(), monitored("counts")));
-        let declared = self.declared_schedules();
-        let keeper = ScheduleKeeper::new(link(), heartbeat(), declared, shutdown(), monitored("schedules"));
-        serving.spawn(keeper.run());
-        let reporter = status.reporter.clone();
-        let keeper =
-            CanaryKeeper::new(&self.executor, &self.heartbeat, shutdown(), reporter, monitored("canaries"));
-        serving.spawn(keeper.run());
-        serving.spawn(flush_logs(link(), in_flight(), shutdown(), monitored("logs")));
-        let drainer =
-            SpoolDrainer::new(link(), heartbeat(), shutdown(), spool_waits.clone(), monitored("spool"));
-        serving.spawn(drainer.run(spool));
-        serving.spawn(self.lock.clone().follow(self.heartbeat.store_names(), monitored("store-name")));
-        let completer =
-            Completer::new(link(), next_due(), heartbeat(), executor(), shutdown(), monitored("settle"));
-        Loops {
-            serving,
-            completer: tokio::spawn(completer.run(outcomes)),
-            idle: IdleWatch {
-                link: link(),
-                session: session(),
-                in_flight: in_flight(),
-                next_due: next_due(),
-                spool_waits,
-            },
-        }
-    }
-
-    fn declared_schedules(&self) -> DeclaredSchedules {
-        let about = &self.heartbeat.about;
-        let home = format!("{}:{}", about.host, self.handlers.display());
-        DeclaredSchedules::new(self.executor.served.clone(), &self.session.id, &about.name, home)
-    }
-
-    fn reported(&self, loops: &LoopMonitor) -> Reported {
-        Reported {
-            link: self.link.clone(),
-            in_flight: self.in_flight.clone(),
-            served: self.executor.served.clone(),
-            shutdown: self.shutdown.clone(),
-            loops: loops.clone(),
-        }
-    }
-
-    fn stopping(self, grace: Duration) -> Stopping {
-        let Self { link, lock, executor, shutdown, .. } = self;
-        Stopping { link, lock, executor, shutdown, grace }
     }
 }
 

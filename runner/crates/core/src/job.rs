@@ -7,15 +7,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{JobId, Name};
-use crate::outcome::{Failure, HistoryEvent, capped};
+use crate::outcome::capped;
 use crate::words;
 
 pub mod id_until;
 mod key;
+mod view;
 
 pub use id_until::IdUntil;
 pub use id_until::id_until;
 pub use key::{KEY_BYTES_MAX, Key, META_LIMIT_KEY, META_ORDERING_KEY};
+pub use view::{BLOCKED, Blocked, JobView, ProgressSeen};
 
 /// Largest payload, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -385,71 +387,4 @@ impl Job {
     pub fn is_awaited(&self) -> bool {
         AWAITED.iter().any(|end| self.source.ends_with(end))
     }
-}
-
-/// Everything that a store knows of one job: what `job show` prints.
-#[derive(Debug, Clone, PartialEq)]
-pub struct JobView {
-    /// The job as it was enqueued.
-    pub job: Job,
-    /// Where it is in its life.
-    pub state: State,
-    /// The attempt that runs or ran last; 0 before the first.
-    pub attempt: u32,
-    /// Attempts it may use: the job's own limit, else the handler's at the last claim, else the default.
-    pub max_attempts: u32,
-    /// How many runners in a row were lost while running it.
-    pub crashes: u32,
-    /// Its due time, in milliseconds since 1970.
-    pub due_ms: u64,
-    /// When the last attempt started, in microseconds since 1970.
-    pub started_us: Option<u64>,
-    /// When the last attempt ended, in microseconds since 1970.
-    pub ended_us: Option<u64>,
-    /// How long after its due time the last attempt started, in microseconds.
-    pub lateness_us: Option<u64>,
-    /// The runner of the current or last attempt.
-    pub runner: Option<String>,
-    /// First 12 hex digits of the sha256 of the module that ran it last.
-    pub handler: Option<String>,
-    /// Why the last attempt failed, if it did.
-    pub error: Option<Failure>,
-    /// What the handler returned, if it is kept.
-    pub result: Option<Bytes>,
-    /// The progress of the current or last attempt, if it reported any.
-    pub progress: Option<ProgressSeen>,
-    /// The first 10 and the last 40 events of its life.
-    pub history: Vec<HistoryEvent>,
-    /// Set if the job is due but its key keeps it from starting. Names a job that holds the key, or one of the key's places.
-    pub blocked: Option<Blocked>,
-}
-
-impl JobView {
-    /// The word for its state. `blocked` jobs are [`State::Ready`].
-    pub fn state_word(&self) -> &'static str {
-        if self.blocked.is_some() { BLOCKED } else { self.state.as_str() }
-    }
-}
-
-/// The word for the state of jobs that wait for their key.
-pub const BLOCKED: &str = "blocked";
-
-/// Why a job is blocked.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Blocked {
-    /// A job that goes before it. None if the rate of its key is used up.
-    pub by: Option<JobId>,
-}
-
-/// The last progress that a job reported.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProgressSeen {
-    /// 0 to 100.
-    pub percent: u8,
-    /// What the job was doing.
-    pub message: String,
-    /// The attempt that reported it.
-    pub attempt: u32,
-    /// When the store received it, in microseconds since 1970.
-    pub at_us: u64,
 }

@@ -3,27 +3,25 @@
 //! The only write to the source is a record of the copy. If a runner works on the source, the copy is refused: a job could
 //! run in both stores. Jobs of lost runners are copied as if they had been reclaimed.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::names::Name;
-use hourhand_store::maintain::copy::{self, ExportedJob, IMPORT_BYTES_MAX, Line};
-use hourhand_store::{
-    ApiTokens, BATCH_MAX, Canaries, CountJobs, Counted, ExportJobs, Exported, Imported, JobRef, Journals,
-    LEASE_DEFAULT, ReclaimJobs, Records, Retention, RunnerSessions, SessionId, SessionSeen, Source, Store,
-    StoreError, Verdict, Work,
-};
+use hourhand_core::clock::monotonic;
+use hourhand_store::maintain::copy;
+use hourhand_store::{Canaries, CountJobs, Counted, ExportJobs, Store, StoreError};
 use serde::Serialize;
 
+use self::runner_watch::RunnerWatch;
+use self::transfer::Copy;
 use crate::cli::context::{Context, open_or_create};
 use crate::cli::print::output::note;
 use crate::config::StoreSettings;
 use crate::operate::exit::{CliError, ExitCode};
-use crate::operate::schedules;
 use crate::setup;
+
+mod runner_watch;
+mod transfer;
 
 /// Commands of `store`.
 #[derive(Debug, Subcommand)]
@@ -49,15 +47,6 @@ pub(crate) struct CopyArgs {
 /// Environment variables for the URLs of the two stores.
 pub(crate) const COPY_FROM: &str = "HOURHAND_COPY_FROM";
 pub(crate) const COPY_TO: &str = "HOURHAND_COPY_TO";
-
-/// How long the source is watched for heartbeats. There is one per second.
-const WATCH: Duration = Duration::from_millis(2_500);
-/// If runners hold jobs, the source is watched for their lease plus this time.
-const BEYOND_LEASE: Duration = Duration::from_secs(1);
-/// The pause between two reads while watching.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How often progress is printed.
-const SAY_EVERY: Duration = Duration::from_secs(2);
 
 /// The answer: counts of what was copied.
 #[derive(Debug, Default, Serialize)]
@@ -213,309 +202,6 @@ async fn jobs_of(store: &dyn CountJobs) -> Result<u64, CliError> {
         q.scheduled + q.ready + q.blocked + q.running + q.completed + q.cancelled + q.dead
     };
     Ok(counts.queues.iter().map(of).sum())
-}
-
-/// Watches a store for live runners. A runner is live if its heartbeat changes.
-struct RunnerWatch {
-    beats: HashMap<SessionId, u64>,
-    /// How long to watch.
-    time: Duration,
-}
-
-impl RunnerWatch {
-    async fn start(store: &dyn Work) -> Result<Self, CliError> {
-        let sessions = store.sessions().await?;
-        let holders = holders(store).await?;
-        // An unregistered runner does not report its lease: assume the longest one in the store.
-        let all_known = holders.iter().all(|holder| sessions.iter().any(|seen| seen.session == *holder));
-        let counts = sessions.iter().filter(|seen| !all_known || holders.contains(&seen.session));
-        let lease = counts.filter_map(SessionSeen::lease).fold(LEASE_DEFAULT, Duration::max);
-        let beats: HashMap<SessionId, u64> =
-            sessions.into_iter().map(|seen| (seen.session, seen.beat)).collect();
-        let time = match (holders.is_empty(), beats.is_empty()) {
-            (false, _) => lease + BEYOND_LEASE,
-            (true, false) => WATCH,
-            (true, true) => Duration::ZERO,
-        };
-        Ok(Self { beats, time })
-    }
-
-    /// Watches until it is certain that no runner is live.
-    async fn wait(self, store: &dyn RunnerSessions) -> Result<Self, CliError> {
-        if !self.time.is_zero() {
-            let seconds = self.time.as_secs_f64().ceil();
-            note(&format!("checking for {seconds} s that no runner works on the source"));
-        }
-        let begun = monotonic();
-        while begun.elapsed() < self.time {
-            tokio::time::sleep(LOOK_EVERY).await;
-            if let Some(runner) = self.live(store).await? {
-                return Err(CliError::conflict(format!(
-                    "{runner} works on the source: stop it (SIGTERM), wait until it has ended, and copy again"
-                )));
-            }
-        }
-        Ok(self)
-    }
-
-    /// Checks once more that no runner has started meanwhile.
-    async fn check_again(&self, store: &dyn RunnerSessions) -> Result<(), CliError> {
-        match self.live(store).await? {
-            None => Ok(()),
-            Some(runner) => Err(CliError::conflict(format!(
-                "{runner} has started on the source during the copy, and its jobs may run in both stores: stop it, and copy again"
-            ))),
-        }
-    }
-
-    /// A runner whose heartbeat has changed since the start.
-    async fn live(&self, store: &dyn RunnerSessions) -> Result<Option<String>, CliError> {
-        let sessions = store.sessions().await?;
-        let live = sessions.iter().find(|seen| self.beats.get(&seen.session) != Some(&seen.beat));
-        Ok(live.map(runner_name))
-    }
-}
-
-/// Whether a runner works on the store.
-async fn has_live_runner(store: &dyn Work) -> Result<bool, CliError> {
-    let watch = RunnerWatch::start(store).await?;
-    if !watch.beats.is_empty() {
-        tokio::time::sleep(WATCH).await;
-    }
-    Ok(watch.live(store).await?.is_some())
-}
-
-fn runner_name(seen: &SessionSeen) -> String {
-    match &seen.info {
-        Some(info) => format!("runner {}", info.name),
-        None => format!("a runner (session {})", seen.session),
-    }
-}
-
-/// The sessions that hold leases on jobs.
-async fn holders(store: &dyn ReclaimJobs) -> Result<HashSet<SessionId>, CliError> {
-    let (mut holders, mut cursor) = (HashSet::new(), None);
-    loop {
-        let page = store.leases(cursor).await?;
-        holders.extend(page.items.into_iter().map(|seen| seen.lease.session));
-        match page.cursor {
-            Some(next) => cursor = Some(next),
-            None => return Ok(holders),
-        }
-    }
-}
-
-/// A copy in progress.
-struct Copy<'a> {
-    to: &'a dyn Store,
-    source: &'a Source,
-    /// When it started, by the target's clock.
-    begun_us: u64,
-    done: CopyOut,
-    /// Records that were read. Two pages may have the same record.
-    seen: HashSet<u64>,
-    said: Monotonic,
-    /// Whether journals are copied too.
-    journals: bool,
-}
-
-impl Copy<'_> {
-    async fn all(&mut self, from: &dyn Store) -> Result<(), StoreError> {
-        let mut cursor = None;
-        loop {
-            let page = from.export(cursor).await?;
-            let items: Vec<Exported> = page.items.into_iter().filter(|item| self.is_new(item)).collect();
-            let mut rest = &items[..];
-            while !rest.is_empty() {
-                let (batch, left) = rest.split_at(fitting(rest));
-                let answers = self.to.import(self.source, batch).await?;
-                batch.iter().zip(&answers).for_each(|(item, answer)| self.count(item, *answer));
-                self.bring_doubtful(batch, &answers).await?;
-                if self.journals {
-                    self.bring_journals(from, batch, &answers).await?;
-                }
-                rest = left;
-            }
-            if self.said.elapsed() > SAY_EVERY {
-                self.said = monotonic();
-                note(&format!("{} jobs copied, {} already there", self.done.copied, self.done.already_there));
-            }
-            match page.cursor {
-                Some(next) => cursor = Some(next),
-                None => return Ok(()),
-            }
-        }
-    }
-
-    /// Copies the journals of jobs that the target has now.
-    async fn bring_journals(
-        &mut self,
-        from: &dyn Journals,
-        batch: &[Exported],
-        answers: &[Imported],
-    ) -> Result<(), StoreError> {
-        for (item, answer) in batch.iter().zip(answers) {
-            let (Exported::Job(job), Imported::Copied | Imported::Renewed | Imported::There) = (item, answer)
-            else {
-                continue;
-            };
-            let place = job.reference();
-            for attempt in 1..=job.attempt {
-                if let Some(journal) = from.journal(&place, Some(attempt)).await? {
-                    self.done.journals += u64::from(self.to.copy_journal(&place, &journal).await?);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Imports as dead letters the jobs that may have run since the backup was made, so that an operator decides about them.
-    async fn bring_doubtful(&mut self, batch: &[Exported], answers: &[Imported]) -> Result<(), StoreError> {
-        let doubtful = batch.iter().zip(answers).filter(|(_, answer)| **answer == Imported::Doubtful);
-        let mut jobs: Vec<Exported> = doubtful.map(|(item, _)| item.clone()).collect();
-        if jobs.is_empty() {
-            return Ok(());
-        }
-        for item in &mut jobs {
-            if let Exported::Job(job) = item {
-                job.doubt(self.begun_us);
-            }
-        }
-        let source = Source { backup: false, ..self.source.clone() };
-        // The added errors have made the jobs larger: split them into batches again.
-        let mut rest = &jobs[..];
-        while !rest.is_empty() {
-            let (batch, left) = rest.split_at(fitting(rest));
-            let answers = self.to.import(&source, batch).await?;
-            self.done.doubtful += answers.iter().filter(|answer| **answer == Imported::Copied).count() as u64;
-            rest = left;
-        }
-        Ok(())
-    }
-
-    /// Cancels the target's waiting jobs of an earlier copy that have since finished and left the source. Does nothing if a runner
-    /// works on the target. A job that has left a shard may be in another shard, so it is looked up in the `whole` source.
-    async fn cancel_gone(&mut self, line: &Line, whole: Option<&dyn Store>) -> Result<(), CliError> {
-        let back = self.source.back.as_ref();
-        if !line.has_brought() && back.is_none() || has_live_runner(self.to).await? {
-            return Ok(());
-        }
-        let mut cursor = None;
-        loop {
-            let page = self.to.export(cursor).await?;
-            let waiting = page.items.into_iter().filter_map(|item| match item {
-                Exported::Job(job) if job.end.is_none() && !job.taken_back => Some(job),
-                _ => None,
-            });
-            let is_gone = |job: &ExportedJob| {
-                let in_source = |number| {
-                    line.record_in_source(number)
-                        .or_else(|| back.and_then(|back| back.record_in_target(number)))
-                };
-                // A job that was replaced or requeued in the target has a new `place` number, and is not cancelled.
-                let record = in_source(job.record).filter(|_| in_source(job.place).is_some());
-                record.is_some_and(|record| !self.seen.contains(&record))
-            };
-            let mut gone: Vec<JobRef> = Vec::new();
-            for left in waiting.filter(|job| is_gone(job)) {
-                let found = match whole {
-                    Some(whole) => whole.find(Some(&left.job.queue), &left.job.id).await?,
-                    None => Vec::new(),
-                };
-                if found.iter().all(|view| view.job.enqueued_ms != left.job.enqueued_ms) {
-                    gone.push(left.reference());
-                }
-            }
-            let verdicts = self.to.cancel(&gone, Retention::FINISHED).await?;
-            self.done.gone += verdicts.iter().filter(|verdict| **verdict == Verdict::Done).count() as u64;
-            match page.cursor {
-                Some(next) => cursor = Some(next),
-                None => break,
-            }
-        }
-        Ok(())
-    }
-
-    /// Copies the tokens of the HTTP API. If a store's user may not access tokens, prints a note, and the copy goes on.
-    async fn bring_tokens(&mut self, from: &dyn ApiTokens, line: &Line) -> Result<(), StoreError> {
-        match copy::tokens(from, self.to, self.source, line).await {
-            Ok((copied, left_out)) => {
-                self.done.tokens = copied;
-                if !left_out.is_empty() {
-                    let names: Vec<&str> = left_out.iter().map(Name::as_str).collect();
-                    note(&format!(
-                        "tokens that were not copied, because the target has others with these names or may have revoked them: {}",
-                        names.join(", ")
-                    ));
-                }
-            }
-            Err(error) if error.is_passing() => return Err(error),
-            Err(error) => note(&format!(
-                "the tokens of the HTTP API were not copied; make new ones in the target with `hourhand token add`: {}",
-                error.text()
-            )),
-        }
-        Ok(())
-    }
-
-    /// Copies the schedules, if the users of both stores may see them.
-    async fn bring_schedules(&mut self, from: &dyn Records, line: &Line) -> Result<(), StoreError> {
-        match schedules::copy(from, self.to, &line.name, self.source.backup).await {
-            Ok((copied, left_out)) => {
-                self.done.schedules = copied;
-                if !left_out.is_empty() {
-                    let names: Vec<&str> = left_out.iter().map(Name::as_str).collect();
-                    note(&format!(
-                        "schedules that were not copied, because the target has others with these names: {}",
-                        names.join(", ")
-                    ));
-                }
-                Ok(())
-            }
-            Err(error @ StoreError::Refused(_)) => {
-                note(&format!("the schedules were not copied: {}", error.text()));
-                Ok(())
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    fn is_new(&mut self, item: &Exported) -> bool {
-        match item {
-            Exported::Job(job) => self.seen.insert(job.record),
-            Exported::Id(_) | Exported::Queue(_) | Exported::State(_) => true,
-        }
-    }
-
-    fn count(&mut self, item: &Exported, answer: Imported) {
-        let done = &mut self.done;
-        match (item, answer) {
-            (Exported::Job(job), Imported::Copied) => {
-                done.copied += 1;
-                done.taken_back += u64::from(job.taken_back);
-            }
-            (Exported::Job(_), Imported::There) => done.already_there += 1,
-            (Exported::Job(_), Imported::Before) => done.copied_before += 1,
-            (Exported::Job(_), Imported::Renewed) => done.renewed += 1,
-            // Counted when it is copied as a dead letter.
-            (Exported::Job(_), Imported::Doubtful) => {}
-            (Exported::Id(_), answer) => done.remembered_ids += u64::from(answer == Imported::Copied),
-            (Exported::Queue(_), _) => {}
-            (Exported::State(_), answer) => {
-                done.state += u64::from(matches!(answer, Imported::Copied | Imported::Renewed));
-            }
-        }
-    }
-}
-
-/// How many of the first items fit into one call.
-fn fitting(items: &[Exported]) -> usize {
-    let mut bytes = 0;
-    let fit = items.iter().take(BATCH_MAX).take_while(|item| {
-        bytes += item.bytes();
-        bytes <= IMPORT_BYTES_MAX
-    });
-    fit.count().max(1)
 }
 
 fn say(context: &mut Context, done: &CopyOut) {

@@ -17,7 +17,8 @@ use redis::{Cmd, ConnectionInfo, RedisResult, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::{REPEAT_WITHIN, Repeat, SharedConnection, Target, call};
+use super::calls::{REPEAT_WITHIN, call};
+use super::{Repeat, SharedConnection, Target};
 use crate::connection::connect::dial_lone;
 use crate::connection::stream::Stream;
 use crate::format::scripts::Script;

@@ -10,8 +10,9 @@ use hourhand_store::{Cause, StoreError};
 use redis::Value;
 use tokio::time::timeout;
 
+use super::calls::Sent;
 use super::errors::store_error;
-use super::{OnceCall, Repeat, Sent, SharedConnection, left};
+use super::{OnceCall, Repeat, SharedConnection, left};
 use crate::RedisStore;
 use crate::shards::Guard;
 

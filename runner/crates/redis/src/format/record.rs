@@ -6,13 +6,15 @@
 //! Data written by another program never makes reading fail: unreadable parts are left out.
 
 use bytes::Bytes;
-use hourhand_core::effects::ProgressSeen;
-use hourhand_core::job::{Job, JobView, Priority, State};
+use hourhand_core::job::{Job, Priority};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::history::{
-    History, LeaseFacts, Owner, ReportedProgress, StoredJob, finished_state, netstring, read_event, view,
-};
 use hourhand_store::{Lane, served_kind};
+
+mod life;
+
+pub(crate) use life::{
+    LeaseParts, PastText, Raw, lease_parts, read_lease, read_past, read_progress, read_view,
+};
 
 /// Separates the parts of a record.
 pub(crate) const UNIT: u8 = 0x1f;
@@ -207,202 +209,6 @@ fn read_option(job: &mut Job, option: &str) {
         Some('s') => job.source = value.to_owned(),
         _ => {}
     }
-}
-
-/// A lease of the `running` hash: see lua/includes/lease.lua.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LeaseParts<'a> {
-    pub(crate) session: &'a str,
-    pub(crate) token: u64,
-    pub(crate) attempt: u32,
-    pub(crate) max_attempts: u32,
-    pub(crate) crashes: u32,
-    pub(crate) due_ms: u64,
-    pub(crate) order: u64,
-    pub(crate) claimed_ms: u64,
-    pub(crate) member: &'a str,
-    pub(crate) queue: &'a str,
-    pub(crate) kind: &'a str,
-    pub(crate) record_bytes: usize,
-    /// The job's id; empty if it was generated.
-    pub(crate) id: &'a str,
-}
-
-/// Parses a lease. `None` if it is not one of ours.
-pub(crate) fn lease_parts(text: &str) -> Option<LeaseParts<'_>> {
-    // The parts are short, so splitting on a set of characters is faster than splitting on a single `char`.
-    let mut parts = text.splitn(14, [' ']);
-    let mut part = || parts.next();
-    let session = part()?;
-    let token = part()?.parse().ok()?;
-    let attempt = part()?.parse().ok()?;
-    let max_attempts = part()?.parse().ok()?;
-    let crashes = part()?.parse().ok()?;
-    let due_ms = part()?.parse().ok()?;
-    let order = part()?.parse().ok()?;
-    let claimed_ms = part()?.parse().ok()?;
-    let (member, queue, kind, _priority) = (part()?, part()?, part()?, part()?);
-    let record_bytes = part()?.parse().ok()?;
-    let id = part()?;
-    Some(LeaseParts {
-        session,
-        token,
-        attempt,
-        max_attempts,
-        crashes,
-        due_ms,
-        order,
-        claimed_ms,
-        member,
-        queue,
-        kind,
-        record_bytes,
-        id,
-    })
-}
-
-/// A lease with valid names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LeaseText {
-    pub(crate) session: String,
-    pub(crate) token: u64,
-    pub(crate) attempt: u32,
-    pub(crate) max_attempts: u32,
-    pub(crate) crashes: u32,
-    pub(crate) claimed_ms: u64,
-    pub(crate) due_ms: u64,
-    pub(crate) order: u64,
-    pub(crate) queue: Name,
-    pub(crate) kind: Name,
-}
-
-pub(crate) fn read_lease(bytes: &[u8]) -> Option<LeaseText> {
-    let text = String::from_utf8_lossy(bytes);
-    let parts = lease_parts(&text)?;
-    Some(LeaseText {
-        session: parts.session.to_owned(),
-        token: parts.token,
-        attempt: parts.attempt,
-        max_attempts: parts.max_attempts,
-        crashes: parts.crashes,
-        claimed_ms: parts.claimed_ms,
-        due_ms: parts.due_ms,
-        order: parts.order,
-        queue: Name::new(parts.queue).ok()?,
-        kind: Name::new(parts.kind).ok()?,
-    })
-}
-
-/// The `past` of a job: see lua/includes/past.lua.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PastText<'a> {
-    /// `None` while the job waits.
-    pub(crate) state: Option<State>,
-    pub(crate) attempt: u32,
-    pub(crate) max_attempts: u32,
-    pub(crate) crashes: u32,
-    pub(crate) due_ms: u64,
-    pub(crate) order: u64,
-    pub(crate) expire_ms: u64,
-    pub(crate) forget_ms: u64,
-    /// The session of the last settled lease; `-` for none.
-    pub(crate) session: &'a str,
-    pub(crate) token: u64,
-    pub(crate) events: u32,
-    pub(crate) result: &'a [u8],
-    /// Netstrings: see queue/history.rs.
-    pub(crate) history: &'a [u8],
-}
-
-pub(crate) fn read_past(bytes: &[u8]) -> Option<PastText<'_>> {
-    let line = bytes.iter().position(|b| *b == b'\n')?;
-    let header = std::str::from_utf8(&bytes[..line]).ok()?;
-    let parts: Vec<&str> = header.split(' ').collect();
-    let [state, attempt, max, crashes, due, order, _bytes, expire, forget, session, token, events] =
-        parts[..]
-    else {
-        return None;
-    };
-    let mut history = &bytes[line + 1..];
-    let result = netstring(&mut history)?;
-    Some(PastText {
-        state: finished_state(state),
-        attempt: attempt.parse().ok()?,
-        max_attempts: max.parse().ok()?,
-        crashes: crashes.parse().ok()?,
-        due_ms: due.parse().ok()?,
-        order: order.parse().ok()?,
-        expire_ms: expire.parse().ok()?,
-        forget_ms: forget.parse().ok()?,
-        session,
-        token: token.parse().ok()?,
-        events: events.parse().ok()?,
-        result,
-        history,
-    })
-}
-
-impl PastText<'_> {
-    /// The lease that was settled last.
-    pub(crate) fn settled(&self) -> Option<Owner> {
-        (self.session != "-").then(|| Owner { session: self.session.to_owned(), token: self.token })
-    }
-
-    fn history(&self) -> History {
-        let mut rest = self.history;
-        let events = std::iter::from_fn(|| netstring(&mut rest)).filter_map(read_event).collect();
-        History {
-            state: self.state,
-            attempt: self.attempt,
-            max_attempts: self.max_attempts,
-            crashes: self.crashes,
-            due_ms: self.due_ms,
-            settled: self.settled(),
-            result: Bytes::copy_from_slice(self.result),
-            events,
-        }
-    }
-}
-
-/// The reply of view.lua for one job. Missing parts are empty.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Raw<'a> {
-    pub(crate) record: &'a [u8],
-    pub(crate) past: &'a [u8],
-    pub(crate) lease: &'a [u8],
-    /// The name of the runner that has the lease.
-    pub(crate) runner: &'a str,
-    pub(crate) progress: &'a [u8],
-    /// The job's lasting name (`<id>~<record>`), if a newer job has taken its id.
-    pub(crate) name: &'a str,
-}
-
-/// Parses the progress that a job has reported: see lua/logs.lua.
-pub(crate) fn read_progress(bytes: &[u8]) -> Option<ReportedProgress> {
-    let text = String::from_utf8_lossy(bytes);
-    let mut parts = text.splitn(6, ' ');
-    let mut part = || parts.next();
-    let by = Owner { session: part()?.to_owned(), token: part()?.parse().ok()? };
-    let (attempt, at_us) = (part()?.parse().ok()?, part()?.parse().ok()?);
-    let percent = part()?.parse().ok()?;
-    Some(ReportedProgress { by, seen: ProgressSeen { percent, message: part()?.to_owned(), attempt, at_us } })
-}
-
-/// A job as it is at `now_ms`. `None` when there is no record.
-pub(crate) fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
-    let (job, due_ms) = read_record(rid, raw.record)?;
-    let job = called(job, raw.name);
-    let lease = read_lease(raw.lease).map(|lease| LeaseFacts {
-        owner: Owner { session: lease.session, token: lease.token },
-        attempt: lease.attempt,
-        max_attempts: lease.max_attempts,
-        crashes: lease.crashes,
-        claimed_ms: lease.claimed_ms,
-        due_ms: lease.due_ms,
-    });
-    let past = read_past(raw.past).map(|past| past.history());
-    let reported = read_progress(raw.progress);
-    Some(view(StoredJob { job, due_ms, past, lease, runner: raw.runner, reported }, now_ms))
 }
 
 #[cfg(test)]

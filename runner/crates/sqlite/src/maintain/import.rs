@@ -15,12 +15,12 @@ use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::{LaneNumbers, Tx};
 use crate::operate::ids::{Owner, owner};
+use crate::operate::ids::{bind_id, note_lookalike};
 use crate::records::state::{Held, entry};
 use crate::tables::finish::{PAST_COST, count_kept, count_remembered, drop_record, forget};
 use crate::tables::gates::{hold_key, move_in};
 use crate::tables::lane_heads::Heads;
 use crate::tables::rows::{End, JobRow, PastRow, Waiting, insert_job, part_of};
-use crate::work::enqueue::{bind_id, note_lookalike};
 use crate::work::logs::save_progress;
 use crate::work::offer::{came_before, is_same};
 

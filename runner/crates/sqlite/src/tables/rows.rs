@@ -1,14 +1,19 @@
-//! Reads and writes the rows of a job: its record, its entry in a lane, its lease, and its history (`past`).
+//! Reads and writes the rows of a job: its record and its entry in a lane. [`JobRow`] joins them with its lease and its history.
 
 use bytes::Bytes;
 use hourhand_core::job::{Job, Priority, State};
 use hourhand_core::names::JobId;
-use hourhand_store::history::{add_event, finished_state};
-use hourhand_store::work::recovery::LostLease;
+use hourhand_store::history::finished_state;
 use hourhand_store::{Lane, StoreError};
 use rusqlite::Row;
 
 use crate::file::tx::{LaneNumbers, Tx};
+
+mod lease;
+mod past;
+
+pub(crate) use lease::LeaseRow;
+pub(crate) use past::{End, PastRow};
 
 /// The overhead counted for a record in addition to its texts and payload, in bytes.
 const RECORD_COST: usize = 64;
@@ -166,217 +171,6 @@ pub(crate) fn insert_job(
         tx.exec("INSERT OR REPLACE INTO members (record, gate) VALUES (?1, ?2)", (record, gate))?;
     }
     Ok(())
-}
-
-/// The lease of a job.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct LeaseRow {
-    pub(crate) record: u64,
-    pub(crate) lane: i64,
-    pub(crate) session: String,
-    pub(crate) token: u64,
-    pub(crate) attempt: u32,
-    pub(crate) max_attempts: u32,
-    pub(crate) crashes: u32,
-    pub(crate) due_ms: u64,
-    pub(crate) place: u64,
-    pub(crate) claimed_ms: u64,
-    pub(crate) recall: Option<String>,
-    /// As [`Waiting::anchor`].
-    pub(crate) anchor: i64,
-    /// The gate of its kind, if that has a limit over all runners.
-    pub(crate) gate: Option<String>,
-}
-
-impl LeaseRow {
-    pub(crate) fn load(tx: &Tx<'_>, record: u64) -> Result<Option<Self>, StoreError> {
-        tx.row(
-            "SELECT anchor, record, lane, session, token, attempt, max_attempts, crashes, due_ms, place, claimed_ms, recall, gate \
-             FROM leases WHERE record = ?1 AND ns = ?2",
-            (record, tx.ns),
-            |row| {
-                Ok(Self {
-                    anchor: row.get(0)?,
-                    record: row.get(1)?,
-                    lane: row.get(2)?,
-                    session: row.get(3)?,
-                    token: row.get(4)?,
-                    attempt: row.get(5)?,
-                    max_attempts: row.get(6)?,
-                    crashes: row.get(7)?,
-                    due_ms: row.get(8)?,
-                    place: row.get(9)?,
-                    claimed_ms: row.get(10)?,
-                    recall: row.get(11)?,
-                    gate: row.get(12)?,
-                })
-            },
-        )
-    }
-
-    pub(crate) fn delete(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        tx.exec("DELETE FROM leases WHERE record = ?1", [self.record])?;
-        if let Some(gate) = &self.gate {
-            tx.note_gates();
-            tx.exec("INSERT INTO free_places VALUES (?1, ?2)", (tx.ns, gate))?;
-        }
-        Ok(())
-    }
-
-    /// Whether the job is prefetched, and has not started.
-    pub(crate) fn is_held(&self, tx: &Tx<'_>) -> bool {
-        self.due_ms > tx.now_ms
-    }
-
-    pub(crate) fn wants_cancel(&self) -> bool {
-        self.recall.as_deref() == Some("c")
-    }
-
-    /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
-    pub(crate) fn lost<'a>(&self, runner: &'a str) -> LostLease<'a> {
-        let Self { attempt, max_attempts, crashes, due_ms, place, .. } = *self;
-        LostLease { attempt, max_attempts, crashes, due_ms, place, runner, cancel: self.wants_cancel() }
-    }
-}
-
-/// The history of a job, its state, and its last settled lease.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PastRow {
-    pub(crate) state: String,
-    pub(crate) attempt: u32,
-    pub(crate) max_attempts: u32,
-    pub(crate) crashes: u32,
-    pub(crate) due_ms: u64,
-    pub(crate) place: u64,
-    /// The session and token of the last settled lease. The session is prefixed with one marker per conflict: see settle.rs.
-    pub(crate) settled: Option<(String, u64)>,
-    pub(crate) end: Option<End>,
-    pub(crate) result: Option<Vec<u8>>,
-    pub(crate) events: u32,
-    pub(crate) history: Vec<u8>,
-}
-
-/// The end of a job.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct End {
-    pub(crate) lane: i64,
-    pub(crate) ended_ms: u64,
-    pub(crate) bytes: u64,
-    /// `None` is never.
-    pub(crate) expire_ms: Option<u64>,
-    pub(crate) forget_ms: u64,
-}
-
-impl PastRow {
-    /// The past of a job without a history.
-    pub(crate) fn fresh(max_attempts: u32, crashes: u32, due_ms: u64, place: u64) -> Self {
-        Self {
-            state: "w".to_owned(),
-            attempt: 0,
-            max_attempts,
-            crashes,
-            due_ms,
-            place,
-            settled: None,
-            end: None,
-            result: None,
-            events: 0,
-            history: Vec::new(),
-        }
-    }
-
-    pub(crate) fn load(tx: &Tx<'_>, record: u64) -> Result<Option<Self>, StoreError> {
-        tx.row(
-            "SELECT state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, ended_ms, bytes, expire_ms, \
-             forget_ms, result, events, history FROM past WHERE record = ?1",
-            [record],
-            |row| {
-                let (session, token): (Option<String>, Option<u64>) = (row.get(6)?, row.get(7)?);
-                let end = match row.get::<_, Option<i64>>(8)? {
-                    None => None,
-                    Some(lane) => Some(End {
-                        lane,
-                        ended_ms: row.get(9)?,
-                        bytes: row.get(10)?,
-                        expire_ms: row.get(11)?,
-                        forget_ms: row.get(12)?,
-                    }),
-                };
-                Ok(Self {
-                    state: row.get(0)?,
-                    attempt: row.get(1)?,
-                    max_attempts: row.get(2)?,
-                    crashes: row.get(3)?,
-                    due_ms: row.get(4)?,
-                    place: row.get(5)?,
-                    settled: session.zip(token),
-                    end,
-                    result: row.get(13)?,
-                    events: row.get(14)?,
-                    history: row.get(15)?,
-                })
-            },
-        )
-    }
-
-    /// Writes the row, replacing any existing one.
-    pub(crate) fn save(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-        tx.exec("DELETE FROM past WHERE record = ?1", [record])?;
-        self.insert(tx, record)
-    }
-
-    /// Writes a job's first row in `past`. A plain insert is cheaper: SQLite copies pages for a statement that replaces rows.
-    pub(crate) fn insert(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-        let (session, token) = self.settled.as_ref().map(|(session, token)| (session, token)).unzip();
-        let end = self.end.as_ref();
-        tx.exec(
-            "INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, \
-             ended_ms, bytes, expire_ms, forget_ms, result, events, history) \
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17)",
-            rusqlite::params![
-                record,
-                self.state,
-                self.attempt,
-                self.max_attempts,
-                self.crashes,
-                self.due_ms,
-                self.place,
-                session,
-                token,
-                end.map(|end| end.lane),
-                end.map(|end| end.ended_ms),
-                end.map(|end| end.bytes),
-                end.and_then(|end| end.expire_ms),
-                end.map(|end| end.forget_ms),
-                self.result,
-                self.events,
-                self.history,
-            ],
-        )?;
-        let Some(end) = end else { return Ok(()) };
-        if end.lane < 0 {
-            tx.note_gates();
-            tx.exec("INSERT INTO ended_jobs VALUES (?1, ?2, ?3)", (record, &self.state, end.lane))?;
-        }
-        tx.end_member(record, &self.state)
-    }
-
-    /// Whether a runner has ever started the job, by its history.
-    pub(crate) fn has_run(&self) -> bool {
-        let has = |text: &[u8]| self.history.windows(text.len()).any(|part| part == text);
-        has(b":R") || has(b"\x1freclaimed\x1f")
-    }
-
-    /// Adds an event in the form of queue/history.rs.
-    pub(crate) fn add(&mut self, event: &str) {
-        add_event(&mut self.history, &mut self.events, event);
-    }
-
-    /// Adds an event other than a run.
-    pub(crate) fn note(&mut self, tx: &Tx<'_>, word: &str, runner: &str, reason: &str, message: &str) {
-        let (attempt, now_us) = (self.attempt, tx.now_us);
-        self.add(&format!("E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"));
-    }
 }
 
 /// A job with everything that belongs to it.

@@ -3,18 +3,17 @@
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{DELAY_MS_MAX, IdUntil, Job, Key, NewJob, OnConflict, State, id_until};
+use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
 use hourhand_core::names::JobId;
-use hourhand_store::checks::{check_batch, generated_record, random_text};
+use hourhand_store::checks::{check_batch, random_text};
 use hourhand_store::{Disposition, EnqueueJobs, Enqueued, JobRef, Lane, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::{LaneNumbers, Tx};
-use crate::operate::ids::{Owner, owner};
-use crate::tables::finish::{count_remembered, drop_logs};
+use crate::operate::ids::{Owner, bind_id, frees_id, has_started, owner, was_enqueued_by};
+use crate::tables::finish::drop_logs;
 use crate::tables::lane_heads::Heads;
 use crate::tables::rows::{JobRow, PastRow, Waiting, insert_job, part_of};
 
@@ -332,57 +331,6 @@ impl<'a> Batch<'a> {
         let state = if due_ms <= self.tx.now_ms { State::Ready } else { State::Scheduled };
         Enqueued { id, disposition, state, due_ms }
     }
-}
-
-/// Whether the job's `id_until` has freed its id.
-fn frees_id(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
-    let known = tx.row("SELECT meta, enqueued_ms FROM jobs WHERE record = ?1", [job.record], |row| {
-        Ok((row.get::<_, Option<String>>(0)?, row.get::<_, u64>(1)?))
-    })?;
-    let Some((Some(meta), enqueued_ms)) = known else { return Ok(false) };
-    let meta: Vec<(String, String)> = serde_json::from_str(&meta).unwrap_or_default();
-    let has_ended = job.lease.is_none() && !job.is_waiting();
-    Ok(match id_until(&meta) {
-        None => false,
-        Some(IdUntil::Ended) => has_ended,
-        Some(IdUntil::For(ms)) => has_ended && enqueued_ms.saturating_add(ms) <= tx.now_ms,
-        Some(IdUntil::Started) => has_started(tx, job),
-    })
-}
-
-fn has_started(tx: &Tx<'_>, job: &JobRow) -> bool {
-    let runs = job.lease.as_ref().is_some_and(|lease| !lease.is_held(tx));
-    let has_ended = job.lease.is_none() && !job.is_waiting();
-    runs || has_ended || job.past.as_ref().is_some_and(PastRow::has_run)
-}
-
-/// Whether the job's metadata names `place` (`queue/id`) as its parent.
-fn was_enqueued_by(tx: &Tx<'_>, record: u64, place: &str) -> Result<bool, StoreError> {
-    let meta =
-        tx.row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| row.get::<_, Option<String>>(0))?;
-    let pairs = meta.flatten().and_then(|meta| serde_json::from_str::<Vec<(String, String)>>(&meta).ok());
-    Ok(pairs.is_some_and(|pairs| pairs.iter().any(|(key, value)| key == META_PARENT && value == place)))
-}
-
-/// Maps a chosen id to a record. Returns whether the id looks like a generated one.
-pub(crate) fn bind_id(tx: &Tx<'_>, lane: LaneNumbers, id: &JobId, record: u64) -> Result<bool, StoreError> {
-    let forgotten = tx
-        .exec("DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record IS NULL", (lane.queue, id.as_str()))?;
-    count_remembered(tx, -(forgotten as i64), id.as_str())?;
-    tx.exec(
-        "INSERT OR REPLACE INTO ids (queue, id, record, ns) VALUES (?1, ?2, ?3, ?4)",
-        (lane.queue, id.as_str(), record, tx.ns),
-    )?;
-    note_lookalike(tx, id)
-}
-
-/// Notes that a chosen id looks like a generated one. Returns whether it does.
-pub(crate) fn note_lookalike(tx: &Tx<'_>, id: &JobId) -> Result<bool, StoreError> {
-    let lookalike = generated_record(id).is_some();
-    if lookalike {
-        tx.exec("UPDATE namespaces SET lookalikes = 1 WHERE ns = ?1", [tx.ns])?;
-    }
-    Ok(lookalike)
 }
 
 /// A new job as it is stored.

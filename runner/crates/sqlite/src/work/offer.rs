@@ -5,10 +5,10 @@ use hourhand_core::job::Job;
 use hourhand_store::checks::{check_offer, generated_record};
 use hourhand_store::{ClaimedJob, Offered, RestoreJobs, StoreError};
 
-use super::enqueue::bind_id;
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::{LaneNumbers, Tx};
+use crate::operate::ids::bind_id;
 use crate::operate::ids::{Owner, owner};
 use crate::tables::rows::{JobRow, LeaseRow, PastRow, insert_job};
 

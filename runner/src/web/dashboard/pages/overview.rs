@@ -3,43 +3,30 @@
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_store::{QueueCounts, SessionSeen};
+use hourhand_store::SessionSeen;
 use maud::{Markup, html};
 
-use crate::json::delay::Delay;
-use crate::json::stats_out::{is_live, serving};
+use crate::json::stats_out::is_live;
 use crate::observe::alerts::span;
 use crate::operate::queues;
 use crate::web::api::Problem;
 use crate::web::api::access::sign_in::SignedIn;
 use crate::web::api::access::tokens::{Caller, Role};
 use crate::web::api::call::Answer;
-use crate::web::dashboard::outlook::{LATELY, Late, Outlook, broken_modules};
+use crate::web::dashboard::outlook::Outlook;
 use crate::web::dashboard::parts::charts;
 use crate::web::dashboard::parts::frame::{Frame, dead_count, title};
-use crate::web::dashboard::parts::text::{clock_time, from_now, jobs, link, number};
+use crate::web::dashboard::parts::text::{clock_time, from_now, link, number};
 use crate::web::dashboard::visit::{Visit, lead_to};
+
+mod problems;
 
 /// Queues in the table: those that need attention most.
 const QUEUES_MAX: usize = 50;
-/// Problems in the list.
-const PROBLEMS_MAX: usize = 8;
 /// Runners in the table.
 const RUNNERS_MAX: usize = 200;
 /// Kinds in one cell.
 const KINDS_SHOWN: usize = 12;
-
-/// Something that is wrong, with what shows more of it.
-struct Wrong {
-    /// The colour of the sentence.
-    class: &'static str,
-    text: Markup,
-    /// Why, in full.
-    more: String,
-    /// The text without numbers, which is read aloud when it changes.
-    spoken: String,
-    links: Vec<(String, &'static str)>,
-}
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let outlook = visit.dashboard.outlooks.look(&*visit.store()?).await?;
@@ -122,106 +109,6 @@ impl View<'_> {
 
     fn as_of(&self) -> Markup {
         html! { span #as-of { (clock_time(self.now_ms())) } }
-    }
-
-    /// The late queues of this viewer, the worst first.
-    fn late(&self) -> impl Iterator<Item = (&QueueCounts, &Late)> {
-        let queues = &self.outlook.seen.counts.queues;
-        let all = self.outlook.late.iter().map(|late| (&queues[late.queue], late));
-        all.filter(|(counts, _)| self.caller().check_queue(&counts.queue).is_ok())
-    }
-
-    /// The title of the page.
-    fn headline(&self) -> String {
-        match (self.late().map(|(counts, _)| counts.overdue).sum(), self.wrong().first()) {
-            (0, Some(first)) if !first.class.is_empty() => first.spoken.clone(),
-            (0, _) => "All on time".to_owned(),
-            (late, _) => format!("{} late", jobs(late)),
-        }
-    }
-
-    /// The sentence on top, with further problems below.
-    fn sentence(&self) -> Markup {
-        let mut wrong = self.wrong();
-        let more = wrong.len().saturating_sub(PROBLEMS_MAX);
-        wrong.truncate(PROBLEMS_MAX);
-        let is_late = wrong.first().is_some_and(|first| !first.class.is_empty());
-        let spoken = wrong.first().filter(|_| is_late).map_or("All on time", |first| &first.spoken);
-        let class = wrong.first().map_or("", |first| first.class);
-        let (first, others) = wrong.split_at(usize::from(is_late));
-        html! {
-            p.sr #announce role="status" { (spoken) }
-            section.now.(class) #now {
-                @if let Some(first) = first.first() {
-                    h1 { (first.text) }
-                    @if !first.more.is_empty() { p { (first.more) } }
-                    p.row { @for (path, text) in &first.links { a.button href=(path) { (text) } " " } }
-                } @else {
-                    h1 { "All on time" }
-                }
-                @if !others.is_empty() {
-                    ul.problems aria-label="Other problems" {
-                        @for one in others {
-                            li { span { (one.text) } @for (path, text) in &one.links { " " a href=(path) { (text) } } }
-                        }
-                        @if more > 0 { li { "And " (more) " more" } }
-                    }
-                }
-            }
-        }
-    }
-
-    /// Everything that is wrong, the worst first.
-    fn wrong(&self) -> Vec<Wrong> {
-        let (seen, now_ms) = (&self.outlook.seen, self.now_ms());
-        let mut wrong: Vec<Wrong> = self
-            .late()
-            .map(|(counts, late)| late_queue(counts, late, self.caller().queues.is_some()))
-            .collect();
-        let waiting = |counts: &&QueueCounts| counts.scheduled + counts.ready + counts.blocked > 0;
-        let own =
-            || seen.counts.queues.iter().filter(|counts| self.caller().check_queue(&counts.queue).is_ok());
-        if wrong.is_empty()
-            && own().any(|counts| waiting(&counts) || counts.running > 0)
-            && serving(&seen.sessions, now_ms).next().is_none()
-        {
-            wrong.push(Wrong {
-                class: "late",
-                text: html! { "No runner is live: start one with " code { "hourhand run" } },
-                more: String::new(),
-                spoken: "No runner is live".to_owned(),
-                links: Vec::new(),
-            });
-        }
-        if self.caller().queues.is_none() {
-            wrong.extend(broken_modules(seen).into_iter().map(|((kind, error), runners)| Wrong {
-                class: "",
-                text: html! {
-                    b { (kind) } " doesn’t load on "
-                    @if runners.len() == 1 { (runners[0]) } @else { (runners.len()) " runners" }
-                    ": " (error)
-                },
-                more: String::new(),
-                spoken: String::new(),
-                links: vec![("/handlers".to_owned(), "Show the handlers")],
-            }));
-            wrong.extend(self.outlook.failing().map(|(kind, failed, all)| Wrong {
-                class: "",
-                text: html! { b { (kind) } ": " (number(failed)) " of " (number(all)) " attempts failed in the last " (LATELY) " minutes" },
-                more: String::new(),
-                spoken: String::new(),
-                links: vec![(link("/jobs", &[("kind", kind)]), "Show its jobs")],
-            }));
-        }
-        let paused = own().filter(|counts| counts.paused && counts.overdue == 0).filter(waiting);
-        wrong.extend(paused.map(|counts| Wrong {
-            class: "",
-            text: html! { b { (counts.queue) } " is paused, with " (jobs(counts.scheduled + counts.ready + counts.blocked)) " waiting" },
-            more: String::new(),
-            spoken: String::new(),
-            links: vec![(format!("#queue-{}", counts.queue), "Go to the queue")],
-        }));
-        wrong
     }
 
     fn queues(&self) -> Markup {
@@ -331,44 +218,6 @@ impl View<'_> {
                 }
             }
         }
-    }
-}
-
-fn late_queue(counts: &QueueCounts, late: &Late, is_bound: bool) -> Wrong {
-    let queue = &counts.queue;
-    let ready = ("/jobs", [("queue", queue.as_str()), ("state", "ready")]);
-    let mut links = vec![(link(ready.0, &ready.1), "Show the late jobs")];
-    if !is_bound && late.cause.as_ref().is_some_and(|(word, _)| *word == Delay::NoHandler) {
-        links.insert(0, ("/handlers".to_owned(), "Show the handlers"));
-    }
-    let oldest = format!("The oldest job was due {} ago.", span(late.by));
-    let (short, more) = match &late.cause {
-        Some((word, why)) => (in_short(*word), format!("{}. {oldest}", why.trim_start_matches(TOO_SLOW))),
-        None => ("", oldest),
-    };
-    Wrong {
-        class: "late",
-        text: html! { b { (queue) } ": " (jobs(counts.overdue)) " late" (short) },
-        more,
-        spoken: format!("{queue} is late"),
-        links,
-    }
-}
-
-/// The full cause repeats the short one here.
-const TOO_SLOW: &str = "its runners are too slow: ";
-
-/// The cause of late jobs, as the end of a sentence.
-fn in_short(cause: Delay) -> &'static str {
-    match cause {
-        Delay::NoHandler => " because no runner serves it",
-        Delay::NoRunner => " because no runner is live",
-        Delay::PausedQueue => " because it is paused",
-        Delay::FullRunners => " because its runners are full",
-        Delay::Limit => " because it is at its limit",
-        Delay::Failing => " because its attempts fail",
-        Delay::TooSlow => " because its runners lag behind",
-        _ => "",
     }
 }
 

@@ -1,0 +1,77 @@
+//! Reads and deletes the lease of a job.
+
+use hourhand_store::StoreError;
+use hourhand_store::work::recovery::LostLease;
+
+use crate::file::tx::Tx;
+
+/// The lease of a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct LeaseRow {
+    pub(crate) record: u64,
+    pub(crate) lane: i64,
+    pub(crate) session: String,
+    pub(crate) token: u64,
+    pub(crate) attempt: u32,
+    pub(crate) max_attempts: u32,
+    pub(crate) crashes: u32,
+    pub(crate) due_ms: u64,
+    pub(crate) place: u64,
+    pub(crate) claimed_ms: u64,
+    pub(crate) recall: Option<String>,
+    /// As [`Waiting::anchor`](super::Waiting::anchor).
+    pub(crate) anchor: i64,
+    /// The gate of its kind, if that has a limit over all runners.
+    pub(crate) gate: Option<String>,
+}
+
+impl LeaseRow {
+    pub(crate) fn load(tx: &Tx<'_>, record: u64) -> Result<Option<Self>, StoreError> {
+        tx.row(
+            "SELECT anchor, record, lane, session, token, attempt, max_attempts, crashes, due_ms, place, claimed_ms, recall, gate \
+             FROM leases WHERE record = ?1 AND ns = ?2",
+            (record, tx.ns),
+            |row| {
+                Ok(Self {
+                    anchor: row.get(0)?,
+                    record: row.get(1)?,
+                    lane: row.get(2)?,
+                    session: row.get(3)?,
+                    token: row.get(4)?,
+                    attempt: row.get(5)?,
+                    max_attempts: row.get(6)?,
+                    crashes: row.get(7)?,
+                    due_ms: row.get(8)?,
+                    place: row.get(9)?,
+                    claimed_ms: row.get(10)?,
+                    recall: row.get(11)?,
+                    gate: row.get(12)?,
+                })
+            },
+        )
+    }
+
+    pub(crate) fn delete(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
+        tx.exec("DELETE FROM leases WHERE record = ?1", [self.record])?;
+        if let Some(gate) = &self.gate {
+            tx.note_gates();
+            tx.exec("INSERT INTO free_places VALUES (?1, ?2)", (tx.ns, gate))?;
+        }
+        Ok(())
+    }
+
+    /// Whether the job is prefetched, and has not started.
+    pub(crate) fn is_held(&self, tx: &Tx<'_>) -> bool {
+        self.due_ms > tx.now_ms
+    }
+
+    pub(crate) fn wants_cancel(&self) -> bool {
+        self.recall.as_deref() == Some("c")
+    }
+
+    /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
+    pub(crate) fn lost<'a>(&self, runner: &'a str) -> LostLease<'a> {
+        let Self { attempt, max_attempts, crashes, due_ms, place, .. } = *self;
+        LostLease { attempt, max_attempts, crashes, due_ms, place, runner, cancel: self.wants_cancel() }
+    }
+}

@@ -1,0 +1,146 @@
+//! Reads and writes the history of a job, and its end: its row in `past`.
+
+use hourhand_store::StoreError;
+use hourhand_store::history::add_event;
+
+use crate::file::tx::Tx;
+
+/// The history of a job, its state, and its last settled lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PastRow {
+    pub(crate) state: String,
+    pub(crate) attempt: u32,
+    pub(crate) max_attempts: u32,
+    pub(crate) crashes: u32,
+    pub(crate) due_ms: u64,
+    pub(crate) place: u64,
+    /// The session and token of the last settled lease. The session is prefixed with one marker per conflict: see settle.rs.
+    pub(crate) settled: Option<(String, u64)>,
+    pub(crate) end: Option<End>,
+    pub(crate) result: Option<Vec<u8>>,
+    pub(crate) events: u32,
+    pub(crate) history: Vec<u8>,
+}
+
+/// The end of a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct End {
+    pub(crate) lane: i64,
+    pub(crate) ended_ms: u64,
+    pub(crate) bytes: u64,
+    /// `None` is never.
+    pub(crate) expire_ms: Option<u64>,
+    pub(crate) forget_ms: u64,
+}
+
+impl PastRow {
+    /// The past of a job without a history.
+    pub(crate) fn fresh(max_attempts: u32, crashes: u32, due_ms: u64, place: u64) -> Self {
+        Self {
+            state: "w".to_owned(),
+            attempt: 0,
+            max_attempts,
+            crashes,
+            due_ms,
+            place,
+            settled: None,
+            end: None,
+            result: None,
+            events: 0,
+            history: Vec::new(),
+        }
+    }
+
+    pub(crate) fn load(tx: &Tx<'_>, record: u64) -> Result<Option<Self>, StoreError> {
+        tx.row(
+            "SELECT state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, ended_ms, bytes, expire_ms, \
+             forget_ms, result, events, history FROM past WHERE record = ?1",
+            [record],
+            |row| {
+                let (session, token): (Option<String>, Option<u64>) = (row.get(6)?, row.get(7)?);
+                let end = match row.get::<_, Option<i64>>(8)? {
+                    None => None,
+                    Some(lane) => Some(End {
+                        lane,
+                        ended_ms: row.get(9)?,
+                        bytes: row.get(10)?,
+                        expire_ms: row.get(11)?,
+                        forget_ms: row.get(12)?,
+                    }),
+                };
+                Ok(Self {
+                    state: row.get(0)?,
+                    attempt: row.get(1)?,
+                    max_attempts: row.get(2)?,
+                    crashes: row.get(3)?,
+                    due_ms: row.get(4)?,
+                    place: row.get(5)?,
+                    settled: session.zip(token),
+                    end,
+                    result: row.get(13)?,
+                    events: row.get(14)?,
+                    history: row.get(15)?,
+                })
+            },
+        )
+    }
+
+    /// Writes the row, replacing any existing one.
+    pub(crate) fn save(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+        tx.exec("DELETE FROM past WHERE record = ?1", [record])?;
+        self.insert(tx, record)
+    }
+
+    /// Writes a job's first row in `past`. A plain insert is cheaper: SQLite copies pages for a statement that replaces rows.
+    pub(crate) fn insert(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
+        let (session, token) = self.settled.as_ref().map(|(session, token)| (session, token)).unzip();
+        let end = self.end.as_ref();
+        tx.exec(
+            "INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, \
+             ended_ms, bytes, expire_ms, forget_ms, result, events, history) \
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17)",
+            rusqlite::params![
+                record,
+                self.state,
+                self.attempt,
+                self.max_attempts,
+                self.crashes,
+                self.due_ms,
+                self.place,
+                session,
+                token,
+                end.map(|end| end.lane),
+                end.map(|end| end.ended_ms),
+                end.map(|end| end.bytes),
+                end.and_then(|end| end.expire_ms),
+                end.map(|end| end.forget_ms),
+                self.result,
+                self.events,
+                self.history,
+            ],
+        )?;
+        let Some(end) = end else { return Ok(()) };
+        if end.lane < 0 {
+            tx.note_gates();
+            tx.exec("INSERT INTO ended_jobs VALUES (?1, ?2, ?3)", (record, &self.state, end.lane))?;
+        }
+        tx.end_member(record, &self.state)
+    }
+
+    /// Whether a runner has ever started the job, by its history.
+    pub(crate) fn has_run(&self) -> bool {
+        let has = |text: &[u8]| self.history.windows(text.len()).any(|part| part == text);
+        has(b":R") || has(b"\x1freclaimed\x1f")
+    }
+
+    /// Adds an event in the form of queue/history.rs.
+    pub(crate) fn add(&mut self, event: &str) {
+        add_event(&mut self.history, &mut self.events, event);
+    }
+
+    /// Adds an event other than a run.
+    pub(crate) fn note(&mut self, tx: &Tx<'_>, word: &str, runner: &str, reason: &str, message: &str) {
+        let (attempt, now_us) = (self.attempt, tx.now_us);
+        self.add(&format!("E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"));
+    }
+}

@@ -1,0 +1,286 @@
+//! The items that `store copy` moves: jobs, remembered ids, queues and entries of state.
+
+use bytes::Bytes;
+use hourhand_core::effects::{ProgressSeen, StateEntry};
+use hourhand_core::job::{Job, State};
+use hourhand_core::names::{JobId, Name};
+
+use crate::checks::lasting_name;
+use crate::history::{Owner, ReportedProgress, add_event, netstring};
+use crate::work::recovery::{Fate, LostLease};
+use crate::{AttemptLog, IdMemory, JobRef, Retention};
+
+/// One item of a copy.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Exported {
+    /// A job.
+    Job(Box<ExportedJob>),
+    /// The id of a finished job whose record is gone.
+    Id(RememberedId),
+    /// A queue.
+    Queue(ExportedQueue),
+    /// An entry of a bucket of state.
+    State(ExportedState),
+}
+
+/// An entry of a bucket of state. Its version is a number of the source's sequence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExportedState {
+    /// The bucket.
+    pub bucket: Name,
+    /// Its key, value and version.
+    pub entry: StateEntry,
+}
+
+/// A job with its history, logs and progress. A leased job is exported as if its runner were lost.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ExportedJob {
+    /// Its record in the source; unique there.
+    pub record: u64,
+    /// Its place in the source's order; unique there.
+    pub place: u64,
+    /// The job as it was enqueued.
+    pub job: Job,
+    /// Attempts used.
+    pub attempt: u32,
+    /// Most attempts, by the last claim; 0 before the first.
+    pub max_attempts: u32,
+    /// Recorded crashes.
+    pub crashes: u32,
+    /// Its due time, in milliseconds since 1970.
+    pub due_ms: u64,
+    /// Its end; `None` while it waits.
+    pub end: Option<JobEnd>,
+    /// Its result; empty if it has none.
+    pub result: Bytes,
+    /// The number of events in its history.
+    pub events: u32,
+    /// Its history, as every store keeps it (queue/history.rs).
+    pub history: Bytes,
+    /// Its logs.
+    pub logs: Vec<AttemptLog>,
+    /// The progress of its last attempt, if that reported any.
+    pub progress: Option<ProgressSeen>,
+    /// Whether the job was leased, and was reclaimed for the export.
+    pub taken_back: bool,
+    /// Whether the job still owns its id; false if a newer job has taken it over.
+    pub has_id: bool,
+    /// Whether it is a dead letter that keeps its ordering key.
+    pub holds_key: bool,
+    /// The number of events at the end of `history` that the copy has added, and that the source does not have.
+    pub noted: usize,
+}
+
+impl ExportedJob {
+    /// Sets the payload of a batch's follow-up job to the batch's counts of completed, dead and cancelled jobs.
+    pub fn tell_ended(&mut self, batch: &str, ended: [u64; 3]) {
+        let ([completed, dead, cancelled], jobs) = (ended, ended.iter().sum::<u64>());
+        if jobs > 0 {
+            let batch = serde_json::Value::from(batch);
+            let text = format!(
+                r#"{{"batch":{batch},"jobs":{jobs},"completed":{completed},"dead":{dead},"cancelled":{cancelled}}}"#
+            );
+            self.job.payload = text.into();
+        }
+    }
+
+    /// A job without a history.
+    pub fn untouched(record: u64, job: Job, has_id: bool, due_ms: u64, logs: Vec<AttemptLog>) -> Self {
+        Self {
+            record,
+            place: record,
+            job,
+            attempt: 0,
+            max_attempts: 0,
+            crashes: 0,
+            due_ms,
+            end: None,
+            result: Bytes::new(),
+            events: 0,
+            history: Bytes::new(),
+            logs,
+            progress: None,
+            taken_back: false,
+            has_id,
+            holds_key: false,
+            noted: 0,
+        }
+    }
+
+    /// Adds the progress that a view of the job would show. `owner` is the job's lease in the source, or its last settled lease.
+    pub fn add_progress(&mut self, reported: Option<ReportedProgress>, owner: Option<&Owner>) {
+        self.progress = reported.and_then(|reported| reported.shown(self.attempt, owner, None));
+    }
+}
+
+/// The end of a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JobEnd {
+    /// Completed, cancelled or dead.
+    pub state: State,
+    /// When it ended, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// When its record expires, in milliseconds since 1970; `None` is never.
+    pub expires_ms: Option<u64>,
+    /// When its id becomes free, in milliseconds since 1970.
+    pub forget_ms: u64,
+}
+
+/// The id of a finished job whose record is gone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RememberedId {
+    /// The queue of the job.
+    pub queue: Name,
+    /// The id.
+    pub id: JobId,
+    /// The state in which the job ended.
+    pub state: State,
+    /// When the job was due, in milliseconds since 1970.
+    pub due_ms: u64,
+    /// When the id becomes free, in milliseconds since 1970.
+    pub forget_ms: u64,
+}
+
+/// A queue with its kinds and totals.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExportedQueue {
+    /// The queue.
+    pub queue: Name,
+    /// The kinds that have ever been in it.
+    pub kinds: Vec<Name>,
+    /// Whether claims skip it.
+    pub paused: bool,
+    /// Jobs ever enqueued, jobs ever completed, attempts ever failed, dead letters ever dropped by a limit.
+    pub totals: [u64; 4],
+}
+
+/// The target's answer for an item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Imported {
+    /// The item is new in the target.
+    Copied,
+    /// The target has an item of that queue and id: nothing changed.
+    There,
+    /// An earlier complete copy imported the item, and the target has removed it since: nothing changed.
+    Before,
+    /// The target had the item from an earlier copy, and has its newer state now.
+    Renewed,
+    /// The source is a backup of the target, which no longer has the job. The job is due, and may have run since the
+    /// backup was made: nothing changed.
+    Doubtful,
+}
+
+impl Exported {
+    /// The approximate size, in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Job(job) => {
+                let logs: usize = job.logs.iter().map(|log| log.text.len()).sum();
+                1_000 + job.job.payload.len() + job.result.len() + job.history.len() + logs
+            }
+            Self::Id(_) => 500,
+            Self::Queue(queue) => 500 + 1_000 * queue.kinds.len(),
+            Self::State(state) => 500 + state.entry.key.len() + state.entry.found.value.len(),
+        }
+    }
+}
+
+impl ExportedJob {
+    /// Whether nothing has happened to it since it was enqueued.
+    pub fn is_fresh(&self) -> bool {
+        self.end.is_none()
+            && self.events == 0
+            && (self.attempt, self.max_attempts, self.crashes) == (0, 0, 0)
+            && self.place == self.record
+            && self.due_ms >= self.job.enqueued_ms
+    }
+
+    /// Reclaims the job as if its runner were lost. `id_memory` applies if this ends the job.
+    pub fn take_back(&mut self, lease: &LostLease<'_>, id_memory: IdMemory, now_us: u64) {
+        self.taken_back = true;
+        (self.max_attempts, self.due_ms, self.place) = (lease.max_attempts, lease.due_ms, lease.place);
+        let Fate { attempt, crashes, events, end } = lease.fate(now_us / 1_000);
+        (self.attempt, self.crashes) = (attempt.unwrap_or(self.attempt), crashes);
+        for (word, runner, reason, message) in events {
+            self.note(now_us, word, runner, reason, &message);
+        }
+        if let Some(state) = end {
+            let retention = if state == State::Dead { Retention::DEAD } else { Retention::FINISHED };
+            self.finish(state, retention, id_memory, now_us);
+        }
+    }
+
+    /// The job's name in the source.
+    pub fn reference(&self) -> JobRef {
+        let id = &self.job.id;
+        let id = if self.has_id { id.clone() } else { lasting_name(id, self.record) };
+        JobRef { queue: self.job.queue.clone(), id }
+    }
+
+    /// Makes the job a dead letter, because it may have run since the backup was made.
+    pub fn doubt(&mut self, now_us: u64) {
+        let message = "it may have run since the backup was made: `hourhand dead retry` runs it";
+        self.note(now_us, "dead", "", "lost", message);
+        self.finish(State::Dead, Retention::DEAD, IdMemory::default(), now_us);
+    }
+
+    /// The last event of its history, as a netstring; empty without any.
+    pub fn last_event(&self) -> Vec<u8> {
+        self.own_events().last().map_or(Vec::new(), |event| as_netstring(event))
+    }
+
+    /// Whether this state of the job is newer than the target's. `history` is the target's history, and `waits` whether
+    /// the job still waits there. Events have timestamps, so no two are equal. If the histories have diverged, a job
+    /// that ended in the target wins, then one that ended in the source, then the latest event. Keep in sync with
+    /// lua/import.lua.
+    pub fn is_newer(&self, history: &[u8], waits: bool) -> bool {
+        let (own, target) = (self.own_events(), events(history));
+        match (own.last(), target.last()) {
+            (None, _) => false,
+            (Some(last), _) if target.contains(last) => false,
+            (Some(_), None) => true,
+            (Some(_), Some(last)) if own.contains(last) => true,
+            (Some(own), Some(target)) => waits && (self.end.is_some() || time_of(own) > time_of(target)),
+        }
+    }
+
+    /// The events that are stored in the source, without those that the copy has added.
+    fn own_events(&self) -> Vec<&[u8]> {
+        let mut events = events(&self.history);
+        events.truncate(events.len() - self.noted.min(events.len()));
+        events
+    }
+
+    fn note(&mut self, now_us: u64, word: &str, runner: &str, reason: &str, message: &str) {
+        let attempt = self.attempt;
+        let event =
+            format!("E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}");
+        self.noted += 1;
+        let mut history = self.history.to_vec();
+        add_event(&mut history, &mut self.events, &event);
+        self.history = history.into();
+    }
+
+    fn finish(&mut self, state: State, retention: Retention, id_memory: IdMemory, now_us: u64) {
+        let at_ms = now_us / 1_000;
+        self.end = Some(JobEnd {
+            state,
+            at_ms,
+            expires_ms: retention.age_ms.map(|age_ms| at_ms + age_ms),
+            forget_ms: at_ms + id_memory.age_ms.min(1 << 52),
+        });
+    }
+}
+
+/// The timestamp of an event: the field after the attempt.
+fn time_of(event: &[u8]) -> Option<u64> {
+    std::str::from_utf8(event.split(|byte| *byte == 0x1f).nth(1)?).ok()?.parse().ok()
+}
+
+fn as_netstring(event: &[u8]) -> Vec<u8> {
+    [event.len().to_string().as_bytes(), b":", event, b","].concat()
+}
+
+fn events(mut history: &[u8]) -> Vec<&[u8]> {
+    std::iter::from_fn(|| netstring(&mut history)).collect()
+}
