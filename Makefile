@@ -1,6 +1,6 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package guests languages demo check format types library advisories advisories-if-possible test faults soak schedules keys canaries cluster planning many-runners soak-handlers mutants bench bench-check bench-peers bench-shards bench-stages bench-native cost api-load
+.PHONY: help setup toolchain build package guests languages demo check format types advisories advisories-if-possible test faults soak schedules keys canaries cluster planning many-runners scale soak-handlers mutants bench bench-check bench-peers bench-shards bench-stages bench-native cost api-load
 
 help: ## show this menu
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -24,18 +24,16 @@ guests: toolchain ## build the example handlers into target/guests
 languages: setup ## build the examples in other languages into target/languages (minutes the first time)
 	@scripts/languages.sh
 
-demo: build ## a runner, a few real jobs, and what becomes of them (half a minute after the build)
-	@scripts/guests.sh order_close faults thumbnail
+# There are no examples: asking for them turns on the features of dev-dependencies, so that `make test` reuses this build.
+demo: toolchain ## build target/debug/hourhand, and show a runner with a few real jobs
+	@nice scripts/guests.sh order_close faults thumbnail & scripts/cargo.sh build --bins --examples; built=$$?; wait $$! && exit $$built
 	@scripts/demo.sh
 
-check: toolchain guests format types library advisories-if-possible ## formatting, lints and known advisories of everything
-	cargo clippy --workspace --all-targets -- -D warnings
+check: setup format types advisories-if-possible ## formatting, lints and known advisories of everything
+	@scripts/lint.sh
 
 types: ## the types of the dashboard's script and of Python programs; needs npm
 	@scripts/types.sh
-
-library: toolchain ## what a program that only enqueues builds: the library without the runner
-	cargo clippy --quiet --package hourhand --lib --no-default-features -- -D warnings
 
 advisories: ## known advisories, licences and sources of all dependencies; needs cargo-deny and a network
 	@scripts/advisories.sh
@@ -49,7 +47,7 @@ format: toolchain
 	cargo fmt --manifest-path examples/plain-rust/Cargo.toml --check
 	cargo fmt --manifest-path scripts/peers/apalis/Cargo.toml --check
 
-test: setup guests format types library advisories-if-possible ## everything that must hold: what check looks at, and all tests against real servers
+test: setup format ## everything that must hold: what check looks at, and all tests against real servers
 	@scripts/test.sh
 
 SEED ?=
@@ -62,23 +60,26 @@ soak: setup guests ## random steps against a model of the stores: make soak SECO
 	@scripts/soak.sh $(SECONDS)
 
 schedules: setup guests ## a schedule of seconds on both stores, while runners and stores are killed: make schedules SECONDS=300
-	HOURHAND_TEST_SECONDS=$(SECONDS) cargo test -q -p hourhand --test e2e -- --nocapture --test-threads=1 schedules::on_
+	HOURHAND_TEST_SECONDS=$(SECONDS) scripts/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 schedules::on_
 
 keys: setup guests ## order, limits and rates with four runners that are killed, and a million jobs behind one key (some six minutes)
-	HOURHAND_TEST_FULL=1 cargo test -q -p hourhand --test e2e -- --nocapture --test-threads=1 keys::
+	HOURHAND_TEST_FULL=1 scripts/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 keys::
 
 canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,000 of equal ones, 100,000 jobs on each store, 100 replays (some ten minutes)
-	HOURHAND_TEST_FULL=1 cargo test -q -p hourhand --test e2e -- --nocapture --test-threads=1 canar replays::
+	HOURHAND_TEST_FULL=1 scripts/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 canar replays::
 
 cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a runner does there (some ten minutes)
 	@scripts/cluster.sh
 
 planning: setup guests ## what `hourhand plan` says, beside a minute of the load that it was asked about (some two minutes)
-	cargo test -q -p hourhand --test e2e -- --include-ignored --nocapture --test-threads=1 planning::
+	scripts/cargo.sh test -q --test e2e -- --include-ignored --nocapture --test-threads=1 planning::
 
 RUNNERS ?= 200
 many-runners: setup guests ## what a large fleet costs its Redis, and how it shares the work: make many-runners RUNNERS=200 (a release build first; 60 MB for each)
 	HOURHAND_TEST_RUNNERS=$(RUNNERS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture many_runners::
+
+scale: setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
+	scripts/cargo.sh test -q --test stores -- --ignored --nocapture --test-threads=1 redis_scale::
 
 JOBS ?= 200000
 RELOADS ?= 500

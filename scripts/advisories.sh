@@ -6,6 +6,7 @@ set -eu
 cd "$(dirname "$0")/.."
 cannot() { # what is missing
     echo "advisories: NOT CHECKED: $1" >&2
+    [ -z "${HOURHAND_TEST_NOT_TRIED:-}" ] || echo "advisories of dependencies: $1" >>"$HOURHAND_TEST_NOT_TRIED"
     [ "$strict" = no ] && exit 0
     exit 1
 }

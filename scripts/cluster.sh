@@ -3,10 +3,10 @@
 # Left out are tests that put something between a runner and its server: a node tells its own address.
 set -eu
 cd "$(dirname "$0")/.."
-cargo test -q -p hourhand --test e2e -- --test-threads=4 cluster::
+scripts/cargo.sh test -q --test e2e -- --test-threads=4 cluster::
 skips=$(sed -n 's/^[a-z]/--skip three_shards::&/p' tests/stores/conformance/not_with_shards.txt)
 # shellcheck disable=SC2086 # a list of flags
-cargo test -q -p hourhand-store-tests --test stores -- --test-threads=8 --ignored one_shard:: three_shards:: $skips
+scripts/cargo.sh test -q --test stores -- --test-threads=8 --ignored one_shard:: three_shards:: $skips
 export HOURHAND_TEST_CLUSTER=1
-cargo test -q -p hourhand --test e2e -- --test-threads=4 on_redis:: \
+scripts/cargo.sh test -q --test e2e -- --test-threads=4 on_redis:: \
     --skip network --skip on_sqlite

@@ -1,9 +1,9 @@
 #!/bin/sh
 # Shows real jobs from enqueue to end, on the embedded store in a directory of its own. Ends by itself, needs nothing but
-# what `make guests` and `cargo build` have made, and leaves nothing running: not on Ctrl-C or a failure either.
+# what `make demo` has built, and leaves nothing running: not on Ctrl-C or a failure either.
 set -eu
 cd "$(dirname "$0")/.."
-bin=${HOURHAND_BIN:-$PWD/target/release/hourhand}
+bin=${HOURHAND_BIN:-$PWD/target/debug/hourhand}
 modules=$PWD/target/guests
 picture=$PWD/guest-examples/thumbnail/pictures/cat.jpg
 shown=${HOURHAND_DEMO_OUT:-target/demo}

@@ -6,4 +6,4 @@ cd "$(dirname "$0")/.."
 unset REDIS_URL HOURHAND_STORE HOURHAND_NAMESPACE || true
 HOURHAND_SOAK_SECONDS=${1:-60}
 export HOURHAND_SOAK_SECONDS
-exec cargo test -q -p hourhand-store-tests --test stores -- --ignored --nocapture conformance::soak::
+exec scripts/cargo.sh test -q --test stores -- --ignored --nocapture conformance::soak::

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::api::Api;
+use super::not_tried::not_tried;
 use super::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -49,7 +50,7 @@ impl Browser {
             .stderr(Stdio::null())
             .spawn();
         let Ok(process) = process else {
-            eprintln!("not tried: chromedriver is missing (on Debian, `make setup` installs it)");
+            not_tried("chromedriver is missing (on Debian, `make setup` installs it)");
             return None;
         };
         let driver = Api { address: String::new(), token: None };

@@ -7,6 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::not_tried::not_tried;
+
 /// Set in the copy of a test that runs in a namespace where it may mount.
 const INSIDE: &str = "HOURHAND_TEST_NAMESPACE";
 
@@ -72,17 +74,16 @@ impl Drop for Disk {
 
 /// Runs the test of this full name on a small disk. Where only root may mount, a copy of the test does it in a namespace of its own,
 /// if the system lets a user have one; else it says that it was not tried.
-#[allow(clippy::print_stdout, reason = "what a copy says, and what was not tried")]
 pub(crate) fn on_a_disk(test: &str, body: impl FnOnce(&Disk)) {
     let folder = tempfile::tempdir().expect("a folder");
     match Disk::mount(folder.path()) {
         Ok(disk) => body(&disk),
         Err(_) if std::env::var_os(INSIDE).is_none() => in_a_namespace(test),
-        Err(error) => println!("not tried: a disk cannot be mounted: {error}"),
+        Err(error) => not_tried(&format!("a disk cannot be mounted: {error}")),
     }
 }
 
-#[allow(clippy::print_stdout, reason = "what a copy says, and what was not tried")]
+#[allow(clippy::print_stdout, reason = "the output of the copy")]
 fn in_a_namespace(test: &str) {
     let this = std::env::current_exe().expect("this program");
     let output = Command::new("unshare")
@@ -97,6 +98,6 @@ fn in_a_namespace(test: &str) {
             println!("{said}");
             assert!(output.status.success(), "{said}");
         }
-        _ => println!("not tried: neither may a disk be mounted nor a namespace be made"),
+        _ => not_tried("neither may a disk be mounted nor a namespace be made"),
     }
 }

@@ -13,6 +13,7 @@ pub mod guests;
 pub mod hourhand;
 pub mod inputs;
 pub mod machine;
+pub mod not_tried;
 pub mod scenario;
 pub mod servers;
 pub mod waiting;

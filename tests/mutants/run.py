@@ -29,7 +29,7 @@ PATIENCE_SECONDS = 180
 
 def build() -> str:
     """Builds the suite, and returns the path of its program."""
-    command = ["cargo", "test", "-p", "hourhand-store-tests", "--test", "stores", "--no-run", "--message-format", "json"]
+    command = ["scripts/cargo.sh", "test", "--test", "stores", "--no-run", "--message-format", "json"]
     built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True)
     for line in built.stdout.splitlines():
         message = json.loads(line)

@@ -7,6 +7,8 @@
 mod cluster;
 #[path = "../harness/disk.rs"]
 mod disk;
+#[path = "../harness/not_tried.rs"]
+mod not_tried;
 #[path = "../harness/servers/proxy.rs"]
 mod proxy;
 #[path = "../harness/servers/redis_server.rs"]

@@ -1,7 +1,6 @@
 //! A million jobs in Redis: no script takes over 5 ms, and no job over 400 bytes.
 //!
-//! Ignored by default: it takes half a minute and half a gigabyte. Run it with `cargo test -p hourhand-store-tests --test stores --
-//! --ignored --nocapture redis_scale`.
+//! Ignored by default: it takes half a minute and half a gigabyte. `make scale` runs it.
 
 #![allow(clippy::print_stdout, reason = "what was measured is for people to read")]
 
@@ -100,7 +99,7 @@ async fn work(store: &RedisStore, kind: &Name, rounds: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "half a minute and half a gigabyte"]
+#[ignore = "half a minute and half a gigabyte: make scale"]
 async fn a_million_scheduled_jobs_slow_no_script() {
     let server =
         RedisServer::start_with(&["--slowlog-log-slower-than", "2000", "--slowlog-max-len", "10000"]);
@@ -157,7 +156,7 @@ async fn a_million_scheduled_jobs_slow_no_script() {
 
 /// What Redis spends on a claimed and settled job, in batches of 100: for the table in docs/dev/performance.md.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement"]
+#[ignore = "a measurement: make scale"]
 async fn what_a_job_costs_redis() {
     let server = RedisServer::start();
     let namespace = Name::new("scale").expect("a name");
@@ -172,10 +171,10 @@ async fn what_a_job_costs_redis() {
         println!("{what}: {:.2} us a job", (now - before) / jobs as f64);
         before = now;
     };
-    for _ in 0..jobs / 500 {
-        store.enqueue(&vec![job.clone(); 500]).await.expect("taken");
+    for _ in 0..jobs / 250 {
+        store.enqueue(&vec![job.clone(); 250]).await.expect("taken");
     }
-    stats("enqueue, batches of 500");
+    stats("enqueue, batches of 250");
     let lane = Lane { queue: kind.clone(), kind: kind.clone() };
     let mut pending = Vec::new();
     for round in 0..jobs / batch {

@@ -12,6 +12,7 @@ use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, S
 use serde_json::{Value, json};
 
 use crate::built::guest;
+use crate::not_tried::not_tried;
 use crate::own_process::in_its_own_process;
 
 /// Jobs at once, each in a slot of the pool.
@@ -73,7 +74,7 @@ fn ten_thousand_jobs_in_four_slots_find_nothing_of_each_other() {
 #[allow(clippy::print_stderr, reason = "why it does not run")]
 fn jobs_find_nothing_of_each_other_while_their_memory_is_swapped_out() {
     if fs::read_to_string("/proc/swaps").unwrap_or_default().lines().count() < 2 {
-        eprintln!("this machine has no swap: not tried");
+        not_tried("this machine has no swap");
         return;
     }
     in_its_own_process(

@@ -4,6 +4,8 @@
 
 #[path = "../../../tests/harness/guests.rs"]
 mod built;
+#[path = "../../../tests/harness/not_tried.rs"]
+mod not_tried;
 #[path = "../../../tests/harness/waiting.rs"]
 mod waiting;
 #[allow(dead_code, reason = "the end-to-end tests use the rest")]

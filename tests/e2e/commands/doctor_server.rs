@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::commands::cli::{check, text};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::not_tried::not_tried;
 use crate::harness::servers::at_redis::command;
 use crate::harness::servers::redis_server::RedisServer;
 
@@ -185,7 +186,7 @@ impl Drop for Disk {
 #[test]
 fn a_file_in_memory_and_on_a_full_disk_is_told() {
     let Some(disk) = Disk::mount("24m") else {
-        println!("not tried: this user may not mount a disk");
+        not_tried("this user may not mount a disk");
         return;
     };
     let url = format!("sqlite://{}", disk.0.path().join("jobs.db").display());

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::scene::PATIENCE;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::machine::fake_clock::FakeClock;
+use crate::harness::not_tried::not_tried;
 use crate::harness::scenario::clerks::{Clerks, Work};
 use crate::harness::scenario::dice::Dice;
 use crate::harness::scenario::faults::{Plan, sized};
@@ -101,7 +102,7 @@ fn the_wall_clocks_of_runners_and_command_lines_do_not_matter(on: StoreKind) {
 #[test]
 fn a_wall_clock_that_was_set_right_counts_for_the_embedded_store_after_a_minute() {
     if !sized(false, true) {
-        println!("not tried: it takes over a minute: make faults");
+        not_tried("it takes over a minute: make faults");
         return;
     }
     let Some(clock) = FakeClock::new() else { return };

@@ -85,6 +85,15 @@ fn the_library_and_the_tests_of_the_stores_link_no_sandbox() {
 }
 
 #[test]
+fn the_library_is_built_with_the_dependencies_that_programs_get() {
+    let mut real = tree("--package hourhand --no-default-features --edges normal --depth 1");
+    let mut built = tree("--package hourhand-without-runner --depth 1");
+    real.retain(|name| name != "hourhand");
+    built.retain(|name| name != "hourhand-without-runner");
+    assert_eq!(built, real, "tests/library/Cargo.toml");
+}
+
+#[test]
 fn only_the_set_up_and_commands_choose_a_store() {
     let choosers = ["setup.rs", "queue.rs", "config", "cli/"];
     only_in("hourhand_redis", &choosers);
@@ -129,7 +138,7 @@ fn runners_are_started_by_the_command_line_alone() {
 #[test]
 fn the_domain_does_no_io() {
     let sources = sources();
-    for file in ["core/job.rs", "core/outcome.rs", "core/backoff.rs", "core/names.rs"] {
+    for file in ["core/job.rs", "core/job/view.rs", "core/outcome.rs", "core/backoff.rs", "core/names.rs"] {
         let (_, code) = sources.iter().find(|(name, _)| name == file).expect(file);
         for word in ["std::fs", "std::net", "tokio::", "std::io", "std::env"] {
             assert!(!code.contains(word), "{file} uses {word}");

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
+use crate::harness::not_tried::not_tried;
+
 /// Where Debian and Ubuntu have it.
 const LIBRARIES: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
@@ -21,10 +23,9 @@ pub struct FakeClock {
 
 impl FakeClock {
     /// A clock that goes right so far. `None`, and a line that says so, where the library is missing.
-    #[allow(clippy::print_stdout, reason = "what was not tried")]
     pub fn new() -> Option<Self> {
         let Some(library) = LIBRARIES.into_iter().find(|path| Path::new(path).is_file()) else {
-            println!("not tried: libfaketime is missing: make setup");
+            not_tried("libfaketime is missing: make setup");
             return None;
         };
         let clock = Self { library, dir: tempfile::tempdir().expect("a folder") };
