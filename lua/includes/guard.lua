@@ -1,5 +1,5 @@
 -- In a cluster, this stands before the scripts that enqueue, commit or take jobs from an outbox. It refuses the call if
--- the reasons for which the caller chose this shard no longer hold (runner/src/queue/redis/shards/placing.rs).
+-- the reasons for which the caller chose this shard no longer hold (runner/crates/redis/src/shards/placing.rs).
 --
 -- It removes the last two keys, meta and reserved, and the last argument. That is the version of the caller's map, and a
 -- line for each `queue/id`: with `-` before one that must not be reserved, and `+` before one that a job here must have.

@@ -10,7 +10,7 @@ use hourhand_store::StoreError;
 use hourhand_store::checks::{random_text, unique_id};
 
 /// Start of the ids made here. When room is short, stores forget such ids before chosen ones: see lua/includes/ids.lua
-/// and queue/sqlite/finish.rs.
+/// and runner/crates/sqlite/src/tables/finish.rs.
 const ID_PREFIX: &str = "spool-";
 /// What a mark begins with.
 const MARK: &str = " spool:";

@@ -167,6 +167,9 @@ fn every_deliberate_fault_has_its_place() {
     }
     for fault in faults("tests/mutants/mutants.json") {
         let (file, find) = (fault["file"].as_str().expect("a file"), fault["find"].as_str().expect("a text"));
-        assert!(read(&format!("lua/{file}.lua")).contains(find), "{find:?} is not in lua/{file}.lua");
+        let paths = ["", "work/", "operate/", "records/", "maintain/", "shards/"]
+            .map(|dir| format!("lua/{dir}{file}.lua"));
+        let path = paths.iter().find(|path| root.join(path).exists()).expect(file);
+        assert!(read(path).contains(find), "{find:?} is not in {path}");
     }
 }

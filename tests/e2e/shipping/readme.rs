@@ -20,7 +20,7 @@ use crate::harness::servers::redis_server::{RedisServer, free_port};
 use crate::harness::waiting::eventually;
 
 /// Beginnings of commands whose work is done before the test. The binary of the tests is on the PATH, the example
-/// handlers are where `make demo` puts them, and Rust's target for handlers is installed. e2e/demo.rs tests the demo.
+/// handlers are where `make demo` puts them, and Rust's target for handlers is installed. demo.rs tests the demo.
 const DONE_ALREADY: [&str; 3] = ["make ", "cargo install ", "rustup target add "];
 
 /// The file with what a terminal keeps from one command to the next: its variables and its directory.

@@ -2,7 +2,7 @@
 //! is atomic.
 //!
 //! Only this module and those below it have SQL. `database` opens the file and runs calls, `writer` is the one thread
-//! that writes, `tx` is a call's view of its transaction, `rows` has the rows of a job (schema.sql).
+//! that writes, `tx` is a call's view of its transaction, `rows` has the rows of a job (migrations/).
 //!
 //! Commands that add something (`run`, `enqueue`, `queue pause`, `state set`) create the file. Read-only commands
 //! reject a missing file: an empty store would look healthy.

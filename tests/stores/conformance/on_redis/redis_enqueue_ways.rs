@@ -1,4 +1,4 @@
-//! lua/enqueue_lane.lua is a short way for most enqueues. It answers and writes what lua/enqueue.lua does.
+//! lua/work/enqueue_lane.lua is a short way for most enqueues. It answers and writes what lua/enqueue.lua does.
 
 use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority};
 use hourhand_store::Enqueued;

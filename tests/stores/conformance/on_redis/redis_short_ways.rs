@@ -1,5 +1,5 @@
-//! lua/claim_lane.lua and lua/complete.lua are short ways for most calls. They answer and write what lua/claim.lua and
-//! lua/settle.lua do.
+//! lua/work/claim_lane.lua and lua/work/complete.lua are short ways for most calls. They answer and write what lua/work/claim.lua and
+//! lua/work/settle.lua do.
 
 use hourhand_core::job::{Due, Key, NewJob, Priority};
 use hourhand_core::outcome::Outcome;
@@ -31,7 +31,7 @@ pub(crate) fn at(fixture: &RedisFixture, time: u64, edits: Vec<ScriptEdit>) -> R
     script_edits.extend(
         ["enqueue", "enqueue_lane", "includes/clock"].map(|file| edit(file, "redis.call('TIME')", &clock)),
     );
-    // lua/settle.lua leaves some of many jobs over a limit to a later call, and lua/trim.lua removes them.
+    // lua/work/settle.lua leaves some of many jobs over a limit to a later call, and lua/work/trim.lua removes them.
     script_edits.push(edit("includes/finish", "2 * batch.added + 10, ", ""));
     fixture.connect_with(RedisOptions { script_edits, ..RedisOptions::default() })
 }

@@ -24,7 +24,7 @@ const GLOBALS: [(&str, &str); 20] = [
     ("recalls", "hash"),  // record id -> session, token, requested action (cancel or release)
     ("ids", "hash"),      // queue/id -> record id, or what is remembered of a finished job
     ("memory", "zset"),   // queue/id, scored by the time at which the id is forgotten
-    ("lanes", "set"), // queue:kind of every lane that ever had a job; with very many lanes, idle ones are left out (lua/prune.lua)
+    ("lanes", "set"), // queue:kind of every lane that ever had a job; with very many lanes, idle ones are left out (lua/work/prune.lua)
     ("paused", "set"), // paused queues, which claims skip
     ("totals", "hash"), // queue:enqueued, :completed, :failed, :dropped forever, and :running now
     ("sizes", "hash"), // a finished index without `done:` -> bytes of its jobs; :age -> their retention

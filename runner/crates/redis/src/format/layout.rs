@@ -1,7 +1,7 @@
 //! Checks the layout version, which defines the Redis keys that exist and what they hold.
 //!
 //! A program rejects data with a newer layout before it writes anything. It reads the version on each new connection. A
-//! runner also sends its own version with each heartbeat (lua/heartbeat.lua), so a running one detects a newer layout too.
+//! runner also sends its own version with each heartbeat (lua/work/heartbeat.lua), so a running one detects a newer layout too.
 //! The heartbeat stores the version if there is none.
 //!
 //! The earliest programs with layout 1 neither write nor read the version, and may run alongside newer ones. So data that

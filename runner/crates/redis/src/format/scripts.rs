@@ -1,4 +1,4 @@
-//! The Lua scripts, embedded in the binary. Each file in lua/ is one command; lua/includes/ has the shared parts. A line
+//! The Lua scripts, embedded in the binary. Each file below lua/ is one command, but lua/includes/ has the shared parts. A line
 //! `--- @include name` is replaced by that part, once per script. Some parts are in enqueue.lua, between `--- @begin name`
 //! and `--- @end name`, because other programs copy enqueue.lua as a single file.
 
@@ -14,7 +14,7 @@ pub(crate) struct Script {
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct ScriptEdit {
-    /// The file's name below lua/, without `.lua`: `settle`, `includes/past`.
+    /// The name of a command or an include: `settle`, `includes/past`.
     pub file: String,
     /// The text to replace. It must occur.
     pub find: String,
@@ -37,95 +37,47 @@ pub(crate) enum ScriptError {
 }
 
 macro_rules! lua {
-    ($($name:ident),*) => {
+    ($($directory:literal: $($name:ident)+;)+) => {
         /// Every script by its command's name.
         #[derive(Debug)]
-        pub(crate) struct Scripts { $(pub(crate) $name: Script),* }
+        pub(crate) struct Scripts { $($(pub(crate) $name: Script,)+)+ }
 
         impl Scripts {
             pub(crate) fn load(edits: &[ScriptEdit]) -> Result<Self, ScriptError> {
                 let mut files: Vec<(String, String)> = vec![
-                    $((stringify!($name).to_owned(),
-                       include_str!(concat!("../../lua/", stringify!($name), ".lua")).to_owned())),*];
+                    $($((stringify!($name).to_owned(),
+                       include_str!(concat!("../../lua/", $directory, stringify!($name), ".lua")).to_owned()),)+)+];
                 files.extend(INCLUDES.iter().map(|(name, text)| (format!("includes/{name}"), (*text).to_owned())));
                 apply(edits, &mut files)?;
                 for name in ["facts", "keys", "id_until", "limits", "order", "permissions"] {
                     let shared = lookup("enqueue", &files).and_then(|text| part(text, name)).map(str::to_owned);
                     files.extend(shared.map(|text| (format!("includes/{name}"), text)));
                 }
-                Ok(Self { $($name: Script::new(stringify!($name), &files)?),* })
+                Ok(Self { $($($name: Script::new(stringify!($name), &files)?,)+)+ })
             }
 
             /// The text of each script.
             #[cfg(test)]
             pub(crate) fn bodies(&self) -> Vec<&str> {
-                vec![$(&self.$name.body),*]
+                vec![$($(&self.$name.body,)+)+]
             }
         }
     };
 }
 
-lua!(
-    add_token,
-    arrive,
-    ask_ids,
-    blocked,
-    cancel,
-    change_canaries,
-    change_schedules,
-    check_permissions,
-    check_references,
-    check_sequence,
-    claim,
-    claim_lane,
-    commit,
-    complete,
-    copy_mark,
-    count_jobs,
-    count_runs,
-    counts,
-    delete,
-    depart,
-    enqueue,
-    enqueue_lane,
-    examine,
-    export,
-    free_ids,
-    give_keys,
-    has_room,
-    heartbeat,
-    identity,
-    import,
-    kept_ids,
-    key_types,
-    list,
-    locate,
-    logs,
-    mend_gates,
-    offer,
-    pause,
-    prune,
-    prune_journals,
-    purge,
-    quarantine_key,
-    read_outbox,
-    recall,
-    reclaim,
-    requeue,
-    reschedule,
-    resume,
-    runs_since,
-    scan,
-    settle,
-    shard_map,
-    state_delete,
-    state_read,
-    state_set,
-    trim,
-    view,
-    withdraw_schedules,
-    write_journals
-);
+lua! {
+    // Programs in other languages copy this file, so its path stays.
+    "": enqueue;
+    "work/": enqueue_lane claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
+        prune trim mend_gates;
+    "operate/": blocked cancel counts delete free_ids kept_ids list locate pause purge recall requeue
+        reschedule resume view;
+    "records/": add_token change_canaries change_schedules count_runs prune_journals runs_since scan
+        state_delete state_read state_set withdraw_schedules write_journals;
+    "maintain/": check_permissions check_references check_sequence copy_mark count_jobs examine export
+        identity import key_types quarantine_key;
+    "shards/": arrive ask_ids depart has_room read_outbox shard_map;
+}
 
 macro_rules! includes {
     ($($name:literal),*) => {

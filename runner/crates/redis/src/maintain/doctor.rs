@@ -1,6 +1,6 @@
 //! The doctor of the Redis store. It checks every job and every key with Hourhand's prefix, in bounded steps.
 //!
-//! A small script (lua/examine.lua and others) checks each possible fault, and repairs it if asked to. It reads the job,
+//! A small script (lua/maintain/examine.lua and others) checks each possible fault, and repairs it if asked to. It reads the job,
 //! its history, its lease and its index entries atomically. So the doctor can run while runners work, and never reports a
 //! job that is merely changing state.
 //!

@@ -1,4 +1,4 @@
-//! Copies a namespace to another store: the Rust side of lua/export.lua and lua/copy_mark.lua.
+//! Copies a namespace to another store: the Rust side of lua/maintain/export.lua and lua/maintain/copy_mark.lua.
 
 use std::collections::BTreeMap;
 

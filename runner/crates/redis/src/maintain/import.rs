@@ -1,4 +1,4 @@
-//! Copies a namespace from another store: the Rust side of lua/import.lua.
+//! Copies a namespace from another store: the Rust side of lua/maintain/import.lua.
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
@@ -119,7 +119,7 @@ impl RedisStore {
     }
 }
 
-/// The first arguments of lua/import.lua: they describe the source.
+/// The first arguments of lua/maintain/import.lua: they describe the source.
 fn import_options(source: &Source, last: u64) -> Vec<Vec<u8>> {
     let back = source.back.as_ref().map(|back| back.stretches.text()).unwrap_or_default();
     let backup = u8::from(source.backup).to_string();

@@ -1,4 +1,4 @@
-//! Lists and frees the ids that finished jobs still hold: the Rust side of lua/kept_ids.lua and lua/free_ids.lua.
+//! Lists and frees the ids that finished jobs still hold: the Rust side of lua/operate/kept_ids.lua and lua/operate/free_ids.lua.
 
 use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};

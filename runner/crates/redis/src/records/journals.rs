@@ -1,4 +1,4 @@
-//! Journals of attempts: the Rust side of lua/write_journals.lua and lua/prune_journals.lua.
+//! Journals of attempts: the Rust side of lua/records/write_journals.lua and lua/records/prune_journals.lua.
 
 use std::time::Duration;
 

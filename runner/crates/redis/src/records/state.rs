@@ -1,5 +1,5 @@
-//! Reads and changes the state of handlers: the Rust side of lua/state_read.lua, lua/state_set.lua and
-//! lua/state_delete.lua. Also lists buckets and entries for operators.
+//! Reads and changes the state of handlers: the Rust side of lua/records/state_read.lua, lua/records/state_set.lua and
+//! lua/records/state_delete.lua. Also lists buckets and entries for operators.
 
 use async_trait::async_trait;
 use bytes::Bytes;

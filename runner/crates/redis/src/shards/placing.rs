@@ -1,6 +1,6 @@
 //! Chooses the shards of new jobs, so that an id belongs to one job in all of them (rule 13).
 //!
-//! Before a job with an id is written, every other shard that may hold the id is checked (lua/ask_ids.lua). Two callers
+//! Before a job with an id is written, every other shard that may hold the id is checked (lua/shards/ask_ids.lua). Two callers
 //! with the same id may still choose different shards at the same moment. Then lua/includes/guard.lua rejects one caller,
 //! which chooses again:
 //!

@@ -1,4 +1,4 @@
-//! Reads and changes the shard map in the store: the Rust side of lua/shard_map.lua.
+//! Reads and changes the shard map in the store: the Rust side of lua/shards/shard_map.lua.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

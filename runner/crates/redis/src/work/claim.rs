@@ -1,4 +1,4 @@
-//! Claiming: the Rust side of lua/claim.lua, and of lua/claim_lane.lua for most claims.
+//! Claiming: the Rust side of lua/work/claim.lua, and of lua/work/claim_lane.lua for most claims.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -115,7 +115,7 @@ impl RedisStore {
         Ok(claimed)
     }
 
-    /// The fast path, lua/claim_lane.lua. Returns nil, and claims nothing, if the claim needs the general script.
+    /// The fast path, lua/work/claim_lane.lua. Returns nil, and claims nothing, if the claim needs the general script.
     async fn claim_lane(
         &self,
         request: &ClaimRequest,
@@ -150,7 +150,7 @@ fn usual(request: &ClaimRequest) -> Option<&LaneClaim> {
     (claim.kind_max, claim.attempts_cap, claim.fleet).eq(&(None, None, None)).then_some(claim)
 }
 
-/// The settings of a lane's kind for lua/claim.lua. Most kinds have only a number of attempts.
+/// The settings of a lane's kind for lua/work/claim.lua. Most kinds have only a number of attempts.
 fn policy_text(claim: &LaneClaim) -> String {
     let LaneClaim { max_attempts, weight, kind_max, attempts_cap, fleet, .. } = claim;
     if (*weight, *kind_max, *attempts_cap, *fleet) == (1, None, None, None) {

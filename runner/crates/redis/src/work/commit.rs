@@ -1,4 +1,4 @@
-//! Commits completions together with their effects (jobs and state written by a handler): the Rust side of lua/commit.lua.
+//! Commits completions together with their effects (jobs and state written by a handler): the Rust side of lua/work/commit.lua.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -25,7 +25,7 @@ use crate::shards::Guard;
 const TOGETHER: usize = 32;
 const TOGETHER_JOBS: usize = 250;
 
-/// How many of the first settlements fit into one call of lua/commit.lua. 0 if the first has no effects.
+/// How many of the first settlements fit into one call of lua/work/commit.lua. 0 if the first has no effects.
 pub(crate) fn together(settlements: &[Settlement]) -> usize {
     let (mut jobs, mut bytes) = (0, 0);
     let fit =

@@ -1,4 +1,4 @@
-//! The fast path for plain completions: the Rust side of lua/complete.lua and lua/trim.lua. Other outcomes go to lua/settle.lua.
+//! The fast path for plain completions: the Rust side of lua/work/complete.lua and lua/work/trim.lua. Other outcomes go to lua/work/settle.lua.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,7 @@ use crate::format::reply::text;
 const PAST_COST: usize = 128;
 
 impl RedisStore {
-    /// Settles outcomes without effects: plain completions with the fast script, the others with lua/settle.lua.
+    /// Settles outcomes without effects: plain completions with the fast script, the others with lua/work/settle.lua.
     pub(crate) async fn settle_plain(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
         let mut answers = vec![None; settlements.len()];
         let classes = classes(settlements);
@@ -163,7 +163,7 @@ struct Usual<'a> {
 impl<'a> Usual<'a> {
     fn of(settlement: &'a Settlement) -> Option<Self> {
         let Outcome::Completed { result } = &settlement.outcome else { return None };
-        // Without a run the event has no timestamp, which lua/settle.lua has to add.
+        // Without a run the event has no timestamp, which lua/work/settle.lua has to add.
         settlement.run.as_ref()?;
         let lease = lease_parts(std::str::from_utf8(&settlement.receipt).ok()?)?;
         let fits = is_rid_of(lease.member, settlement.lease.record)
@@ -177,7 +177,7 @@ impl<'a> Usual<'a> {
         fits.then(|| Self { settlement, result: result.as_deref().unwrap_or_default(), lease })
     }
 
-    /// The arguments for lua/complete.lua.
+    /// The arguments for lua/work/complete.lua.
     fn push(&self, args: &mut Arguments) {
         let Self { settlement, result, lease } = self;
         let LeaseParts {
@@ -209,7 +209,7 @@ fn decimal_digits(number: u32) -> usize {
     number.checked_ilog10().unwrap_or(0) as usize + 1
 }
 
-/// Whether a policy keeps the record. If not, lua/settle.lua settles the job.
+/// Whether a policy keeps the record. If not, lua/work/settle.lua settles the job.
 fn keeps(retention: Retention) -> bool {
     ![retention.age_ms, retention.count, retention.bytes].contains(&Some(0))
 }

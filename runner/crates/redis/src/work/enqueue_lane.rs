@@ -1,4 +1,4 @@
-//! The fast path for most enqueues: the Rust side of lua/enqueue_lane.lua. Other calls go to lua/enqueue.lua.
+//! The fast path for most enqueues: the Rust side of lua/work/enqueue_lane.lua. Other calls go to lua/enqueue.lua.
 
 use std::collections::HashSet;
 

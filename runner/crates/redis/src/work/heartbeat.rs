@@ -1,4 +1,4 @@
-//! Heartbeats and sessions: the Rust side of lua/heartbeat.lua.
+//! Heartbeats and sessions: the Rust side of lua/work/heartbeat.lua.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::connection::Repeat;
 use crate::format::layout;
 use crate::format::reply::Items;
 
-/// Most occupied places in gates that one heartbeat checks for a missing lease (lua/mend_gates.lua).
+/// Most occupied places in gates that one heartbeat checks for a missing lease (lua/work/mend_gates.lua).
 const PLACES_STEP: &str = "1000";
 
 #[async_trait]

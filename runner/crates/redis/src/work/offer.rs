@@ -1,4 +1,4 @@
-//! Restores jobs to a store that has lost data: the Rust side of lua/offer.lua.
+//! Restores jobs to a store that has lost data: the Rust side of lua/work/offer.lua.
 
 use async_trait::async_trait;
 use hourhand_store::checks::check_offer;

@@ -1,4 +1,4 @@
-//! Lists leases, and reclaims the jobs of lost runners: the Rust side of lua/reclaim.lua.
+//! Lists leases, and reclaims the jobs of lost runners: the Rust side of lua/work/reclaim.lua.
 //!
 //! All leases are in one hash. There are only as many as all runners have slots, so it is cheap to list.
 

@@ -1,4 +1,4 @@
-//! Writes the outcomes of attempts: the Rust side of lua/settle.lua. `complete` has the fast path for plain completions,
+//! Writes the outcomes of attempts: the Rust side of lua/work/settle.lua. `complete` has the fast path for plain completions,
 //! and `commit` has the completions that also write jobs or state.
 
 use async_trait::async_trait;

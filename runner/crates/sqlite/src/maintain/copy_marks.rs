@@ -1,4 +1,4 @@
-//! Stores the marks of copies from and to this store: see queue/copy/line.rs.
+//! Stores the marks of copies from and to this store: see runner/crates/store/src/maintain/copy/line.rs.
 //!
 //! The table `copies` has the marks of copies from this store under an empty `source`. For each copy to this store, it
 //! has a row [`MARK`] with the name of the line. Rows with that name as `source` record what the line has imported.

@@ -93,7 +93,7 @@ CREATE TABLE leases (
 
 -- What has happened to a job, absent until the first settle, reclaim, cancel or reschedule. state: w waiting or
 -- leased, c completed, x cancelled, d dead. ended_ms and what follows it are there once the job has finished.
--- session and token are those of the last settled lease. history: netstrings, see queue/life.rs.
+-- session and token are those of the last settled lease. history: netstrings, see history.rs of hourhand-store.
 CREATE TABLE past (
   record       INTEGER PRIMARY KEY,
   state        TEXT NOT NULL,
@@ -169,7 +169,7 @@ CREATE TABLE aside (
   record  INTEGER NOT NULL
 ) STRICT;
 
--- What was copied from another store: numbers of the source itself (what is empty; see queue/copy.rs), and of each of its queues,
+-- What was copied from another store: numbers of the source itself (what is empty; see maintain/copy.rs of hourhand-store), and of each of its queues,
 -- of which the totals are added once.
 CREATE TABLE copies (
   ns      INTEGER NOT NULL,

@@ -1,6 +1,6 @@
 -- What version 6 adds.
 
--- Counts of runs for charts, a row for each of the last minutes. counts: a text that queue/minutes.rs describes.
+-- Counts of runs for charts, a row for each of the last minutes. counts: a text that records/minutes.rs of hourhand-store describes.
 CREATE TABLE minutes (
   ns     INTEGER NOT NULL,
   minute INTEGER NOT NULL,

@@ -11,7 +11,7 @@ CREATE TABLE schedules (
 ) STRICT;
 CREATE INDEX schedules_wake ON schedules (ns, wake_ms) WHERE wake_ms IS NOT NULL;
 
--- The last heartbeat of any runner, and the last time without one (see queue/schedules.rs).
+-- The last heartbeat of any runner, and the last time without one (see records/schedules.rs of hourhand-store).
 ALTER TABLE namespaces ADD COLUMN lived_ms INTEGER;
 ALTER TABLE namespaces ADD COLUMN away_from_ms INTEGER;
 ALTER TABLE namespaces ADD COLUMN away_to_ms INTEGER;

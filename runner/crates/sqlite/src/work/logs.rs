@@ -1,5 +1,5 @@
 //! Stores logs and progress of jobs. Writing them requires the job's lease. The column `attempt` holds the log number:
-//! see `queue/logs.rs`.
+//! see `runner/crates/store/src/work/logs.rs`.
 
 use async_trait::async_trait;
 use hourhand_core::effects::ProgressSeen;

@@ -240,7 +240,7 @@ fn conflicts_of(session: &str) -> usize {
 }
 
 /// The backoff after a repeated conflict, in milliseconds: 20 ms, doubling up to 10 s. Jitter adds up to 100 %, so that
-/// the jobs don't collide again. Keep in sync with lua/commit.lua.
+/// the jobs don't collide again. Keep in sync with lua/work/commit.lua.
 fn conflict_wait_ms(conflicts: usize, token: u64) -> u64 {
     let ms = 10 << conflicts.min(CONFLICTS_COUNTED);
     ms + token % ms * 7_919 % ms

@@ -7,7 +7,7 @@ use crate::served_kind;
 /// With more lanes than this, calls that look for busy lanes leave idle ones out.
 pub const LISTED_MAX: u64 = 1_000;
 
-/// How long a job may be due without starting before it is overdue, in milliseconds. Keep in sync with lua/counts.lua.
+/// How long a job may be due without starting before it is overdue, in milliseconds. Keep in sync with lua/operate/counts.lua.
 pub const OVERDUE_MS: u64 = 1_000;
 
 /// Counts of one queue. The totals never decrease; the other counts are current values.

@@ -224,7 +224,7 @@ pub fn is_kept(minute: u64, now: u64) -> bool {
 
 /// The counts of one minute, as text. The first line has `session number` for the last report of each session. Then
 /// follows a line for each kind and handler: `kind handler place:count …`. `place` is an index into
-/// [`KindMinute::counts`]; zeros are left out. lua/count_runs.lua adds reports to the same text.
+/// [`KindMinute::counts`]; zeros are left out. lua/records/count_runs.lua adds reports to the same text.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Minute {
     reports: Vec<(String, u64)>,
@@ -367,7 +367,7 @@ mod tests {
         assert_eq!(
             minute.text(),
             format!("s1 1\nmail 0123456789ab 0:3 6:1\n(other) - 42:{}\n", u64::MAX),
-            "lua/count_runs.lua knows this form"
+            "lua/records/count_runs.lua knows this form"
         );
         assert_eq!(Minute::read(7, &minute.text()), minute);
         assert!(!minute.add((&session, 1), [&mail].into_iter()), "a repeat");

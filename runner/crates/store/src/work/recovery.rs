@@ -82,7 +82,7 @@ pub struct Fate<'a> {
 }
 
 impl<'a> LostLease<'a> {
-    /// Decides what happens to the job. lua/reclaim.lua duplicates this rule, because it has to run inside Redis. Don't
+    /// Decides what happens to the job. lua/work/reclaim.lua duplicates this rule, because it has to run inside Redis. Don't
     /// change the messages: they are stored, and `dead retry --error` finds jobs by them.
     pub fn fate(&self, now_ms: u64) -> Fate<'a> {
         let started = self.due_ms <= now_ms;

@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 
 use crate::{JobRef, Settlement};
 
-/// How many skipped jobs a message names. Keep in sync with lua/commit.lua.
+/// How many skipped jobs a message names. Keep in sync with lua/work/commit.lua.
 const NAMED: usize = 5;
 
 /// Limits the log lines: a handler may enqueue existing ids thousands of times, on purpose.
 static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
 
-/// The message for the history of the completed job; empty if no job was skipped. Keep in sync with lua/commit.lua.
+/// The message for the history of the completed job; empty if no job was skipped. Keep in sync with lua/work/commit.lua.
 pub fn text(skipped: &[(JobRef, State)]) -> String {
     if skipped.is_empty() {
         return String::new();

@@ -111,7 +111,7 @@ pub(crate) struct PastText<'a> {
     pub(crate) token: u64,
     pub(crate) events: u32,
     pub(crate) result: &'a [u8],
-    /// Netstrings: see queue/history.rs.
+    /// Netstrings: see runner/crates/store/src/history.rs.
     pub(crate) history: &'a [u8],
 }
 
@@ -178,7 +178,7 @@ pub(crate) struct Raw<'a> {
     pub(crate) name: &'a str,
 }
 
-/// Parses the progress that a job has reported: see lua/logs.lua.
+/// Parses the progress that a job has reported: see lua/work/logs.lua.
 pub(crate) fn read_progress(bytes: &[u8]) -> Option<ReportedProgress> {
     let text = String::from_utf8_lossy(bytes);
     let mut parts = text.splitn(6, ' ');

@@ -11,7 +11,7 @@ use crate::format::scan::{Walk, step_of};
 /// Entries in one step of a hash with values of unknown size.
 const FEW: usize = 50;
 
-/// One item for lua/examine.lua. An unreadable item has no lane.
+/// One item for lua/maintain/examine.lua. An unreadable item has no lane.
 struct Item {
     what: &'static str,
     lane: Option<Lane>,

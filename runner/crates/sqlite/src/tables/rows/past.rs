@@ -133,7 +133,7 @@ impl PastRow {
         has(b":R") || has(b"\x1freclaimed\x1f")
     }
 
-    /// Adds an event in the form of queue/history.rs.
+    /// Adds an event in the form of runner/crates/store/src/history.rs.
     pub(crate) fn add(&mut self, event: &str) {
         add_event(&mut self.history, &mut self.events, event);
     }

@@ -55,7 +55,7 @@ pub struct ExportedJob {
     pub result: Bytes,
     /// The number of events in its history.
     pub events: u32,
-    /// Its history, as every store keeps it (queue/history.rs).
+    /// Its history, as every store keeps it (runner/crates/store/src/history.rs).
     pub history: Bytes,
     /// Its logs.
     pub logs: Vec<AttemptLog>,
@@ -232,7 +232,7 @@ impl ExportedJob {
     /// Whether this state of the job is newer than the target's. `history` is the target's history, and `waits` whether
     /// the job still waits there. Events have timestamps, so no two are equal. If the histories have diverged, a job
     /// that ended in the target wins, then one that ended in the source, then the latest event. Keep in sync with
-    /// lua/import.lua.
+    /// lua/maintain/import.lua.
     pub fn is_newer(&self, history: &[u8], waits: bool) -> bool {
         let (own, target) = (self.own_events(), events(history));
         match (own.last(), target.last()) {

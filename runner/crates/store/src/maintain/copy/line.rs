@@ -44,7 +44,7 @@ pub fn marks_of(text: &str) -> Vec<String> {
 
 /// The mapping from a source's sequence numbers to the target's, and the number up to which the source was copied
 /// completely. A stretch is a range of source numbers, stored as its last number and the offset that the target adds.
-/// lua/import.lua uses the same text format.
+/// lua/maintain/import.lua uses the same text format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stretches {
     complete: u64,

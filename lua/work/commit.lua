@@ -227,7 +227,7 @@ local function rid_in(class, id)
   return job and job.queue == class.place.queue and is_called(job, id) and rid
 end
 
--- Whether the job with this record id was enqueued by the job `field`, by its metadata (runner/src/effects.rs).
+-- Whether the job with this record id was enqueued by the job `field`, by its metadata (runner/crates/core/src/effects.rs).
 local metadata = {}
 local function was_enqueued_by(rid, field)
   if not metadata[rid] then

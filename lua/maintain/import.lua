@@ -136,7 +136,7 @@ local function time_of(event)
   return tonumber(string.match(event, '\31(%d+)\31')) or 0
 end
 
--- Whether the source has a newer state of a job than this store. runner/src/queue/copy.rs has the same rule
+-- Whether the source has a newer state of a job than this store. runner/crates/store/src/maintain/copy.rs has the same rule
 -- (`is_newer`).
 local function is_newer(job, same, enqueued, state, past, last_event)
   local tail, own = job.past.tail, nil

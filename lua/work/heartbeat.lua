@@ -41,7 +41,7 @@ hset(SESSIONS, session, digits(beat) .. ' ' .. digits(NOW_MS) .. '\31' .. info)
 if laid_out < 1 then
   hset(META, 'layout', '1')
 end
--- The rule is that of runner/src/queue/schedules.rs (`away_after`).
+-- The rule is that of runner/crates/store/src/records/schedules.rs (`away_after`).
 local lived, away = tonumber(meta[4] or ''), meta[5] or ''
 if not lived and away == '' then
   away = '0 ' .. NOW_TEXT

@@ -9,7 +9,7 @@
 --
 -- A job that ran gets a crash on its record. It goes back to its place, or to the dead letters after the third crash or
 -- the last attempt. A prefetched job (its due time is ahead) goes back unchanged. A job that an operator has cancelled
--- is cancelled. runner/src/queue/recovery.rs has the same rule.
+-- is cancelled. runner/crates/store/src/work/recovery.rs has the same rule.
 --
 -- Only progress of this lease stays. An earlier run may have had the same attempt number, and nothing else would tell
 -- them apart.

@@ -1,5 +1,5 @@
 #!lua flags=allow-oom
--- copy_mark: notes the begin of a copy (see runner/src/queue/copy/line.rs).
+-- copy_mark: notes the begin of a copy (see runner/crates/store/src/maintain/copy/line.rs).
 --
 -- `meta` has under `copied` the marks of copies from this store, the latest first, and under `mark:<mark>` the line of
 -- a copy to this store.

@@ -1,5 +1,5 @@
 #!lua flags=allow-oom
--- shard_map: reads this shard's copy of the map (runner/src/queue/redis/shards/map.rs), and adds facts to it. It also
+-- shard_map: reads this shard's copy of the map (runner/crates/redis/src/shards/map.rs), and adds facts to it. It also
 -- removes reservations of ids that are over.
 --
 -- KEYS  meta, shards, outbox, reserved
