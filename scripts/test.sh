@@ -8,7 +8,7 @@ unset REDIS_URL HOURHAND_STORE HOURHAND_NAMESPACE HOURHAND_HANDLERS HOURHAND_CON
 # The work beside the build. It runs at a low priority, and takes the time that the build leaves over.
 if [ "${1:-}" = beside ]; then
     scripts/guests.sh
-    scripts/languages.sh
+    scripts/languages.sh deliver python c go plain-rust
     cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native
     scripts/types.sh
     scripts/advisories.sh if-possible

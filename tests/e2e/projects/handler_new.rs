@@ -112,8 +112,8 @@ fn a_new_program_without_the_sdk_is_a_handler_too() {
 }
 
 /// What the examples in this language are compiled with, lent to a project.
-fn lend(language_name: &str, tools: &str, project: &Path) -> PathBuf {
-    language(language_name);
+fn lend(language_name: &str, example: &str, tools: &str, project: &Path) -> PathBuf {
+    language(example);
     let installed = languages::tools(language_name).join(tools);
     std::os::unix::fs::symlink(&installed, project.join(tools)).expect("a link");
     installed
@@ -135,7 +135,7 @@ fn passes_its_cases(here: &Hourhand, project: &str) {
 fn a_new_handler_in_javascript_builds_and_passes_its_cases() {
     let (_store, here) = machine();
     check(&here.run(&["handler", "new", "new.js", "--lang", "js"]), 0, "npm ci");
-    lend("javascript", "node_modules", &here.dir.path().join("new.js"));
+    lend("javascript", "deliver", "node_modules", &here.dir.path().join("new.js"));
     passes_its_cases(&here, "new.js");
 }
 
@@ -144,7 +144,7 @@ fn a_new_handler_in_python_builds_and_passes_its_cases() {
     let (_store, here) = machine();
     check(&here.run(&["handler", "new", "new_python", "--lang", "python"]), 0, "");
     let project = here.dir.path().join("new_python");
-    let venv = lend("python", "venv", &project);
+    let venv = lend("python", "python", "venv", &project);
     fs::copy(project.join("requirements.txt"), venv.join("installed.txt")).expect("copied");
     passes_its_cases(&here, "new_python");
 }

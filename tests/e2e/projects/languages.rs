@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -16,21 +17,13 @@ const SOON: Duration = Duration::from_secs(30);
 /// Compiling one of the large ones, beside whatever else this machine does.
 const COMPILED: Duration = Duration::from_secs(600);
 
-/// The examples with the kind that each is installed as.
-const LANGUAGES: [(&str, &str); 5] = [
-    ("javascript", "receipt_js"),
-    ("python", "receipt_py"),
-    ("c", "receipt_c"),
-    ("go", "receipt_go"),
-    ("plain-rust", "receipt_rs"),
-];
 const ORDER: &str = r#"{"order": 7, "items": [{"name": "tea", "cents": 450, "count": 2}, {"name": "cup", "cents": 99, "count": 1}]}"#;
 const EMPTY_ORDER: &str = r#"{"order": 7, "items": []}"#;
 const C_ORDER: &str = "tea 450 2\ncup 99 1\n";
 
-fn install(here: &Hourhand, name: &str, kind: &str) {
+fn install(here: &Hourhand, module: &Path, kind: &str) {
     let staged = here.handlers().join(format!(".{kind}.staged"));
-    fs::copy(language(name), &staged).expect("copy the module");
+    fs::copy(module, &staged).expect("copy the module");
     fs::rename(&staged, here.handlers().join(format!("{kind}.wasm"))).expect("rename the module");
 }
 
@@ -48,48 +41,70 @@ fn order(kind: &str) -> &'static str {
     if kind == "receipt_c" { C_ORDER } else { ORDER }
 }
 
-/// To a handler one store is as the other, and compiling each language takes its time.
-#[test]
-fn an_example_in_each_language_completes_and_fails_as_it_should() {
+/// Checks a loaded example: its results, its log, and each way in which it fails.
+fn completes_and_fails_as_it_should(here: &Hourhand, kind: &str) {
+    // Two jobs, each in a sandbox of its own from the same snapshot: chance and time are not in it.
+    let mut receipts = BTreeSet::new();
+    let mut issued = 0;
+    for n in 0..2 {
+        let id = format!("{kind}-{n}");
+        here.ok(&["enqueue", kind, order(kind), "--id", &id]);
+        let job = here.job_in(&id, "completed", SOON);
+        let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
+        assert_eq!(result["cents"], 999, "{job:#}");
+        assert!(receipts.insert(result["receipt"].as_str().expect("a receipt").to_owned()), "{receipts:?}");
+        let now = result["issued_ms"].as_u64().expect("a time");
+        assert!(now > issued && now > 1_700_000_000_000, "{kind}: {now} after {issued}");
+        issued = now;
+        let log = here.ok(&["job", "logs", &id]);
+        assert!(log.contains(&format!("attempt 1 of job {id}")), "{kind}: {log}");
+    }
+    let (empty, wrong) = match kind {
+        "receipt_c" => ("", "permanent"),
+        "receipt_rs" | "receipt_go" => (EMPTY_ORDER, "permanent"),
+        _ => (EMPTY_ORDER, "decode"),
+    };
+    for (payload, reason, words) in [(empty, "permanent", "no items"), ("tea", wrong, "expect")] {
+        let id = format!("{kind}-{words}");
+        here.ok(&["enqueue", kind, payload, "--id", &id]);
+        let job = here.job_in(&id, "dead", SOON);
+        assert_eq!((&job["attempt"], &job["error"]["reason"]), (&json!(1), &json!(reason)), "{job:#}");
+        let message = job["error"]["message"].as_str().expect("a message").to_lowercase();
+        assert!(message.contains(words), "{job:#}");
+    }
+}
+
+/// Checks that an exception which the example does not expect is retried, and reported with its place.
+fn reports_an_uncaught_exception(here: &Hourhand, kind: &str, words: &str) {
+    let id = format!("{kind}-bug");
+    here.ok(&["enqueue", kind, "{}", "--id", &id, "--max-attempts", "1"]);
+    let job = here.job_in(&id, "dead", SOON);
+    assert_eq!(job["error"]["reason"], "error", "{job:#}");
+    assert!(job["error"]["message"].as_str().expect("a message").contains(words), "{job:#}");
+    let log = here.ok(&["job", "logs", &id]);
+    assert!(log.contains("ERROR"), "with where it happened: {log}");
+}
+
+/// Checks the JavaScript example. The test of its page calls this with the module that it has built, because building and compiling
+/// one takes a minute.
+pub(crate) fn check_javascript_example(module: &Path) {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
-    LANGUAGES.iter().for_each(|(name, kind)| install(&here, name, kind));
-    let _runner = runner_with(&here, &LANGUAGES.map(|(_, kind)| kind));
-    for (_, kind) in LANGUAGES {
-        // Two jobs, each in a sandbox of its own from the same snapshot: chance and time are not in it.
-        let mut receipts = BTreeSet::new();
-        let mut issued = 0;
-        for n in 0..2 {
-            let id = format!("{kind}-{n}");
-            here.ok(&["enqueue", kind, order(kind), "--id", &id]);
-            let job = here.job_in(&id, "completed", SOON);
-            let result: Value =
-                serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
-            assert_eq!(result["cents"], 999, "{job:#}");
-            assert!(
-                receipts.insert(result["receipt"].as_str().expect("a receipt").to_owned()),
-                "{receipts:?}"
-            );
-            let now = result["issued_ms"].as_u64().expect("a time");
-            assert!(now > issued && now > 1_700_000_000_000, "{kind}: {now} after {issued}");
-            issued = now;
-            let log = here.ok(&["job", "logs", &id]);
-            assert!(log.contains(&format!("attempt 1 of job {id}")), "{kind}: {log}");
-        }
-        let (empty, wrong) = match kind {
-            "receipt_c" => ("", "permanent"),
-            "receipt_rs" | "receipt_go" => (EMPTY_ORDER, "permanent"),
-            _ => (EMPTY_ORDER, "decode"),
-        };
-        for (payload, reason, words) in [(empty, "permanent", "no items"), ("tea", wrong, "expect")] {
-            let id = format!("{kind}-{words}");
-            here.ok(&["enqueue", kind, payload, "--id", &id]);
-            let job = here.job_in(&id, "dead", SOON);
-            assert_eq!((&job["attempt"], &job["error"]["reason"]), (&json!(1), &json!(reason)), "{job:#}");
-            let message = job["error"]["message"].as_str().expect("a message").to_lowercase();
-            assert!(message.contains(words), "{job:#}");
-        }
-    }
+    install(&here, module, "receipt_js");
+    let _runner = runner_with(&here, &["receipt_js"]);
+    completes_and_fails_as_it_should(&here, "receipt_js");
+    reports_an_uncaught_exception(&here, "receipt_js", "TypeError");
+}
+
+/// On one store: to a handler, both are the same.
+#[test]
+fn the_examples_in_c_go_and_plain_rust_complete_and_fail_as_they_should() {
+    let examples = [("c", "receipt_c"), ("go", "receipt_go"), ("plain-rust", "receipt_rs")];
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    examples.iter().for_each(|(name, kind)| install(&here, &language(name), kind));
+    let _runner = runner_with(&here, &examples.map(|(_, kind)| kind));
+    examples.iter().for_each(|(_, kind)| completes_and_fails_as_it_should(&here, kind));
     // Go's memory grows in large steps, as the order does.
     let items = vec![json!({"name": "tea", "cents": 1, "count": 3}); 20_000];
     let order = here.dir.path().join("order.json");
@@ -97,23 +112,13 @@ fn an_example_in_each_language_completes_and_fails_as_it_should() {
     here.ok(&["enqueue", "receipt_go", "--payload-file", order.to_str().expect("a path"), "--id", "large"]);
     let large = here.job_in("large", "completed", SOON);
     assert!(large["result"].as_str().expect("a result").contains("\"cents\":60000"), "{large:#}");
-    // What nobody has thought of is tried again, and says what it was.
-    for (kind, words) in [("receipt_js", "TypeError"), ("receipt_py", "KeyError: 'items'")] {
-        let id = format!("{kind}-bug");
-        here.ok(&["enqueue", kind, "{}", "--id", &id, "--max-attempts", "1"]);
-        let job = here.job_in(&id, "dead", SOON);
-        assert_eq!(job["error"]["reason"], "error", "{job:#}");
-        assert!(job["error"]["message"].as_str().expect("a message").contains(words), "{job:#}");
-        let log = here.ok(&["job", "logs", &id]);
-        assert!(log.contains("ERROR"), "with where it happened: {log}");
-    }
 }
 
 #[test]
 fn a_javascript_handler_sends_requests_enqueues_and_remembers() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::new(&store.url(), &["echo"]);
-    install(&here, "deliver", "deliver");
+    install(&here, &language("deliver"), "deliver");
     let web = Web::start(|asked| {
         Reply::status(match asked.target.as_str() {
             "/full" => 503,
@@ -180,7 +185,7 @@ fn a_busy_server_is_left_alone_for_a_minute(here: &Hourhand, url: &str) {
 
 /// On one store: it is the compiler that takes the time.
 #[test]
-fn a_large_module_compiles_beside_running_jobs_and_a_restart_takes_it_from_the_cache() {
+fn the_python_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_for_a_restart() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &["echo"]);
     // A cache of its own, so that it really compiles.
@@ -199,7 +204,7 @@ fn a_large_module_compiles_beside_running_jobs_and_a_restart_takes_it_from_the_c
     let (runner, log) = start();
     let said = |words: &str| fs::read_to_string(&log).unwrap_or_default().contains(words);
     eventually("the runner serves", COMPILED, || said("the runner serves").then_some(()));
-    install(&here, "python", "receipt_py");
+    install(&here, &language("python"), "receipt_py");
     let (mut beside, mut late_ms) = (0, 0.0_f64);
     while !said("receipt_py.wasm hash=") {
         assert!(!said("does not load"), "{}", fs::read_to_string(&log).unwrap_or_default());
@@ -208,12 +213,16 @@ fn a_large_module_compiles_beside_running_jobs_and_a_restart_takes_it_from_the_c
         let job = here.job_in(&id, "completed", SOON);
         late_ms = late_ms.max(job["lateness_ms"].as_f64().expect("a lateness"));
         beside += 1;
+        // Leaves the cores to the compiler.
+        std::thread::sleep(Duration::from_millis(if beside < 5 { 0 } else { 250 }));
     }
     println!("{beside} jobs while it compiled, {late_ms:.1} ms late at most");
     assert!(beside >= 5, "jobs ran while it compiled: {beside}");
     assert!(said("cached=false"));
     here.ok(&["enqueue", "receipt_py", ORDER, "--id", "first"]);
     let first = here.job_in("first", "completed", SOON);
+    completes_and_fails_as_it_should(&here, "receipt_py");
+    reports_an_uncaught_exception(&here, "receipt_py", "KeyError: 'items'");
     end(runner);
 
     let (runner, _) = start();

@@ -18,6 +18,7 @@ use crate::harness::guests::guest;
 use crate::harness::machine::toolchain::with_toolchain;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
 use crate::harness::waiting::eventually;
+use crate::projects::languages::check_javascript_example;
 
 /// Beginnings of commands whose work is done before the test. The binary of the tests is on the PATH, the example
 /// handlers are where `make demo` puts them, and Rust's target for handlers is installed. demo.rs tests the demo.
@@ -130,6 +131,7 @@ impl Newcomer {
             .env("TERMINAL", self.home.path().join(TERMINAL))
             .env("PATH", format!("{}:{}:/usr/local/bin:/usr/bin:/bin", installed.display(), machine("PATH")))
             .env("HOME", self.home.path())
+            .env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"))
             .env("HOURHAND_URL", format!("http://{http}"))
             .env("HOURHAND_HTTP", http)
             .stdin(Stdio::null());
@@ -376,8 +378,10 @@ fn getting_started_leads_to_an_own_handler_on_both_stores() {
 }
 
 #[test]
-fn the_javascript_example_runs_from_its_page_alone() {
-    Newcomer::with_the_source().follows(&blocks("docs/handlers-javascript.md", Some("First handler")));
+fn the_javascript_example_runs_from_its_page_alone_and_completes_and_fails_as_it_should() {
+    let mut newcomer = Newcomer::with_the_source();
+    newcomer.follows(&blocks("docs/handlers-javascript.md", Some("First handler")));
+    check_javascript_example(&newcomer.home.path().join("handlers/receipt_js.wasm"));
 }
 
 #[test]
