@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::doctor::assert_healthy;
 use super::guests::guest;
-use super::waiting::eventually;
+use super::waiting::{eventually, poll};
 
 /// One test's world. When it ends, the doctor must find nothing wrong in its store.
 pub struct Hourhand {
@@ -131,19 +131,12 @@ impl Hourhand {
     #[track_caller]
     pub fn job_in(&self, id: &str, state: &str, within: Duration) -> Value {
         let mut last = Value::Null;
-        let found = |last: &mut Value| {
-            *last = self.job(id);
-            (last["state"] == state).then(|| last.clone())
-        };
-        #[allow(clippy::disallowed_methods, reason = "a test's own deadline")]
-        let start = std::time::Instant::now();
-        while start.elapsed() < within {
-            if let Some(job) = found(&mut last) {
-                return job;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        panic!("job {id} is not {state} within {within:?}: {last:#}");
+        let found = poll(within, || {
+            last = self.job(id);
+            (last["state"] == state).then_some(())
+        });
+        assert!(found.is_some(), "job {id} is not {state} within {within:?}: {last:#}");
+        last
     }
 
     /// Starts a runner and waits until it serves.

@@ -16,4 +16,5 @@ pub mod machine;
 pub mod not_tried;
 pub mod scenario;
 pub mod servers;
+pub mod size;
 pub mod waiting;

@@ -2,19 +2,36 @@
 
 use std::time::{Duration, Instant};
 
-/// Looks every 10 ms until `found` gives something.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// Polls until `found` returns a value.
 ///
 /// # Panics
 /// With `what` when it has not after `within`.
 #[track_caller]
-pub fn eventually<T>(what: &str, within: Duration, mut found: impl FnMut() -> Option<T>) -> T {
+pub fn eventually<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) -> T {
+    let Some(value) = poll(within, found) else { panic!("{what}: not within {within:?}") };
+    value
+}
+
+/// The same, but returns `None` after `within`.
+///
+/// A cheap check runs every 10 ms. A costly one, such as a command, backs off so that it leaves the CPU to other tests. Beyond
+/// those 10 ms, a pause is at most a quarter of the wait so far, so a short state early in the wait is still seen.
+pub fn poll<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option<T> {
     #[allow(clippy::disallowed_methods, reason = "a test's own deadline")]
     let start = Instant::now();
     loop {
+        let before = start.elapsed();
         if let Some(value) = found() {
-            return value;
+            return Some(value);
         }
-        assert!(start.elapsed() < within, "{what}: not within {within:?}");
-        std::thread::sleep(Duration::from_millis(10));
+        let waited = start.elapsed();
+        if waited >= within {
+            return None;
+        }
+        let pause = (waited.saturating_sub(before) * 15).min(waited / 4).clamp(PAUSE_MIN, PAUSE_MAX);
+        std::thread::sleep(pause.min(within.saturating_sub(waited)));
     }
 }

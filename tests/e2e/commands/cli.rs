@@ -248,17 +248,23 @@ fn a_store_out_of_reach_is_said_soon_with_its_address() {
     let refused = free_port();
     // A listener that never answers: the connection stands, and nothing comes.
     let silent = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
-    for port in [refused, silent.local_addr().unwrap().port()] {
-        for args in [&["stats"][..], &["enqueue", "k"], &["job", "list", "--json"]] {
-            #[allow(clippy::disallowed_methods, reason = "the test's own bound")]
-            let began = Instant::now();
-            let url = format!("redis://:S3cr3tW0rd@127.0.0.1:{port}");
-            let output = here.command(args).env("HOURHAND_STORE", url).output().unwrap();
-            check(&output, 5, &format!("127.0.0.1:{port}"));
-            assert!(began.elapsed() < Duration::from_secs(10), "a command must not hang");
-            assert!(output.stdout.is_empty() && !text(&output.stderr).contains("S3cr3tW0rd"));
+    let is_said = |port: u16, args: &[&str]| {
+        #[allow(clippy::disallowed_methods, reason = "the test's own bound")]
+        let began = Instant::now();
+        let url = format!("redis://:S3cr3tW0rd@127.0.0.1:{port}");
+        let output = here.command(args).env("HOURHAND_STORE", url).output().unwrap();
+        check(&output, 5, &format!("127.0.0.1:{port}"));
+        assert!(began.elapsed() < Duration::from_secs(10), "a command must not hang");
+        assert!(output.stdout.is_empty() && !text(&output.stderr).contains("S3cr3tW0rd"));
+    };
+    // All at once, because each waits for its timeout.
+    std::thread::scope(|scope| {
+        for port in [refused, silent.local_addr().unwrap().port()] {
+            for args in [&["stats"][..], &["enqueue", "k"], &["job", "list", "--json"]] {
+                scope.spawn(move || is_said(port, args));
+            }
         }
-    }
+    });
 }
 
 fn settings_come_from_the_file_in_the_working_directory_and_it_is_strict(on: StoreKind) {

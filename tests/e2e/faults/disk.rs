@@ -11,7 +11,7 @@ use crate::harness::servers::redis_server::RedisServer;
 
 /// Jobs that fill a disk.
 fn work() -> Work {
-    let mut work = Work { pause_ms: 0..=30, killed_percent: 5, ..Work::default() };
+    let mut work = Work { file_max: 40, pause_ms: 0..=30, killed_percent: 5, ..Work::default() };
     (work.mix.pad, work.mix.ms_max, work.mix.delay_ms_max) = (8_000, 300, 1_000);
     work
 }

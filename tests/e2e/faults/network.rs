@@ -18,6 +18,11 @@ fn work() -> Work {
     Work { pause_ms: 50..=300, ..Work::default() }
 }
 
+/// For faults that need much traffic.
+fn much_work() -> Work {
+    Work { file_max: 40, ..work() }
+}
+
 fn seconds(small: u64, large: u64) -> Duration {
     Duration::from_secs(sized(small, large))
 }
@@ -39,7 +44,7 @@ fn connections_that_are_reset_every_second_cost_nothing() {
 
 #[test]
 fn every_tenth_reply_that_is_lost_costs_nothing() {
-    let balance = scene().under_load("lost replies", work(), |_, links, _, _| {
+    let balance = scene().under_load("lost replies", much_work(), |_, links, _, _| {
         links.each(|link| link.lose_every(10));
         std::thread::sleep(seconds(5, 40));
         links.each(|link| link.lose_every(0));
@@ -62,7 +67,7 @@ fn a_slow_network_is_only_slow() {
 
 #[test]
 fn a_narrow_network_is_only_slow() {
-    let balance = scene().under_load("a narrow network", work(), |_, links, _, _| {
+    let balance = scene().under_load("a narrow network", much_work(), |_, links, _, _| {
         links.each(|link| link.rate(48 << 10));
         std::thread::sleep(seconds(6, 40));
         links.each(|link| link.rate(0));

@@ -56,7 +56,7 @@ impl Lengths {
 }
 
 fn work() -> Work {
-    Work { pause_ms: 30..=200, killed_percent: 5, ..Work::default() }
+    Work { file_max: 40, pause_ms: 30..=200, killed_percent: 5, ..Work::default() }
 }
 
 /// Kills Redis again and again under load; with `cut`, half of the times its last moments are gone.

@@ -21,7 +21,7 @@ fn work() -> Work {
 #[test]
 fn scripts_that_are_flushed_ten_times_a_second_fail_no_command() {
     let balance = scene().under_load("script flush", work(), |scene, _, _, dice| {
-        Plan::draw(dice, sized(50, 400), 100..=100, |_| ()).run(|()| {
+        Plan::draw(dice, sized(25, 400), 100..=100, |_| ()).run(|()| {
             scene.command(&["SCRIPT", "FLUSH"]);
         });
     });
@@ -34,7 +34,7 @@ fn clients_that_are_thrown_out_at_random_come_back() {
         let which = |dice: &mut crate::harness::scenario::dice::Dice| {
             if dice.percent(60) { "normal" } else { "pubsub" }
         };
-        Plan::draw(dice, sized(25, 200), 20..=400, which).run(|which| {
+        Plan::draw(dice, sized(15, 200), 20..=400, which).run(|which| {
             scene.command(&["CLIENT", "KILL", "TYPE", which, "SKIPME", "yes"]);
         });
     });
@@ -58,7 +58,7 @@ fn a_script_that_keeps_the_server_busy_takes_nobody_s_jobs_away() {
 
 #[test]
 fn a_server_without_memory_refuses_enqueues_and_loses_nothing() {
-    let mut work = work();
+    let mut work = Work { file_max: 40, ..work() };
     (work.mix.pad, work.mix.ms_max, work.pause_ms) = (400, 500, 0..=50);
     let balance = scene().under_load("no memory", work, |scene, _, _, _| {
         std::thread::sleep(Duration::from_millis(500));
@@ -127,7 +127,7 @@ const FOREIGN: &str = "
 #[test]
 fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_lost() {
     // A wrong type is no passing trouble: the command line says so at once.
-    let work = Work { codes: &[1], ..work() };
+    let work = Work { file_max: 40, codes: &[1], ..work() };
     let mut logs = Vec::new();
     let mut scene = scene();
     let balance = scene.under_load("foreign data", work, |scene, _, fleet, dice| {

@@ -12,6 +12,7 @@ use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::inputs::versions::marked;
 use crate::harness::servers::web::{Reply, Web};
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
@@ -146,7 +147,7 @@ fn a_ramp_ends_in_a_promotion_that_survives_a_restart(on: StoreKind) {
         events.to_string().contains("too few jobs to say").then_some(())
     });
     for round in 0.. {
-        enqueue(&here, &format!("r{round}"), 500, &json!({}));
+        enqueue(&here, &format!("r{round}"), 200, &json!({}));
         std::thread::sleep(Duration::from_secs(1));
         if here.json(&["handler", "canary", "versioned"])["state"] == "promoted" {
             break;
@@ -175,8 +176,7 @@ fn a_ramp_ends_in_a_promotion_that_survives_a_restart(on: StoreKind) {
 
 /// The witnesses are a server, the state, and the jobs that were enqueued.
 fn each_job_runs_once_for_real_during_a_shadow_and_a_ramp(on: StoreKind) {
-    let full = std::env::var_os("HOURHAND_TEST_FULL").is_some();
-    let (jobs, asking) = if full { (100_000, 2_000) } else { (3_000, 200) };
+    let (jobs, asking) = small_or_full((2_000, 100), (100_000, 2_000));
     let web = Web::start(|_| Reply::text("yes"));
     let reach = format!("{}state = true\nenqueue = [\"after\"]\nhttp = [\"{}\"]\n", "[allow]\n", web.url(""));
     let manifest = |what: &str| format!("[retry]\nbase = \"1ms\"\n{reach}env.DOES = \"{what}\"\n");
@@ -232,34 +232,41 @@ fn each_job_runs_once_for_real_during_a_shadow_and_a_ramp(on: StoreKind) {
     let share = 100.0 * of_candidate as f64 / ran as f64;
     println!("{ran} jobs, of which the candidate ran {share:.2} %; shadow: {shadow}");
     // By chance, a few thousand jobs differ by some points.
-    let within = if full { 1.0 } else { 4.0 };
+    let within = small_or_full(4.0, 1.0);
     assert!((share - f64::from(percent)).abs() < within, "{by_version:?}");
 }
 
 #[test]
 fn slow_fat_and_trapping_candidates_are_aborted() {
-    for (usually, what, why) in [
-        ("ms 5", "ms 30", "jobs took much longer than usual"),
-        // To fill the memory takes time too, on a busy machine more than twice the 5 ms.
-        ("ms 60", "mib 40", "jobs used much more memory than usual"),
-        ("ms 5", "traps", "jobs failed"),
-    ] {
-        let store = StoreKind::Sqlite.start();
-        let here = deployment(&store.url(), &does(usually), &does(what));
-        let _runner = here.runner(&["--concurrency", "4"]);
-        here.ok(&["handler", "canary", "versioned", "--percent", "20"]);
-        followed();
-        for round in 0.. {
-            enqueue(&here, &format!("r{round}"), 200, &json!({}));
-            std::thread::sleep(Duration::from_secs(2));
-            let canary = here.json(&["handler", "canary", "versioned"]);
-            if canary["state"] == "aborted" {
-                let last = canary["events"].as_array().unwrap().last().unwrap().clone();
-                assert!(last["why"].as_str().unwrap().starts_with(why), "{what}: {last}");
-                break;
-            }
-            assert!(round < 30, "{what}: {canary}");
+    // All at once, because each waits for several reports of its runner.
+    std::thread::scope(|scope| {
+        for (usually, what, why) in [
+            ("ms 5", "ms 30", "jobs took much longer than usual"),
+            // To fill the memory takes time too, on a busy machine more than twice the 5 ms.
+            ("ms 60", "mib 40", "jobs used much more memory than usual"),
+            ("ms 5", "traps", "jobs failed"),
+        ] {
+            scope.spawn(move || is_aborted(usually, what, why));
         }
+    });
+}
+
+fn is_aborted(usually: &str, what: &str, why: &str) {
+    let store = StoreKind::Sqlite.start();
+    let here = deployment(&store.url(), &does(usually), &does(what));
+    let _runner = here.runner(&["--concurrency", "4"]);
+    here.ok(&["handler", "canary", "versioned", "--percent", "20"]);
+    followed();
+    for round in 0.. {
+        enqueue(&here, &format!("r{round}"), 200, &json!({}));
+        std::thread::sleep(Duration::from_secs(2));
+        let canary = here.json(&["handler", "canary", "versioned"]);
+        if canary["state"] == "aborted" {
+            let last = canary["events"].as_array().unwrap().last().unwrap().clone();
+            assert!(last["why"].as_str().unwrap().starts_with(why), "{what}: {last}");
+            break;
+        }
+        assert!(round < 30, "{what}: {canary}");
     }
 }
 

@@ -87,6 +87,7 @@ fn a_folder_that_is_flipped_serves_old_code_with_the_old_manifest_until_the_new_
     let until = jiff::Timestamp::now() + FOLLOW + Duration::from_secs(2);
     while jiff::Timestamp::now() < until {
         assert_eq!(ran_on(&here, "charge", "a"), (sha12(&one), Some("m1".to_owned())));
+        std::thread::sleep(Duration::from_millis(200));
     }
     stop(compiling, libc::SIGCONT);
     runs_on(&here, "charge", &sha12(&two), Some("m2"));
@@ -457,7 +458,7 @@ fn whatever_happens_to_the_files_both_runners_serve_what_files_and_pins_say() {
     let mut seeds = Dice::new(seed());
     loop {
         let seed = seeds.of(0..=u64::MAX - 1);
-        happens(seed, 16);
+        happens(seed, if seconds.is_some() { 16 } else { 8 });
         if jiff::Timestamp::now() >= until {
             return;
         }

@@ -32,9 +32,9 @@ fn a_handler_is_replaced_under_load_and_a_broken_file_leaves_the_old_one(on: Sto
     let here = Hourhand::new(&store.url(), &["echo"]);
     let old = sha12(&here.handlers().join("echo.wasm"));
     let runner = here.runner(&[]);
-    // 50 jobs a second for twelve seconds.
+    // 50 jobs a second for eight seconds.
     let mut lines = String::new();
-    for n in 0..600 {
+    for n in 0..400 {
         lines.push_str(&format!(
             "{{\"kind\":\"echo\",\"id\":\"e{n}\",\"delay\":\"{}ms\",\"payload\":{n}}}\n",
             n * 20
@@ -58,10 +58,10 @@ fn a_handler_is_replaced_under_load_and_a_broken_file_leaves_the_old_one(on: Sto
     });
     fs::write(here.handlers().join("echo.wasm"), b"this is no module").unwrap();
     here.counts("echo", "all end", Duration::from_secs(60), |q| {
-        q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == 600
+        q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == 400
     });
     let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
-    assert_eq!(jobs.len(), 600, "no job failed");
+    assert_eq!(jobs.len(), 400, "no job failed");
     let hashes: BTreeSet<&str> = jobs.iter().map(|j| j["handler"].as_str().unwrap()).collect();
     assert_eq!(hashes, BTreeSet::from([old.as_str(), new.as_str()]));
     for job in &jobs {

@@ -15,6 +15,7 @@ use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::inputs::versions;
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 fn marked(mark: &str, padding: usize) -> Vec<u8> {
@@ -64,7 +65,7 @@ fn eight_megabytes_are_copied_slowly_over_a_handler_under_load_and_no_job_notice
     let old = sha12(&fs::read(here.handlers().join("echo.wasm")).unwrap());
     let runner = here.runner(&[]);
     let mut lines = String::new();
-    for n in 0..500 {
+    for n in 0..400 {
         lines.push_str(&format!("{{\"kind\":\"echo\",\"delay\":\"{}ms\",\"payload\":{n}}}\n", n * 20));
     }
     fs::write(here.dir.path().join("load.ndjson"), lines).unwrap();
@@ -78,7 +79,7 @@ fn eight_megabytes_are_copied_slowly_over_a_handler_under_load_and_no_job_notice
         std::thread::sleep(Duration::from_millis(if n == pieces.len() / 2 { 2_000 } else { 25 }));
     }
     drop(file);
-    here.counts("echo", "all end", Duration::from_secs(60), |q| q["completed"] == 500);
+    here.counts("echo", "all end", Duration::from_secs(60), |q| q["completed"] == 400);
     let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
     let hashes: BTreeSet<&str> = jobs.iter().map(|job| job["handler"].as_str().unwrap()).collect();
     let new = sha12(&new);
@@ -194,19 +195,20 @@ fn ten_thousand_strangers_a_restless_file_and_two_gigabytes_cost_next_to_nothing
     fs::File::create(here.handlers().join("big.wasm")).unwrap().set_len(2 << 30).unwrap();
     log_has(&runner, "it is over the module limit");
     put(&here, "busy.wasm", &marked("busy", 0));
-    let began = jiff::Timestamp::now();
+    let span = Duration::from_secs(small_or_full(4, 10));
+    let until = jiff::Timestamp::now() + span;
     let cpu = runner.cpu();
-    while began.duration_until(jiff::Timestamp::now()).as_secs() < 10 {
+    while jiff::Timestamp::now() < until {
         let busy = fs::File::open(here.handlers().join("busy.wasm")).unwrap();
         busy.set_modified(UNIX_EPOCH + Duration::from_millis(hourhand::clock::wall_ms())).unwrap();
         std::thread::sleep(Duration::from_millis(100));
     }
     let used = runner.cpu() - cpu;
     println!(
-        "watching 10,000 files, one of them touched ten times a second, took {used:?} of processor time in 10 s"
+        "watching 10,000 files, one of them touched ten times a second, took {used:?} of processor time in {span:?}"
     );
     // A debug build beside other tests: the bound is for a loop without a pause, which would take all of it.
-    assert!(used < Duration::from_secs(8), "{used:?}");
+    assert!(used < span * 4 / 5, "{used:?}");
     runs_on(&here, "echo", &sha12(&fs::read(guest("echo")).unwrap()));
     let status = fs::read_to_string(format!("/proc/{}/status", runner.child.id())).unwrap();
     let peak = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();

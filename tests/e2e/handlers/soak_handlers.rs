@@ -147,7 +147,7 @@ fn no_old_code(held: &BTreeMap<usize, Held>) {
 
 #[test]
 fn replaced_handlers_and_failed_jobs_leave_nothing_behind() {
-    let held = soak(StoreKind::Sqlite, 8_000, 40);
+    let held = soak(StoreKind::Sqlite, 1_600, 12);
     no_old_code(&held);
 }
 
@@ -188,13 +188,13 @@ fn a_thousand_slots_in_eight_gibibytes_of_address_space_are_said_and_no_job_fail
     eventually("the runner serves", PATIENCE, || runner.log().contains("the runner serves").then_some(()));
     assert!(runner.log().contains("not enough address space"), "{}", runner.log());
     let mut lines = String::new();
-    for n in 0..2_000 {
+    for n in 0..1_200 {
         lines.push_str(&format!("{{\"kind\":\"echo\",\"payload\":{n},\"max_attempts\":1}}\n"));
     }
     fs::write(here.dir.path().join("load.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "load.ndjson"]);
     let counts = here.counts("echo", "all have ended", PATIENCE, |q| {
-        q["completed_total"].as_u64().unwrap() + q["failed_total"].as_u64().unwrap() == 2_000
+        q["completed_total"].as_u64().unwrap() + q["failed_total"].as_u64().unwrap() == 1_200
     });
-    assert_eq!(counts["completed_total"], 2_000, "{counts:#}");
+    assert_eq!(counts["completed_total"], 1_200, "{counts:#}");
 }

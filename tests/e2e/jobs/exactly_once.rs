@@ -9,9 +9,10 @@ use serde_json::Value;
 
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::size::small_or_full;
 
 on_both_stores! {
-    ten_thousand_orders_from_one_file_close_once_each_and_never_early
+    orders_from_one_file_close_once_each_and_never_early
     many_runners_run_each_job_exactly_once
 }
 
@@ -31,14 +32,15 @@ fn draw(seed: &mut u64, below: u64) -> u64 {
     (z ^ (z >> 31)) % below
 }
 
-fn ten_thousand_orders_from_one_file_close_once_each_and_never_early(on: StoreKind) {
+fn orders_from_one_file_close_once_each_and_never_early(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["order_close"]);
+    let (count, over_ms): (usize, u64) = small_or_full((1_200, 2_000), (10_000, 10_000));
     let mut seed = 20_261_130;
     println!("seed {seed}");
     let mut lines = String::new();
-    for id in 0..10_000 {
-        let delay = draw(&mut seed, 10_000);
+    for id in 0..count {
+        let delay = draw(&mut seed, over_ms);
         writeln!(
             lines,
             r#"{{"kind":"order_close","id":"o{id}","delay":"{delay}ms","payload":{{"id":{id},"state":"unpaid","pay_by_ms":0}}}}"#
@@ -49,11 +51,11 @@ fn ten_thousand_orders_from_one_file_close_once_each_and_never_early(on: StoreKi
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "--ndjson", "orders.ndjson"]);
     here.counts("order_close", "all orders end", Duration::from_secs(120), |q| {
-        q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == 10_000
+        q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == count as u64
     });
     let jobs = here.all_jobs(&["--queue", "order_close", "--state", "completed"]);
     let ids: BTreeSet<&str> = jobs.iter().map(|j| j["id"].as_str().unwrap()).collect();
-    assert_eq!((jobs.len(), ids.len()), (10_000, 10_000));
+    assert_eq!((jobs.len(), ids.len()), (count, count));
     let mut apart = Vec::new();
     for job in &jobs {
         assert_eq!(job["attempt"], 1, "{job:#}");
@@ -69,23 +71,24 @@ fn ten_thousand_orders_from_one_file_close_once_each_and_never_early(on: StoreKi
         apart.push(by_guest - lateness);
     }
     apart.sort_by(f64::total_cmp);
-    println!("guest's clock after the record's, ms: p50 {} p99 {}", apart[5_000], apart[9_900]);
-    assert!(apart[5_000] < 5.0, "half of the guests looked {} ms after the recorded start", apart[5_000]);
+    let (p50, p99) = (apart[count / 2], apart[count * 99 / 100]);
+    println!("guest's clock after the record's, ms: p50 {p50} p99 {p99}");
+    assert!(p50 < 5.0, "half of the guests looked {p50} ms after the recorded start");
 }
 
-/// 100,000 jobs on eight runners take half a minute of both cores; `make test` runs a fifth.
+/// `HOURHAND_TEST_JOBS` sets another number of jobs.
 fn many_runners_run_each_job_exactly_once(on: StoreKind) {
-    let count: usize =
-        std::env::var("HOURHAND_TEST_JOBS").ok().and_then(|n| n.parse().ok()).unwrap_or(20_000);
+    let (usual, over_ms) = small_or_full((2_000, 1_000), (20_000, 5_000));
+    let count: usize = std::env::var("HOURHAND_TEST_JOBS").ok().and_then(|n| n.parse().ok()).unwrap_or(usual);
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let keep = ["--concurrency", "16", "--completed-count", "none", "--completed-bytes", "none"];
-    let mut runners: Vec<_> = (0..8).map(|_| here.runner_unready(&keep)).collect();
+    let mut runners: Vec<_> = (0..8).map(|_| here.runner(&keep)).collect();
     let mut seed = 7;
     println!("seed {seed}, {count} jobs");
     let mut lines = String::new();
     for _ in 0..count {
-        let delay = draw(&mut seed, 5_000);
+        let delay = draw(&mut seed, over_ms);
         writeln!(lines, r#"{{"kind":"nonce","delay":"{delay}ms","payload":null}}"#).unwrap();
     }
     fs::write(here.dir.path().join("jobs.ndjson"), lines).unwrap();

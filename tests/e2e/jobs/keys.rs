@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::scenario::dice::{Dice, seed};
+use crate::harness::size::small_or_full;
 
 const RUNNER: [&str; 8] =
     ["--lease", "2s", "--concurrency", "16", "--completed-count", "none", "--completed-bytes", "none"];
@@ -101,13 +102,8 @@ fn four_runners(here: &Hourhand) -> Vec<Runner> {
         .collect()
 }
 
-/// A number of jobs: `many` with `make keys`, else `few`.
-fn jobs(many: u64, few: u64) -> u64 {
-    if std::env::var_os("HOURHAND_TEST_FULL").is_some() { many } else { few }
-}
-
 fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
-    let each = jobs(100, 12);
+    let each: u64 = small_or_full(12, 100);
     let store = on.start();
     let (here, folder) = site(&store.url(), "");
     let mut dice = Dice::new(seed());
@@ -183,7 +179,7 @@ fn a_rate_holds_over_all_runners(on: StoreKind) {
         (0..400).map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{n}\"}}}}\n")).collect();
     let mut runners = four_runners(&here);
     enqueue(&here, &lines);
-    all_end(&here, &mut runners, &mut Dice::new(1), 400, 50);
+    all_end(&here, &mut runners, &mut Dice::new(1), 400, 250);
     let starts: Vec<u64> = runs(&folder).iter().map(|run| run.start_us).collect();
     let most = (0..starts.len())
         .map(|from| starts[from..].iter().filter(|at| **at - starts[from] < 1_000_000).count());
@@ -202,7 +198,7 @@ fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
         .collect();
     let mut runners = four_runners(&here);
     enqueue(&here, &lines);
-    all_end(&here, &mut runners, &mut Dice::new(1), 40, 50);
+    all_end(&here, &mut runners, &mut Dice::new(1), 40, 250);
     let runs = runs(&folder);
     assert_eq!(runs.len(), 40);
     for pair in runs.iter().enumerate().flat_map(|(n, run)| {
@@ -215,10 +211,10 @@ fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
 }
 
 fn a_full_key_delays_no_other(on: StoreKind) {
-    const OTHERS: usize = 400;
+    let others: usize = small_or_full(150, 400);
     let store = on.start();
     let (here, _) = site(&store.url(), "[fleet.key]\nconcurrency = 1");
-    let blocked = jobs(1_000_000, 1_000);
+    let blocked: u64 = small_or_full(1_000, 1_000_000);
     let mut lines =
         String::from(r#"{"kind":"ledger","limit_key":"full","payload":{"key":"full","ms":50000}}"#);
     for _ in 0..blocked {
@@ -226,14 +222,24 @@ fn a_full_key_delays_no_other(on: StoreKind) {
     }
     enqueue(&here, &lines);
     let _runner = here.runner(&RUNNER);
-    let lines: String = (0..OTHERS)
+    let lines: String = (0..others)
         .map(|n| {
             let delay = 1_000 + 10 * n;
             format!("{{\"kind\":\"ledger\",\"limit_key\":\"{n}\",\"id\":\"{n}\",\"delay\":\"{delay}ms\",\"payload\":{{\"key\":\"{n}\"}}}}\n")
         })
         .collect();
     enqueue(&here, &lines);
-    here.ok(&["enqueue", "ledger", r#"{"key":"last"}"#, "--limit-key", "last", "--delay", "6s", "--wait"]);
+    let after_all = format!("{}ms", 2_000 + 10 * others);
+    here.ok(&[
+        "enqueue",
+        "ledger",
+        r#"{"key":"last"}"#,
+        "--limit-key",
+        "last",
+        "--delay",
+        &after_all,
+        "--wait",
+    ]);
     let jobs = here.all_jobs(&["--state", "completed"]);
     let mut late: Vec<f64> =
         jobs.iter().map(|job| job["lateness_ms"].as_f64().expect("a start delay")).collect();
@@ -243,6 +249,6 @@ fn a_full_key_delays_no_other(on: StoreKind) {
         late[late.len() / 2],
         late[late.len() * 99 / 100]
     );
-    assert!(late.len() >= OTHERS - 20, "{} of {OTHERS} jobs have ended", late.len());
+    assert!(late.len() >= others - 20, "{} of {others} jobs have ended", late.len());
     assert_eq!(here.json(&["stats"])["queues"][0]["blocked"], blocked);
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::size::small_or_full;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -39,7 +40,8 @@ fn hostile_guests_end_with_the_right_reason_and_the_runner_lives(on: StoreKind) 
         let took: f64 = job["duration_ms"].as_f64().unwrap();
         assert!(reason != "timeout" || took < 2_000.0, "{kind} took {took} ms");
     }
-    here.ok(&["enqueue", "shout", r#"{"bytes":1000000000}"#, "--id", "loud", "--timeout", "25s"]);
+    let shout = small_or_full(r#"{"bytes":20000000}"#, r#"{"bytes":1000000000}"#);
+    here.ok(&["enqueue", "shout", shout, "--id", "loud", "--timeout", "25s"]);
     let loud = here.job_in("loud", "completed", SOON);
     assert_eq!(loud["attempt"], 1, "{loud:#}");
     let log = here.ok(&["job", "logs", "loud"]);
@@ -51,13 +53,15 @@ fn hostile_guests_end_with_the_right_reason_and_the_runner_lives(on: StoreKind) 
 fn memory_that_all_guests_share_is_waited_for_and_not_fought_over(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["grow"]);
-    let runner = here.runner(&["--memory-total", "256MiB", "--concurrency", "32"]);
-    let lines = "{\"kind\":\"grow\",\"payload\":{\"mib\":100}}\n".repeat(60);
+    // Two guests fit, and there are more jobs than slots.
+    let (total, mib, count): (&str, u32, usize) = small_or_full(("128MiB", 50, 36), ("256MiB", 100, 60));
+    let runner = here.runner(&["--memory-total", total, "--concurrency", "32"]);
+    let lines = format!("{{\"kind\":\"grow\",\"payload\":{{\"mib\":{mib}}}}}\n").repeat(count);
     std::fs::write(here.dir.path().join("grow.ndjson"), lines).unwrap();
     let cpu = runner.cpu();
     here.ok(&["enqueue", "--ndjson", "grow.ndjson"]);
-    here.counts("grow", "all have grown", Duration::from_secs(60), |q| q["completed"] == 60);
-    println!("{:?} of CPU for 60 guests of 100 MiB", runner.cpu() - cpu);
+    here.counts("grow", "all have grown", Duration::from_secs(60), |q| q["completed"] == count);
+    println!("{:?} of CPU for {count} guests of {mib} MiB", runner.cpu() - cpu);
     let jobs = here.all_jobs(&["--queue", "grow", "--state", "completed"]);
     let released =
         |job: &Value| job["history"].as_array().unwrap().iter().filter(|e| e["event"] == "released").count();
@@ -74,13 +78,14 @@ fn half_a_runner_of_spinning_guests_makes_nobody_late(on: StoreKind) {
     for _ in 0..16 {
         lines.push_str("{\"kind\":\"spin\",\"timeout\":\"12s\",\"max_attempts\":1,\"payload\":null}\n");
     }
-    for n in 0..400 {
-        let delay = 1_000 + n * 20;
+    let (echoes, apart_ms): (u64, u64) = small_or_full((200, 8), (400, 20));
+    for n in 0..echoes {
+        let delay = 1_000 + n * apart_ms;
         lines.push_str(&format!("{{\"kind\":\"echo\",\"delay\":\"{delay}ms\",\"payload\":{n}}}\n"));
     }
     std::fs::write(here.dir.path().join("mixed.ndjson"), lines).unwrap();
     here.ok(&["enqueue", "--ndjson", "mixed.ndjson"]);
-    here.counts("echo", "all echoes end", Duration::from_secs(60), |q| q["completed"] == 400);
+    here.counts("echo", "all echoes end", Duration::from_secs(60), |q| q["completed"] == echoes);
     let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
     let mut lateness: Vec<f64> = jobs.iter().map(|j| j["lateness_ms"].as_f64().unwrap()).collect();
     lateness.sort_by(f64::total_cmp);

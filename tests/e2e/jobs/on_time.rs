@@ -6,7 +6,6 @@ use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
 
 on_both_stores! {
     an_idle_runner_wakes_on_time_for_jobs_of_before_and_of_others
@@ -84,10 +83,9 @@ fn late_jobs_start_before_those_that_fall_due_meanwhile(on: StoreKind) {
     std::fs::write(here.dir.path().join("jobs"), late.chain(next).collect::<String>()).expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs"]);
     here.ok(&["queue", "resume", "nap"]);
-    let jobs = eventually("all jobs have run", Duration::from_secs(30), || {
-        let jobs = here.json(&["job", "list", "--state", "completed", "--limit", "1000"]);
-        jobs["items"].as_array().filter(|jobs| jobs.len() == 1_000).cloned()
-    });
+    here.counts("nap", "all jobs have run", Duration::from_secs(30), |q| q["completed"] == 1_000);
+    let jobs = here.all_jobs(&["--state", "completed"]);
+    assert_eq!(jobs.len(), 1_000);
     let mut started: Vec<(&str, &str)> = jobs
         .iter()
         .map(|job| (job["started_at"].as_str().expect("a time"), job["id"].as_str().expect("an id")))

@@ -11,6 +11,7 @@ use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::machine::fake_clock::FakeClock;
 use crate::harness::scenario::dice::{Dice, seed};
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -45,9 +46,9 @@ fn slots(here: &Hourhand, name: &str, state: &str) -> BTreeMap<u64, Value> {
     by_slot
 }
 
-/// `make schedules` runs this for five minutes; `make test` for a quarter of a minute.
+/// `make schedules` runs this for five minutes; `make test` for ten seconds.
 fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind) {
-    let seconds = std::env::var("HOURHAND_TEST_SECONDS").ok().and_then(|n| n.parse().ok()).unwrap_or(15);
+    let seconds = std::env::var("HOURHAND_TEST_SECONDS").ok().and_then(|n| n.parse().ok()).unwrap_or(10);
     let mut dice = Dice::new(seed());
     let mut store = on.start_lasting();
     let here = Hourhand::new(&store.url(), &["nonce"]);
@@ -75,7 +76,7 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
             runners[place].kill();
             runners[place] = start(place);
         }
-        if second % 60 == 10 {
+        if second % 60 == 5 {
             store.take_away();
             std::thread::sleep(Duration::from_millis(500));
             store.bring_back();
@@ -202,7 +203,8 @@ fn a_slot_runs_once_while_its_schedule_changes(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let _runner = here.runner(&KEEP);
-    let until = hourhand::clock::wall_ms() + 8_000;
+    let seconds: u64 = small_or_full(5, 8);
+    let until = hourhand::clock::wall_ms() + seconds * 1_000;
     let mut payload = 0;
     while hourhand::clock::wall_ms() < until {
         payload += 1;
@@ -219,7 +221,7 @@ fn a_slot_runs_once_while_its_schedule_changes(on: StoreKind) {
     assert_eq!(queue["completed_total"], ran.len(), "{payload} changes, {queue:#}");
     let (first, last) = (ran.keys().next().expect("slots"), ran.keys().last().expect("slots"));
     assert_eq!(last - first + 1, ran.len() as u64, "{payload} changes: {:?}", ran.keys());
-    assert!(ran.len() >= 6, "{:?}", ran.keys());
+    assert!(ran.len() as u64 + 2 >= seconds, "{:?}", ran.keys());
 }
 
 fn what_is_deleted_comes_again_and_an_idle_runner_ends(on: StoreKind) {

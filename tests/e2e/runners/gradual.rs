@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(60);
@@ -63,15 +64,17 @@ fn a_runner_takes_its_share_of_what_others_serve_too_and_all_else() {
     // Nobody else has a handler for these.
     enqueue(&here, "versioned", 20, 0);
     here.counts("versioned", "they run at once", Duration::from_secs(10), |q| q["completed"] == 20);
-    enqueue(&here, "echo", 4_000, 5);
-    here.counts("echo", "all complete", LONG, |q| q["completed"] == 4_000);
+    // Shares follow the counts that runners report every five seconds, so the jobs last for several reports.
+    let (count, every_ms) = small_or_full((1_500, 10), (4_000, 5));
+    enqueue(&here, "echo", count, every_ms);
+    here.counts("echo", "all complete", LONG, |q| q["completed"] == count);
     let jobs = here.all_jobs(&["--queue", "echo"]);
     let of_new = jobs.iter().filter(|job| job["runner"] == "new").count();
-    println!("the runners with a share of 21 % ran {of_new} of 4000");
-    assert!((200..=900).contains(&of_new), "{of_new}");
+    println!("the runners with a share of 21 % ran {of_new} of {count}");
+    assert!((count / 20..=count * 9 / 40).contains(&of_new), "{of_new}");
     assert!(old.stop().success());
     enqueue(&here, "echo", 500, 0);
-    here.counts("echo", "they take all", LONG, |q| q["completed"] == 4_500);
+    here.counts("echo", "they take all", LONG, |q| q["completed"] == count + 500);
     assert!(!new[0].log().contains("none has started for a while"), "{}", new[0].log());
     assert_eq!(here.run(&["run", "--share", "0"]).status.code(), Some(2));
 }

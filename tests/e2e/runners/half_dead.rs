@@ -127,10 +127,11 @@ impl Faulty {
         assert!(self.hears("READY=1", PATIENCE), "{}: not ready:\n{}", self.name, self.log());
         fs::write(self.here.dir.path().join(NOW), "").expect("a file");
         self.here.install("nap", "nap");
-        // Some of them are held for their moment, however busy the machine is.
         let mut jobs = "{\"kind\":\"nap\",\"payload\":{\"ms\":100}}\n".to_owned();
-        for n in 0..200 {
-            jobs.push_str(&format!("{{\"kind\":\"echo\",\"payload\":1,\"delay\":\"{}ms\"}}\n", 20 * n));
+        // The timer works only for prefetched jobs. With so many, some are prefetched however busy the machine is.
+        let apart_ms = if self.name == "timer" { 20 } else { 200 };
+        for delay in (0..4_000).step_by(apart_ms) {
+            jobs.push_str(&format!("{{\"kind\":\"echo\",\"payload\":1,\"delay\":\"{delay}ms\"}}\n"));
         }
         fs::write(self.here.dir.path().join("jobs.ndjson"), jobs).expect("a file");
         self.here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);

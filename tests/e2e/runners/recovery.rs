@@ -168,10 +168,11 @@ fn a_stopped_runner_cannot_settle_what_another_took(on: StoreKind) {
 fn a_stopped_runner_settles_what_nobody_took(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["nap"]);
-    let stalled = here.runner(&[]);
+    // It is stopped for longer than its lease.
+    let stalled = here.runner(&["--lease", "2s"]);
     naps(&here, 3, 1_000);
     stalled.signal(libc::SIGSTOP);
-    std::thread::sleep(Duration::from_secs(7));
+    std::thread::sleep(Duration::from_secs(3));
     stalled.signal(libc::SIGCONT);
     for job in all_completed(&here, 3, Duration::from_secs(10)) {
         assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");

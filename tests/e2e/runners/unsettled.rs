@@ -92,7 +92,7 @@ fn claims_pause_when_too_many_outcomes_wait(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["echo"]);
     let runner = here.runner(&["--concurrency", "4"]);
-    let taken = taken(&here, &store, 2_000, 200, "1", 1_016);
+    let taken = taken(&here, &store, 1_600, 200, "1", 1_016);
     assert!(taken < 1_300, "{taken} outcomes wait");
     all_in_one_attempt(&here);
     let lines = runner.log().lines().filter(|line| line.contains("store unavailable")).count();

@@ -32,7 +32,7 @@ fn our_slot_moves_under_load_and_back() {
     let here = Hourhand::new(&cluster.url(), &["nonce"]);
     let runner = here.runner(&[]);
     let (acknowledged, over) = (Acknowledged::default(), AtomicBool::new(false));
-    load(&here, 2_000, 6_000);
+    let loaded = load(&here);
     std::thread::scope(|scope| {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
         for (changes, to) in [(1, 0), (2, 2)] {
@@ -46,7 +46,7 @@ fn our_slot_moves_under_load_and_back() {
         }
         over.store(true, Ordering::Relaxed);
     });
-    assert_eq!(all_ran(&here, &acknowledged, 2_000), 0, "a move is no crash");
+    assert_eq!(all_ran(&here, &acknowledged, loaded), 0, "a move is no crash");
 }
 
 #[test]
@@ -56,13 +56,13 @@ fn a_replica_takes_over_from_a_primary_that_dies_under_load() {
     // The runner's URL names the node that dies: the others are known from its answers.
     let url = format!("redis+cluster://127.0.0.1:{}", cluster.nodes[2].port());
     let runner = here.runner(&["--store", &url]);
-    load(&here, 2_000, 6_000);
+    let loaded = load(&here);
     here.ok(&["enqueue", "nonce", "null", "--id", "before"]);
     here.job_in("before", "completed", RESUMES_WITHIN);
     cluster.nodes[2].kill();
     eventually("the replica is promoted", Duration::from_secs(30), || cluster.owner().map(drop));
     works_on(&here, &runner, cluster.owner().expect("a primary"), 1);
-    all_ran(&here, &Acknowledged::default(), 2_000);
+    all_ran(&here, &Acknowledged::default(), loaded);
 }
 
 #[test]

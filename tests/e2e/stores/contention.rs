@@ -14,10 +14,14 @@ use serde_json::Value;
 use crate::commands::cli::text;
 use crate::harness::backing::{SqliteFile, WriteLock};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::size::small_or_full;
 
 const RUNNERS: usize = 4;
 const ENQUEUERS: usize = 4;
-const JOBS_EACH: usize = 5_000;
+
+fn jobs_each() -> usize {
+    small_or_full(600, 5_000)
+}
 
 /// The write lock in the hands of the `sqlite3` command line tool, which knows nothing of us; where there is none,
 /// of SQLite in this process.
@@ -65,6 +69,7 @@ fn reader(here: &Hourhand, over: &AtomicBool) -> Vec<Output> {
         for args in [&["stats", "--json"][..], &["job", "list", "--limit", "500"]] {
             answers.push(here.run(args));
         }
+        std::thread::sleep(Duration::from_millis(small_or_full(200, 0)));
     }
     answers
 }
@@ -72,7 +77,7 @@ fn reader(here: &Hourhand, over: &AtomicBool) -> Vec<Output> {
 fn jobs_file(dir: &Path, number: usize) -> String {
     let name = format!("jobs-{number}.ndjson");
     let mut lines = String::new();
-    for n in 0..JOBS_EACH {
+    for n in 0..jobs_each() {
         writeln!(lines, r#"{{"kind":"nonce","id":"{number}-{n}","payload":null}}"#).expect("text");
     }
     fs::write(dir.join(&name), lines).expect("a file");
@@ -99,7 +104,7 @@ fn many_processes_and_a_stranger_with_the_write_lock_get_along() {
         stranger.lets_go();
         let mut outputs: Vec<Output> = enqueuers.into_iter().map(|e| e.join().expect("its end")).collect();
         here.counts("nonce", "all jobs end", Duration::from_secs(300), |q| {
-            q["completed"].as_u64() == Some((ENQUEUERS * JOBS_EACH) as u64)
+            q["completed"].as_u64() == Some((ENQUEUERS * jobs_each()) as u64)
         });
         over.store(true, Ordering::Relaxed);
         outputs.extend(reader.join().expect("its end"));
@@ -128,7 +133,7 @@ fn quiet(shown: &str) {
 
 /// By what the guests returned: each made a nonce of its own.
 fn each_ran_once(jobs: &[Value]) {
-    assert_eq!(jobs.len(), ENQUEUERS * JOBS_EACH);
+    assert_eq!(jobs.len(), ENQUEUERS * jobs_each());
     let (mut ids, mut nonces) = (BTreeSet::new(), BTreeSet::new());
     for job in jobs {
         let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");

@@ -180,29 +180,36 @@ fn a_file_that_is_deleted_under_a_runner_is_made_anew_and_that_is_said() {
 
 #[test]
 fn what_is_deleted_beside_the_file_under_a_runner_costs_no_job_and_is_said() {
-    for suffixes in [&["-shm"][..], &["-wal"], &["-wal", "-shm"]] {
-        let file = SqliteFile::new();
-        let here = Hourhand::new(&file.url(), &["echo"]);
-        let runners = [here.runner(&["--durability", "normal"]), here.runner(&[])];
-        here.ok(&["enqueue", "echo", "1", "--id", "before", "--wait"]);
-        here.ok(&["enqueue", "echo", "1", "--id", "later", "--delay", "3s"]);
-        for suffix in suffixes {
-            fs::remove_file(format!("{}{suffix}", file.path().display())).expect("removed");
+    // All at once, because each waits for a due time.
+    std::thread::scope(|scope| {
+        for suffixes in [&["-shm"][..], &["-wal"], &["-wal", "-shm"]] {
+            scope.spawn(move || delete_beside_the_file(suffixes));
         }
-        for n in 0..5 {
-            let output = here.run(&["enqueue", "echo", "2", "--id", &format!("after{n}")]);
-            assert_eq!(output.status.code(), Some(0), "{suffixes:?}: {output:?}");
-        }
-        for id in ["after0", "after1", "after2", "after3", "after4", "later", "before"] {
-            here.job_in(id, "completed", SOON);
-        }
-        for runner in &runners {
-            let log = runner.log();
-            assert!(
-                log.contains("-shm was replaced or deleted while programs use the store"),
-                "{suffixes:?}: {log}"
-            );
-        }
-        check(&here.run(&["doctor"]), 0, "");
+    });
+}
+
+fn delete_beside_the_file(suffixes: &[&str]) {
+    let file = SqliteFile::new();
+    let here = Hourhand::new(&file.url(), &["echo"]);
+    let runners = [here.runner(&["--durability", "normal"]), here.runner(&[])];
+    here.ok(&["enqueue", "echo", "1", "--id", "before", "--wait"]);
+    here.ok(&["enqueue", "echo", "1", "--id", "later", "--delay", "3s"]);
+    for suffix in suffixes {
+        fs::remove_file(format!("{}{suffix}", file.path().display())).expect("removed");
     }
+    for n in 0..5 {
+        let output = here.run(&["enqueue", "echo", "2", "--id", &format!("after{n}")]);
+        assert_eq!(output.status.code(), Some(0), "{suffixes:?}: {output:?}");
+    }
+    for id in ["after0", "after1", "after2", "after3", "after4", "later", "before"] {
+        here.job_in(id, "completed", SOON);
+    }
+    for runner in &runners {
+        let log = runner.log();
+        assert!(
+            log.contains("-shm was replaced or deleted while programs use the store"),
+            "{suffixes:?}: {log}"
+        );
+    }
+    check(&here.run(&["doctor"]), 0, "");
 }

@@ -11,6 +11,7 @@ use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
 use crate::harness::servers::stand_in::StandIn;
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 on_both_stores! {
@@ -107,11 +108,12 @@ fn scripts_that_are_flushed_all_the_time_are_loaded_again() {
                 std::thread::sleep(Duration::from_millis(200));
             }
         });
-        load(&here, 3_000, 5_000);
-        for n in 0..50 {
+        let (loaded, over_ms, singles) = small_or_full((600, 2_000, 20), (3_000, 5_000, 50));
+        load(&here, loaded, over_ms);
+        for n in 0..singles {
             here.ok(&["enqueue", "nonce", "null", "--id", &format!("single{n}")]);
         }
-        all_once(&here, 3_050, Duration::from_secs(60));
+        all_once(&here, loaded + singles, Duration::from_secs(60));
         over.store(true, Ordering::Relaxed);
     });
 }
@@ -121,15 +123,17 @@ fn a_restart_of_the_store_under_load_loses_nothing() {
     let mut redis = RedisServer::start_with_aof();
     let here = Hourhand::new(&redis.url(), &["nonce"]);
     let runner = here.runner(&[]);
-    load(&here, 2_000, 6_000);
-    let following = here.command(&["job", "logs", "n1999", "--follow"]).stdout(Stdio::piped()).spawn();
+    let loaded = small_or_full(600, 2_000);
+    load(&here, loaded, 6_000);
+    let last = format!("n{}", loaded - 1);
+    let following = here.command(&["job", "logs", &last, "--follow"]).stdout(Stdio::piped()).spawn();
     for _ in 0..2 {
         std::thread::sleep(Duration::from_millis(1_500));
         redis.restart();
     }
     let followed = following.and_then(std::process::Child::wait_with_output).expect("it ends");
     assert!(followed.status.success(), "a command that follows a job goes on: {followed:?}");
-    all_once(&here, 2_000, Duration::from_secs(60));
+    all_once(&here, loaded, Duration::from_secs(60));
     assert!(runner.log().lines().count() < 60, "{}", runner.log());
 }
 

@@ -10,6 +10,7 @@ use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::servers::at_redis;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
 use crate::harness::servers::sentinel::{MASTER, Passwords, Watched, info};
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 /// What the issue allows for going on, beyond the time that the sentinel itself takes.
@@ -31,7 +32,7 @@ impl Acknowledged {
                         self.0.lock().unwrap().insert(id);
                         break;
                     }
-                    Some(5) => {}
+                    Some(5) => std::thread::sleep(Duration::from_millis(50)),
                     code => panic!("{code:?}: {}", stderr(&output)),
                 }
             }
@@ -54,14 +55,16 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Jobs that are spread over this time, all of them in the store before it begins.
-pub(crate) fn load(here: &Hourhand, count: usize, over_ms: usize) {
+/// Enqueues jobs that fall due over six seconds. Returns how many.
+pub(crate) fn load(here: &Hourhand) -> usize {
+    let count = small_or_full(600, 2_000);
     let line = |n: usize| {
-        let delay = n * over_ms / count;
+        let delay = n * 6_000 / count;
         format!("{{\"kind\":\"nonce\",\"id\":\"load{n}\",\"delay\":\"{delay}ms\",\"payload\":null}}\n")
     };
     std::fs::write(here.dir.path().join("load.ndjson"), (0..count).map(line).collect::<String>()).unwrap();
     here.ok(&["enqueue", "--ndjson", "load.ndjson"]);
+    count
 }
 
 /// How many listen to wake-ups at a server.
@@ -98,7 +101,7 @@ fn a_primary_that_dies_under_load_costs_seconds_and_no_restart() {
     assert!(runner.log().contains(&format!("{MASTER}/0 (namespace hourhand)")), "{}", runner.log());
     let (acknowledged, over) = (Acknowledged::default(), AtomicBool::new(false));
     let before = watched.servers[0].port();
-    load(&here, 2_000, 6_000);
+    let loaded = load(&here);
     std::thread::scope(|scope| {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
         eventually("there is load", Duration::from_secs(20), || (acknowledged.count() > 40).then_some(()));
@@ -118,7 +121,7 @@ fn a_primary_that_dies_under_load_costs_seconds_and_no_restart() {
     // A replica has what the primary had written, but for the last moments of it.
     let there: BTreeSet<String> =
         here.all_jobs(&[]).iter().map(|job| job["id"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(there.iter().filter(|id| id.starts_with("load")).count(), 2_000, "what is old is everywhere");
+    assert_eq!(there.iter().filter(|id| id.starts_with("load")).count(), loaded, "what is old is everywhere");
     assert_eq!(here.all_jobs(&["--state", "dead"]), Vec::<serde_json::Value>::new());
     let lost = acknowledged.ids().difference(&there).count();
     println!("{} enqueues acknowledged, {lost} lost with the primary", acknowledged.count());

@@ -13,6 +13,7 @@ use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis::command;
 use crate::harness::servers::proxy::Proxy;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
+use crate::harness::size::small_or_full;
 
 on_both_stores! {
     what_was_spooled_comes_in_order_with_its_id_and_its_time
@@ -148,7 +149,7 @@ fn a_full_spool_takes_nothing_and_nothing_acknowledged_is_lost() {
 }
 
 fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
-    const JOBS: usize = 3_000;
+    let count: usize = small_or_full(1_500, 3_000);
     let mut seed = std::env::var("HOURHAND_TEST_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok())
@@ -160,7 +161,7 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     store.take_away();
     // Those that would refuse or replace themselves are among them.
     let hows = ["keep", "reject", "replace", "reschedule"];
-    let lines: String = (0..JOBS)
+    let lines: String = (0..count)
         .map(|n| match n % 3 {
             0 => "{\"kind\":\"nonce\"}\n".to_owned(),
             _ => format!("{{\"kind\":\"nonce\",\"id\":\"n{n}\",\"on_conflict\":\"{}\"}}\n", hows[n % 4]),
@@ -170,11 +171,13 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     let (output, _) = timed(&here, &["--ndjson", "many.ndjson"]);
     check(&output, 0, "spooled: ");
     store.bring_back();
-    let mut killed = 0;
-    while !listed(&here, "id").is_empty() && killed < 25 {
+    let mut killed: u64 = 0;
+    let any_waits = || here.json(&["spool", "list", "--limit", "1"])["items"] != json!([]);
+    while any_waits() && killed < 25 {
         let mut drain = here.command(&["spool", "drain"]).spawn().expect("a drain");
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        std::thread::sleep(Duration::from_micros(15_000 + (seed >> 33) % 60_000));
+        // Later drains get longer, so that kills meet them at work on a slow machine too.
+        std::thread::sleep(Duration::from_micros(15_000 + (seed >> 33) % (60_000 + killed * 10_000)));
         drain.kill().expect("killed");
         drain.wait().expect("its end");
         killed += 1;
@@ -184,12 +187,12 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
     here.ok(&["spool", "drain"]);
     assert_eq!(listed(&here, "id"), [] as [Value; 0], "and nothing is set aside");
     let _runner = here.runner(&[]);
-    here.counts("nonce", "all complete", Duration::from_secs(120), |q| q["completed"] == JOBS);
+    here.counts("nonce", "all complete", Duration::from_secs(120), |q| q["completed"] == count);
     let jobs = here.all_jobs(&["--queue", "nonce"]);
     let ids: std::collections::BTreeSet<&str> = jobs.iter().map(|job| job["id"].as_str().unwrap()).collect();
-    assert_eq!((jobs.len(), ids.len()), (JOBS, JOBS));
+    assert_eq!((jobs.len(), ids.len()), (count, count));
     assert!(jobs.iter().all(|job| job["attempt"] == 1), "each ran once");
-    here.counts("nonce", "none was enqueued twice", Duration::ZERO, |q| q["enqueued_total"] == JOBS);
+    here.counts("nonce", "none was enqueued twice", Duration::ZERO, |q| q["enqueued_total"] == count);
 }
 
 #[test]

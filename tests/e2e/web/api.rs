@@ -11,6 +11,7 @@ use crate::harness::api::{Api, api_of, runner_with_api};
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::free_port;
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 use crate::stores::tls::certificates;
 
@@ -295,7 +296,8 @@ fn the_openapi_document_says_what_the_server_does() {
     }
     fs::write(here.dir.path().join("openapi.json"), local.get("/openapi.json").text).expect("a file");
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/schemathesis.sh"))
-        .args(["run", "openapi.json", "--url", &format!("http://{}", local.address), "--max-examples", "20"])
+        .args(["run", "openapi.json", "--url", &format!("http://{}", local.address)])
+        .args(["--max-examples", small_or_full("5", "20")])
         .args([
             "--checks",
             "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance",

@@ -45,9 +45,14 @@ fn inspect(browser: &Browser, axe: &str, path: &str) {
     let mut faults = Vec::new();
     for (width, scheme) in [(360, "light"), (360, "dark"), (1280, "dark"), (1280, "light")] {
         browser.looks_like(width, scheme);
-        let script = "return axe.run({ resultTypes: ['violations'], preload: false }).then((found) =>
+        let mut options = json!({"resultTypes": ["violations"], "preload": false});
+        if scheme == "dark" {
+            // A dark page differs from the light one in its colours alone.
+            options["runOnly"] = json!({"type": "rule", "values": ["color-contrast", "link-in-text-block"]});
+        }
+        let script = "return axe.run(document, arguments[0]).then((found) =>
             found.violations.flatMap((rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`)))";
-        let found = browser.run(script, &[]);
+        let found = browser.run(script, &[options]);
         let found = found.as_array().expect("a list").iter();
         faults.extend(found.map(|fault| format!("{path}, {width} px, {scheme}: {fault}")));
     }

@@ -10,6 +10,7 @@ use hourhand::clock::{monotonic, wall_us};
 use serde_json::Value;
 
 use super::dice::Dice;
+use super::faults::sized;
 use super::ledger::{Answer, Ledger, Mix, Order};
 use crate::harness::hourhand::Hourhand;
 
@@ -38,7 +39,7 @@ impl Default for Work {
     fn default() -> Self {
         Self {
             jobs: ENDLESS,
-            file_max: 40,
+            file_max: sized(16, 40),
             pause_ms: 0..=100,
             killed_percent: 0,
             mix: Mix::default(),

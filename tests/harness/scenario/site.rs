@@ -13,6 +13,7 @@ use super::fleet::Fleet;
 use super::ledger::{KIND, Ledger, QUEUES};
 use super::stalls::Stalls;
 use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::poll;
 
 /// One scenario's world. When it ends, the doctor must find nothing wrong in its store.
 pub struct Site {
@@ -61,10 +62,8 @@ impl Site {
     pub fn close(&self, what: &str, within: Duration) -> Balance {
         let started = monotonic();
         let mut last = Value::Null;
-        while !self.all_ended(&mut last) {
-            assert!(started.elapsed() < within, "{what}: something goes on after {within:?}: {last:#}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let ended = poll(within, || self.all_ended(&mut last).then_some(()));
+        assert!(ended.is_some(), "{what}: something goes on after {within:?}: {last:#}");
         let rest = started.elapsed();
         let records: Vec<Value> =
             QUEUES.iter().flat_map(|queue| self.here.all_jobs(&["--queue", queue])).collect();

@@ -1,0 +1,6 @@
+//! How large a test is: small in `make test`, and at full size with `HOURHAND_TEST_FULL=1`.
+
+/// The first value, or at full size the second.
+pub fn small_or_full<T>(small: T, full: T) -> T {
+    if std::env::var_os("HOURHAND_TEST_FULL").is_some() { full } else { small }
+}
