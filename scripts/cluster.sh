@@ -6,7 +6,8 @@ cd "$(dirname "$0")/.."
 scripts/cargo.sh test -q --test e2e -- --test-threads=4 cluster::
 skips=$(sed -n 's/^[a-z]/--skip three_shards::&/p' tests/stores/conformance/not_with_shards.txt)
 # shellcheck disable=SC2086 # a list of flags
-scripts/cargo.sh test -q --test stores -- --test-threads=8 --ignored one_shard:: three_shards:: $skips
+HOURHAND_TEST_FULL=1 scripts/cargo.sh test -q --test stores --features hourhand-store-tests/cluster -- \
+    --test-threads=8 one_shard:: three_shards:: $skips
 export HOURHAND_TEST_CLUSTER=1
 scripts/cargo.sh test -q --test e2e -- --test-threads=4 on_redis:: \
     --skip network --skip on_sqlite

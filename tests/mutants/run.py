@@ -22,7 +22,7 @@ ROOT = HERE.parent.parent
 STORES = {"redis": ("mutants.json", "HOURHAND_MUTANT"), "sqlite": ("sql_mutants.json", "HOURHAND_SQL_MUTANT")}
 # The bulk tests take half of the suite's time and find nothing that the others do not; of the runs against the
 # model two are enough.
-SKIP = ["a_hundred_thousand_due_jobs", "operators_verbs_take_thousands", "a_lost_runner_with_thousands",
+SKIP = ["a_backlog_of_many_batches", "operators_verbs_take_thousands", "a_lost_runner_with_thousands",
         "dead_letters_without_a_cap", "ten_thousand_and_fifty_dead_letters", *(f"model_{run}" for run in range(3, 5))]
 PATIENCE_SECONDS = 180
 
@@ -48,7 +48,8 @@ def faults(store: str) -> list[dict]:
 
 def run(program: str, store: str, fault: dict | None) -> tuple[int, int, list[str]]:
     """Runs the suite on one store; how many tests passed, how many failed, and which."""
-    environment = dict(os.environ, RUST_BACKTRACE="0")
+    # Some faults show only late in a run against the model.
+    environment = dict(os.environ, RUST_BACKTRACE="0", HOURHAND_TEST_FULL="1")
     for _, variable in STORES.values():
         environment.pop(variable, None)
     if fault:

@@ -23,4 +23,5 @@ mod redis_access;
 mod redis_faults;
 mod redis_late_repeats;
 mod redis_scale;
+mod size;
 mod sqlite;

@@ -1,5 +1,6 @@
 //! Running a guest, in a sandbox that the tests of a file share.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -15,6 +16,20 @@ pub fn sandbox() -> Arc<Sandbox> {
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
     let config = SandboxConfig { concurrency: CONCURRENCY, ..SandboxConfig::default() };
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
+}
+
+/// Settings with the cache of compiled code that all tests share, so that each example is compiled once.
+///
+/// Generated guests do without it: each is loaded once, and they would fill it.
+pub fn with_shared_cache(concurrency: u32) -> SandboxConfig {
+    let cache_dir = Some(Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"));
+    SandboxConfig { concurrency, cache_dir, ..SandboxConfig::default() }
+}
+
+/// As [`sandbox`], for the modules of `guest-examples`.
+pub fn sandbox_of_examples() -> Arc<Sandbox> {
+    static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
+    Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(with_shared_cache(CONCURRENCY)).expect("a sandbox")))
 }
 
 pub fn load(guest: &Guest) -> Module {

@@ -23,12 +23,12 @@ fn bytes() -> &'static [u8] {
 
 fn command() -> &'static Module {
     static MODULE: OnceLock<Module> = OnceLock::new();
-    MODULE.get_or_init(|| sandbox().load("my.command", bytes()).expect("loads"))
+    MODULE.get_or_init(|| sandbox_of_examples().load("my.command", bytes()).expect("loads"))
 }
 
 async fn run_job(job: GuestJob, limits: &Limits) -> (RunReport, String) {
     let log = Arc::new(JobLog::new(limits.log_bytes));
-    let report = sandbox().run(command(), job, limits, StopSignal::new(), Arc::clone(&log)).await;
+    let report = sandbox_of_examples().run(command(), job, limits, StopSignal::new(), Arc::clone(&log)).await;
     (report, log.text())
 }
 
@@ -132,7 +132,9 @@ fn the_job_s_facts_are_variables_and_so_is_what_the_manifest_grants() {
         };
         let offer = HostAccess { grants: Arc::new(grants), ..HostAccess::default() };
         let log = Arc::new(JobLog::new(100));
-        let report = sandbox().run_with(command(), job, &limits(5_000), offer, StopSignal::new(), log).await;
+        let report = sandbox_of_examples()
+            .run_with(command(), job, &limits(5_000), offer, StopSignal::new(), log)
+            .await;
         let lines: Vec<&str> = result(&report).lines().collect();
         assert_eq!(lines[0], "my.command", "argv[0] is the file stem, and there is nothing else");
         for wanted in [
@@ -164,7 +166,7 @@ fn limits_and_stops_hold_as_for_handlers() {
         for asked in ["do spin", "do sleep 3600000"] {
             assert_failed(&perform(asked, &limits(200)).await.0, Reason::Timeout, "200 ms");
             let stop = StopSignal::new();
-            let (sandbox, minute, given) = (sandbox(), limits(60_000), stop.clone());
+            let (sandbox, minute, given) = (sandbox_of_examples(), limits(60_000), stop.clone());
             let run = sandbox.run(command(), job(asked), &minute, stop, Arc::new(JobLog::new(10)));
             let (report, ()) = tokio::join!(run, async {
                 tokio::time::sleep(Duration::from_millis(30)).await;
@@ -175,7 +177,7 @@ fn limits_and_stops_hold_as_for_handlers() {
         let limits = Limits { memory_bytes: 32 << 20, ..limits(60_000) };
         assert_eq!(result(&perform("do grow 20", &limits).await.0), "20\n");
         assert_failed(&perform("do grow 40", &limits).await.0, Reason::Memory, "memory limit 32 MiB");
-        assert_eq!(sandbox().memory_in_use(), 0);
+        assert_eq!(sandbox_of_examples().memory_in_use(), 0);
     });
 }
 
@@ -201,10 +203,10 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
         .and_then(|mut encoder| encoder.encode())
         .unwrap();
     in_a_guest_runtime(async {
-        let module = sandbox().load("c", &component).expect("loads");
+        let module = sandbox_of_examples().load("c", &component).expect("loads");
         let run = async |payload: &'static str| {
             let log = Arc::new(JobLog::new(1_000));
-            sandbox().run(&module, job(payload), &limits(5_000), StopSignal::new(), log).await
+            sandbox_of_examples().run(&module, job(payload), &limits(5_000), StopSignal::new(), log).await
         };
         assert_eq!(result(&run("hello").await), "hello");
         assert_failed(&run("do error not today").await, Reason::Exit, "exit code 1: Error");

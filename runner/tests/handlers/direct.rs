@@ -29,7 +29,11 @@ fn run_taped(module: &Module, job: &GuestJob, tape: Option<Arc<Tape>>) -> (RunRe
 fn handlers_of_the_sdk_are_wrapped_only_for_http_or_files() {
     // The wrapper has a table of its own.
     for (name, tables) in [("noop", 1), ("reach", 1), ("nonce", 1), ("files", 2), ("fetch", 2)] {
-        assert_eq!(sandbox().load(name, &example(name)).expect("loads").build().tables, tables, "{name}");
+        assert_eq!(
+            sandbox_of_examples().load(name, &example(name)).expect("loads").build().tables,
+            tables,
+            "{name}"
+        );
     }
 }
 

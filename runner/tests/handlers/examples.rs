@@ -12,7 +12,9 @@ use crate::guests::*;
 fn example(file: &str) -> Module {
     static LOADED: Mutex<BTreeMap<String, Module>> = Mutex::new(BTreeMap::new());
     let mut loaded = LOADED.lock().unwrap();
-    let load = || sandbox().load(file, &std::fs::read(crate::built::guest(file)).unwrap()).expect("loads");
+    let load = || {
+        sandbox_of_examples().load(file, &std::fs::read(crate::built::guest(file)).unwrap()).expect("loads")
+    };
     loaded.entry(file.to_owned()).or_insert_with(load).clone()
 }
 
@@ -27,7 +29,7 @@ async fn run_example(
     assert!(module.declared().iter().any(|declared| declared.kind.as_str() == kind), "{kind} is declared");
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let job = GuestJob { kind: kind.to_owned(), ..job(payload) };
-    (sandbox().run(&module, job, limits, StopSignal::new(), Arc::clone(&log)).await, log)
+    (sandbox_of_examples().run(&module, job, limits, StopSignal::new(), Arc::clone(&log)).await, log)
 }
 
 async fn fault(kind: &str, payload: &'static str) -> RunReport {

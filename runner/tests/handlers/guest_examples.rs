@@ -2,27 +2,19 @@
 //! to end a job arrives with its reason.
 
 use std::fs;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use hourhand::names::Name;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{
-    Asks, GuestJob, HandlerMetadata, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal,
-};
+use hourhand::sandbox::{Asks, GuestJob, HandlerMetadata, JobLog, Limits, Module, StopSignal};
 use serde_json::{Value, json};
 
 use crate::built::guest;
-
-/// One pool for all tests of this file.
-fn sandbox() -> Arc<Sandbox> {
-    static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
-    let config = SandboxConfig { concurrency: 8, ..SandboxConfig::default() };
-    Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
-}
+use crate::guests::sandbox_of_examples;
 
 fn load(example: &str) -> Module {
     let bytes = fs::read(guest(example)).expect("read the module");
-    sandbox().load(example, &bytes).expect("loads")
+    sandbox_of_examples().load(example, &bytes).expect("loads")
 }
 
 /// Runs a job of `kind` for a second at most; what it ended in, and its log.
@@ -47,7 +39,7 @@ fn run(module: &Module, kind: &str, payload: &str) -> (RunEnd, String) {
         .enable_time()
         .build()
         .expect("a guest runtime")
-        .block_on(sandbox().run(module, job, &limits, StopSignal::new(), Arc::clone(&log)));
+        .block_on(sandbox_of_examples().run(module, job, &limits, StopSignal::new(), Arc::clone(&log)));
     (report.end, log.text())
 }
 

@@ -155,7 +155,8 @@ fn a_program_removes_all_that_it_finds_and_writes_much_at_once() {
     in_a_guest_runtime(async {
         let folder = tempfile::tempdir().unwrap();
         let folder = fs::canonicalize(folder.path()).unwrap();
-        let program = sandbox().load("command", &fs::read(built::guest("command")).unwrap()).unwrap();
+        let program =
+            sandbox_of_examples().load("command", &fs::read(built::guest("command")).unwrap()).unwrap();
         for number in 0..700 {
             fs::write(folder.join(format!("file-{number}")), "").unwrap();
         }
@@ -165,7 +166,7 @@ fn a_program_removes_all_that_it_finds_and_writes_much_at_once() {
                 grants: Arc::new(Grants { dirs, ..Grants::default() }),
                 ..HostAccess::default()
             };
-            sandbox()
+            sandbox_of_examples()
                 .run_with(&program, job(payload), &limits(20_000), offer, StopSignal::new(), log())
                 .await
                 .end
@@ -183,7 +184,7 @@ fn a_handler_with_folders_sends_requests_like_others() {
         let web = crate::web::Web::start(|_| crate::web::Reply::status(204));
         let folder = tempfile::tempdir().unwrap();
         let folder = fs::canonicalize(folder.path()).unwrap();
-        let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
+        let sandbox = Sandbox::new(with_shared_cache(1)).unwrap();
         let fetch = sandbox.load("fetch", &fs::read(built::guest("fetch")).unwrap()).unwrap();
         let port = web.url("").trim_end_matches('/').rsplit_once(':').unwrap().1.parse().unwrap();
         let origin = Origin { scheme: Scheme::Http, host: "127.0.0.1".to_owned(), port };
@@ -227,7 +228,7 @@ fn a_file_that_does_not_answer_costs_its_handler_threads_and_others_nothing() {
             // Nothing writes into it: a call that opens it waits forever.
             let made = std::process::Command::new("mkfifo").arg(folder.join("pipe")).status().unwrap();
             assert!(made.success());
-            let sandbox = Sandbox::new(SandboxConfig { concurrency: 8, ..SandboxConfig::default() }).unwrap();
+            let sandbox = Sandbox::new(with_shared_cache(8)).unwrap();
             let bytes = fs::read(built::guest("files")).unwrap();
             let (stuck, other) =
                 (sandbox.load("stuck", &bytes).unwrap(), sandbox.load("other", &bytes).unwrap());

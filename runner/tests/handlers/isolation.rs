@@ -8,19 +8,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use hourhand::grants::{DirGrant, Grants};
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
+use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, StopSignal};
 use serde_json::{Value, json};
 
 use crate::built::guest;
+use crate::guests::with_shared_cache;
 use crate::not_tried::not_tried;
 use crate::own_process::in_its_own_process;
+use crate::size::sized;
 
 /// Jobs at once, each in a slot of the pool.
 const SLOTS: u32 = 4;
-const JOBS: u64 = 10_000;
 
 fn sandbox() -> Arc<Sandbox> {
-    Sandbox::new(SandboxConfig { concurrency: SLOTS, ..SandboxConfig::default() }).expect("a sandbox")
+    Sandbox::new(with_shared_cache(SLOTS)).expect("a sandbox")
 }
 
 fn module(sandbox: &Sandbox, name: &str) -> Module {
@@ -65,8 +66,8 @@ fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {
 }
 
 #[test]
-fn ten_thousand_jobs_in_four_slots_find_nothing_of_each_other() {
-    find_nothing_of_each_other(JOBS);
+fn many_jobs_in_four_slots_find_nothing_of_each_other() {
+    find_nothing_of_each_other(sized(500, 10_000));
 }
 
 /// Where the machine has swap: pages that are not there when a slot is made clean were once left as they were.
@@ -87,7 +88,7 @@ fn jobs_find_nothing_of_each_other_while_their_memory_is_swapped_out() {
                         swap_out();
                     }
                 });
-                find_nothing_of_each_other(JOBS / 10);
+                find_nothing_of_each_other(sized(500, 1_000));
                 done.store(true, Relaxed);
             });
             let status = fs::read_to_string("/proc/self/status").unwrap();

@@ -32,3 +32,4 @@ mod odd;
 mod own_process;
 mod reach;
 mod registry;
+mod size;

@@ -360,7 +360,10 @@ fn damaged_modules_do_the_host_no_harm() {
     let (mut loaded, mut refused) = (0, 0);
     crate::guests::in_a_guest_runtime(async {
         let limits = crate::guests::limits(50);
-        for _ in 0..400 {
+        for tried in 0..400 {
+            if tried >= crate::size::sized(80, 400) && loaded > 0 && refused > 0 {
+                break;
+            }
             let mut damaged = whole.clone();
             for _ in 0..=random(3) {
                 let at = random(damaged.len());

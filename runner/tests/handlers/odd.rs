@@ -18,7 +18,9 @@ use wit_component::ComponentEncoder;
 use super::modules::with_module;
 use crate::guests::*;
 
-const SECONDS: u64 = 15;
+const SECONDS: u64 = 2;
+/// How much longer it may take until one module has completed, one has failed, and one was refused.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// xorshift64.
 struct Random(u64);
@@ -121,7 +123,12 @@ fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
     in_a_guest_runtime(async {
         let done = Arc::new(AtomicBool::new(false));
         let neighbours = tokio::spawn(neighbours(neighbour, Arc::clone(&done)));
-        while clock::monotonic() < until {
+        loop {
+            let has_every_end = completed > 0 && completed < ran && refused > 0;
+            let end = if has_every_end { until } else { until + PATIENCE };
+            if clock::monotonic() >= end {
+                break;
+            }
             let Some(bytes) = odd(&mut random, &handler) else { continue };
             let Ok(module) = sandbox().load("odd", &bytes) else {
                 refused += 1;

@@ -13,28 +13,26 @@ use hourhand::job::{Due, Priority};
 use hourhand::names::Name;
 use hourhand::outcome::{Reason, RunEnd};
 use hourhand::sandbox::{
-    GuestJob, HOST_CALLS_MAX, HostAccess, HostServices, JobLog, Limits, Module, RunId, RunReport, Sandbox,
-    SandboxConfig, Stop, StopSignal,
+    GuestJob, HOST_CALLS_MAX, HostAccess, HostServices, JobLog, Limits, Module, RunId, RunReport, Stop,
+    StopSignal,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::built::guest;
+use crate::guests::sandbox_of_examples;
 
 mod same_rules;
 
-/// One pool for all tests of this file.
-fn sandbox() -> Arc<Sandbox> {
-    static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
-    let config = SandboxConfig { concurrency: 8, ..SandboxConfig::default() };
-    Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
-}
-
 fn module(is_wrapped: bool) -> Module {
-    let bytes = fs::read(guest("reach")).expect("read the module");
-    let bytes = if is_wrapped { crate::guests::as_component(&bytes) } else { bytes };
-    sandbox().load("reach", &bytes).expect("loads")
+    static MODULES: [OnceLock<Module>; 2] = [OnceLock::new(), OnceLock::new()];
+    let load = || {
+        let bytes = fs::read(guest("reach")).expect("read the module");
+        let bytes = if is_wrapped { crate::guests::as_component(&bytes) } else { bytes };
+        sandbox_of_examples().load("reach", &bytes).expect("loads")
+    };
+    MODULES[usize::from(is_wrapped)].get_or_init(load).clone()
 }
 
 /// A runner for the test: a bucket of state, and a record of the calls.
@@ -145,7 +143,7 @@ impl Fixture {
             services: Some(services),
             ..HostAccess::default()
         };
-        sandbox()
+        sandbox_of_examples()
             .run_with(&module(self.is_wrapped), job, &limits, offer, self.stop.clone(), Arc::clone(&self.log))
             .await
     }

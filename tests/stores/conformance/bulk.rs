@@ -4,13 +4,15 @@ use hourhand_core::job::{NewJob, State};
 use hourhand_store::{BATCH_MAX, JobRef, Settlement, Verdict};
 
 use crate::conformance::fixture::*;
+use crate::size::sized;
 
-pub(crate) async fn a_hundred_thousand_due_jobs_are_taken_in_order<B: Fixture>(fixture: B) {
+pub(crate) async fn a_backlog_of_many_batches_is_claimed_in_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let expected = enqueue_all(store, &vec![job("a"); 100_000]).await;
+    let jobs: usize = sized(3_000, 100_000);
+    let expected = enqueue_all(store, &vec![job("a"); jobs]).await;
     let mut hand = Hand::new(store, "s");
-    let mut got = Vec::with_capacity(100_000);
-    while got.len() < 100_000 {
+    let mut got = Vec::with_capacity(jobs);
+    while got.len() < jobs {
         let claimed = hand.claim(&["a"], BATCH_MAX).await;
         assert_eq!(claimed.len(), BATCH_MAX);
         let settlements: Vec<Settlement> = claimed.iter().map(|c| settlement(c, completed(b""))).collect();
@@ -21,7 +23,7 @@ pub(crate) async fn a_hundred_thousand_due_jobs_are_taken_in_order<B: Fixture>(f
     let counts = store.counts().await.expect("counts");
     assert_eq!(
         (counts.queues[0].completed, counts.queues[0].running, counts.queues[0].ready),
-        (100_000, 0, 0)
+        (jobs as u64, 0, 0)
     );
 }
 

@@ -17,17 +17,16 @@ mod random_keys;
 mod records;
 mod work;
 
-/// Makes a test of each claim for one store. With `cfg(true)` they always run, with `ignore` on demand.
+/// Makes a test of each claim for one store.
 macro_rules! conformance {
-    ($store:ident, $fixture:ty, $when:meta; $($($area:ident)::+: $($claim:ident)+;)+) => {
+    ($store:ident, $fixture:ty; $($($area:ident)::+: $($claim:ident)+;)+) => {
         mod $store {
-            $(conformance!(@claims $fixture, $when, ($($area)::+): $($claim)+);)+
+            $(conformance!(@claims $fixture, ($($area)::+): $($claim)+);)+
         }
     };
-    (@claims $fixture:ty, $when:meta, $area:tt: $($claim:ident)+) => {
+    (@claims $fixture:ty, $area:tt: $($claim:ident)+) => {
         $(
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            #[$when]
             async fn $claim() {
                 conformance!(@claim $area $claim)(<$fixture as super::fixture::Fixture>::start().await).await;
             }
@@ -36,8 +35,8 @@ macro_rules! conformance {
     (@claim ($($area:ident)::+) $claim:ident) => {
         super::$($area)::+::$claim
     };
-    ($store:ident, $fixture:ty, $when:meta) => {
-        conformance! { $store, $fixture, $when;
+    ($store:ident, $fixture:ty) => {
+        conformance! { $store, $fixture;
             work::enqueue:
                 a_job_comes_back_as_it_went_in
                 payloads_are_opaque_bytes
@@ -319,25 +318,19 @@ macro_rules! conformance {
                 every_step_agrees_with_the_model_3
                 every_step_agrees_with_the_model_4;
             bulk:
-                a_hundred_thousand_due_jobs_are_taken_in_order
+                a_backlog_of_many_batches_is_claimed_in_order
                 operators_verbs_take_thousands_at_once
                 a_lost_runner_with_thousands_of_jobs_is_no_burden;
         }
     };
 }
 
-conformance!(redis, crate::conformance::on_redis::redis_fixture::RedisFixture, cfg(true));
-conformance!(sqlite, crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture, cfg(true));
-conformance!(
-    one_shard,
-    crate::conformance::on_cluster::cluster_fixture::ClusterFixture<1>,
-    ignore = "make cluster"
-);
-conformance!(
-    three_shards,
-    crate::conformance::on_cluster::cluster_fixture::ClusterFixture<3>,
-    ignore = "make cluster"
-);
+conformance!(redis, crate::conformance::on_redis::redis_fixture::RedisFixture);
+conformance!(sqlite, crate::conformance::on_sqlite::sqlite_fixture::SqliteFixture);
+#[cfg(feature = "cluster")]
+conformance!(one_shard, crate::conformance::on_cluster::cluster_fixture::ClusterFixture<1>);
+#[cfg(feature = "cluster")]
+conformance!(three_shards, crate::conformance::on_cluster::cluster_fixture::ClusterFixture<3>);
 
 /// Runs of the model for as long as `make soak` asks.
 mod soak {

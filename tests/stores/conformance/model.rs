@@ -33,9 +33,12 @@ use self::driver::World;
 use crate::conformance::fixture::Fixture;
 use crate::conformance::on_cluster::cluster_fixture::ClusterFixture;
 use crate::conformance::random::{given_seed, new_seed};
+use crate::size::sized;
 
-/// Steps of one run. Eight runs of each store are part of the suite.
+/// Steps of one run at full size.
 const STEPS: u64 = 2_600;
+/// Steps of one run in `make test`.
+const FEW_STEPS: u64 = 500;
 /// How long `make soak` runs, in seconds.
 const SOAK_VARIABLE: &str = "HOURHAND_SOAK_SECONDS";
 
@@ -53,7 +56,7 @@ macro_rules! runs {
     ($($claim:ident $seed:literal)+) => {
         $(
             pub(crate) async fn $claim<B: Fixture>(fixture: B) {
-                run(&fixture, given_seed().unwrap_or($seed), STEPS).await;
+                run(&fixture, given_seed().unwrap_or($seed), sized(FEW_STEPS, STEPS)).await;
             }
         )+
     };
@@ -71,11 +74,12 @@ async fn every_step_agrees_on_a_cluster_whose_slot_moves_and_whose_primary_dies(
     let fixture = ClusterFixture::<1>::start().await;
     let cluster = &fixture.cluster;
     let mut world = World::new(&fixture, given_seed().unwrap_or(5)).await;
-    for step in 0..800 {
-        match step {
-            200 => cluster.lock().move_slot(0),
-            400 => cluster.lock().move_slot(2),
-            600 => {
+    let quarter: u64 = sized(80, 200);
+    for step in 0..4 * quarter {
+        match (step / quarter, step % quarter) {
+            (1, 0) => cluster.lock().move_slot(0),
+            (2, 0) => cluster.lock().move_slot(2),
+            (3, 0) => {
                 cluster.lock().kill_primary();
                 cluster.lock().wait_for_promotion();
             }

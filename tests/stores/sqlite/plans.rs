@@ -8,6 +8,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, JobRef, ListQuery, LogWrite, Retention, Settlement, Store};
 
 use crate::conformance::fixture::{Hand, KEEP, dead, job, job_with_id, name, retry, settlement};
+use crate::size::sized;
 use crate::sqlite::support::{quick_store, stranger, tell};
 use crate::sqlite::traces::{Cost, costs, total, trace};
 
@@ -25,7 +26,6 @@ const SMALL: [&str; 11] = [
     "aside",
     "kept_by_lane",
 ];
-const SCHEDULED: usize = 200_000;
 
 /// A store with a file that is traced.
 async fn traced(file: &Path) -> hourhand_sqlite::SqliteStore {
@@ -188,13 +188,14 @@ async fn hundred(store: &dyn Store, file: &Path) -> [Cost; 4] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_hundred_thousand_scheduled_jobs_do_not_add_to_what_a_hundred_cost() {
+async fn a_backlog_of_scheduled_jobs_does_not_add_to_what_a_hundred_cost() {
+    let scheduled: usize = sized(10_000, 200_000);
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let store = traced(&file).await;
     hundred(&store, &file).await;
     let before = hundred(&store, &file).await;
-    for number in 0..SCHEDULED / BATCH_MAX {
+    for number in 0..scheduled / BATCH_MAX {
         let due = Due::In(3_600_000 + 977 * number as u64 % 100_000);
         store.enqueue(&vec![NewJob { due, ..job("a") }; BATCH_MAX]).await.expect("taken");
     }
@@ -203,11 +204,11 @@ async fn two_hundred_thousand_scheduled_jobs_do_not_add_to_what_a_hundred_cost()
     for (what, (before, after)) in
         ["enqueue", "claim", "settle", "prune"].iter().zip(before.iter().zip(&after))
     {
-        tell(&format!("{what} of 100: {before:?}, behind {SCHEDULED}: {after:?}"));
+        tell(&format!("{what} of 100: {before:?}, behind {scheduled}: {after:?}"));
         assert!(after.steps <= before.steps + before.steps / 50 + 50, "{what}: {before:?} {after:?}");
         assert!(after.scanned <= before.scanned + 50, "{what}: {before:?} {after:?}");
-        // The trees of the jobs are two levels higher, and a job is in several.
+        // The trees of the jobs are up to two levels higher, and a job is in several.
         assert!(after.pages <= before.pages + 1_000, "{what}: {before:?} {after:?}");
     }
-    assert_eq!(store.counts().await.expect("counted").queues[0].scheduled, SCHEDULED as u64);
+    assert_eq!(store.counts().await.expect("counted").queues[0].scheduled, scheduled as u64);
 }

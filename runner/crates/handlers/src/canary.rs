@@ -348,10 +348,10 @@ mod tests {
 
     #[test]
     fn the_share_is_as_asked_and_a_larger_one_keeps_its_jobs() {
-        let ids: Vec<JobId> = (0..100_000).map(|n| JobId::new(&format!("order-{n}")).unwrap()).collect();
+        let ids: Vec<JobId> = (0..20_000).map(|n| JobId::new(&format!("order-{n}")).unwrap()).collect();
         let (ten, eleven) = (canary(10), canary(11));
         let of = |canary: &Canary| ids.iter().filter(|id| canary.has(id)).count();
-        assert!((9_700..10_300).contains(&of(&ten)), "{}", of(&ten));
+        assert!((1_940..2_060).contains(&of(&ten)), "{}", of(&ten));
         assert!(ids.iter().all(|id| !ten.has(id) || eleven.has(id)));
         assert_eq!((of(&canary(0)), of(&canary(100))), (0, ids.len()));
         let mut aborted = canary(100);

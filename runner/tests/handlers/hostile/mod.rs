@@ -7,11 +7,11 @@
 mod wit;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{JobLog, StopSignal};
+use hourhand::sandbox::{JobLog, Module, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::abi::{AbiVariant, WasmType};
 use wit_parser::{Function, Type};
@@ -82,6 +82,7 @@ async fn must_fail(what: &str, hostile: &Guest) {
 
 /// Runs a module, which must fail by itself with a reason, and then a good one.
 async fn module_must_fail(what: &str, hostile: &[u8]) {
+    static GOOD: LazyLock<Module> = LazyLock::new(|| load(&echo()));
     let module = sandbox().load("hostile", hostile).unwrap_or_else(|error| panic!("{what}: {error}"));
     let log = || Arc::new(JobLog::new(1_000));
     let report = sandbox().run(&module, job("x"), &limits(5_000), StopSignal::new(), log()).await;
@@ -94,8 +95,7 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
         }
         other => panic!("{what}: {other:?}"),
     }
-    let good = load(&echo());
-    let report = sandbox().run(&good, job("y"), &limits(5_000), StopSignal::new(), log()).await;
+    let report = sandbox().run(&GOOD, job("y"), &limits(5_000), StopSignal::new(), log()).await;
     assert_eq!(report.end, RunEnd::Completed(Bytes::from("y")), "after {what}");
 }
 

@@ -56,10 +56,9 @@ pub(crate) fn sandbox() -> Arc<Sandbox> {
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
     let resolver: Arc<dyn Resolver> = NAMES.clone();
     let config = SandboxConfig {
-        concurrency: 8,
         io: Some(IO.handle().clone()),
         resolver: Some(resolver),
-        ..SandboxConfig::default()
+        ..crate::guests::with_shared_cache(8)
     };
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))
 }

@@ -186,11 +186,13 @@ async fn a_link_to_the_folder_is_followed_when_it_is_flipped() {
 async fn a_folder_that_is_replaced_is_followed_and_meanwhile_nothing_is_unloaded() {
     let (root, handlers) = two_releases();
     fs::rename(root.path().join("release1"), &handlers).unwrap();
-    let registry = registry(&handlers);
+    let config =
+        RegistryConfig { scan_every: Duration::from_millis(400), ..RegistryConfig::new(handlers.clone()) };
+    let registry = Registry::start(config, sandbox()).unwrap();
     let first = until_hash(&registry, "k", &version("release 1")).await;
     fs::rename(&handlers, root.path().join("old")).unwrap();
     // No directory at all for longer than two scans, as while a network file system is unavailable.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(sha256_of(&registry.snapshot(), "k"), Some(first));
     fs::rename(root.path().join("release2"), &handlers).unwrap();
     until_hash(&registry, "k", &version("release 2")).await;

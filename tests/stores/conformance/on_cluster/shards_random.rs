@@ -13,9 +13,9 @@ use crate::conformance::fixture::*;
 use crate::conformance::on_redis::redis_fixture::RedisFixture;
 use crate::conformance::random::Random;
 use crate::conformance::work::commit::{children, committing};
+use crate::size::sized;
 
 const QUEUES: [&str; 3] = ["a", "b", "c"];
-const STEPS: usize = 1_200;
 const FAR_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -128,11 +128,12 @@ async fn every_step_agrees_with_a_namespace_without_shards() {
     programs[0].expect_state(&name("b"));
     let (mut ours, mut theirs) = (Hand::new(&programs[0], "s"), Hand::new(plain.store(), "s"));
     let (mut our_jobs, mut their_jobs, mut random) = (Vec::new(), Vec::new(), Random::seeded());
-    for number in 1..=STEPS {
-        match number {
-            300 => fixture.cluster.lock().move_slot(0),
-            600 => fixture.cluster.lock().move_slot(2),
-            900 => {
+    let quarter: usize = sized(100, 300);
+    for number in 1..=4 * quarter {
+        match (number / quarter, number % quarter) {
+            (1, 0) => fixture.cluster.lock().move_slot(0),
+            (2, 0) => fixture.cluster.lock().move_slot(2),
+            (3, 0) => {
                 fixture.cluster.lock().kill_primary();
                 fixture.cluster.lock().wait_for_promotion();
                 for program in &programs {

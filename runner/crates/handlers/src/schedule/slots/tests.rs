@@ -96,11 +96,16 @@ impl Store {
 
 #[test]
 fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
-    for (cron, every) in [("* * * * * *", 1), ("@every 5s", 5), ("* * * * *", 60), ("@every 7m", 420)] {
+    let is_full = std::env::var_os("HOURHAND_TEST_FULL").is_some();
+    // The seconds from slot to slot, and the seconds with runners before and after two weeks without.
+    for (cron, every, alive) in
+        [("* * * * * *", 1, 120), ("@every 5s", 5, 120), ("* * * * *", 60, 180), ("@every 7m", 420, 660)]
+    {
+        let alive: u64 = if is_full { 3_600 } else { alive };
         for missed in [Missed::Skip, Missed::Once, Missed::All] {
             for looks_first in [true, false] {
                 let mut store = Store::new(schedule(cron, missed));
-                let (gone, back, end) = (3_600, 3_600 + 14 * 86_400, 3_600 + 14 * 86_400 + 3_600);
+                let (gone, back, end) = (alive, alive + 14 * 86_400, 2 * alive + 14 * 86_400);
                 (0..=gone).for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
                 let (from_ms, to_ms) = (START + gone * 1_000 + 20, START + back * 1_000 + 20);
                 store.away = Some(Away { from_ms, to_ms });
@@ -108,11 +113,11 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
 
                 let first = START / 1_000 % every;
                 let is_slot = |second: &u64| (second + first).is_multiple_of(every) && *second > 0;
-                let missed_slots: Vec<u64> = (gone + 1..=back).filter(is_slot).collect();
-                let made_up = &missed_slots[missed_slots.len().saturating_sub(missed.most())..];
+                let newest_first: Vec<u64> =
+                    (gone + 1..=back).rev().filter(is_slot).take(missed.most()).collect();
                 let expected: Vec<u64> = (1..=gone)
                     .filter(is_slot)
-                    .chain(made_up.iter().copied())
+                    .chain(newest_first.into_iter().rev())
                     .chain((back + 1..=end).filter(is_slot))
                     .collect();
                 assert_eq!(store.seconds(), expected, "{cron} {missed:?} {looks_first}");
