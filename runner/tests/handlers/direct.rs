@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Module, RunReport, Scrub, Stop, StopSignal, Tape};
+use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Module, Recorder, RunReport, Scrub, Stop, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 
 use crate::built;
@@ -18,8 +18,8 @@ fn both_ways(module: &[u8]) -> [Module; 2] {
     [module, &as_component(module)].map(|bytes| sandbox().load("test", bytes).expect("loads"))
 }
 
-fn run_taped(module: &Module, job: &GuestJob, tape: Option<Arc<Tape>>) -> (RunReport, String) {
-    let (log, access) = (Arc::new(JobLog::new(10_000)), HostAccess { tape, ..HostAccess::default() });
+fn run_recorded(module: &Module, job: &GuestJob, recorder: Option<Arc<Recorder>>) -> (RunReport, String) {
+    let (log, access) = (Arc::new(JobLog::new(10_000)), HostAccess { recorder, ..HostAccess::default() });
     let (sandbox, limits) = (sandbox(), limits(20_000));
     let run = sandbox.run_with(module, job.clone(), &limits, access, StopSignal::new(), Arc::clone(&log));
     (in_a_guest_runtime(run), log.text())
@@ -70,10 +70,10 @@ fn a_journal_of_one_way_is_replayed_by_the_other() {
 
 /// Records a run of one module, and replays it on the other. Returns the end and the log that both have.
 fn same_both_ways(one: &Module, other: &Module, job: &GuestJob) -> (RunEnd, String) {
-    let tape = Tape::record("test", job).expect("a tape");
-    let (report, log) = run_taped(one, job, Some(Arc::clone(&tape)));
-    let journal = tape.journal(&report, Duration::ZERO).expect("a journal");
-    let (again, log_again) = run_taped(other, job, Some(Tape::again(&journal, Scrub::new(&[], &[]))));
+    let recorder = Recorder::record("test", job).expect("a recorder");
+    let (report, log) = run_recorded(one, job, Some(Arc::clone(&recorder)));
+    let journal = recorder.journal(&report, Duration::ZERO).expect("a journal");
+    let (again, log_again) = run_recorded(other, job, Some(Recorder::replay(&journal, Scrub::new(&[], &[]))));
     assert_eq!((&again.end, &log_again), (&report.end, &log));
     (report.end, log)
 }
@@ -96,7 +96,7 @@ fn a_module_of_another_tool_may_pass_what_only_the_adapter_accepts() {
         let module = guest([call, ok(0, 0)].concat())
             .wasi("clock_time_get", &[ValType::I32, ValType::I64, ValType::I32]);
         assert_eq!(load(&module).build().tables, 0, "as a module of the SDK it runs directly");
-        let (report, _) = run_taped(&load(&module.without_sdk()), &job(""), None);
+        let (report, _) = run_recorded(&load(&module.without_sdk()), &job(""), None);
         assert_eq!(report.end, RunEnd::Completed("".into()));
     }
 }

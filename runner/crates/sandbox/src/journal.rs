@@ -1,7 +1,7 @@
 //! The journal of a run: its recorded inputs and outputs.
 //!
 //! A journal has every input that can differ between two runs of one module: the job, clock readings, random numbers,
-//! HTTP responses, and the state that was read. A [`Tape`] records these and replays them to a later run. A replay has
+//! HTTP responses, and the state that was read. A [`Recorder`] records these and replays them to a later run. A replay has
 //! no side effects: its requests are answered from the journal, and its jobs and state are never committed.
 
 use bytes::Bytes;
@@ -13,18 +13,18 @@ use serde::{Deserialize, Serialize};
 use super::{GuestJob, RunId};
 
 mod blob;
-mod chance;
 mod clocks;
+mod recorder;
 mod scrub;
 mod secret_marks;
-mod tape;
+mod seeded_rng;
 
 use blob::Blob;
-pub(super) use chance::Chance;
-pub(super) use clocks::{TapedMonotonic, TapedWall};
+pub(super) use clocks::{RecordedMonotonic, RecordedWall};
+pub use recorder::Recorder;
+pub(super) use recorder::{BodyEnd, Exchange, Played, RecordedServices};
 pub use scrub::Scrub;
-pub use tape::Tape;
-pub(super) use tape::{BodyEnd, Exchange, Played, TapedServices};
+pub(super) use seeded_rng::SeededRng;
 
 /// The format of stored journals.
 const FORMAT: u32 = 1;
@@ -36,11 +36,13 @@ pub struct Journal {
     /// The hash of the module: 64 hex digits.
     pub module: String,
     /// The job.
-    pub job: JobGiven,
+    pub job: RecordedJob,
     /// The inputs that the run received while it ran.
-    pub given: Given,
+    #[serde(rename = "given")]
+    pub inputs: Inputs,
     /// The outputs of the run.
-    pub did: Did,
+    #[serde(rename = "did")]
+    pub outputs: Outputs,
     /// How long it took, in microseconds.
     pub duration_us: u64,
     /// The most memory that it used, in bytes.
@@ -54,7 +56,7 @@ pub struct Journal {
 /// A job as its handler sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the fields of GuestJob")]
-pub struct JobGiven {
+pub struct RecordedJob {
     pub id: String,
     pub kind: String,
     pub queue: String,
@@ -71,7 +73,7 @@ pub struct JobGiven {
 
 /// The inputs that a run received while it ran.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Given {
+pub struct Inputs {
     /// The seed of all random numbers, in hex digits.
     seed: String,
     /// The deadline of the run, in milliseconds since 1970.
@@ -80,15 +82,15 @@ pub struct Given {
     wall: Vec<i64>,
     /// Monotonic-clock readings, in nanoseconds, delta-encoded.
     monotonic: Vec<i64>,
-    /// The responses to the run's requests, in the order of [`Did::requests`].
-    answers: Vec<Answer>,
+    /// The responses to the run's requests, in the order of [`Outputs::requests`].
+    answers: Vec<RecordedResponse>,
     /// The state entries that the run read, each as of its first access.
-    state: Vec<StateGiven>,
+    state: Vec<RecordedEntry>,
 }
 
 /// A state entry, and the size of its bucket when the entry was read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct StateGiven {
+struct RecordedEntry {
     key: String,
     value: Option<Blob>,
     version: u64,
@@ -98,7 +100,7 @@ struct StateGiven {
 
 /// The recorded response to an HTTP request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Answer {
+struct RecordedResponse {
     /// The status; 0 if there was no response.
     status: u16,
     headers: Vec<(String, String)>,
@@ -111,7 +113,7 @@ struct Answer {
 
 /// The outputs of a run: its outcome, requests, enqueued jobs and state changes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Did {
+pub struct Outputs {
     /// `completed`, `failed`, `permanent`, `snoozed`, `released` or `cancelled`.
     pub end: String,
     /// Why it failed.
@@ -123,7 +125,7 @@ pub struct Did {
     /// What it returned.
     pub result: Blob,
     /// Its HTTP requests.
-    pub requests: Vec<Asked>,
+    pub requests: Vec<RecordedRequest>,
     /// The jobs that it enqueued.
     pub jobs: Vec<JobMade>,
     /// The entries of state that it changed, and how.
@@ -132,7 +134,7 @@ pub struct Did {
 
 /// An HTTP request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
+pub struct RecordedRequest {
     /// Its method.
     pub method: String,
     /// Its URL.
@@ -214,7 +216,7 @@ impl Journal {
     }
 }
 
-impl JobGiven {
+impl RecordedJob {
     fn of(job: &GuestJob) -> Self {
         let RunId { record, session, token } = &job.run_id;
         Self {
@@ -233,33 +235,33 @@ impl JobGiven {
     }
 }
 
-impl Did {
-    fn of(end: &RunEnd, effects: Option<&Effects>, requests: Vec<Asked>) -> Self {
-        let mut did = Self { requests, ..Self::default() };
+impl Outputs {
+    fn of(end: &RunEnd, effects: Option<&Effects>, requests: Vec<RecordedRequest>) -> Self {
+        let mut outputs = Self { requests, ..Self::default() };
         let (word, reason, message) = match end {
             RunEnd::Completed(result) => {
-                did.result = Blob::of(result);
+                outputs.result = Blob::of(result);
                 ("completed", None, None)
             }
             RunEnd::Failed { reason, message, after_ms } => {
-                did.after_ms = *after_ms;
+                outputs.after_ms = *after_ms;
                 ("failed", Some(*reason), Some(message))
             }
             RunEnd::Permanent { reason, message } => ("permanent", Some(*reason), Some(message)),
             RunEnd::Snoozed(ms) => {
-                did.after_ms = Some(*ms);
+                outputs.after_ms = Some(*ms);
                 ("snoozed", None, None)
             }
             RunEnd::Released(why) | RunEnd::NoRoom(why) => ("released", None, Some(why)),
             RunEnd::Cancelled => ("cancelled", None, None),
         };
-        did.end = word.to_owned();
-        (did.reason, did.message) = (reason.map(|reason| reason.to_string()), message.cloned());
-        let Some(effects) = effects else { return did };
-        did.jobs = effects.children.iter().map(JobMade::of).collect();
+        outputs.end = word.to_owned();
+        (outputs.reason, outputs.message) = (reason.map(|reason| reason.to_string()), message.cloned());
+        let Some(effects) = effects else { return outputs };
+        outputs.jobs = effects.children.iter().map(JobMade::of).collect();
         let changes = effects.state.iter().flat_map(|state| &state.changes);
-        did.state = changes.map(|(key, change)| (key.clone(), Changed::of(change))).collect();
-        did
+        outputs.state = changes.map(|(key, change)| (key.clone(), Changed::of(change))).collect();
+        outputs
     }
 
     /// The approximate memory use, in bytes.
@@ -320,7 +322,7 @@ impl Did {
     }
 }
 
-impl Asked {
+impl RecordedRequest {
     fn line(&self) -> String {
         format!("{} {}", self.method, self.url)
     }

@@ -37,7 +37,7 @@ pub use attempt::stop::{Stop, StopSignal};
 pub use capabilities::http::Resolver;
 pub use capabilities::jobs::RunId;
 pub use capabilities::jobs::has_made_id;
-pub use journal::{Did, Journal, Scrub, Tape};
+pub use journal::{Journal, Outputs, Recorder, Scrub};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::compile::compile_with;
 pub use module::compile_process::{COMMAND as COMPILE_COMMAND, compile_child};

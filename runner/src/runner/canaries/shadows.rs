@@ -17,7 +17,8 @@ use hourhand_handlers::Handler;
 use hourhand_handlers::canary::{Shadow, Versions};
 use hourhand_sandbox::grants::SecretGrant;
 use hourhand_sandbox::{
-    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Sandbox, Scrub, StopSignal, Tape,
+    BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Recorder, Sandbox, Scrub,
+    StopSignal,
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -153,12 +154,12 @@ impl Worker {
 /// Replays a run on the candidate and compares. `None` if there was no room for it, it was stopped, or it left no journal.
 async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Shadow> {
     let ShadowOf { stable, candidate, .. } = of;
-    let (tape, job) = (Tape::again(&run.journal, Scrub::default()), run.journal.guest_job());
+    let (recorder, job) = (Recorder::replay(&run.journal, Scrub::default()), run.journal.guest_job());
     let access = HostAccess {
         grants: Arc::clone(&candidate.grants),
         services: Some(Arc::clone(&run.services)),
         http_answers: None,
-        tape: Some(Arc::clone(&tape)),
+        recorder: Some(Arc::clone(&recorder)),
     };
     let (log, stop) = (Arc::new(JobLog::new(run.limits.log_bytes)), StopSignal::new());
     let place = format!("{}/{}", job.queue, job.id);
@@ -168,18 +169,18 @@ async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Sh
     if matches!(report.end, RunEnd::NoRoom(_) | RunEnd::Released(_)) {
         return None;
     }
-    let again = tape.journal(&report, took).ok()?;
+    let again = recorder.journal(&report, took).ok()?;
     // Examples are shown to users, so secrets are scrubbed as in journals.
     let shown = |_| {
         let secrets: [&[SecretGrant]; 2] = [&stable.grants.secrets, &candidate.grants.secrets];
         let without: [&[String]; 2] = [&stable.recording.without, &candidate.recording.without];
         let scrub = Scrub::new(&secrets, &without);
         let (before, now) = (scrub.clean(run.journal.clone()), scrub.clean(again.clone()));
-        before.did.difference(&now.did).unwrap_or_else(|| "a value that is not shown".to_owned())
+        before.outputs.difference(&now.outputs).unwrap_or_else(|| "a value that is not shown".to_owned())
     };
     Some(Shadow::of(
         place,
-        run.journal.did.difference(&again.did).map(shown),
+        run.journal.outputs.difference(&again.outputs).map(shown),
         [run.journal.duration_us, again.duration_us],
         [run.journal.memory_bytes, again.memory_bytes],
     ))

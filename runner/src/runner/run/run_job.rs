@@ -11,7 +11,7 @@ use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::outcome::{Outcome, Reason, RunEnd};
 use hourhand_handlers::Handler;
 use hourhand_handlers::manifest::{Record, Recording};
-use hourhand_sandbox::{GuestJob, HostAccess, HostServices, Journal, Limits, RunId, Scrub, Tape};
+use hourhand_sandbox::{GuestJob, HostAccess, HostServices, Journal, Limits, Recorder, RunId, Scrub};
 use hourhand_store::{ClaimedJob, RunFacts, Settlement};
 
 use super::executor::Executor;
@@ -57,15 +57,15 @@ async fn run_job(executor: &Executor, job: &Arc<ActiveJob>) -> Settlement {
 async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> Settlement {
     let Version { handler, is_trial, counted_as, shadow } = version;
     let (kind, limits, guest_job) = (&job.job.kind, limits(job, &handler), guest_job(job));
-    let is_taped = shadow.is_some() || handler.recording.record != Record::Off;
-    let tape = is_taped.then(|| Tape::record(&handler.sha256, &guest_job)).flatten();
+    let is_recorded = shadow.is_some() || handler.recording.record != Record::Off;
+    let recorder = is_recorded.then(|| Recorder::record(&handler.sha256, &guest_job)).flatten();
     let (started, began) = (monotonic(), boot_time());
     let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
     let access = HostAccess {
         grants: Arc::clone(&handler.grants),
         services: Some(services),
         http_answers: None,
-        tape: tape.clone(),
+        recorder: recorder.clone(),
     };
     let run = executor.sandbox.run_with(
         &handler.module,
@@ -91,7 +91,8 @@ async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> 
             .of_canaries
             .ended(job.token(), CanaryRun { counted_as, duration_us, memory_bytes });
     }
-    let journal = tape.map(|tape| tape.journal(&report, Duration::from_micros(facts.duration_us)));
+    let journal =
+        recorder.map(|recorder| recorder.journal(&report, Duration::from_micros(facts.duration_us)));
     let end = whose_timeout(report.end, job, &handler);
     let (end, attempt) = if is_trial { retried_on_stable(end, attempt) } else { (end, attempt) };
     let outcome = outcome_of(end, attempt, random_unit);

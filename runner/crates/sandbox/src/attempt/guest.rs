@@ -19,7 +19,7 @@ use crate::capabilities::files::calls::Opened;
 use crate::capabilities::http::GuestHttp;
 use crate::capabilities::jobs::EnqueuedJobs;
 use crate::capabilities::state::StateBuffer;
-use crate::journal::{Chance, TapedMonotonic, TapedWall};
+use crate::journal::{RecordedMonotonic, RecordedWall, SeededRng};
 use crate::limits::cpu_slots::Preempted;
 use crate::limits::host_usage::HostUsage;
 use crate::limits::limiter::JobMemory;
@@ -61,7 +61,7 @@ pub(crate) struct GuestState {
     module: Module,
     pub(crate) command: Option<Command>,
     /// The seeded random generator of a plain program, if its run is recorded or replayed.
-    pub(crate) chance: Option<Chance>,
+    pub(crate) rng: Option<SeededRng>,
     /// The heap of a directly run handler. Set only while the handler may call the host.
     pub(crate) heap: Option<Arc<Heap>>,
 }
@@ -96,12 +96,12 @@ pub(crate) fn wasi(access: &HostAccess, command: Option<&Command>, log: &Arc<Job
         command.set_up(&mut wasi);
     }
     wasi.envs(&access.grants.env);
-    if let Some(tape) = &access.tape {
-        wasi.wall_clock(TapedWall(Arc::clone(tape)));
-        wasi.monotonic_clock(TapedMonotonic(Arc::clone(tape), clock::monotonic()));
-        wasi.secure_random(tape.chance("secure")).insecure_random(tape.chance("insecure"));
+    if let Some(recorder) = &access.recorder {
+        wasi.wall_clock(RecordedWall(Arc::clone(recorder)));
+        wasi.monotonic_clock(RecordedMonotonic(Arc::clone(recorder), clock::monotonic()));
+        wasi.secure_random(recorder.rng("secure")).insecure_random(recorder.rng("insecure"));
         let mut seed = [0; 16];
-        tape.chance("seed").fill(&mut seed);
+        recorder.rng("seed").fill(&mut seed);
         wasi.insecure_random_seed(u128::from_le_bytes(seed));
     }
     wasi
@@ -122,7 +122,7 @@ impl GuestState {
         let has_dirs = !access.grants.dirs.is_empty();
         let resources_max = if has_dirs { RESOURCES_MAX_WITH_DIRS } else { RESOURCES_MAX };
         wasi.ctx().table.set_max_capacity(resources_max);
-        let chance = access.tape.as_ref().map(|tape| tape.chance("program"));
+        let rng = access.recorder.as_ref().map(|recorder| recorder.rng("program"));
         let enqueued_jobs = access.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
         Self {
             wasi,
@@ -144,7 +144,7 @@ impl GuestState {
             state_buffer: None,
             module: module.clone(),
             command,
-            chance,
+            rng,
             heap: None,
         }
     }

@@ -9,7 +9,7 @@ use hourhand_core::names::Name;
 
 use crate::grants::Grants;
 
-use crate::Tape;
+use crate::Recorder;
 
 /// The runner's services for a run. They execute on the I/O threads, because guests may occupy all others.
 #[async_trait]
@@ -45,5 +45,5 @@ pub struct HostAccess {
     /// Responds to HTTP requests instead of the network; `None` uses the network.
     pub http_answers: Option<Arc<dyn HttpAnswers>>,
     /// Records the run's inputs, or replays those of an earlier run. A replay has no side effects.
-    pub tape: Option<Arc<Tape>>,
+    pub recorder: Option<Arc<Recorder>>,
 }

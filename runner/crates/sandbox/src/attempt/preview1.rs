@@ -112,8 +112,8 @@ async fn random_get(mut caller: Caller<'_, GuestState>, at: usize, length: usize
         let to = end.min(from + RANDOM_BYTES_AT_ONCE);
         let (memory, state) = memory.data_and_store_mut(&mut caller);
         let place = memory.get_mut(from..to).ok_or(Trap::MemoryOutOfBounds)?;
-        match &mut state.chance {
-            Some(chance) => chance.fill(place),
+        match &mut state.rng {
+            Some(rng) => rng.fill(place),
             None => {
                 getrandom::fill(place).map_err(|error| Error::msg(format!("no random numbers: {error}")))?;
             }

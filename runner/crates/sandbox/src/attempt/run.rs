@@ -27,13 +27,13 @@ use super::stop::{Stop, StopSignal};
 use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
 use crate::capabilities::files::{self as dirs, calls as file_calls};
 use crate::capabilities::http::{Client, GuestHttp};
-use crate::journal::TapedServices;
+use crate::journal::RecordedServices;
 use crate::limits::cpu_slots::{CpuSlots, Slice};
 use crate::limits::host_usage::{self, HostUsage};
 use crate::limits::limiter::{JobMemory, Meter};
 use crate::limits::ticker::Ticker;
 use crate::module::load::{Entry, Module};
-use crate::{HostAccess, HostServices, Limits, RunId, Sandbox, Tape};
+use crate::{HostAccess, HostServices, Limits, Recorder, RunId, Sandbox};
 
 /// Time after the deadline for the epoch to stop a computing guest, before its future is dropped.
 const GRACE: Duration = Duration::from_millis(20);
@@ -128,12 +128,12 @@ impl Sandbox {
         if let Some(why) = stop.get() {
             return RunReport { end: classify::stopped(why), memory_bytes_peak: 0, effects: None };
         }
-        let access = taped(access);
-        let tape = access.tape.clone();
+        let access = recorded(access);
+        let recorder = access.recorder.clone();
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
         let deadline = clock::monotonic() + timeout;
         let _ticking = shared.ticker.guest();
-        let in_background = tape.as_ref().is_some_and(|tape| tape.is_again());
+        let in_background = recorder.as_ref().is_some_and(|recorder| recorder.is_replay());
         let (slots, meter) = match in_background {
             true => (&shared.background, &shared.background_memory),
             false => (&shared.cpu_slots, &shared.meter),
@@ -144,7 +144,7 @@ impl Sandbox {
             Entry::Command(_) | Entry::Program(_) => Some(Command::new(
                 module.name(),
                 &job,
-                ends_at(timeout, tape.as_deref()),
+                ends_at(timeout, recorder.as_deref()),
                 limits.output_bytes,
             )),
         };
@@ -165,7 +165,7 @@ impl Sandbox {
         let preempted = state.preempted.clone();
         let mut store = new_store(&shared.engine, module, state, limits);
 
-        let ends_at = ends_at(timeout, tape.as_deref());
+        let ends_at = ends_at(timeout, recorder.as_deref());
         let in_slots = slots.take(preempted, call(&mut store, module, &job, ends_at));
         let guest = file_calls::on(file_threads.as_deref(), in_slots);
         let ended = until_end(AssertUnwindSafe(guest).catch_unwind(), outer, &stop).await;
@@ -324,19 +324,19 @@ async fn call(store: &mut Store<GuestState>, module: &Module, job: &GuestJob, de
 }
 
 /// The time in milliseconds since 1970 at which an attempt that begins now is stopped.
-fn ends_at(timeout: Duration, tape: Option<&Tape>) -> u64 {
+fn ends_at(timeout: Duration, recorder: Option<&Recorder>) -> u64 {
     let real = clock::wall_ms().saturating_add(timeout.as_millis() as u64);
-    tape.map_or(real, |tape| tape.deadline_ms(real))
+    recorder.map_or(real, |recorder| recorder.deadline_ms(real))
 }
 
-/// Routes the state reads of a recorded or replayed run through its tape. A replay gets its directories read-only.
-fn taped(access: HostAccess) -> HostAccess {
-    let Some(tape) = access.tape.clone() else { return access };
+/// Routes the state reads of a recorded or replayed run through its recorder. A replay gets its directories read-only.
+fn recorded(access: HostAccess) -> HostAccess {
+    let Some(recorder) = access.recorder.clone() else { return access };
     let mut grants = access.grants;
-    if tape.is_again() && grants.dirs.iter().any(|dir| dir.writable) {
+    if recorder.is_replay() && grants.dirs.iter().any(|dir| dir.writable) {
         Arc::make_mut(&mut grants).dirs.iter_mut().for_each(|dir| dir.writable = false);
     }
-    let services: Arc<dyn HostServices> = Arc::new(TapedServices { tape, inner: access.services });
+    let services: Arc<dyn HostServices> = Arc::new(RecordedServices { recorder, inner: access.services });
     HostAccess { grants, services: Some(services), ..access }
 }
 

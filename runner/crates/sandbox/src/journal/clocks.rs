@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::clock::{self, Monotonic};
 use wasmtime_wasi::{HostMonotonicClock, HostWallClock};
 
-use super::Tape;
+use super::Recorder;
 
 /// The maximum number of readings per clock in a journal.
 const READINGS_MAX: usize = 20_000;
@@ -28,7 +28,7 @@ impl Readings {
         Self { differences: Vec::new(), last: 0, given: None, over: None }
     }
 
-    pub(super) fn again(differences: Vec<i64>) -> Self {
+    pub(super) fn replay(differences: Vec<i64>) -> Self {
         Self { differences, last: 0, given: Some(0), over: None }
     }
 
@@ -59,12 +59,12 @@ impl Readings {
 }
 
 /// The wall clock.
-pub(crate) struct TapedWall(pub(crate) Arc<Tape>);
+pub(crate) struct RecordedWall(pub(crate) Arc<Recorder>);
 
 /// The monotonic clock.
-pub(crate) struct TapedMonotonic(pub(crate) Arc<Tape>, pub(crate) Monotonic);
+pub(crate) struct RecordedMonotonic(pub(crate) Arc<Recorder>, pub(crate) Monotonic);
 
-impl HostWallClock for TapedWall {
+impl HostWallClock for RecordedWall {
     fn resolution(&self) -> Duration {
         Duration::from_nanos(1)
     }
@@ -74,7 +74,7 @@ impl HostWallClock for TapedWall {
     }
 }
 
-impl HostMonotonicClock for TapedMonotonic {
+impl HostMonotonicClock for RecordedMonotonic {
     fn resolution(&self) -> u64 {
         1
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::secret_marks::SecretMarks;
-use super::{Asked, Blob, Changed, Journal};
+use super::{Blob, Changed, Journal, RecordedRequest};
 use crate::grants::SecretGrant;
 
 /// Headers that are never written.
@@ -36,28 +36,28 @@ impl Scrub {
     /// Returns the redacted journal. Removed headers and values are listed in its `left_out`.
     pub fn clean(&self, mut journal: Journal) -> Journal {
         let mut left_out: BTreeSet<String> = journal.left_out.drain(..).collect();
-        for asked in &mut journal.did.requests {
+        for asked in &mut journal.outputs.requests {
             self.headers(&mut asked.headers, &mut left_out);
         }
-        for answer in &mut journal.given.answers {
+        for answer in &mut journal.inputs.answers {
             self.headers(&mut answer.headers, &mut left_out);
         }
         // Apply the JSON pointers first, because placeholders can make the JSON invalid.
         each_blob(&mut journal, &mut |what, blob| self.blob(what, blob, &mut left_out));
-        each_given_text(&mut journal, &mut |text| self.marks.put(text));
-        each_done_text(&mut journal, &mut |text| self.marks.put(text));
+        each_input_text(&mut journal, &mut |text| self.marks.put(text));
+        each_output_text(&mut journal, &mut |text| self.marks.put(text));
         journal.left_out = left_out.into_iter().collect();
         journal
     }
 
     /// Restores the locally known secrets in the journal's inputs. The outputs stay redacted.
     pub fn restore(&self, mut journal: Journal) -> Journal {
-        each_given_text(&mut journal, &mut |text| self.marks.put_back(text));
+        each_input_text(&mut journal, &mut |text| self.marks.put_back(text));
         journal
     }
 
     /// Redacts the URL and body of a request, so that it can be compared with recorded ones.
-    pub(super) fn request(&self, mut asked: Asked) -> Asked {
+    pub(super) fn request(&self, mut asked: RecordedRequest) -> RecordedRequest {
         self.blob("a request", &mut asked.body, &mut BTreeSet::new());
         self.marks.put(&mut asked.url);
         if let Blob::Text(text) = &mut asked.body {
@@ -106,32 +106,32 @@ impl Scrub {
 }
 
 /// Applies `change` to the strings of the run's inputs, including text blobs.
-fn each_given_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
+fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     let job = &mut journal.job;
     for (_, value) in job.meta.iter_mut().chain(&mut job.facts) {
         change(value);
     }
-    for answer in &mut journal.given.answers {
+    for answer in &mut journal.inputs.answers {
         answer.headers.iter_mut().for_each(|(_, value)| change(value));
         answer.failure.iter_mut().for_each(|(_, why)| change(why));
     }
-    journal.given.state.iter_mut().for_each(|given| change(&mut given.key));
-    each_given_blob(journal, &mut |_, blob| in_text(blob, change));
+    journal.inputs.state.iter_mut().for_each(|given| change(&mut given.key));
+    each_input_blob(journal, &mut |_, blob| in_text(blob, change));
 }
 
 /// Applies `change` to the strings of the run's outputs.
-fn each_done_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
-    let did = &mut journal.did;
-    did.message.iter_mut().for_each(&mut *change);
-    for Asked { url, headers, .. } in &mut did.requests {
+fn each_output_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
+    let outputs = &mut journal.outputs;
+    outputs.message.iter_mut().for_each(&mut *change);
+    for RecordedRequest { url, headers, .. } in &mut outputs.requests {
         change(url);
         headers.iter_mut().for_each(|(_, value)| change(value));
     }
-    for job in &mut did.jobs {
+    for job in &mut outputs.jobs {
         job.how.iter_mut().for_each(|(_, value)| change(value));
     }
-    did.state.iter_mut().for_each(|(key, _)| change(key));
-    each_done_blob(journal, &mut |_, blob| in_text(blob, change));
+    outputs.state.iter_mut().for_each(|(key, _)| change(key));
+    each_output_blob(journal, &mut |_, blob| in_text(blob, change));
 }
 
 fn in_text(blob: &mut Blob, change: &mut dyn FnMut(&mut String)) {
@@ -141,29 +141,29 @@ fn in_text(blob: &mut Blob, change: &mut dyn FnMut(&mut String)) {
 }
 
 fn each_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
-    each_given_blob(journal, change);
-    each_done_blob(journal, change);
+    each_input_blob(journal, change);
+    each_output_blob(journal, change);
 }
 
-fn each_given_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
+fn each_input_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
     change("the payload", &mut journal.job.payload);
-    for answer in &mut journal.given.answers {
+    for answer in &mut journal.inputs.answers {
         change("a response", &mut answer.body);
     }
-    for value in journal.given.state.iter_mut().filter_map(|given| given.value.as_mut()) {
+    for value in journal.inputs.state.iter_mut().filter_map(|given| given.value.as_mut()) {
         change("the state", value);
     }
 }
 
-fn each_done_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
-    change("the result", &mut journal.did.result);
-    for asked in &mut journal.did.requests {
+fn each_output_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
+    change("the result", &mut journal.outputs.result);
+    for asked in &mut journal.outputs.requests {
         change("a request", &mut asked.body);
     }
-    for job in &mut journal.did.jobs {
+    for job in &mut journal.outputs.jobs {
         change("an enqueued job", &mut job.payload);
     }
-    for (_, changed) in &mut journal.did.state {
+    for (_, changed) in &mut journal.outputs.state {
         if let Changed::Set(value) = changed {
             change("the state", value);
         }
@@ -187,7 +187,7 @@ mod tests {
         let scrub = Scrub::new(&[&secrets], &[&["/card/number".to_owned()]]);
         for begin in ["", "\u{feff}"] {
             let text = format!("{begin}{{\"order\":471147,\"card\":{{\"number\":\"4111\"}}}}");
-            let asked = Asked { body: Blob::Text(text), ..Asked::default() };
+            let asked = RecordedRequest { body: Blob::Text(text), ..RecordedRequest::default() };
             let cleaned = Blob::Text("{\"card\":{\"number\":null},\"order\":(secret num)}".to_owned());
             assert_eq!(scrub.request(asked).body, cleaned, "{begin:?}");
         }

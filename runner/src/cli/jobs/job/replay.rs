@@ -13,7 +13,9 @@ use hourhand_core::names::Name;
 use hourhand_handlers::survey::find_module;
 use hourhand_handlers::{Handler, Versions};
 use hourhand_sandbox::grants::SecretText;
-use hourhand_sandbox::{Did, HostAccess, HostServices, JobLog, Journal, Limits, Scrub, StopSignal, Tape};
+use hourhand_sandbox::{
+    HostAccess, HostServices, JobLog, Journal, Limits, Outputs, Recorder, Scrub, StopSignal,
+};
 use hourhand_store::{JobRef, Store, StoredJournal};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
@@ -57,8 +59,8 @@ struct ReplayOut<'a> {
     same: bool,
     /// The first difference.
     difference: Option<String>,
-    recorded: DidOut<'a>,
-    replayed: DidOut<'a>,
+    recorded: OutputsOut<'a>,
+    replayed: OutputsOut<'a>,
     /// Data that was deliberately left out of the journal.
     left_out: &'a [String],
     /// Inputs that the replay asked for and the journal does not have.
@@ -67,7 +69,7 @@ struct ReplayOut<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct DidOut<'a> {
+struct OutputsOut<'a> {
     outcome: &'a str,
     reason: Option<&'a str>,
     message: Option<&'a str>,
@@ -95,12 +97,13 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
 
     let scrub = Scrub::new(&[&handler.grants.secrets], &[&handler.recording.without]);
     let given = scrub.restore(journal.clone());
-    let (tape, log) = (Tape::again(&given, scrub.clone()), Arc::new(JobLog::new(handler.limits.log_bytes)));
+    let (recorder, log) =
+        (Recorder::replay(&given, scrub.clone()), Arc::new(JobLog::new(handler.limits.log_bytes)));
     let access = HostAccess {
         grants: Arc::clone(&handler.grants),
         services: Some(Arc::new(ReadOnly(store))),
         http_answers: None,
-        tape: Some(Arc::clone(&tape)),
+        recorder: Some(Arc::clone(&recorder)),
     };
     let of_handler = handler.limits.timeout_ms;
     let limits = Limits {
@@ -112,15 +115,16 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
         loaded.sandbox.run_with(&handler.module, given.guest_job(), &limits, access, stop, Arc::clone(&log));
     let report = ran.await;
     let took = monotonic().saturating_duration_since(began);
-    let again = scrub.clean(tape.journal(&report, took).map_err(CliError::failed)?);
+    let again = scrub.clean(recorder.journal(&report, took).map_err(CliError::failed)?);
     let replay =
-        Replay { journal: &journal, stored: &stored, again: &again, handler, tape: &tape, log: &log };
+        Replay { journal: &journal, stored: &stored, again: &again, handler, recorder: &recorder, log: &log };
     if context.out.json() {
         context.out.value(&replay.out());
     } else {
         replay.print(&mut context.out);
     }
-    let is_good = if args.handler.is_some() { again.did.is_good() } else { replay.difference().is_none() };
+    let is_good =
+        if args.handler.is_some() { again.outputs.is_good() } else { replay.difference().is_none() };
     Ok(if is_good { ExitCode::Done } else { ExitCode::Failed })
 }
 
@@ -174,13 +178,13 @@ struct Replay<'a> {
     stored: &'a StoredJournal,
     again: &'a Journal,
     handler: &'a Handler,
-    tape: &'a Tape,
+    recorder: &'a Recorder,
     log: &'a JobLog,
 }
 
 impl Replay<'_> {
     fn difference(&self) -> Option<String> {
-        self.journal.did.difference(&self.again.did)
+        self.journal.outputs.difference(&self.again.outputs)
     }
 
     /// The secrets and journal entries that the replay lacked.
@@ -189,7 +193,7 @@ impl Replay<'_> {
         let unknown = secrets.filter(|secret| secret.value == SecretText::stand_in(&secret.name));
         let named =
             unknown.map(|secret| format!("the secret {}, which this machine does not have", secret.name));
-        named.chain(self.tape.missing()).collect()
+        named.chain(self.recorder.missing()).collect()
     }
 
     fn out(&self) -> ReplayOut<'_> {
@@ -203,8 +207,8 @@ impl Replay<'_> {
             replayed_on: &self.handler.sha256,
             same: self.difference().is_none(),
             difference: self.difference(),
-            recorded: DidOut::from(&self.journal.did),
-            replayed: DidOut::from(&self.again.did),
+            recorded: OutputsOut::from(&self.journal.outputs),
+            replayed: OutputsOut::from(&self.again.outputs),
             left_out: &self.journal.left_out,
             missing: self.missing(),
             log: self.log.text(),
@@ -221,9 +225,9 @@ impl Replay<'_> {
             job.kind,
             self.journal.version()
         ));
-        out.line(&format!("recorded  {}", plain(&self.journal.did.line())));
+        out.line(&format!("recorded  {}", plain(&self.journal.outputs.line())));
         let on = if self.handler.sha256 == *module { "" } else { &*format!(" (on {})", self.handler.hash) };
-        out.line(&format!("replayed  {}{on}", plain(&self.again.did.line())));
+        out.line(&format!("replayed  {}{on}", plain(&self.again.outputs.line())));
         match self.difference() {
             None => out.line("both did the same"),
             Some(difference) => out.line(&format!("first difference: {}", plain(&difference))),
@@ -240,9 +244,9 @@ impl Replay<'_> {
     }
 }
 
-impl<'a> From<&'a Did> for DidOut<'a> {
-    fn from(did: &'a Did) -> Self {
-        let Did { end, reason, message, requests, jobs, .. } = did;
+impl<'a> From<&'a Outputs> for OutputsOut<'a> {
+    fn from(outputs: &'a Outputs) -> Self {
+        let Outputs { end, reason, message, requests, jobs, .. } = outputs;
         let (reason, message) = (reason.as_deref(), message.as_deref());
         Self { outcome: end, reason, message, requests: requests.len(), jobs: jobs.len() }
     }

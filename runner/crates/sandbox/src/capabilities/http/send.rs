@@ -126,10 +126,10 @@ async fn answer(
     }
     let times = job.times(options)?;
     check_framing(&request)?;
-    if let Some(tape) = &job.access.tape {
+    if let Some(recorder) = &job.access.recorder {
         let url = answers::absolute(request.uri(), target)?.to_string();
-        *noted = Exchange::begin(tape, request.method(), url, request.headers());
-        if tape.is_again() {
+        *noted = Exchange::begin(recorder, request.method(), url, request.headers());
+        if recorder.is_replay() {
             let exchange =
                 noted.as_ref().ok_or_else(|| RequestError::limit("too many requests".to_owned()))?;
             return answers::play(exchange, job, request).await.map(Answered::Instead);

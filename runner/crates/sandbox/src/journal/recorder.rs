@@ -12,7 +12,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use parking_lot::Mutex;
 
 use super::clocks::Readings;
-use super::{Answer, Asked, Blob, Chance, Did, FORMAT, Given, JobGiven, Journal, Scrub, StateGiven};
+use super::{
+    Blob, FORMAT, Inputs, Journal, Outputs, RecordedEntry, RecordedJob, RecordedRequest, RecordedResponse,
+    Scrub, SeededRng,
+};
 use crate::{GuestJob, HostServices, RunReport};
 
 /// The maximum number of HTTP requests in a journal.
@@ -20,40 +23,40 @@ const REQUESTS_MAX: usize = 1_000;
 
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
-pub struct Tape {
+pub struct Recorder {
     module: String,
-    job: JobGiven,
+    job: RecordedJob,
     seed: [u8; 32],
     pub(super) wall: Mutex<Readings>,
     pub(super) monotonic: Mutex<Readings>,
     /// The run's deadline, in milliseconds since 1970; 0 until first requested.
     deadline_ms: AtomicU64,
-    talk: Mutex<Talk>,
-    state: Mutex<Vec<StateGiven>>,
+    http: Mutex<HttpLog>,
+    state: Mutex<Vec<RecordedEntry>>,
     /// The total size of the recorded bodies and state values, in bytes.
     bytes: AtomicUsize,
     /// The inputs that the replay needed but the journal lacked.
     missing: Mutex<Vec<String>>,
     /// Whether this is a replay.
-    is_again: bool,
+    is_replay: bool,
     /// The redaction rules of the replayed journal.
     scrub: Scrub,
 }
 
 /// The HTTP requests of a run, and their responses.
 #[derive(Debug, Default)]
-struct Talk {
-    asked: Vec<Asked>,
-    answers: Vec<Answer>,
+struct HttpLog {
+    asked: Vec<RecordedRequest>,
+    answers: Vec<RecordedResponse>,
     /// The sent and the received body of each request.
     bodies: Vec<(Vec<u8>, Vec<u8>)>,
     /// The journal's requests and responses. Each is taken out when it is replayed.
-    known: Vec<Option<(Asked, Answer)>>,
+    known: Vec<Option<(RecordedRequest, RecordedResponse)>>,
 }
 
-impl Talk {
+impl HttpLog {
     /// All requests and responses, with their bodies.
-    fn complete(&self) -> (Vec<Asked>, Vec<Answer>) {
+    fn complete(&self) -> (Vec<RecordedRequest>, Vec<RecordedResponse>) {
         let (mut asked, mut answers) = (self.asked.clone(), self.answers.clone());
         for ((asked, answer), (sent, received)) in asked.iter_mut().zip(&mut answers).zip(&self.bodies) {
             (asked.body, answer.body) = (Blob::of(sent), Blob::of(received));
@@ -82,31 +85,31 @@ pub(crate) enum Played {
     Never,
 }
 
-impl Tape {
+impl Recorder {
     /// Starts recording a run of this module; `None` if the system provides no random seed.
     pub fn record(module: &str, job: &GuestJob) -> Option<Arc<Self>> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).ok()?;
-        Some(Arc::new(Self::new(module.to_owned(), JobGiven::of(job), seed)))
+        Some(Arc::new(Self::new(module.to_owned(), RecordedJob::of(job), seed)))
     }
 
     /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
-    pub fn again(journal: &Journal, scrub: Scrub) -> Arc<Self> {
-        let Given { seed, deadline_ms, wall, monotonic, answers, state } = journal.given.clone();
-        let known = journal.did.requests.iter().cloned().zip(answers).map(Some).collect();
+    pub fn replay(journal: &Journal, scrub: Scrub) -> Arc<Self> {
+        let Inputs { seed, deadline_ms, wall, monotonic, answers, state } = journal.inputs.clone();
+        let known = journal.outputs.requests.iter().cloned().zip(answers).map(Some).collect();
         Arc::new(Self {
-            wall: Mutex::new(Readings::again(wall)),
-            monotonic: Mutex::new(Readings::again(monotonic)),
+            wall: Mutex::new(Readings::replay(wall)),
+            monotonic: Mutex::new(Readings::replay(monotonic)),
             deadline_ms: AtomicU64::new(deadline_ms),
-            talk: Mutex::new(Talk { known, ..Talk::default() }),
+            http: Mutex::new(HttpLog { known, ..HttpLog::default() }),
             state: Mutex::new(state),
-            is_again: true,
+            is_replay: true,
             scrub,
             ..Self::new(journal.module.clone(), journal.job.clone(), bytes_of(&seed))
         })
     }
 
-    fn new(module: String, job: JobGiven, seed: [u8; 32]) -> Self {
+    fn new(module: String, job: RecordedJob, seed: [u8; 32]) -> Self {
         Self {
             module,
             job,
@@ -114,23 +117,23 @@ impl Tape {
             wall: Mutex::new(Readings::new()),
             monotonic: Mutex::new(Readings::new()),
             deadline_ms: AtomicU64::new(0),
-            talk: Mutex::default(),
+            http: Mutex::default(),
             state: Mutex::default(),
             bytes: AtomicUsize::new(0),
             missing: Mutex::default(),
-            is_again: false,
+            is_replay: false,
             scrub: Scrub::default(),
         }
     }
 
     /// Whether this is a replay. A replay has no side effects.
-    pub(crate) fn is_again(&self) -> bool {
-        self.is_again
+    pub(crate) fn is_replay(&self) -> bool {
+        self.is_replay
     }
 
     /// A seeded random generator. Each `name` gives an independent stream.
-    pub(crate) fn chance(&self, name: &'static str) -> Chance {
-        Chance::new(self.seed, name)
+    pub(crate) fn rng(&self, name: &'static str) -> SeededRng {
+        SeededRng::new(self.seed, name)
     }
 
     /// The run's deadline: the recorded one if there is one, otherwise `real`, which is then recorded.
@@ -162,8 +165,8 @@ impl Tape {
         if wall.is_full() || monotonic.is_full() {
             left_out.push("readings of the clock after the first ones".to_owned());
         }
-        let (asked, answers) = self.talk.lock().complete();
-        let given = Given {
+        let (asked, answers) = self.http.lock().complete();
+        let inputs = Inputs {
             seed: self.seed.iter().map(|byte| format!("{byte:02x}")).collect(),
             deadline_ms: self.deadline_ms.load(Relaxed),
             wall: wall.differences.clone(),
@@ -171,14 +174,14 @@ impl Tape {
             answers,
             state: self.state.lock().clone(),
         };
-        let did = Did::of(&report.end, report.effects.as_deref(), asked);
+        let outputs = Outputs::of(&report.end, report.effects.as_deref(), asked);
         Ok(Journal {
-            size: bytes + did.size(),
+            size: bytes + outputs.size(),
             format: FORMAT,
             module: self.module.clone(),
             job: self.job.clone(),
-            given,
-            did,
+            inputs,
+            outputs,
             duration_us: duration.as_micros() as u64,
             memory_bytes: report.memory_bytes_peak,
             left_out,
@@ -196,50 +199,55 @@ fn bytes_of(hex: &str) -> [u8; 32] {
     })
 }
 
-/// One HTTP request on the tape.
+/// One HTTP request in the log.
 #[derive(Clone)]
 pub(crate) struct Exchange {
-    tape: Arc<Tape>,
+    recorder: Arc<Recorder>,
     place: usize,
 }
 
 impl Exchange {
     /// Records the start of a request; `None` after [`REQUESTS_MAX`].
-    pub(crate) fn begin(tape: &Arc<Tape>, method: &Method, url: String, headers: &HeaderMap) -> Option<Self> {
-        let mut talk = tape.talk.lock();
-        if talk.asked.len() >= REQUESTS_MAX {
-            tape.count(JOURNAL_BYTES_MAX);
+    pub(crate) fn begin(
+        recorder: &Arc<Recorder>,
+        method: &Method,
+        url: String,
+        headers: &HeaderMap,
+    ) -> Option<Self> {
+        let mut http = recorder.http.lock();
+        if http.asked.len() >= REQUESTS_MAX {
+            recorder.count(JOURNAL_BYTES_MAX);
             return None;
         }
         let (method, headers) = (method.to_string(), texts(headers));
-        talk.asked.push(Asked { method, url, headers, body: Blob::default() });
-        talk.answers.push(Answer { unfinished: true, ..Answer::default() });
-        talk.bodies.push(<(Vec<u8>, Vec<u8>)>::default());
-        Some(Self { tape: Arc::clone(tape), place: talk.asked.len() - 1 })
+        http.asked.push(RecordedRequest { method, url, headers, body: Blob::default() });
+        http.answers.push(RecordedResponse { unfinished: true, ..RecordedResponse::default() });
+        http.bodies.push(<(Vec<u8>, Vec<u8>)>::default());
+        Some(Self { recorder: Arc::clone(recorder), place: http.asked.len() - 1 })
     }
 
     pub(crate) fn sent(&self, bytes: &[u8]) {
-        if self.tape.count(bytes.len()) {
-            self.tape.talk.lock().bodies[self.place].0.extend_from_slice(bytes);
+        if self.recorder.count(bytes.len()) {
+            self.recorder.http.lock().bodies[self.place].0.extend_from_slice(bytes);
         }
     }
 
     pub(crate) fn responded(&self, status: StatusCode, headers: &HeaderMap) {
-        let mut talk = self.tape.talk.lock();
-        let answer = &mut talk.answers[self.place];
+        let mut http = self.recorder.http.lock();
+        let answer = &mut http.answers[self.place];
         (answer.status, answer.headers) = (status.as_u16(), texts(headers));
     }
 
     pub(crate) fn received(&self, bytes: &[u8]) {
-        if self.tape.count(bytes.len()) {
-            self.tape.talk.lock().bodies[self.place].1.extend_from_slice(bytes);
+        if self.recorder.count(bytes.len()) {
+            self.recorder.http.lock().bodies[self.place].1.extend_from_slice(bytes);
         }
     }
 
     /// Records the end of the exchange, with an error code and a message if it failed.
     pub(crate) fn ended(&self, failure: Option<(String, String)>) {
-        let mut talk = self.tape.talk.lock();
-        let answer = &mut talk.answers[self.place];
+        let mut http = self.recorder.http.lock();
+        let answer = &mut http.answers[self.place];
         (answer.failure, answer.unfinished) = (failure, false);
     }
 
@@ -253,23 +261,24 @@ impl Exchange {
     /// in another order. So this takes the first unused response with the same method, URL and body, or else with the
     /// same method and URL.
     pub(crate) fn answer(&self) -> Played {
-        let mut talk = self.tape.talk.lock();
-        let sent = Blob::of(&talk.bodies[self.place].0);
-        let now = self.tape.scrub.request(Asked { body: sent, ..talk.asked[self.place].clone() });
-        let is_like = |known: &Option<(Asked, Answer)>| {
+        let mut http = self.recorder.http.lock();
+        let sent = Blob::of(&http.bodies[self.place].0);
+        let now =
+            self.recorder.scrub.request(RecordedRequest { body: sent, ..http.asked[self.place].clone() });
+        let is_like = |known: &Option<(RecordedRequest, RecordedResponse)>| {
             known.as_ref().is_some_and(|(asked, _)| (&asked.method, &asked.url) == (&now.method, &now.url))
         };
-        let is_same = |known: &Option<(Asked, Answer)>| {
+        let is_same = |known: &Option<(RecordedRequest, RecordedResponse)>| {
             is_like(known) && known.as_ref().is_some_and(|(asked, _)| asked.body == now.body)
         };
-        let place = talk.known.iter().position(is_same).or_else(|| talk.known.iter().position(is_like));
-        let Some((_, answer)) = place.and_then(|place| talk.known[place].take()) else {
+        let place = http.known.iter().position(is_same).or_else(|| http.known.iter().position(is_like));
+        let Some((_, answer)) = place.and_then(|place| http.known[place].take()) else {
             let why = format!("the recorded attempt got no answer to {} {}", now.method, now.url);
-            self.tape.missing.lock().push(why.clone());
+            self.recorder.missing.lock().push(why.clone());
             return Played::Failure("DestinationNotFound".to_owned(), why);
         };
-        talk.bodies[self.place].1 = answer.body.bytes().to_vec();
-        talk.answers[self.place] = answer.clone();
+        http.bodies[self.place].1 = answer.body.bytes().to_vec();
+        http.answers[self.place] = answer.clone();
         match (answer.status, answer.failure) {
             (0, Some((code, why))) => Played::Failure(code, why),
             (0, None) => Played::Never,
@@ -299,14 +308,14 @@ fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
 }
 
 /// Wraps the runner's services to record or replay state reads.
-pub(crate) struct TapedServices {
-    pub(crate) tape: Arc<Tape>,
+pub(crate) struct RecordedServices {
+    pub(crate) recorder: Arc<Recorder>,
     pub(crate) inner: Option<Arc<dyn HostServices>>,
 }
 
-impl TapedServices {
+impl RecordedServices {
     fn known(&self, keys: &[String]) -> Option<StateFound> {
-        let state = self.tape.state.lock();
+        let state = self.recorder.state.lock();
         let mut found = StateFound::default();
         for key in keys {
             let given = state.iter().find(|given| given.key == *key)?;
@@ -320,25 +329,25 @@ impl TapedServices {
 }
 
 #[async_trait]
-impl HostServices for TapedServices {
+impl HostServices for RecordedServices {
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
-        if self.tape.is_again
+        if self.recorder.is_replay
             && let Some(found) = self.known(keys)
         {
             return Ok(found);
         }
         let none = || "there is no store here to keep state".to_owned();
         let inner = self.inner.as_ref().ok_or_else(none)?;
-        if self.tape.is_again {
+        if self.recorder.is_replay {
             // Fall back to the store. Reading has no side effects, and the recorded attempt can't have changed an entry that it never read.
             let missing = format!("state entry {}: it has its value of now", keys.join(", "));
-            self.tape.missing.lock().push(missing);
+            self.recorder.missing.lock().push(missing);
             return inner.read_state(bucket, keys).await;
         }
         let found = inner.read_state(bucket, keys).await?;
         for (key, value) in keys.iter().zip(&found.values) {
-            self.tape.count(value.as_ref().map_or(0, |value| value.value.len()));
-            self.tape.state.lock().push(StateGiven {
+            self.recorder.count(value.as_ref().map_or(0, |value| value.value.len()));
+            self.recorder.state.lock().push(RecordedEntry {
                 key: key.clone(),
                 version: value.as_ref().map_or(0, |value| value.version),
                 value: value.as_ref().map(|value| Blob::of(&value.value)),
@@ -350,7 +359,7 @@ impl HostServices for TapedServices {
     }
 
     fn progress(&self, progress: Progress) {
-        if let Some(inner) = self.inner.as_ref().filter(|_| !self.tape.is_again) {
+        if let Some(inner) = self.inner.as_ref().filter(|_| !self.recorder.is_replay) {
             inner.progress(progress);
         }
     }

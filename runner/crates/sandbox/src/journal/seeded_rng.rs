@@ -7,14 +7,14 @@ use rand_core::TryRng;
 use sha2::{Digest, Sha256};
 
 /// A generator.
-pub(crate) struct Chance {
+pub(crate) struct SeededRng {
     seed: [u8; 32],
     /// Distinguishes generators that share a seed.
     name: &'static str,
     counter: u64,
 }
 
-impl Chance {
+impl SeededRng {
     pub(super) fn new(seed: [u8; 32], name: &'static str) -> Self {
         Self { seed, name, counter: 0 }
     }
@@ -39,7 +39,7 @@ impl Chance {
     }
 }
 
-impl TryRng for Chance {
+impl TryRng for SeededRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
