@@ -1,4 +1,4 @@
-//! The jobs that a handler enqueues, by a runner's rules (`runner/crates/sandbox/src/capabilities/jobs.rs`). A test of the runner compares the two.
+//! The jobs that a handler enqueues, by a runner's rules (`runner/crates/sandbox/src/capabilities/jobs`). A test of the runner compares the two.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,4 @@
-//! The state that a handler reads and changes, by a runner's rules (`runner/crates/sandbox/src/capabilities/state.rs`). A test of the runner compares
+//! The state that a handler reads and changes, by a runner's rules (`runner/crates/sandbox/src/capabilities/state`). A test of the runner compares
 //! the two.
 
 use std::collections::BTreeMap;

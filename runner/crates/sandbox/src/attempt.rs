@@ -5,8 +5,6 @@ pub(crate) mod classify;
 pub(crate) mod command;
 pub(crate) mod direct;
 pub(crate) mod guest;
-pub(crate) mod host_access;
-pub(crate) mod host_calls;
 pub(crate) mod imports;
 pub(crate) mod log;
 pub(crate) mod output;

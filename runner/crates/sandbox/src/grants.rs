@@ -2,15 +2,13 @@
 //!
 //! The default grants nothing. `handlers/manifest` makes grants, and the sandbox checks them.
 
-mod origin;
-
 use std::fmt;
 use std::path::PathBuf;
 
 use hourhand_core::names::Name;
 use ipnet::IpNet;
 
-pub use origin::{Origin, Scheme};
+pub use crate::capabilities::http::origin::{Origin, Scheme};
 
 /// All grants of one handler.
 #[derive(Debug, Clone, Default, PartialEq)]

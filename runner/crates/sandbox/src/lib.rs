@@ -29,14 +29,14 @@ use self::limits::{engine, kernel};
 use self::module::cache::CodeCache;
 use self::module::load::Loader;
 
-pub use attempt::host_access::{HostAccess, HostServices, HttpAnswers};
-pub use attempt::host_calls::HOST_CALLS_MAX;
 pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, RunReport};
 pub use attempt::stop::{Stop, StopSignal};
+pub use capabilities::host::HOST_CALLS_MAX;
 pub use capabilities::http::Resolver;
 pub use capabilities::jobs::RunId;
 pub use capabilities::jobs::has_made_id;
+pub use capabilities::outside::{HostAccess, HostServices, HttpAnswers};
 pub use journal::{Journal, Outputs, Recorder, Scrub};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::compile::compile_with;

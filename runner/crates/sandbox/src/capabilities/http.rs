@@ -9,18 +9,17 @@ mod address;
 mod answers;
 mod body;
 mod client;
+mod host;
 mod job_requests;
-mod link;
+pub(crate) mod log;
+mod network;
+pub(crate) mod origin;
 mod request_error;
-mod resolve;
 mod send;
 mod target;
-mod tls;
 
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod tests_of_bounds;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -32,15 +31,15 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpHooks};
 
-use crate::attempt::host_access::HostAccess;
 use crate::attempt::log::JobLog;
+use crate::capabilities::outside::HostAccess;
 use crate::limits::host_usage::RequestUsage;
 use crate::module::load::Module;
 
 pub(crate) use client::Client;
+pub(crate) use host::link;
 use job_requests::JobRequests;
-pub(crate) use link::link;
-pub use resolve::Resolver;
+pub use network::resolve::Resolver;
 
 /// The maximum memory of one set of header fields, in bytes.
 const FIELDS_BYTES_MAX: usize = 32 << 10;

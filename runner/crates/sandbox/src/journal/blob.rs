@@ -28,7 +28,7 @@ impl Default for Blob {
 }
 
 impl Blob {
-    pub(super) fn of(bytes: &[u8]) -> Self {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Self::Text(text.to_owned()),
             Err(_) => Self::Base64 { base64: STANDARD.encode(bytes) },

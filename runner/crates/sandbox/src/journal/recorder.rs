@@ -5,21 +5,14 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use hourhand_core::effects::{JOURNAL_BYTES_MAX, Progress, StateFound, StateValue};
 use hourhand_core::names::Name;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use parking_lot::Mutex;
 
 use super::clocks::Readings;
-use super::{
-    Blob, FORMAT, Inputs, Journal, Outputs, RecordedEntry, RecordedJob, RecordedRequest, RecordedResponse,
-    Scrub, SeededRng,
-};
+use super::{Blob, FORMAT, Inputs, Journal, Outputs, RecordedEntry, RecordedJob, Scrub, SeededRng};
+use crate::capabilities::http::log::HttpLog;
 use crate::{GuestJob, HostServices, RunReport};
-
-/// The maximum number of HTTP requests in a journal.
-const REQUESTS_MAX: usize = 1_000;
 
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
@@ -31,7 +24,7 @@ pub struct Recorder {
     pub(super) monotonic: Mutex<Readings>,
     /// The run's deadline, in milliseconds since 1970; 0 until first requested.
     deadline_ms: AtomicU64,
-    http: Mutex<HttpLog>,
+    pub(crate) http: Mutex<HttpLog>,
     state: Mutex<Vec<RecordedEntry>>,
     /// The total size of the recorded bodies and state values, in bytes.
     bytes: AtomicUsize,
@@ -40,49 +33,7 @@ pub struct Recorder {
     /// Whether this is a replay.
     is_replay: bool,
     /// The redaction rules of the replayed journal.
-    scrub: Scrub,
-}
-
-/// The HTTP requests of a run, and their responses.
-#[derive(Debug, Default)]
-struct HttpLog {
-    asked: Vec<RecordedRequest>,
-    answers: Vec<RecordedResponse>,
-    /// The sent and the received body of each request.
-    bodies: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The journal's requests and responses. Each is taken out when it is replayed.
-    known: Vec<Option<(RecordedRequest, RecordedResponse)>>,
-}
-
-impl HttpLog {
-    /// All requests and responses, with their bodies.
-    fn complete(&self) -> (Vec<RecordedRequest>, Vec<RecordedResponse>) {
-        let (mut asked, mut answers) = (self.asked.clone(), self.answers.clone());
-        for ((asked, answer), (sent, received)) in asked.iter_mut().zip(&mut answers).zip(&self.bodies) {
-            (asked.body, answer.body) = (Blob::of(sent), Blob::of(received));
-        }
-        (asked, answers)
-    }
-}
-
-/// How the body of a response ends.
-pub(crate) enum BodyEnd<Failure> {
-    /// It is complete.
-    Whole,
-    /// The body fails partway.
-    Failed(Failure),
-    /// The body stalls forever.
-    Never,
-}
-
-/// A response replayed from a journal.
-pub(crate) enum Played {
-    /// A response.
-    Response(Response<Bytes>, BodyEnd<(String, String)>),
-    /// The request failed, with this error code and message.
-    Failure(String, String),
-    /// The recorded run ended before a response arrived.
-    Never,
+    pub(crate) scrub: Scrub,
 }
 
 impl Recorder {
@@ -96,12 +47,11 @@ impl Recorder {
     /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
     pub fn replay(journal: &Journal, scrub: Scrub) -> Arc<Self> {
         let Inputs { seed, deadline_ms, wall, monotonic, answers, state } = journal.inputs.clone();
-        let known = journal.outputs.requests.iter().cloned().zip(answers).map(Some).collect();
         Arc::new(Self {
             wall: Mutex::new(Readings::replay(wall)),
             monotonic: Mutex::new(Readings::replay(monotonic)),
             deadline_ms: AtomicU64::new(deadline_ms),
-            http: Mutex::new(HttpLog { known, ..HttpLog::default() }),
+            http: Mutex::new(HttpLog::replay(&journal.outputs.requests, answers)),
             state: Mutex::new(state),
             is_replay: true,
             scrub,
@@ -188,7 +138,13 @@ impl Recorder {
         })
     }
 
-    fn count(&self, bytes: usize) -> bool {
+    /// Notes an input that the replay needs and the journal lacks.
+    pub(crate) fn note_missing(&self, what: String) {
+        self.missing.lock().push(what);
+    }
+
+    /// Counts recorded bytes. Returns whether the journal still has room for them.
+    pub(crate) fn count(&self, bytes: usize) -> bool {
         self.bytes.fetch_add(bytes, Relaxed) + bytes <= JOURNAL_BYTES_MAX
     }
 }
@@ -197,114 +153,6 @@ fn bytes_of(hex: &str) -> [u8; 32] {
     std::array::from_fn(|i| {
         hex.get(2 * i..2 * i + 2).and_then(|it| u8::from_str_radix(it, 16).ok()).unwrap_or(0)
     })
-}
-
-/// One HTTP request in the log.
-#[derive(Clone)]
-pub(crate) struct Exchange {
-    recorder: Arc<Recorder>,
-    place: usize,
-}
-
-impl Exchange {
-    /// Records the start of a request; `None` after [`REQUESTS_MAX`].
-    pub(crate) fn begin(
-        recorder: &Arc<Recorder>,
-        method: &Method,
-        url: String,
-        headers: &HeaderMap,
-    ) -> Option<Self> {
-        let mut http = recorder.http.lock();
-        if http.asked.len() >= REQUESTS_MAX {
-            recorder.count(JOURNAL_BYTES_MAX);
-            return None;
-        }
-        let (method, headers) = (method.to_string(), texts(headers));
-        http.asked.push(RecordedRequest { method, url, headers, body: Blob::default() });
-        http.answers.push(RecordedResponse { unfinished: true, ..RecordedResponse::default() });
-        http.bodies.push(<(Vec<u8>, Vec<u8>)>::default());
-        Some(Self { recorder: Arc::clone(recorder), place: http.asked.len() - 1 })
-    }
-
-    pub(crate) fn sent(&self, bytes: &[u8]) {
-        if self.recorder.count(bytes.len()) {
-            self.recorder.http.lock().bodies[self.place].0.extend_from_slice(bytes);
-        }
-    }
-
-    pub(crate) fn responded(&self, status: StatusCode, headers: &HeaderMap) {
-        let mut http = self.recorder.http.lock();
-        let answer = &mut http.answers[self.place];
-        (answer.status, answer.headers) = (status.as_u16(), texts(headers));
-    }
-
-    pub(crate) fn received(&self, bytes: &[u8]) {
-        if self.recorder.count(bytes.len()) {
-            self.recorder.http.lock().bodies[self.place].1.extend_from_slice(bytes);
-        }
-    }
-
-    /// Records the end of the exchange, with an error code and a message if it failed.
-    pub(crate) fn ended(&self, failure: Option<(String, String)>) {
-        let mut http = self.recorder.http.lock();
-        let answer = &mut http.answers[self.place];
-        (answer.failure, answer.unfinished) = (failure, false);
-    }
-
-    /// Records that the guest dropped the response before its end, without waiting for more.
-    pub(crate) fn left(&self) {
-        let why = "the recorded attempt did not read the rest of this response";
-        self.ended(Some(("HttpResponseIncomplete".to_owned(), why.to_owned())));
-    }
-
-    /// The recorded response to this request, whose body must be complete. Another version may send other requests, or
-    /// in another order. So this takes the first unused response with the same method, URL and body, or else with the
-    /// same method and URL.
-    pub(crate) fn answer(&self) -> Played {
-        let mut http = self.recorder.http.lock();
-        let sent = Blob::of(&http.bodies[self.place].0);
-        let now =
-            self.recorder.scrub.request(RecordedRequest { body: sent, ..http.asked[self.place].clone() });
-        let is_like = |known: &Option<(RecordedRequest, RecordedResponse)>| {
-            known.as_ref().is_some_and(|(asked, _)| (&asked.method, &asked.url) == (&now.method, &now.url))
-        };
-        let is_same = |known: &Option<(RecordedRequest, RecordedResponse)>| {
-            is_like(known) && known.as_ref().is_some_and(|(asked, _)| asked.body == now.body)
-        };
-        let place = http.known.iter().position(is_same).or_else(|| http.known.iter().position(is_like));
-        let Some((_, answer)) = place.and_then(|place| http.known[place].take()) else {
-            let why = format!("the recorded attempt got no answer to {} {}", now.method, now.url);
-            self.recorder.missing.lock().push(why.clone());
-            return Played::Failure("DestinationNotFound".to_owned(), why);
-        };
-        http.bodies[self.place].1 = answer.body.bytes().to_vec();
-        http.answers[self.place] = answer.clone();
-        match (answer.status, answer.failure) {
-            (0, Some((code, why))) => Played::Failure(code, why),
-            (0, None) => Played::Never,
-            (status, failure) => {
-                let end = match failure {
-                    Some(failure) => BodyEnd::Failed(failure),
-                    None if answer.unfinished => BodyEnd::Never,
-                    None => BodyEnd::Whole,
-                };
-                let mut response = Response::new(answer.body.bytes());
-                *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
-                for (name, value) in answer.headers {
-                    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
-                    {
-                        response.headers_mut().append(name, value);
-                    }
-                }
-                Played::Response(response, end)
-            }
-        }
-    }
-}
-
-fn texts(headers: &HeaderMap) -> Vec<(String, String)> {
-    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect()
 }
 
 /// Wraps the runner's services to record or replay state reads.

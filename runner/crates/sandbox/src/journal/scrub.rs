@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use super::outputs::Changed;
 use super::secret_marks::SecretMarks;
-use super::{Blob, Changed, Journal, RecordedRequest};
+use super::{Blob, Journal};
+use crate::capabilities::http::log::RecordedRequest;
 use crate::grants::SecretGrant;
 
 /// Headers that are never written.
@@ -57,7 +59,7 @@ impl Scrub {
     }
 
     /// Redacts the URL and body of a request, so that it can be compared with recorded ones.
-    pub(super) fn request(&self, mut asked: RecordedRequest) -> RecordedRequest {
+    pub(crate) fn request(&self, mut asked: RecordedRequest) -> RecordedRequest {
         self.blob("a request", &mut asked.body, &mut BTreeSet::new());
         self.marks.put(&mut asked.url);
         if let Blob::Text(text) = &mut asked.body {

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use http::{Request, Response, Uri};
 use wasmtime_wasi_http::Error;
 
-use crate::attempt::host_access::HttpAnswers;
-use crate::journal::{BodyEnd, Exchange, Played};
+use crate::capabilities::outside::HttpAnswers;
 
 use super::body::{Outgoing, collected};
 use super::job_requests::JobRequests;
+use super::log::{BodyEnd, Exchange, Played};
 use super::request_error::RequestError;
 use super::target::Target;
 

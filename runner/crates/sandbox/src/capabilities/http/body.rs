@@ -15,9 +15,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use wasmtime_wasi_http::{Error, WasiBody};
 
-use crate::journal::{BodyEnd, Exchange};
-
 use super::job_requests::JobRequests;
+use super::log::{BodyEnd, Exchange};
 use super::request_error::RequestError;
 
 /// How many chunks of a response are buffered for the guest.

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
+use super::network::resolve::{Resolver, SystemResolver};
 use super::request_error::RequestError;
-use super::resolve::{Resolver, SystemResolver};
 
 /// The maximum number of concurrent DNS lookups per handler. The global limit is far higher, so a handler whose names
 /// never resolve delays only its own jobs.

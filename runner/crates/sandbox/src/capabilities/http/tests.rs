@@ -1,5 +1,7 @@
 //! Tests of a job's HTTP requests without a guest, as a guest with concurrent requests would see them.
 
+mod bounds;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,20 +24,20 @@ use super::send::send;
 use crate::grants::{Grants, HttpGrant, Origin, Scheme};
 use crate::{HostAccess, JobLog};
 
-pub(super) type Answer = Result<http::Response<WasiBody>, Error>;
+type Answer = Result<http::Response<WasiBody>, Error>;
 
-pub(super) async fn listener() -> (TcpListener, u16) {
+async fn listener() -> (TcpListener, u16) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     (listener, port)
 }
 
-pub(super) fn calls(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobRequests> {
+fn calls(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobRequests> {
     calls_of("test", &Arc::new(Client::new(None, None)), port, change)
 }
 
 /// The request state of a job of `handler` that is allowed to send to `port`.
-pub(super) fn calls_of(
+fn calls_of(
     handler: &str,
     client: &Arc<Client>,
     port: u16,
@@ -59,12 +61,7 @@ fn ask(calls: &Arc<JobRequests>, port: u16, body: WasiBody) -> oneshot::Receiver
     ask_at(calls, "POST", &format!("http://127.0.0.1:{port}/"), body)
 }
 
-pub(super) fn ask_at(
-    calls: &Arc<JobRequests>,
-    method: &str,
-    url: &str,
-    body: WasiBody,
-) -> oneshot::Receiver<Answer> {
+fn ask_at(calls: &Arc<JobRequests>, method: &str, url: &str, body: WasiBody) -> oneshot::Receiver<Answer> {
     let request = Request::builder().method(method).uri(url);
     let request = request.body(Outgoing::new(body, Handle::current())).unwrap();
     let (answered, answer) = oneshot::channel();
@@ -72,12 +69,12 @@ pub(super) fn ask_at(
     answer
 }
 
-pub(super) fn nothing() -> WasiBody {
+fn nothing() -> WasiBody {
     Empty::<Bytes>::new().map_err(|never| match never {}).boxed_unsync()
 }
 
 /// Reads a request's head, and returns it in lower case.
-pub(super) async fn head(stream: &mut TcpStream) -> String {
+async fn head(stream: &mut TcpStream) -> String {
     let mut read = Vec::new();
     while !read.ends_with(b"\r\n\r\n") {
         read.push(stream.read_u8().await.unwrap());

@@ -1,13 +1,21 @@
 //! Tests of the state buffer against an in-memory bucket.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use hourhand_core::effects::Progress;
+use bytes::Bytes;
+use hourhand_core::effects::{
+    Progress, STATE_BYTES_MAX, STATE_ENTRIES_MAX, STATE_KEY_BYTES_MAX, STATE_VALUE_BYTES_MAX, StateChange,
+    StateFound, StateValue,
+};
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
-use super::*;
+use super::host::{FETCHES_MAX, StateBuffer};
+use crate::HostServices;
+use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::grants::StateGrant;
 
 /// An in-memory bucket that records which keys are read.
 #[derive(Default)]

@@ -10,8 +10,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use wasmtime_wasi_http::Error as HttpError;
 
-use super::request_error::RequestError;
-use super::target::{Host, Target};
+use crate::capabilities::http::request_error::RequestError;
+use crate::capabilities::http::target::{Host, Target};
 
 /// The TLS settings of a request.
 ///

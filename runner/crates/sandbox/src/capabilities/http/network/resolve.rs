@@ -24,12 +24,12 @@ pub trait Resolver: Send + Sync + fmt::Debug {
 
 /// The resolver of this machine, with its hosts file and DNS servers.
 #[derive(Debug)]
-pub(super) struct SystemResolver {
+pub(crate) struct SystemResolver {
     lookups: Arc<Semaphore>,
 }
 
 impl SystemResolver {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
     }
 }

@@ -15,10 +15,10 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use wasmtime_wasi_http::Error;
 
-use super::client::{Client, LOOKUPS_OF_HANDLER_MAX};
-use super::resolve::Resolver;
-use super::target::Target;
-use super::tests::{Answer, ask_at, calls, calls_of, head, listener, nothing};
+use super::{Answer, ask_at, calls, calls_of, head, listener, nothing};
+use crate::capabilities::http::client::{Client, LOOKUPS_OF_HANDLER_MAX};
+use crate::capabilities::http::network::resolve::Resolver;
+use crate::capabilities::http::target::Target;
 use crate::grants::{Origin, Scheme};
 
 /// Accepts the next connection and sends `response`.

@@ -8,9 +8,9 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, capped};
 use wasmtime::Result as Trapping;
 
-use super::bindings::hourhand::job::types::Refusal;
-use super::bindings::hourhand::job::{host, jobs, state, types};
-use super::guest::{GuestState, PanicReport};
+use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::attempt::bindings::hourhand::job::{host, jobs, state, types};
+use crate::attempt::guest::{GuestState, PanicReport};
 use crate::capabilities::jobs::not_granted;
 use crate::capabilities::state::{Asked, StateBuffer};
 

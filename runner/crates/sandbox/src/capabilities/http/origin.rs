@@ -178,8 +178,8 @@ fn host_of(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::common;
     use super::*;
+    use crate::grants::common;
 
     #[test]
     fn a_target_is_scheme_host_and_port() {

@@ -1,0 +1,217 @@
+//! Buffers the jobs that a run enqueues until it completes, and checks them against the manifest.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use hourhand_core::clock;
+use hourhand_core::effects::{CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT};
+use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict, Priority};
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::capped;
+
+use super::RunId;
+use crate::GuestJob;
+use crate::attempt::bindings::hourhand::job::jobs;
+use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::grants::EnqueueGrant;
+
+/// The maximum length of a job's `source` field, in bytes: see [`NewJob::validate`].
+const SOURCE_BYTES_MAX: usize = 256;
+
+/// The jobs that a run has enqueued so far.
+pub(crate) struct EnqueuedJobs {
+    jobs: Vec<NewJob>,
+    /// The distinct lanes (queue and kind) of the jobs.
+    lanes: BTreeSet<(Name, Name)>,
+    payload_bytes: usize,
+    /// Their memory beside the payloads, in bytes.
+    other_bytes: usize,
+    id_prefix: Option<String>,
+    parent: Parent,
+}
+
+/// What the enqueued jobs inherit.
+struct Parent {
+    run_id: RunId,
+    /// The `queue/id` of the running job.
+    place: String,
+    /// `queue/id` of the job that enqueued this one.
+    enqueued_by: Option<String>,
+    source: String,
+    traceparent: Option<String>,
+    depth: u32,
+}
+
+impl EnqueuedJobs {
+    pub(crate) fn of(job: &GuestJob) -> Self {
+        let depths = job.meta.iter().filter(|(key, _)| key == META_DEPTH);
+        let parent = Parent {
+            run_id: job.run_id.clone(),
+            place: format!("{}/{}", job.queue, job.id),
+            enqueued_by: job.meta.iter().find(|(key, _)| key == META_PARENT).map(|(_, place)| place.clone()),
+            source: capped(format!("job:{}/{}", job.kind, job.id), SOURCE_BYTES_MAX),
+            traceparent: job
+                .facts
+                .iter()
+                .rev()
+                .find(|(name, _)| name == "traceparent")
+                .map(|(_, t)| t.clone()),
+            // Programs that enqueue jobs may have put any value into this metadata.
+            depth: depths.filter_map(|(_, depth)| depth.parse().ok()).max().unwrap_or(0),
+        };
+        Self {
+            jobs: Vec::new(),
+            lanes: BTreeSet::new(),
+            payload_bytes: 0,
+            other_bytes: 0,
+            id_prefix: None,
+            parent,
+        }
+    }
+
+    /// Adds a job and returns its id. `manifest` is the name of the file with the grant.
+    pub(crate) fn add(
+        &mut self,
+        job: jobs::NewJob,
+        grant: &EnqueueGrant,
+        manifest: &str,
+    ) -> Result<String, Refusal> {
+        let kind = Name::new(&job.kind).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        if !grant.allows(kind.as_str()) {
+            return Err(not_granted(&kind, Some(grant), manifest));
+        }
+        let made = || self.made_id().map(|id| id.to_string());
+        let id = job.id.map_or_else(made, Ok).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let queue = job.queue.unwrap_or_else(|| kind.to_string());
+        // Check first whether the job is allowed, then whether it is valid.
+        let depth = self.depth_of(&format!("{queue}/{id}"));
+        self.check_room(grant, depth, job.payload.len(), manifest)?;
+        let id = JobId::new(&id).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let queue = Name::new(&queue).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let child = NewJob {
+            id: Some(id.clone()),
+            kind,
+            queue,
+            priority: match job.priority {
+                jobs::Priority::High => Priority::High,
+                jobs::Priority::Normal => Priority::Normal,
+                jobs::Priority::Low => Priority::Low,
+            },
+            due: match job.due {
+                jobs::Due::In(ms) => Due::In(ms),
+                jobs::Due::At(ms) => Due::At(ms),
+            },
+            age_ms: 0,
+            payload: Bytes::from(job.payload),
+            max_attempts: job.max_attempts,
+            timeout_ms: job.timeout_ms,
+            meta: self.meta_of_child(job.meta, depth),
+            traceparent: self.parent.traceparent.clone(),
+            source: self.parent.source.clone(),
+            on_conflict: OnConflict::Keep,
+        };
+        child.validate().map_err(Refusal::Invalid)?;
+        not_too_far(child.due, clock::wall_ms()).map_err(Refusal::Invalid)?;
+        let lane = (child.queue.clone(), child.kind.clone());
+        if self.lanes.len() >= CHILDREN_LANES_MAX && !self.lanes.contains(&lane) {
+            return Err(Refusal::Limit(format!(
+                "an attempt may enqueue jobs into at most {CHILDREN_LANES_MAX} queues and kinds"
+            )));
+        }
+        self.lanes.insert(lane);
+        self.payload_bytes += child.payload.len();
+        let meta =
+            child.meta.iter().map(|(key, value)| key.len() + value.len() + size_of::<(String, String)>());
+        self.other_bytes += size_of::<NewJob>() + meta.sum::<usize>();
+        self.jobs.push(child);
+        Ok(id.to_string())
+    }
+
+    /// The host memory that the buffered jobs use, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.payload_bytes + self.other_bytes
+    }
+
+    pub(crate) fn into_jobs(self) -> Vec<NewJob> {
+        self.jobs
+    }
+
+    /// The chain depth of a new job with this `queue/id`. A job that reuses the id of the running job or of its parent
+    /// replaces that job, so the depth stays the same.
+    fn depth_of(&self, place: &str) -> u32 {
+        let Parent { place: own, enqueued_by, depth, .. } = &self.parent;
+        let goes_on = own == place || enqueued_by.as_deref() == Some(place);
+        if goes_on { *depth } else { depth.saturating_add(1) }
+    }
+
+    fn check_room(
+        &self,
+        grant: &EnqueueGrant,
+        depth: u32,
+        payload: usize,
+        manifest: &str,
+    ) -> Result<(), Refusal> {
+        if depth > grant.depth_max {
+            return Err(Refusal::Limit(format!(
+                "this job is {} jobs away from the one that somebody else enqueued, and {manifest} lets it be at most {} \
+                 before it enqueues more",
+                self.parent.depth,
+                grant.depth_max.saturating_sub(1)
+            )));
+        }
+        let jobs_max = CHILDREN_MAX.min(grant.jobs_max as usize);
+        if self.jobs.len() >= jobs_max {
+            return Err(Refusal::Limit(format!(
+                "{manifest} lets an attempt enqueue at most {jobs_max} jobs"
+            )));
+        }
+        if self.payload_bytes + payload > CHILDREN_BYTES_MAX {
+            return Err(Refusal::Limit(format!(
+                "an attempt may enqueue at most {CHILDREN_BYTES_MAX} bytes of payload; with this job of \
+                 {payload} bytes it would be {}",
+                self.payload_bytes + payload
+            )));
+        }
+        Ok(())
+    }
+
+    /// Generates the id of the next job. See [`has_made_id`](super::has_made_id).
+    fn made_id(&mut self) -> Result<JobId, hourhand_core::names::InvalidName> {
+        let run_id = &self.parent.run_id;
+        let prefix = self.id_prefix.get_or_insert_with(|| run_id.id_prefix());
+        JobId::new(&format!("{prefix}-{}", self.jobs.len()))
+    }
+
+    /// The metadata that the guest supplied, plus depth and parent. The guest can't set those two, or it could build an endless chain.
+    fn meta_of_child(&self, given: Vec<(String, String)>, depth: u32) -> Vec<(String, String)> {
+        let mut meta = given;
+        meta.retain(|(key, _)| key != META_DEPTH && key != META_PARENT);
+        meta.push((META_DEPTH.to_owned(), depth.to_string()));
+        meta.push((META_PARENT.to_owned(), self.parent.place.clone()));
+        meta
+    }
+}
+
+/// Rejects a due time that the store would reject when the run completes. The store uses its own clock, so this check
+/// allows for a day of clock skew.
+fn not_too_far(due: Due, now_ms: u64) -> Result<(), String> {
+    const DAY_MS: u64 = 86_400_000;
+    match due {
+        Due::At(ms) if ms > now_ms + DELAY_MS_MAX - DAY_MS => {
+            Err(format!("due time {ms} ms: expected at most 100 years ahead"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The denial for an ungranted kind. It names the manifest line that would grant the kind.
+pub(crate) fn not_granted(kind: &Name, grant: Option<&EnqueueGrant>, manifest: &str) -> Refusal {
+    const SHOWN: usize = 10;
+    let granted = grant.map(|grant| grant.kinds.as_slice()).unwrap_or_default();
+    let mut kinds: Vec<String> = granted.iter().take(SHOWN).map(|kind| format!("{kind:?}")).collect();
+    if granted.len() > SHOWN {
+        kinds.push("...".to_owned());
+    }
+    kinds.push(format!("{:?}", kind.as_str()));
+    Refusal::Denied(format!("jobs of kind {kind} need {manifest}: [allow] enqueue = [{}]", kinds.join(", ")))
+}

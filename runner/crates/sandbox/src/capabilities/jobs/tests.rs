@@ -1,0 +1,212 @@
+//! Tests of the jobs that an attempt enqueues.
+
+use std::sync::Arc;
+
+use hourhand_core::clock;
+use hourhand_core::effects::{CHILDREN_LANES_MAX, META_DEPTH, META_PARENT};
+use hourhand_core::job::{DELAY_MS_MAX, Due, Job, NewJob};
+use hourhand_core::names::JobId;
+
+use super::{EnqueuedJobs, RunId, has_made_id};
+use crate::GuestJob;
+use crate::attempt::bindings::hourhand::job::jobs;
+use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::grants::EnqueueGrant;
+
+fn parent(meta: &[(&str, &str)]) -> GuestJob {
+    GuestJob {
+        id: "7".to_owned(),
+        kind: "report".to_owned(),
+        queue: "nightly".to_owned(),
+        meta: meta.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
+        facts: vec![("traceparent".to_owned(), "00-1-2-01".to_owned())],
+        run_id: RunId { record: 42, session: Arc::from("s1"), token: 3 },
+        ..GuestJob::default()
+    }
+}
+
+fn grant(kinds: &[&str]) -> EnqueueGrant {
+    let kinds = kinds.iter().map(|kind| (*kind).to_owned()).collect();
+    EnqueueGrant { kinds, jobs_max: 3, depth_max: 2 }
+}
+
+fn child(kind: &str) -> jobs::NewJob {
+    jobs::NewJob {
+        kind: kind.to_owned(),
+        queue: None,
+        id: None,
+        priority: jobs::Priority::Normal,
+        due: jobs::Due::In(5),
+        max_attempts: None,
+        timeout_ms: None,
+        meta: Vec::new(),
+        payload: b"{}".to_vec(),
+    }
+}
+
+fn text(refusal: &Refusal) -> &str {
+    match refusal {
+        Refusal::Denied(t) | Refusal::Limit(t) | Refusal::Invalid(t) | Refusal::Unavailable(t) => t,
+    }
+}
+
+#[test]
+fn a_child_inherits_where_it_comes_from_and_a_guest_cannot_say_otherwise() {
+    let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "nonsense"), (META_DEPTH, "1")]));
+    let lying = jobs::NewJob {
+        meta: vec![
+            ("a".to_owned(), "b".to_owned()),
+            (META_DEPTH.to_owned(), "0".to_owned()),
+            (META_PARENT.to_owned(), "x/y".to_owned()),
+        ],
+        ..child("part")
+    };
+    children.add(lying, &grant(&["part"]), "report.toml").unwrap();
+    let jobs = children.into_jobs();
+    let meta: Vec<_> = jobs[0].meta.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
+    assert_eq!(meta, [("a", "b"), (META_DEPTH, "2"), (META_PARENT, "nightly/7")]);
+    assert_eq!(jobs[0].traceparent.as_deref(), Some("00-1-2-01"));
+    assert_eq!(jobs[0].source, "job:report/7");
+    assert_eq!((jobs[0].queue.as_str(), jobs[0].due), ("part", Due::In(5)));
+}
+
+#[test]
+fn made_ids_are_the_same_for_the_same_run_and_others_for_another() {
+    let ids = |token: u64| {
+        let mut job = parent(&[]);
+        job.run_id.token = token;
+        let mut children = EnqueuedJobs::of(&job);
+        let mut add = || children.add(child("part"), &grant(&["part"]), "m").unwrap();
+        [add(), add()]
+    };
+    let first = ids(3);
+    assert_eq!(first, ids(3));
+    assert!(first[0].starts_with("42-") && first[0].ends_with("-0") && first[1].ends_with("-1"), "{first:?}");
+    assert!(ids(4).iter().all(|id| !first.contains(id)));
+}
+
+#[test]
+fn a_made_id_is_known_and_a_given_one_is_not_taken_for_one() {
+    let mut children = EnqueuedJobs::of(&parent(&[]));
+    let mut add = |id: Option<&str>| {
+        let job = jobs::NewJob { id: id.map(str::to_owned), ..child("part") };
+        children.add(job, &grant(&["part"]), "m").unwrap()
+    };
+    add(None);
+    add(None);
+    add(Some("c-7"));
+    let jobs: Vec<Job> = children.into_jobs().iter().map(stored).collect();
+    assert_eq!(jobs.iter().map(has_made_id).collect::<Vec<_>>(), [true, true, false]);
+    let of = |id: &str, meta: &[(String, String)]| Job {
+        id: JobId::new(id).unwrap(),
+        meta: meta.to_vec(),
+        ..jobs[0].clone()
+    };
+    let made = jobs[0].id.to_string();
+    assert!(!has_made_id(&of(&made, &[])), "nobody's child");
+    for given in [
+        "42",
+        "42-abcdefghijkl",
+        "42-abcdefghijkl-",
+        "-abcdefghijkl-0",
+        "42-abcdefghijk-0",
+        "42-abcdefghijklm-0",
+        "42-abcdefghijkL-0",
+        "x-abcdefghijkl-0",
+        "42-abcdefghijkl-0-0",
+    ] {
+        assert!(!has_made_id(&of(given, &jobs[0].meta)), "{given}");
+    }
+}
+
+/// The job as a store holds it.
+fn stored(job: &NewJob) -> Job {
+    Job {
+        id: job.id.clone().unwrap(),
+        kind: job.kind.clone(),
+        queue: job.queue.clone(),
+        priority: job.priority,
+        enqueued_ms: 1,
+        max_attempts: job.max_attempts,
+        timeout_ms: job.timeout_ms,
+        meta: job.meta.clone(),
+        traceparent: job.traceparent.clone(),
+        source: job.source.clone(),
+        payload: job.payload.clone(),
+    }
+}
+
+#[test]
+fn what_is_not_granted_names_the_line_and_what_is_too_much_its_bound() {
+    let mut children = EnqueuedJobs::of(&parent(&[]));
+    let grant = grant(&["part", "mail.*"]);
+    let mut add = |job| children.add(job, &grant, "report.toml");
+    let denied = add(child("other")).unwrap_err();
+    assert!(matches!(denied, Refusal::Denied(_)));
+    assert!(
+        text(&denied).ends_with(r#"report.toml: [allow] enqueue = ["part", "mail.*", "other"]"#),
+        "{}",
+        text(&denied)
+    );
+    assert!(matches!(add(child("no name")), Err(Refusal::Invalid(_))));
+    let large = jobs::NewJob { payload: vec![0; (1 << 20) + 1], ..child("part") };
+    assert!(matches!(add(large), Err(Refusal::Invalid(_))));
+    for due in
+        [jobs::Due::At(clock::wall_ms() + DELAY_MS_MAX), jobs::Due::In(u64::MAX), jobs::Due::At(u64::MAX)]
+    {
+        assert!(matches!(add(jobs::NewJob { due, ..child("part") }), Err(Refusal::Invalid(_))), "{due:?}");
+    }
+    for _ in 0..3 {
+        add(child("mail.now")).unwrap();
+    }
+    let refusal = add(child("part")).unwrap_err();
+    assert!(matches!(refusal, Refusal::Limit(_)) && text(&refusal).contains("at most 3 jobs"));
+    assert_eq!(children.into_jobs().len(), 3, "what was refused is not among them");
+}
+
+#[test]
+fn a_chain_of_jobs_comes_to_an_end() {
+    let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "2")]));
+    let refusal = children.add(child("part"), &grant(&["part"]), "report.toml").unwrap_err();
+    assert!(matches!(refusal, Refusal::Limit(_)), "{}", text(&refusal));
+}
+
+#[test]
+fn a_chain_that_goes_on_under_its_ids_has_no_end() {
+    let mut children = EnqueuedJobs::of(&parent(&[(META_DEPTH, "2"), (META_PARENT, "part/p")]));
+    let mut add = |queue: &str, id: &str| {
+        let job = jobs::NewJob { queue: Some(queue.to_owned()), id: Some(id.to_owned()), ..child("part") };
+        children.add(job, &grant(&["part"]), "m")
+    };
+    add("nightly", "7").unwrap();
+    add("part", "p").unwrap();
+    assert!(matches!(add("part", "7"), Err(Refusal::Limit(_))), "another queue, another job");
+    let jobs = children.into_jobs();
+    let depth = |job: &NewJob| job.meta.iter().find(|(key, _)| key == META_DEPTH).unwrap().1.clone();
+    assert_eq!(jobs.iter().map(depth).collect::<Vec<_>>(), ["2", "2"]);
+}
+
+#[test]
+fn queues_are_bounded() {
+    let mut children = EnqueuedJobs::of(&parent(&[]));
+    let grant = EnqueueGrant { jobs_max: 1_000, ..grant(&["*"]) };
+    let mut add = |queue: usize| {
+        children.add(jobs::NewJob { queue: Some(format!("q{queue}")), ..child("part") }, &grant, "m")
+    };
+    for queue in 0..CHILDREN_LANES_MAX {
+        add(queue).unwrap();
+    }
+    assert!(matches!(add(CHILDREN_LANES_MAX), Err(Refusal::Limit(_))));
+    add(7).unwrap();
+}
+
+#[test]
+fn payloads_together_are_bounded() {
+    let mut children = EnqueuedJobs::of(&parent(&[]));
+    let grant = EnqueueGrant { jobs_max: 100, ..grant(&["*"]) };
+    let large = || jobs::NewJob { payload: vec![0; 1 << 20], ..child("part") };
+    for _ in 0..4 {
+        children.add(large(), &grant, "m").unwrap();
+    }
+    assert!(matches!(children.add(large(), &grant, "m"), Err(Refusal::Limit(_))));
+}
