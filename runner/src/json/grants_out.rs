@@ -108,24 +108,13 @@ impl RunsOut {
 /// The grants of a handler.
 #[derive(Debug, Serialize)]
 pub(crate) struct GrantsOut<'a> {
-    http: Option<HttpOut>,
+    http: Option<&'a HttpGrant>,
     /// Names of environment variables.
     env: Vec<&'a str>,
     secrets: Vec<SecretOut<'a>>,
-    state: Option<StateOut<'a>>,
-    enqueue: Option<EnqueueOut<'a>>,
+    state: Option<&'a StateGrant>,
+    enqueue: Option<&'a EnqueueGrant>,
     dirs: Vec<DirOut<'a>>,
-}
-
-#[derive(Debug, Serialize)]
-struct HttpOut {
-    allow: Vec<String>,
-    private: Vec<String>,
-    requests_max: u32,
-    connections_max: u32,
-    sent_bytes_max: u64,
-    received_bytes_max: u64,
-    timeout_ms: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -142,20 +131,6 @@ struct InjectionOut<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct StateOut<'a> {
-    bucket: &'a str,
-    entries_max: u64,
-    bytes_max: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct EnqueueOut<'a> {
-    kinds: &'a [String],
-    jobs_max: u32,
-    depth_max: u32,
-}
-
-#[derive(Debug, Serialize)]
 struct DirOut<'a> {
     host: String,
     guest: &'a str,
@@ -165,39 +140,19 @@ struct DirOut<'a> {
 impl<'a> From<&'a Grants> for GrantsOut<'a> {
     fn from(grants: &'a Grants) -> Self {
         Self {
-            http: http(&grants.http),
+            http: Some(&grants.http).filter(|http| !http.allow.is_empty()),
             env: grants.env.iter().map(|(name, _)| name.as_str()).collect(),
             secrets: grants.secrets.iter().map(secret).collect(),
-            state: grants.state.as_ref().map(state),
-            enqueue: grants.enqueue.as_ref().map(enqueue),
+            state: grants.state.as_ref(),
+            enqueue: grants.enqueue.as_ref(),
             dirs: grants.dirs.iter().map(dir).collect(),
         }
     }
 }
 
-fn http(grant: &HttpGrant) -> Option<HttpOut> {
-    (!grant.allow.is_empty()).then(|| HttpOut {
-        allow: grant.allow.iter().map(ToString::to_string).collect(),
-        private: grant.private.iter().map(ToString::to_string).collect(),
-        requests_max: grant.requests_max,
-        connections_max: grant.connections_max,
-        sent_bytes_max: grant.sent_bytes_max,
-        received_bytes_max: grant.received_bytes_max,
-        timeout_ms: grant.timeout_ms,
-    })
-}
-
 fn secret(grant: &SecretGrant) -> SecretOut<'_> {
     let injected = grant.injections.iter().map(|i| InjectionOut { to: i.to.to_string(), header: &i.header });
     SecretOut { name: &grant.name, readable: grant.readable, injected: injected.collect() }
-}
-
-fn state(grant: &StateGrant) -> StateOut<'_> {
-    StateOut { bucket: grant.bucket.as_str(), entries_max: grant.entries_max, bytes_max: grant.bytes_max }
-}
-
-fn enqueue(grant: &EnqueueGrant) -> EnqueueOut<'_> {
-    EnqueueOut { kinds: &grant.kinds, jobs_max: grant.jobs_max, depth_max: grant.depth_max }
 }
 
 fn dir(grant: &DirGrant) -> DirOut<'_> {
@@ -213,11 +168,11 @@ pub(crate) fn in_short(grants: &Grants) -> String {
             parts.push(format!("{key} {}", of.join(", ")));
         }
     };
-    part("http", out.http.map(|http| http.allow).unwrap_or_default());
+    part("http", grants.http.allow.iter().map(ToString::to_string).collect());
     part("env", out.env.iter().map(ToString::to_string).collect());
     part("secrets", out.secrets.iter().map(|secret| secret.name.to_owned()).collect());
-    part("state", out.state.iter().map(|state| state.bucket.to_owned()).collect());
-    part("enqueue", out.enqueue.map(|enqueue| enqueue.kinds.to_vec()).unwrap_or_default());
+    part("state", out.state.iter().map(|state| state.bucket.to_string()).collect());
+    part("enqueue", out.enqueue.map(|enqueue| enqueue.kinds.clone()).unwrap_or_default());
     part("dirs", out.dirs.iter().map(|dir| dir.guest.to_owned()).collect());
     parts.join("; ")
 }

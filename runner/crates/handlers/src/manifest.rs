@@ -17,7 +17,7 @@ mod tests;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use hourhand_sandbox::MEMORY_BYTES;
-use hourhand_sandbox::grants::{DirGrant, Injection, Origin};
+use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, Injection, StateRule};
 use hourhand_store::Retention;
 use hourhand_util::document;
 use hourhand_util::document::{Document, Item, Keys};
@@ -119,35 +119,18 @@ pub struct Retry {
 /// The table `[allow]`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Allow {
-    /// Targets of HTTP requests.
-    pub http: Vec<Origin>,
-    /// Limits of HTTP requests.
-    pub http_limits: HttpLimits,
+    /// Targets and limits of HTTP requests.
+    pub http: HttpRule,
     /// Environment variables.
     pub env: Vec<EnvAsk>,
     /// Secrets of the operator.
     pub secrets: Vec<SecretAsk>,
     /// State that outlives jobs.
-    pub state: Option<StateAsk>,
+    pub state: StateRule,
     /// Jobs to enqueue.
-    pub enqueue: Option<EnqueueAsk>,
+    pub enqueue: EnqueueRule,
     /// Directories.
     pub dirs: Vec<DirGrant>,
-}
-
-/// HTTP limits of one attempt; see [`HttpGrant`](hourhand_sandbox::grants::HttpGrant).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct HttpLimits {
-    /// Requests.
-    pub requests: Option<u32>,
-    /// Open connections.
-    pub connections: Option<u32>,
-    /// Bytes of request bodies.
-    pub sent_bytes: Option<u64>,
-    /// Bytes of response bodies.
-    pub received_bytes: Option<u64>,
-    /// The longest single wait, in milliseconds.
-    pub timeout_ms: Option<u64>,
 }
 
 /// An environment variable that the manifest requests for the guest.
@@ -179,28 +162,6 @@ pub struct SecretAsk {
     pub injections: Vec<Injection>,
     /// The location of the key (file and line), for messages.
     pub origin: String,
-}
-
-/// The state bucket that the manifest requests.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct StateAsk {
-    /// The bucket; `None` for the bucket named after the kind.
-    pub bucket: Option<Name>,
-    /// The maximum number of entries in the bucket.
-    pub entries: Option<u64>,
-    /// The maximum size of the bucket's keys and values, in bytes.
-    pub bytes: Option<u64>,
-}
-
-/// Jobs that the handler may enqueue.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct EnqueueAsk {
-    /// The allowed kinds: names, or `prefix*`.
-    pub kinds: Vec<String>,
-    /// The maximum number of jobs that one attempt may enqueue.
-    pub jobs: Option<u32>,
-    /// The longest chain of jobs that enqueue jobs.
-    pub depth: Option<u32>,
 }
 
 /// Parses a manifest; `shown` is the name of the file in messages.

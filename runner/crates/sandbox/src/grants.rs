@@ -1,14 +1,17 @@
 //! What a handler may reach beyond its own memory: what its manifest grants, within the operator's limits. Pure, no IO.
 //!
-//! The default grants nothing. `handlers/manifest` makes grants, and the sandbox checks them.
+//! The default grants nothing. A capability's `grant.rs` reads its keys of the manifest, and makes its grant.
+
+mod narrowing;
 
 use std::fmt;
 use std::path::PathBuf;
 
-use hourhand_core::names::Name;
-use ipnet::IpNet;
-
+pub use crate::capabilities::http::grant::{HttpGrant, HttpRule, private_networks};
 pub use crate::capabilities::http::origin::{Origin, Scheme};
+pub use crate::capabilities::jobs::grant::{EnqueueGrant, EnqueueRule};
+pub use crate::capabilities::state::grant::{StateGrant, StateRule};
+pub use narrowing::{Narrowing, common};
 
 /// All grants of one handler.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -25,40 +28,6 @@ pub struct Grants {
     pub enqueue: Option<EnqueueGrant>,
     /// Directories that the guest sees.
     pub dirs: Vec<DirGrant>,
-}
-
-/// Targets and limits of HTTP requests.
-#[derive(Debug, Clone, PartialEq)]
-pub struct HttpGrant {
-    /// Allowed targets.
-    pub allow: Vec<Origin>,
-    /// Private networks that may be reached. Only the operator can list them.
-    pub private: Vec<IpNet>,
-    /// The maximum number of requests per attempt.
-    pub requests_max: u32,
-    /// The maximum number of open connections per attempt. A response keeps its connection until its body is fully read or dropped.
-    pub connections_max: u32,
-    /// The maximum size of all request bodies of one attempt, in bytes.
-    pub sent_bytes_max: u64,
-    /// The maximum size of all responses of one attempt, in bytes: bodies and header fields, plus 64 bytes per field.
-    pub received_bytes_max: u64,
-    /// The longest wait for a connection, for the first byte, and between two bytes, in milliseconds. The job's timeout
-    /// applies too.
-    pub timeout_ms: u64,
-}
-
-impl Default for HttpGrant {
-    fn default() -> Self {
-        Self {
-            allow: Vec::new(),
-            private: Vec::new(),
-            requests_max: 100,
-            connections_max: 4,
-            sent_bytes_max: 16 << 20,
-            received_bytes_max: 16 << 20,
-            timeout_ms: 30_000,
-        }
-    }
 }
 
 /// A text that is never printed.
@@ -100,63 +69,6 @@ pub struct Injection {
     pub header: String,
     /// The value of the header, with `{}` for the secret.
     pub format: String,
-}
-
-/// State that outlives a handler's jobs.
-#[derive(Debug, Clone, PartialEq)]
-pub struct StateGrant {
-    /// The bucket: named like the kind, unless the manifest names another one, which handlers may share.
-    pub bucket: Name,
-    /// The maximum number of entries in the bucket.
-    pub entries_max: u64,
-    /// The maximum size of the bucket's keys and values, in bytes.
-    pub bytes_max: u64,
-}
-
-/// Jobs that a handler may enqueue.
-#[derive(Debug, Clone, PartialEq)]
-pub struct EnqueueGrant {
-    /// The allowed kinds: exact names, or `prefix*`.
-    pub kinds: Vec<String>,
-    /// The maximum number of jobs that one attempt may enqueue.
-    pub jobs_max: u32,
-    /// The longest chain of jobs that enqueue jobs. A job that was not enqueued by a job has depth 0, the jobs that it
-    /// enqueues have depth 1.
-    pub depth_max: u32,
-}
-
-impl EnqueueGrant {
-    /// Whether jobs of this kind may be enqueued.
-    pub fn allows(&self, kind: &str) -> bool {
-        self.kinds.iter().any(|pattern| kind_covers(pattern, kind))
-    }
-}
-
-/// Parses a kind pattern: a kind, or a prefix followed by `*`. `*` alone matches every kind.
-pub fn kind_pattern(text: &str) -> Result<String, String> {
-    match Name::new(text.strip_suffix('*').unwrap_or(text)) {
-        Err(error) if text != "*" => Err(format!("{error}; a star may stand at its end")),
-        _ => Ok(text.to_owned()),
-    }
-}
-
-/// Whether `pattern` matches every kind that `other` matches.
-pub fn kind_covers(pattern: &str, other: &str) -> bool {
-    match pattern.strip_suffix('*') {
-        Some(prefix) => other.starts_with(prefix),
-        None => pattern == other,
-    }
-}
-
-/// The intersection of two grant lists: the narrower entry of each pair, without duplicates. `covers` returns whether
-/// its first argument grants everything that its second does.
-pub fn common<T: Clone + PartialEq>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool) -> Vec<T> {
-    let mut all: Vec<T> = Vec::new();
-    for (a, b) in a.iter().flat_map(|a| b.iter().map(move |b| (a, b))) {
-        let narrower = if covers(b, a) { Some(a) } else { Some(b).filter(|b| covers(a, b)) };
-        all.extend(narrower.filter(|narrower| !all.contains(narrower)).cloned());
-    }
-    all
 }
 
 /// A directory that a handler sees.

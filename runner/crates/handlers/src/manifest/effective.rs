@@ -4,7 +4,7 @@
 use hourhand_core::backoff::Backoff;
 use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
 use hourhand_core::names::Name;
-use hourhand_sandbox::grants::Grants;
+use hourhand_sandbox::grants::{Grants, Narrowing};
 use hourhand_sandbox::{Asks, HandlerMetadata, Limits};
 use hourhand_util::document::{units_of_bytes, units_of_ms};
 use hourhand_util::problems::Problems;
@@ -114,11 +114,9 @@ pub fn effective(
     let (no_manifest, no_asks) = (Manifest::default(), Asks::default());
     let written = manifest.unwrap_or(&no_manifest);
     let mut layers = Layers {
-        file: manifest.map(|manifest| manifest.file.as_str()),
-        kind,
         asks: declared.map_or(&no_asks, |declared| &declared.asks),
         operator,
-        notes: Vec::new(),
+        narrowing: Narrowing::new(manifest.map(|manifest| manifest.file.as_str()), kind),
         problems: Problems::default(),
     };
     let schedule = match declared.and_then(|declared| declared.cron.clone()) {
@@ -136,10 +134,10 @@ pub fn effective(
     // The manifest overrides the module here, even with a larger number, because a job's own number overrides both anyway.
     let attempts = written.retry.attempts.or(declared.and_then(|d| d.max_attempts));
     let attempts_cap = operator.limits.attempts;
-    let max_attempts = layers.count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
+    let max_attempts = layers.narrowing.count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
     let concurrency = match (written.concurrency, operator.limits.concurrency) {
         (None, cap) => cap,
-        (asked, cap) => Some(layers.count("concurrency", asked, 0, cap)),
+        (asked, cap) => Some(layers.narrowing.count("concurrency", asked, 0, cap)),
     };
     let module = declared.and_then(|d| d.backoff).unwrap_or_default();
     let base_ms = written.retry.base_ms.unwrap_or(module.base_ms);
@@ -163,63 +161,20 @@ pub fn effective(
         retention_finished: written.retention_finished,
         retention_dead: written.retention_dead,
         schedule,
-        notes: layers.notes,
+        notes: layers.narrowing.into_notes(),
     };
     layers.problems.or(effective)
 }
 
 /// The sources of settings that are being combined, with the notes and errors collected so far.
 pub(crate) struct Layers<'a> {
-    pub(crate) file: Option<&'a str>,
-    pub(crate) kind: &'a Name,
     pub(crate) asks: &'a Asks,
     pub(crate) operator: &'a Operator,
-    pub notes: Vec<String>,
+    pub(crate) narrowing: Narrowing<'a>,
     pub(crate) problems: Problems,
 }
 
 impl Layers<'_> {
-    pub(crate) fn note(&mut self, text: String) {
-        let file = self.file.unwrap_or("the module");
-        self.notes.push(format!("{file}: {text}"));
-    }
-
-    /// Notes what the module asks for and the manifest does not grant.
-    pub(crate) fn ungranted(&mut self, key: &str, what: &str) {
-        let place = match self.file {
-            Some(file) => format!("{file} does not grant it in {key}"),
-            None => format!("it has no manifest that grants it in {key}"),
-        };
-        self.notes.push(format!("the module of {} asks for {what}: {place}", self.kind));
-    }
-
-    /// The requested value or else the default, capped at the operator's limit. A capped request adds a note.
-    pub(crate) fn limit(
-        &mut self,
-        key: &str,
-        asked: Option<u64>,
-        default: u64,
-        cap: Option<u64>,
-        shown: fn(u64) -> String,
-    ) -> u64 {
-        let most = cap.unwrap_or(u64::MAX);
-        if let Some(asked) = asked.filter(|asked| *asked > most) {
-            self.note(format!(
-                "{key}: {} is more than the operator's limit of {}, which applies (see [ceiling] in \
-                 hourhand.toml)",
-                shown(asked),
-                shown(most)
-            ));
-        }
-        asked.unwrap_or(default).min(most)
-    }
-
-    /// Like `limit`, for `u32`.
-    pub(crate) fn count(&mut self, key: &str, asked: Option<u32>, default: u32, cap: Option<u32>) -> u32 {
-        let (asked, cap) = (asked.map(u64::from), cap.map(u64::from));
-        self.limit(key, asked, default.into(), cap, |n| n.to_string()) as u32
-    }
-
     fn limits(&mut self, declared: Option<&HandlerMetadata>, written: &Manifest) -> Limits {
         let (default, most) = (Limits::default(), &self.operator.limits);
         let memory_max = Some(most.memory_bytes.unwrap_or(default.memory_bytes));
@@ -227,13 +182,13 @@ impl Layers<'_> {
         let timeout = smaller(declared.and_then(|d| d.timeout_ms), written.timeout_ms);
         let memory = smaller(self.asks.memory_bytes, written.memory_bytes);
         let (output, log) = (default.output_bytes as u64, default.log_bytes as u64);
-        let bytes = units_of_bytes;
+        let (narrowing, bytes) = (&mut self.narrowing, units_of_bytes);
         Limits {
-            timeout_ms: self.limit("timeout", timeout, default.timeout_ms, most.timeout_ms, units_of_ms),
-            memory_bytes: self.limit("memory", memory, default.memory_bytes, memory_max, bytes),
-            output_bytes: self.limit("output", written.output_bytes, output, most.output_bytes, bytes)
+            timeout_ms: narrowing.limit("timeout", timeout, default.timeout_ms, most.timeout_ms, units_of_ms),
+            memory_bytes: narrowing.limit("memory", memory, default.memory_bytes, memory_max, bytes),
+            output_bytes: narrowing.limit("output", written.output_bytes, output, most.output_bytes, bytes)
                 as usize,
-            log_bytes: self.limit("logs", written.log_bytes, log, most.log_bytes, bytes) as usize,
+            log_bytes: narrowing.limit("logs", written.log_bytes, log, most.log_bytes, bytes) as usize,
         }
     }
 }

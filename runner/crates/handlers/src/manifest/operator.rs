@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use hourhand_core::job::MAX_ATTEMPTS_MAX;
-use hourhand_sandbox::grants::{Origin, SecretText};
+use hourhand_sandbox::grants::{EnqueueRule, HttpRule, SecretText, StateRule, private_networks};
 use hourhand_util::document::Item;
 use hourhand_util::problems::Problems;
 use hourhand_util::text;
 use ipnet::IpNet;
 
-use super::{CONCURRENCY_MAX, EnqueueAsk, HttpLimits, allow, secret};
+use super::{CONCURRENCY_MAX, allow, secret};
 
 const EXPECTED_PATH: &str = "expected an absolute path without . and .. in it, such as /run/secrets/key";
 /// The largest secret, in bytes.
@@ -48,16 +48,14 @@ pub struct OperatorLimits {
 /// The table `[ceiling.allow]`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct AllowLimits {
-    /// Targets of HTTP requests.
-    pub http: Option<Vec<Origin>>,
-    /// Limits of HTTP requests.
-    pub http_limits: HttpLimits,
+    /// Targets and limits of HTTP requests.
+    pub http: HttpRule,
     /// Names of secrets that manifests may use.
     pub secrets: Option<Vec<String>>,
     /// State: whether it is allowed, entries, and bytes.
-    pub state: Option<(bool, Option<u64>, Option<u64>)>,
+    pub state: StateRule,
     /// Jobs that handlers may enqueue.
-    pub enqueue: Option<EnqueueAsk>,
+    pub enqueue: EnqueueRule,
 }
 
 /// The source of a secret.
@@ -179,7 +177,7 @@ pub fn read_limits(item: Item<'_>) -> Option<OperatorLimits> {
         log_bytes: keys.take("logs", super::read_logs),
         concurrency: keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX)),
         attempts: keys.take("attempts", |item| item.whole_u32(1..=MAX_ATTEMPTS_MAX)),
-        private: keys.take("private", networks).unwrap_or_default(),
+        private: keys.take("private", private_networks).unwrap_or_default(),
         env: keys
             .take("env", |item| {
                 item.list("a list of variables of the runner", |entry| {
@@ -203,40 +201,17 @@ pub fn read_limits(item: Item<'_>) -> Option<OperatorLimits> {
 fn read_allow(item: Item<'_>) -> Option<AllowLimits> {
     let keys = item.keys("a table, as in [ceiling.allow]")?;
     let allow = AllowLimits {
-        http: keys.take("http", allow::origins),
-        http_limits: keys.take("http_limits", allow::http_limits).unwrap_or_default(),
+        http: HttpRule::read(&keys),
         secrets: keys.take("secrets", |item| {
             item.list("a list of names of secrets", |entry| {
                 secret::name(&entry, entry.text("the name of a secret in quotes")?)
             })
         }),
-        state: keys.take("state", allow::state_bounds),
-        enqueue: keys.take("enqueue", |item| {
-            // An empty list allows no jobs at all.
-            if item.is_empty_list() { Some(EnqueueAsk::default()) } else { allow::enqueue(item) }
-        }),
+        state: StateRule::of_ceiling(&keys),
+        enqueue: EnqueueRule::of_ceiling(&keys),
     };
     keys.end();
     Some(allow)
-}
-
-fn networks(item: Item<'_>) -> Option<Vec<IpNet>> {
-    item.list("a list of networks such as [\"10.1.0.0/16\"]", |entry| {
-        entry.parsed("a network in quotes", |text| {
-            let address = || text.parse::<std::net::IpAddr>().ok().map(IpNet::from);
-            let network = text.parse::<IpNet>().ok().or_else(address);
-            let network = network.ok_or_else(|| {
-                format!("expected a network such as 10.1.0.0/16, 127.0.0.1 or fd00::/8, got {text:?}")
-            })?;
-            if network != network.trunc() {
-                return Err(format!(
-                    "expected the network {}, got {text:?}: an address within it",
-                    network.trunc()
-                ));
-            }
-            Ok(network)
-        })
-    })
 }
 
 /// Reads the table `[secrets]`.

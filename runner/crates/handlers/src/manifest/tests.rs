@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
-use hourhand_sandbox::grants::{Injection, SecretText};
+use hourhand_sandbox::grants::{Injection, Origin, SecretText};
 use hourhand_sandbox::{Asks, HandlerMetadata, Limits};
 use hourhand_store::{self as queue, FleetLimits, Rate};
 
@@ -122,17 +122,18 @@ fn every_key_is_read() {
     assert_eq!(manifest.retention_dead, keep(Some(172_800_000), None, Some(1 << 20)));
     let retry = Retry { attempts: Some(9), base_ms: Some(1_000), max_ms: Some(60_000), jitter: Some(0.1) };
     assert_eq!(manifest.retry, retry);
-    let Allow { http, http_limits, env, secrets, state, enqueue, dirs } = manifest.allow;
-    let http: Vec<String> = http.iter().map(ToString::to_string).collect();
-    assert_eq!(http, ["https://api.example.com", "http://127.0.0.1:8080", "https://*.example.org"]);
-    let limits = HttpLimits {
+    let Allow { http, env, secrets, state, enqueue, dirs } = manifest.allow;
+    let targets: Vec<String> = http.targets().iter().map(ToString::to_string).collect();
+    assert_eq!(targets, ["https://api.example.com", "http://127.0.0.1:8080", "https://*.example.org"]);
+    let limits = HttpRule {
+        targets: None,
         requests: Some(5),
         connections: Some(2),
         sent_bytes: Some(1 << 10),
         received_bytes: Some(2 << 10),
         timeout_ms: Some(4_000),
     };
-    assert_eq!(http_limits, limits);
+    assert_eq!(HttpRule { targets: None, ..http }, limits);
     let ask = |name: &str, value| EnvAsk { name: name.to_owned(), value };
     assert_eq!(
         env,
@@ -142,10 +143,15 @@ fn every_key_is_read() {
     assert_eq!(secrets, [("api_key", false, 1), ("signing", true, 0), ("two", false, 2)]);
     assert_eq!(
         state,
-        Some(StateAsk { bucket: Some(name("orders")), entries: Some(5), bytes: Some(1 << 10) })
+        StateRule {
+            allowed: Some(true),
+            bucket: Some(name("orders")),
+            entries: Some(5),
+            bytes: Some(1 << 10)
+        }
     );
     let kinds = vec!["order_notify".to_owned(), "report_*".to_owned()];
-    assert_eq!(enqueue, Some(EnqueueAsk { kinds, jobs: Some(20), depth: Some(2) }));
+    assert_eq!(enqueue, EnqueueRule { kinds: Some(kinds), jobs: Some(20), depth: Some(2) });
     let dir =
         |host: &str, guest: &str, writable| DirGrant { host: host.into(), guest: guest.to_owned(), writable };
     assert_eq!(dirs, [dir("/srv/x/in", "/in", false), dir("/srv/x/out", "/out", true)]);
@@ -168,12 +174,12 @@ fn limits_over_all_runners_are_read() {
 #[test]
 fn short_forms_mean_what_they_say() {
     let allow = read("[allow]\nstate = true\nenqueue = ['*']\nenv = ['TZ']\nsecrets = ['a', 'b']").allow;
-    assert_eq!(allow.state, Some(StateAsk::default()));
-    assert_eq!(allow.enqueue.unwrap().kinds, ["*"]);
+    assert_eq!(allow.state, StateRule { allowed: Some(true), ..StateRule::default() });
+    assert_eq!(allow.enqueue.kinds.unwrap(), ["*"]);
     assert_eq!(allow.env, [EnvAsk { name: "TZ".to_owned(), value: EnvValue::Runner("TZ".to_owned()) }]);
     assert!(allow.secrets.iter().all(|secret| secret.readable && secret.injections.is_empty()));
-    assert_eq!(read("[allow]\nstate = false").allow.state, None);
-    assert_eq!(read("[allow]\nstate = 'shared'").allow.state.unwrap().bucket, Some(name("shared")));
+    assert_eq!(read("[allow]\nstate = false").allow.state.allowed, Some(false));
+    assert_eq!(read("[allow]\nstate = 'shared'").allow.state.bucket, Some(name("shared")));
     assert_eq!(read("").allow, Allow::default());
     assert_eq!(read("[retry]\njitter = 0.25").retry.jitter, Some(0.25));
     assert_eq!(read("\u{feff}timeout = '1s'").timeout_ms, Some(1_000));

@@ -9,6 +9,7 @@ mod address;
 mod answers;
 mod body;
 mod client;
+pub(crate) mod grant;
 mod host;
 mod job_requests;
 pub(crate) mod log;

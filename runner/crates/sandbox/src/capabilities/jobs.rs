@@ -1,5 +1,6 @@
 //! Jobs that a handler enqueues: the interface `jobs` of `wit/job.wit`.
 
+pub(crate) mod grant;
 mod host;
 mod run_id;
 #[cfg(test)]

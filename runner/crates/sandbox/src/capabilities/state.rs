@@ -1,5 +1,6 @@
 //! State that outlives a handler's jobs: the interface `state` of `wit/job.wit`.
 
+pub(crate) mod grant;
 mod host;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,8 @@ use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use serde::Deserialize;
 
-use crate::grants::{Origin, kind_pattern};
+use crate::capabilities::jobs::grant::kind_pattern;
+use crate::grants::Origin;
 
 use crate::{LoadError, MEMORY_BYTES};
 

@@ -1,0 +1,180 @@
+//! The keys `http` and `http_limits` in `[allow]` and `[ceiling.allow]`, the operator's private networks, and the grant
+//! that follows from them.
+
+use hourhand_util::document::{Item, Keys, units_of_bytes, units_of_ms};
+use ipnet::IpNet;
+use serde::{Serialize, Serializer};
+
+use super::origin::Origin;
+use crate::grants::Narrowing;
+
+/// The largest values that a manifest or the operator may set.
+const REQUESTS_MAX: u32 = 100_000;
+const CONNECTIONS_MAX: u32 = 64;
+const BODY_BYTES_MAX: u64 = 1 << 30;
+const WAIT_MS_MAX: u64 = 3_600_000;
+
+/// Targets and limits of HTTP requests. Its fields are keys of `handler list --json`.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct HttpGrant {
+    /// Allowed targets.
+    #[serde(serialize_with = "as_texts")]
+    pub allow: Vec<Origin>,
+    /// Private networks that may be reached. Only the operator can list them.
+    #[serde(serialize_with = "as_texts")]
+    pub private: Vec<IpNet>,
+    /// The maximum number of requests per attempt.
+    pub requests_max: u32,
+    /// The maximum number of open connections per attempt. A response keeps its connection until its body is fully read or dropped.
+    pub connections_max: u32,
+    /// The maximum size of all request bodies of one attempt, in bytes.
+    pub sent_bytes_max: u64,
+    /// The maximum size of all responses of one attempt, in bytes: bodies and header fields, plus 64 bytes per field.
+    pub received_bytes_max: u64,
+    /// The longest wait for a connection, for the first byte, and between two bytes, in milliseconds. The job's timeout
+    /// applies too.
+    pub timeout_ms: u64,
+}
+
+impl Default for HttpGrant {
+    fn default() -> Self {
+        Self {
+            allow: Vec::new(),
+            private: Vec::new(),
+            requests_max: 100,
+            connections_max: 4,
+            sent_bytes_max: 16 << 20,
+            received_bytes_max: 16 << 20,
+            timeout_ms: 30_000,
+        }
+    }
+}
+
+fn as_texts<S: Serializer>(list: &[impl ToString], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(list.iter().map(ToString::to_string))
+}
+
+/// The keys `http` and `http_limits`, as a manifest or the operator wrote them. A missing key is `None`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct HttpRule {
+    /// Targets of requests.
+    pub targets: Option<Vec<Origin>>,
+    /// Requests of one attempt.
+    pub requests: Option<u32>,
+    /// Open connections of one attempt.
+    pub connections: Option<u32>,
+    /// Bytes of its request bodies.
+    pub sent_bytes: Option<u64>,
+    /// Bytes of its responses.
+    pub received_bytes: Option<u64>,
+    /// The longest single wait, in milliseconds.
+    pub timeout_ms: Option<u64>,
+}
+
+impl HttpRule {
+    /// Reads it from `[allow]` or `[ceiling.allow]`.
+    pub fn read(allow: &Keys<'_>) -> Self {
+        let targets = allow.take("http", |item| {
+            item.list("a list of targets such as [\"https://api.example.com\"]", |entry| {
+                entry.parsed("a target such as \"https://api.example.com\"", Origin::parse)
+            })
+        });
+        Self { targets, ..allow.take("http_limits", Self::read_limits).unwrap_or_default() }
+    }
+
+    fn read_limits(item: Item<'_>) -> Option<Self> {
+        let keys = item.keys("a table with requests, connections, sent, received and timeout")?;
+        let limits = Self {
+            targets: None,
+            requests: keys.take("requests", |item| item.whole_u32(1..=REQUESTS_MAX)),
+            connections: keys.take("connections", |item| item.whole_u32(1..=CONNECTIONS_MAX)),
+            sent_bytes: keys.take("sent", |item| item.size_bytes(0..=BODY_BYTES_MAX)),
+            received_bytes: keys.take("received", |item| item.size_bytes(0..=BODY_BYTES_MAX)),
+            timeout_ms: keys.take("timeout", |item| item.duration_ms(1..=WAIT_MS_MAX)),
+        };
+        keys.end();
+        Some(limits)
+    }
+
+    /// The targets; none if the key is missing.
+    pub fn targets(&self) -> &[Origin] {
+        self.targets.as_deref().unwrap_or_default()
+    }
+
+    /// What this rule of a manifest grants under the operator's `ceiling`, with the operator's `private` networks.
+    /// `asked` is the module's own list.
+    pub fn grant(
+        &self,
+        ceiling: &Self,
+        private: &[IpNet],
+        asked: Option<&[Origin]>,
+        narrowing: &mut Narrowing<'_>,
+    ) -> HttpGrant {
+        let (default, allowed) = (HttpGrant::default(), ceiling.targets.as_deref());
+        let key = |key| format!("allow.http_limits.{key}");
+        HttpGrant {
+            allow: narrowing.entries(
+                "http",
+                self.targets(),
+                allowed,
+                asked,
+                Origin::covers,
+                Origin::to_string,
+            ),
+            private: private.to_vec(),
+            requests_max: narrowing.count(
+                &key("requests"),
+                self.requests,
+                default.requests_max,
+                ceiling.requests,
+            ),
+            connections_max: narrowing.count(
+                &key("connections"),
+                self.connections,
+                default.connections_max,
+                ceiling.connections,
+            ),
+            sent_bytes_max: narrowing.limit(
+                &key("sent"),
+                self.sent_bytes,
+                default.sent_bytes_max,
+                ceiling.sent_bytes,
+                units_of_bytes,
+            ),
+            received_bytes_max: narrowing.limit(
+                &key("received"),
+                self.received_bytes,
+                default.received_bytes_max,
+                ceiling.received_bytes,
+                units_of_bytes,
+            ),
+            timeout_ms: narrowing.limit(
+                &key("timeout"),
+                self.timeout_ms,
+                default.timeout_ms,
+                ceiling.timeout_ms,
+                units_of_ms,
+            ),
+        }
+    }
+}
+
+/// Reads `[ceiling] private`.
+pub fn private_networks(item: Item<'_>) -> Option<Vec<IpNet>> {
+    item.list("a list of networks such as [\"10.1.0.0/16\"]", |entry| {
+        entry.parsed("a network in quotes", |text| {
+            let address = || text.parse::<std::net::IpAddr>().ok().map(IpNet::from);
+            let network = text.parse::<IpNet>().ok().or_else(address);
+            let network = network.ok_or_else(|| {
+                format!("expected a network such as 10.1.0.0/16, 127.0.0.1 or fd00::/8, got {text:?}")
+            })?;
+            if network != network.trunc() {
+                return Err(format!(
+                    "expected the network {}, got {text:?}: an address within it",
+                    network.trunc()
+                ));
+            }
+            Ok(network)
+        })
+    })
+}

@@ -1,0 +1,115 @@
+//! The key `state` in `[allow]` and `[ceiling.allow]`, and the grant that follows from both.
+
+use hourhand_core::names::Name;
+use hourhand_util::document::{Item, Keys, units_of_bytes};
+use serde::Serialize;
+
+use crate::grants::Narrowing;
+
+/// The entries and bytes of a bucket, unless the manifest sets others.
+const ENTRIES_DEFAULT: u64 = 10_000;
+const BYTES_DEFAULT: u64 = 16 << 20;
+/// The largest values that a manifest or the operator may set.
+const ENTRIES_MAX: u64 = 10_000_000;
+const BYTES_MAX: u64 = 16 << 30;
+
+/// State that outlives a handler's jobs. Its fields are keys of `handler list --json`.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct StateGrant {
+    /// The bucket: named like the kind, unless the manifest names another one, which handlers may share.
+    pub bucket: Name,
+    /// The maximum number of entries in the bucket.
+    pub entries_max: u64,
+    /// The maximum size of the bucket's keys and values, in bytes.
+    pub bytes_max: u64,
+}
+
+/// The key `state`, as a manifest or the operator wrote it.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct StateRule {
+    /// Whether state is allowed; `None` if the key is missing.
+    pub allowed: Option<bool>,
+    /// The bucket; `None` for the one that is named like the kind. Only manifests name one.
+    pub bucket: Option<Name>,
+    /// Entries that the bucket may have.
+    pub entries: Option<u64>,
+    /// Bytes of keys and values that it may have.
+    pub bytes: Option<u64>,
+}
+
+impl StateRule {
+    /// Reads it from `[allow]`.
+    pub fn of_manifest(allow: &Keys<'_>) -> Self {
+        const WHAT: &str = "true, the name of a bucket, or a table with bucket, entries and bytes";
+        let read = |item: Item<'_>| match item.is_text() {
+            true => Some(Self { allowed: Some(true), bucket: Some(bucket(item)?), ..Self::default() }),
+            false => Self::read(item, WHAT, |keys| keys.take("bucket", bucket)),
+        };
+        allow.take("state", read).unwrap_or_default()
+    }
+
+    /// Reads it from `[ceiling.allow]`.
+    pub fn of_ceiling(allow: &Keys<'_>) -> Self {
+        const WHAT: &str = "true, false, or a table with entries and bytes";
+        allow.take("state", |item| Self::read(item, WHAT, |_| None)).unwrap_or_default()
+    }
+
+    fn read(item: Item<'_>, what: &str, bucket: fn(&Keys<'_>) -> Option<Name>) -> Option<Self> {
+        if !item.is_table() {
+            return Some(Self { allowed: Some(item.boolean_or(what)?), ..Self::default() });
+        }
+        let keys = item.keys(what)?;
+        let rule = Self {
+            allowed: Some(true),
+            bucket: bucket(&keys),
+            entries: keys.take("entries", |item| item.whole(1..=ENTRIES_MAX)),
+            bytes: keys.take("bytes", |item| item.size_bytes(1..=BYTES_MAX)),
+        };
+        keys.end();
+        Some(rule)
+    }
+
+    /// What this rule of a manifest grants under the operator's `ceiling`. `asked` is the module's own setting.
+    pub fn grant(
+        &self,
+        ceiling: &Self,
+        asked: Option<bool>,
+        narrowing: &mut Narrowing<'_>,
+    ) -> Option<StateGrant> {
+        if self.allowed != Some(true) {
+            if asked == Some(true) {
+                narrowing.ungranted("allow.state", "state");
+            }
+            return None;
+        }
+        if ceiling.allowed == Some(false) {
+            narrowing.note("allow.state: [ceiling.allow] state forbids it");
+            return None;
+        }
+        if asked == Some(false) {
+            return None;
+        }
+        let number = |n: u64| n.to_string();
+        Some(StateGrant {
+            bucket: self.bucket.clone().unwrap_or_else(|| narrowing.kind.clone()),
+            entries_max: narrowing.limit(
+                "allow.state.entries",
+                self.entries,
+                ENTRIES_DEFAULT,
+                ceiling.entries,
+                number,
+            ),
+            bytes_max: narrowing.limit(
+                "allow.state.bytes",
+                self.bytes,
+                BYTES_DEFAULT,
+                ceiling.bytes,
+                units_of_bytes,
+            ),
+        })
+    }
+}
+
+fn bucket(item: Item<'_>) -> Option<Name> {
+    item.parsed("the name of a bucket", |text| Name::new(text).map_err(|error| error.to_string()))
+}
