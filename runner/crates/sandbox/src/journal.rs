@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{GuestJob, RunId};
 use crate::capabilities::http::log::RecordedResponse;
+use crate::capabilities::state::RecordedEntry;
 
 mod blob;
 mod clocks;
@@ -21,7 +22,6 @@ mod seeded_rng;
 pub(crate) use blob::Blob;
 pub(super) use clocks::{RecordedMonotonic, RecordedWall};
 pub use outputs::Outputs;
-pub(super) use recorder::RecordedServices;
 pub use recorder::Recorder;
 pub use scrub::Scrub;
 pub(super) use seeded_rng::SeededRng;
@@ -86,16 +86,6 @@ pub struct Inputs {
     answers: Vec<RecordedResponse>,
     /// The state entries that the run read, each as of its first access.
     state: Vec<RecordedEntry>,
-}
-
-/// A state entry, and the size of its bucket when the entry was read.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct RecordedEntry {
-    key: String,
-    value: Option<Blob>,
-    version: u64,
-    entries: u64,
-    bytes: u64,
 }
 
 impl Journal {

@@ -155,7 +155,7 @@ impl Sandbox {
         check_memory(&config)?;
         let (engine, settings) = engine::build(&config)?;
         let pooled = settings.allocation != Allocation::OnDemand;
-        let http = Arc::new(http::Client::new(config.io.clone(), config.resolver.clone()));
+        let http = Arc::new(http::Client::new(config.io.clone()));
         let of_ticker = Arc::clone(&http);
         let ticker = Ticker::start(&engine, &config.loops, move || of_ticker.check_time())?;
         engine::check_interruption(&engine)?;
@@ -184,6 +184,7 @@ impl Sandbox {
                 )),
                 ticker,
                 http,
+                network: http::Network::new(config.resolver.clone()),
             },
             loader,
             pooled,

@@ -18,13 +18,15 @@ use super::stop::StopSignal;
 use crate::capabilities::files::calls::Opened;
 use crate::capabilities::http::GuestHttp;
 use crate::capabilities::jobs::EnqueuedJobs;
+use crate::capabilities::outside::Outside;
 use crate::capabilities::state::StateBuffer;
+use crate::grants::Grants;
 use crate::journal::{RecordedMonotonic, RecordedWall, SeededRng};
 use crate::limits::cpu_slots::Preempted;
 use crate::limits::host_usage::HostUsage;
 use crate::limits::limiter::JobMemory;
 use crate::module::load::Module;
-use crate::{GuestJob, HostAccess};
+use crate::{GuestJob, Recorder};
 
 /// Random bytes that a guest may ask for at once.
 const RANDOM_BYTES_MAX: u64 = 64 << 10;
@@ -47,7 +49,7 @@ pub(crate) struct GuestState {
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
     pub(crate) panic: Option<PanicReport>,
-    pub(crate) access: HostAccess,
+    pub(crate) outside: Arc<Outside>,
     pub(crate) http: GuestHttp,
     /// The end of the grace period of a cancelled guest that has called `is-cancelled`.
     pub(crate) cancelled_until: Option<Monotonic>,
@@ -85,7 +87,12 @@ pub(crate) struct Bounds {
 }
 
 /// WASI for one guest, without its directories.
-pub(crate) fn wasi(access: &HostAccess, command: Option<&Command>, log: &Arc<JobLog>) -> WasiCtxBuilder {
+pub(crate) fn wasi(
+    grants: &Grants,
+    recorder: Option<&Arc<Recorder>>,
+    command: Option<&Command>,
+    log: &Arc<JobLog>,
+) -> WasiCtxBuilder {
     // The builder's defaults grant nothing: no files, no network, no environment, no arguments, an empty stdin. Clock
     // and random numbers are real.
     let mut wasi = WasiCtxBuilder::new();
@@ -95,8 +102,8 @@ pub(crate) fn wasi(access: &HostAccess, command: Option<&Command>, log: &Arc<Job
     if let Some(command) = command {
         command.set_up(&mut wasi);
     }
-    wasi.envs(&access.grants.env);
-    if let Some(recorder) = &access.recorder {
+    wasi.envs(&grants.env);
+    if let Some(recorder) = recorder {
         wasi.wall_clock(RecordedWall(Arc::clone(recorder)));
         wasi.monotonic_clock(RecordedMonotonic(Arc::clone(recorder), clock::monotonic()));
         wasi.secure_random(recorder.rng("secure")).insecure_random(recorder.rng("insecure"));
@@ -114,16 +121,15 @@ impl GuestState {
         job: &GuestJob,
         bounds: Bounds,
         mut wasi: WasiP1Ctx,
+        outside: Arc<Outside>,
         http: GuestHttp,
         command: Option<Command>,
     ) -> Self {
         let Bounds { memory, usage, opened, deadline, stop, log } = bounds;
-        let access = http.access().clone();
-        let has_dirs = !access.grants.dirs.is_empty();
+        let has_dirs = !outside.grants.dirs.is_empty();
         let resources_max = if has_dirs { RESOURCES_MAX_WITH_DIRS } else { RESOURCES_MAX };
         wasi.ctx().table.set_max_capacity(resources_max);
-        let rng = access.recorder.as_ref().map(|recorder| recorder.rng("program"));
-        let enqueued_jobs = access.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
+        let enqueued_jobs = outside.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
         Self {
             wasi,
             memory,
@@ -135,7 +141,7 @@ impl GuestState {
             stop,
             log,
             panic: None,
-            access,
+            outside,
             http,
             cancelled_until: None,
             denial: None,
@@ -144,7 +150,7 @@ impl GuestState {
             state_buffer: None,
             module: module.clone(),
             command,
-            rng,
+            rng: None,
             heap: None,
         }
     }

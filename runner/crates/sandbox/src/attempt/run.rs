@@ -26,14 +26,14 @@ use super::preview1;
 use super::stop::{Stop, StopSignal};
 use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
 use crate::capabilities::files::{self as dirs, calls as file_calls};
-use crate::capabilities::http::{Client, GuestHttp};
-use crate::journal::RecordedServices;
+use crate::capabilities::http::{Client, GuestHttp, Network};
+use crate::capabilities::outside::Outside;
 use crate::limits::cpu_slots::{CpuSlots, Slice};
 use crate::limits::host_usage::{self, HostUsage};
 use crate::limits::limiter::{JobMemory, Meter};
 use crate::limits::ticker::Ticker;
 use crate::module::load::{Entry, Module};
-use crate::{HostAccess, HostServices, Limits, Recorder, RunId, Sandbox};
+use crate::{HostAccess, Limits, Recorder, RunId, Sandbox};
 
 /// Time after the deadline for the epoch to stop a computing guest, before its future is dropped.
 const GRACE: Duration = Duration::from_millis(20);
@@ -98,6 +98,7 @@ pub(crate) struct SharedEngine {
     pub(crate) ticker: Ticker,
     pub(crate) file_calls: FileCalls,
     pub(crate) http: Arc<Client>,
+    pub(crate) network: Arc<Network>,
 }
 
 impl Sandbox {
@@ -128,8 +129,8 @@ impl Sandbox {
         if let Some(why) = stop.get() {
             return RunReport { end: classify::stopped(why), memory_bytes_peak: 0, effects: None };
         }
-        let access = recorded(access);
         let recorder = access.recorder.clone();
+        let outside = Outside::new(access, &shared.network);
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
         let deadline = clock::monotonic() + timeout;
         let _ticking = shared.ticker.guest();
@@ -149,19 +150,20 @@ impl Sandbox {
             )),
         };
         let outer = tokio::time::Instant::from_std(deadline + GRACE);
-        let mut wasi = guest::wasi(&access, command.as_ref(), &log);
+        let mut wasi = guest::wasi(&outside.grants, recorder.as_ref(), command.as_ref(), &log);
         let mut file_threads = None;
-        if !access.grants.dirs.is_empty() {
-            match with_dirs(shared, module, &access.grants, wasi, outer, &stop).await {
+        if !outside.grants.dirs.is_empty() {
+            match with_dirs(shared, module, &outside.grants, wasi, outer, &stop).await {
                 Ok((given, threads)) => (wasi, file_threads) = (given, Some(threads)),
                 Err(end) => return RunReport { end, memory_bytes_peak: 0, effects: None },
             }
         }
-        let http = GuestHttp::new(&shared.http, access, module, deadline, &log);
+        let http = GuestHttp::new(&shared.http, &outside, module, deadline, &log);
         let usage = HostUsage::new(Arc::clone(&shared.files));
         let opened = file_threads.clone().map(Opened::new);
         let bounds = Bounds { memory, usage, opened, deadline, stop: stop.clone(), log };
-        let state = GuestState::new(module, &job, bounds, wasi.build_p1(), http, command);
+        let mut state = GuestState::new(module, &job, bounds, wasi.build_p1(), outside, http, command);
+        state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
         let preempted = state.preempted.clone();
         let mut store = new_store(&shared.engine, module, state, limits);
 
@@ -262,7 +264,7 @@ fn returned(called: Result<Called, Box<dyn std::any::Any + Send>>) -> Ended {
 fn new_store(engine: &Engine, module: &Module, state: GuestState, limits: &Limits) -> Store<GuestState> {
     let mut store = Store::new(engine, state);
     store.limiter(|state| &mut state.memory);
-    if host_usage::may_be_much(module, &store.data().access.grants) {
+    if host_usage::may_be_much(module, &store.data().outside.grants) {
         store.call_hook(host_usage::after_call);
     }
     store.set_hostcall_fuel(CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(64 << 10)));
@@ -327,17 +329,6 @@ async fn call(store: &mut Store<GuestState>, module: &Module, job: &GuestJob, de
 fn ends_at(timeout: Duration, recorder: Option<&Recorder>) -> u64 {
     let real = clock::wall_ms().saturating_add(timeout.as_millis() as u64);
     recorder.map_or(real, |recorder| recorder.deadline_ms(real))
-}
-
-/// Routes the state reads of a recorded or replayed run through its recorder. A replay gets its directories read-only.
-fn recorded(access: HostAccess) -> HostAccess {
-    let Some(recorder) = access.recorder.clone() else { return access };
-    let mut grants = access.grants;
-    if recorder.is_replay() && grants.dirs.iter().any(|dir| dir.writable) {
-        Arc::make_mut(&mut grants).dirs.iter_mut().for_each(|dir| dir.writable = false);
-    }
-    let services: Arc<dyn HostServices> = Arc::new(RecordedServices { recorder, inner: access.services });
-    HostAccess { grants, services: Some(services), ..access }
 }
 
 fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {

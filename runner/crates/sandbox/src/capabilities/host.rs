@@ -3,16 +3,23 @@
 //! Every call but those of the log is counted, and every argument is limited. Jobs and state that the guest writes are
 //! kept until it completes.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
 use hourhand_core::effects::{PROGRESS_BYTES_MAX, Progress};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, capped};
 use wasmtime::Result as Trapping;
 
+use super::outside::{Call, Live, Outside, Replay};
+use crate::journal::Recorder;
+
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::bindings::hourhand::job::{host, jobs, state, types};
 use crate::attempt::guest::{GuestState, PanicReport};
 use crate::capabilities::jobs::not_granted;
-use crate::capabilities::state::{Asked, StateBuffer};
+use crate::capabilities::state::StateBuffer;
 
 /// The longest path in a panic report, in bytes.
 const FILE_BYTES_MAX: usize = 512;
@@ -48,12 +55,11 @@ impl host::Host for GuestState {
 
     fn progress(&mut self, percent: u8, message: String) -> Trapping<()> {
         self.count_call()?;
-        if let Some(services) = &self.access.services {
-            // Replace control characters, because the text is printed to terminals.
-            let message = message.chars().map(|c| if c.is_control() { ' ' } else { c });
-            let message = capped(message.take(PROGRESS_BYTES_MAX + 1).collect(), PROGRESS_BYTES_MAX);
-            services.progress(Progress { percent: percent.min(100), message });
-        }
+        // The text goes to terminals.
+        let message = message.chars().map(|c| if c.is_control() { ' ' } else { c });
+        let message = capped(message.take(PROGRESS_BYTES_MAX + 1).collect(), PROGRESS_BYTES_MAX);
+        let progress = Progress { percent: percent.min(100), message };
+        self.outside.call(&mut ReportProgress, progress).now_or_never();
         Ok(())
     }
 
@@ -64,7 +70,8 @@ impl host::Host for GuestState {
 
     fn secret(&mut self, name: String) -> Trapping<Result<String, Refusal>> {
         self.count_call()?;
-        let granted = self.access.grants.secrets.iter().find(|secret| secret.name == name && secret.readable);
+        let granted =
+            self.outside.grants.secrets.iter().find(|secret| secret.name == name && secret.readable);
         let answer = match granted {
             Some(secret) => Ok(secret.value.0.clone()),
             None => Err(Refusal::Denied(format!(
@@ -82,7 +89,7 @@ impl jobs::Host for GuestState {
         self.count_call()?;
         self.usage.count_soon();
         let manifest = self.manifest();
-        let answer = match (&mut self.enqueued_jobs, &self.access.grants.enqueue) {
+        let answer = match (&mut self.enqueued_jobs, &self.outside.grants.enqueue) {
             (Some(enqueued_jobs), Some(grant)) => enqueued_jobs.add(job, grant, &manifest),
             _ => Err(Name::new(&job.kind).map_or_else(
                 |error| Refusal::Invalid(error.to_string()),
@@ -98,7 +105,7 @@ impl state::Host for GuestState {
         self.count_call()?;
         self.usage.count_soon();
         let answer = match self.bucket() {
-            Ok((bucket, services)) => bucket.get(&key, services).await,
+            Ok((bucket, outside)) => bucket.get(&key, outside).await,
             Err(refusal) => Err(refusal),
         };
         Ok(self.noted(answer))
@@ -108,7 +115,7 @@ impl state::Host for GuestState {
         self.count_call()?;
         self.usage.count_soon();
         let answer = match self.bucket() {
-            Ok((bucket, services)) => bucket.set(&key, value, services).await,
+            Ok((bucket, outside)) => bucket.set(&key, value, outside).await,
             Err(refusal) => Err(refusal),
         };
         Ok(self.noted(answer))
@@ -118,7 +125,7 @@ impl state::Host for GuestState {
         self.count_call()?;
         self.usage.count_soon();
         let answer = match self.bucket() {
-            Ok((bucket, services)) => bucket.delete(&key, services).await,
+            Ok((bucket, outside)) => bucket.delete(&key, outside).await,
             Err(refusal) => Err(refusal),
         };
         Ok(self.noted(answer))
@@ -128,7 +135,7 @@ impl state::Host for GuestState {
         self.count_call()?;
         self.usage.count_soon();
         let answer = match self.bucket() {
-            Ok((bucket, services)) => bucket.increment(&key, by, services).await,
+            Ok((bucket, outside)) => bucket.increment(&key, by, outside).await,
             Err(refusal) => Err(refusal),
         };
         Ok(self.noted(answer))
@@ -149,11 +156,41 @@ impl GuestState {
         answer
     }
 
-    fn bucket(&mut self) -> Result<(&mut StateBuffer, Asked<'_>), Refusal> {
-        let Some(grant) = &self.access.grants.state else {
+    fn bucket(&mut self) -> Result<(&mut StateBuffer, &Outside), Refusal> {
+        let Some(grant) = &self.outside.grants.state else {
             return Err(Refusal::Denied(format!("state needs {}: [allow] state = true", self.manifest())));
         };
         let bucket = self.state_buffer.get_or_insert_with(|| Box::new(StateBuffer::new(grant.clone())));
-        Ok((bucket, self.access.services.as_ref()))
+        Ok((bucket, &self.outside))
+    }
+}
+
+/// Passes progress to the runner. It has no limit of its own and no answer, so journals don't have it.
+struct ReportProgress;
+
+impl Call for ReportProgress {
+    type Request = Progress;
+    type Answer = ();
+    type Error = Infallible;
+
+    fn admit(&mut self, _: &Progress) -> Result<(), Infallible> {
+        Ok(())
+    }
+
+    fn record_request(&mut self, _: &Progress, _: &Arc<Recorder>) -> Result<(), Infallible> {
+        Ok(())
+    }
+
+    async fn live(&mut self, progress: Progress, live: &Live) -> Result<(), Infallible> {
+        if let Some(services) = &live.services {
+            services.progress(progress);
+        }
+        Ok(())
+    }
+
+    fn record_answer(&mut self, (): &(), _: &Recorder) {}
+
+    async fn replay(&mut self, _: Progress, _: &Replay) -> Result<(), Infallible> {
+        Ok(())
     }
 }

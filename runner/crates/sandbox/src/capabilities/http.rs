@@ -33,13 +33,14 @@ use tokio::task::JoinSet;
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpHooks};
 
 use crate::attempt::log::JobLog;
-use crate::capabilities::outside::HostAccess;
+use crate::capabilities::outside::Outside;
 use crate::limits::host_usage::RequestUsage;
 use crate::module::load::Module;
 
 pub(crate) use client::Client;
 pub(crate) use host::link;
 use job_requests::JobRequests;
+pub(crate) use network::Network;
 pub use network::resolve::Resolver;
 
 /// The maximum memory of one set of header fields, in bytes.
@@ -60,7 +61,7 @@ pub(crate) struct Hooks {
     /// Where requests run; `None` for the current runtime. A guest with directories runs in the runtime of its file
     /// calls.
     io: Option<Handle>,
-    access: HostAccess,
+    outside: Arc<Outside>,
     module: Module,
     deadline: Monotonic,
     log: Arc<JobLog>,
@@ -71,7 +72,7 @@ pub(crate) struct Hooks {
 impl GuestHttp {
     pub(crate) fn new(
         client: &Arc<Client>,
-        access: HostAccess,
+        outside: &Arc<Outside>,
         module: &Module,
         deadline: Monotonic,
         log: &Arc<JobLog>,
@@ -80,18 +81,14 @@ impl GuestHttp {
         context.set_field_size_limit(FIELDS_BYTES_MAX);
         let hooks = Hooks {
             client: Arc::clone(client),
-            io: (!access.grants.dirs.is_empty()).then(|| client.io()),
-            access,
+            io: (!outside.grants.dirs.is_empty()).then(|| client.io()),
+            outside: Arc::clone(outside),
             module: module.clone(),
             deadline,
             log: Arc::clone(log),
             calls: None,
         };
         Self { context, hooks }
-    }
-
-    pub(crate) fn access(&self) -> &HostAccess {
-        &self.hooks.access
     }
 
     /// Memory and connections that its requests hold.
@@ -110,7 +107,7 @@ impl Hooks {
         self.calls.get_or_insert_with(|| {
             let (client, log) = (Arc::clone(&self.client), Arc::clone(&self.log));
             let manifest = format!("{}.toml", self.module.name());
-            let calls = JobRequests::new(client, self.access.clone(), manifest, self.deadline, log);
+            let calls = JobRequests::new(client, Arc::clone(&self.outside), manifest, self.deadline, log);
             (Arc::new(calls), JoinSet::new())
         })
     }

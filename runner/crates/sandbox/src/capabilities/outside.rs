@@ -1,4 +1,7 @@
-//! The traits through which a run reaches the runner. The sandbox doesn't depend on stores or runners; callers implement these traits.
+//! The only way from an attempt to anything outside the sandbox: the runner, its store, and the network.
+//!
+//! [`Outside`] owns the handles, and lends them only to [`Call::live`]. In a shadow or a replay it has none, apart from
+//! a reader of state ([`Replay::read_state`]). In a test case with recorded answers it has no network.
 
 use std::sync::Arc;
 
@@ -7,9 +10,9 @@ use bytes::Bytes;
 use hourhand_core::effects::{Progress, StateFound};
 use hourhand_core::names::Name;
 
+use super::http::Network;
 use crate::grants::Grants;
-
-use crate::Recorder;
+use crate::journal::Recorder;
 
 /// The runner's services for a run. They execute on the I/O threads, because guests may occupy all others.
 #[async_trait]
@@ -46,4 +49,118 @@ pub struct HostAccess {
     pub http_answers: Option<Arc<dyn HttpAnswers>>,
     /// Records the run's inputs, or replays those of an earlier run. A replay has no side effects.
     pub recorder: Option<Arc<Recorder>>,
+}
+
+/// One call of a capability to the outside. [`Outside::call`] decides which of its steps run.
+pub(super) trait Call {
+    /// What the call consumes.
+    type Request;
+    type Answer;
+    type Error;
+
+    /// Counts the call against the limits of the attempt, and checks it against the grant.
+    fn admit(&mut self, request: &Self::Request) -> Result<(), Self::Error>;
+
+    /// Records the request. A replay records it too, so that both runs can be compared.
+    fn record_request(
+        &mut self,
+        request: &Self::Request,
+        recorder: &Arc<Recorder>,
+    ) -> Result<(), Self::Error>;
+
+    /// Makes the call.
+    async fn live(&mut self, request: Self::Request, live: &Live) -> Result<Self::Answer, Self::Error>;
+
+    /// Records the answer of [`Self::live`].
+    fn record_answer(&mut self, answer: &Self::Answer, recorder: &Recorder);
+
+    /// Answers from the journal.
+    async fn replay(&mut self, request: Self::Request, replay: &Replay) -> Result<Self::Answer, Self::Error>;
+}
+
+/// What one attempt may reach, and the handles for it.
+pub(crate) struct Outside {
+    pub(crate) grants: Arc<Grants>,
+    mode: Mode,
+}
+
+enum Mode {
+    Live(Live, Option<Arc<Recorder>>),
+    Replay(Replay),
+}
+
+/// The handles of an attempt that is no replay.
+pub(super) struct Live {
+    /// The runner; `None` without one.
+    pub(super) services: Option<Arc<dyn HostServices>>,
+    pub(super) http: HttpPeer,
+}
+
+/// What answers HTTP requests.
+pub(super) enum HttpPeer {
+    Network(Arc<Network>),
+    Answers(Arc<dyn HttpAnswers>),
+}
+
+/// What a shadow or a replay has instead.
+pub(super) struct Replay {
+    pub(super) recorder: Arc<Recorder>,
+    services: Option<Arc<dyn HostServices>>,
+}
+
+impl Outside {
+    /// The outside of a run with this access. A replay may write no files.
+    pub(crate) fn new(access: HostAccess, network: &Arc<Network>) -> Arc<Self> {
+        let HostAccess { mut grants, services, http_answers, recorder } = access;
+        let mode = match recorder {
+            Some(recorder) if recorder.is_replay() => {
+                if grants.dirs.iter().any(|dir| dir.writable) {
+                    Arc::make_mut(&mut grants).dirs.iter_mut().for_each(|dir| dir.writable = false);
+                }
+                Mode::Replay(Replay { recorder, services })
+            }
+            recorder => {
+                let http =
+                    http_answers.map_or_else(|| HttpPeer::Network(Arc::clone(network)), HttpPeer::Answers);
+                Mode::Live(Live { services, http }, recorder)
+            }
+        };
+        Arc::new(Self { grants, mode })
+    }
+
+    /// Counts and records a call, and makes it or replays it. `journal/scrub.rs` removes secrets from the record.
+    pub(super) async fn call<C: Call>(
+        &self,
+        call: &mut C,
+        request: C::Request,
+    ) -> Result<C::Answer, C::Error> {
+        call.admit(&request)?;
+        match &self.mode {
+            Mode::Live(live, None) => call.live(request, live).await,
+            Mode::Live(live, Some(recorder)) => {
+                call.record_request(&request, recorder)?;
+                let answer = call.live(request, live).await?;
+                call.record_answer(&answer, recorder);
+                Ok(answer)
+            }
+            Mode::Replay(replay) => {
+                call.record_request(&request, &replay.recorder)?;
+                call.replay(request, replay).await
+            }
+        }
+    }
+}
+
+impl Replay {
+    /// Reads entries that the journal lacks, with their present values; `None` without a store. Another version of a
+    /// handler may read other entries, and reading has no effect.
+    pub(super) async fn read_state(
+        &self,
+        bucket: &Name,
+        keys: &[String],
+    ) -> Option<Result<StateFound, String>> {
+        let services = self.services.as_ref()?;
+        self.recorder.note_missing(format!("state entry {}: it has its value of now", keys.join(", ")));
+        Some(services.read_state(bucket, keys).await)
+    }
 }

@@ -2,7 +2,9 @@
 
 pub(crate) mod grant;
 mod host;
+mod read;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use host::{Asked, StateBuffer};
+pub(crate) use host::StateBuffer;
+pub(crate) use read::RecordedEntry;

@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use hourhand_core::effects::{JOURNAL_BYTES_MAX, Progress, StateFound, StateValue};
-use hourhand_core::names::Name;
+use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use parking_lot::Mutex;
 
 use super::clocks::Readings;
-use super::{Blob, FORMAT, Inputs, Journal, Outputs, RecordedEntry, RecordedJob, Scrub, SeededRng};
+use super::{FORMAT, Inputs, Journal, Outputs, RecordedJob, Scrub, SeededRng};
 use crate::capabilities::http::log::HttpLog;
-use crate::{GuestJob, HostServices, RunReport};
+use crate::capabilities::state::RecordedEntry;
+use crate::{GuestJob, RunReport};
 
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
@@ -25,7 +24,7 @@ pub struct Recorder {
     /// The run's deadline, in milliseconds since 1970; 0 until first requested.
     deadline_ms: AtomicU64,
     pub(crate) http: Mutex<HttpLog>,
-    state: Mutex<Vec<RecordedEntry>>,
+    pub(crate) state: Mutex<Vec<RecordedEntry>>,
     /// The total size of the recorded bodies and state values, in bytes.
     bytes: AtomicUsize,
     /// The inputs that the replay needed but the journal lacked.
@@ -153,62 +152,4 @@ fn bytes_of(hex: &str) -> [u8; 32] {
     std::array::from_fn(|i| {
         hex.get(2 * i..2 * i + 2).and_then(|it| u8::from_str_radix(it, 16).ok()).unwrap_or(0)
     })
-}
-
-/// Wraps the runner's services to record or replay state reads.
-pub(crate) struct RecordedServices {
-    pub(crate) recorder: Arc<Recorder>,
-    pub(crate) inner: Option<Arc<dyn HostServices>>,
-}
-
-impl RecordedServices {
-    fn known(&self, keys: &[String]) -> Option<StateFound> {
-        let state = self.recorder.state.lock();
-        let mut found = StateFound::default();
-        for key in keys {
-            let given = state.iter().find(|given| given.key == *key)?;
-            let value =
-                given.value.as_ref().map(|value| StateValue { value: value.bytes(), version: given.version });
-            found.values.push(value);
-            (found.entries, found.bytes) = (given.entries, given.bytes);
-        }
-        Some(found)
-    }
-}
-
-#[async_trait]
-impl HostServices for RecordedServices {
-    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
-        if self.recorder.is_replay
-            && let Some(found) = self.known(keys)
-        {
-            return Ok(found);
-        }
-        let none = || "there is no store here to keep state".to_owned();
-        let inner = self.inner.as_ref().ok_or_else(none)?;
-        if self.recorder.is_replay {
-            // Fall back to the store. Reading has no side effects, and the recorded attempt can't have changed an entry that it never read.
-            let missing = format!("state entry {}: it has its value of now", keys.join(", "));
-            self.recorder.missing.lock().push(missing);
-            return inner.read_state(bucket, keys).await;
-        }
-        let found = inner.read_state(bucket, keys).await?;
-        for (key, value) in keys.iter().zip(&found.values) {
-            self.recorder.count(value.as_ref().map_or(0, |value| value.value.len()));
-            self.recorder.state.lock().push(RecordedEntry {
-                key: key.clone(),
-                version: value.as_ref().map_or(0, |value| value.version),
-                value: value.as_ref().map(|value| Blob::of(&value.value)),
-                entries: found.entries,
-                bytes: found.bytes,
-            });
-        }
-        Ok(found)
-    }
-
-    fn progress(&self, progress: Progress) {
-        if let Some(inner) = self.inner.as_ref().filter(|_| !self.recorder.is_replay) {
-            inner.progress(progress);
-        }
-    }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::outputs::Changed;
 use super::secret_marks::SecretMarks;
-use super::{Blob, Journal};
+use super::{Blob, Inputs, Journal, Outputs};
 use crate::capabilities::http::log::RecordedRequest;
 use crate::grants::SecretGrant;
 
@@ -113,26 +113,30 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     for (_, value) in job.meta.iter_mut().chain(&mut job.facts) {
         change(value);
     }
-    for answer in &mut journal.inputs.answers {
+    // Names every field, so that a new input doesn't compile until it is scrubbed here.
+    let Inputs { seed: _, deadline_ms: _, wall: _, monotonic: _, answers, state } = &mut journal.inputs;
+    for answer in answers {
         answer.headers.iter_mut().for_each(|(_, value)| change(value));
         answer.failure.iter_mut().for_each(|(_, why)| change(why));
     }
-    journal.inputs.state.iter_mut().for_each(|given| change(&mut given.key));
+    state.iter_mut().for_each(|entry| change(&mut entry.key));
     each_input_blob(journal, &mut |_, blob| in_text(blob, change));
 }
 
 /// Applies `change` to the strings of the run's outputs.
 fn each_output_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
-    let outputs = &mut journal.outputs;
-    outputs.message.iter_mut().for_each(&mut *change);
-    for RecordedRequest { url, headers, .. } in &mut outputs.requests {
+    // Names every field, so that a new output doesn't compile until it is scrubbed here.
+    let Outputs { end: _, reason: _, message, after_ms: _, result: _, requests, jobs, state } =
+        &mut journal.outputs;
+    message.iter_mut().for_each(&mut *change);
+    for RecordedRequest { url, headers, .. } in requests {
         change(url);
         headers.iter_mut().for_each(|(_, value)| change(value));
     }
-    for job in &mut outputs.jobs {
+    for job in jobs {
         job.how.iter_mut().for_each(|(_, value)| change(value));
     }
-    outputs.state.iter_mut().for_each(|(key, _)| change(key));
+    state.iter_mut().for_each(|(key, _)| change(key));
     each_output_blob(journal, &mut |_, blob| in_text(blob, change));
 }
 

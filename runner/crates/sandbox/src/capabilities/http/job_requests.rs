@@ -1,7 +1,5 @@
 //! Tracks the HTTP requests of one job: limits, usage and denials.
 
-use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wasmtime_wasi_http::{Error, RequestOptions};
 
-use crate::HostAccess;
 use crate::attempt::log::JobLog;
+use crate::capabilities::outside::Outside;
 use crate::grants::HttpGrant;
 use crate::limits::host_usage::{RequestUsage, fields_bytes};
 
@@ -35,9 +33,9 @@ const FIELD_BYTES: usize = 64;
 
 pub(super) struct JobRequests {
     pub(super) client: Arc<Client>,
-    pub(super) access: HostAccess,
+    pub(super) outside: Arc<Outside>,
     /// The file name of the handler's manifest.
-    manifest: String,
+    pub(super) manifest: String,
     deadline: Monotonic,
     log: Arc<JobLog>,
     requests: AtomicU32,
@@ -48,8 +46,6 @@ pub(super) struct JobRequests {
     sent: AtomicU64,
     received: AtomicU64,
     connections: Arc<Semaphore>,
-    /// Limits concurrent DNS lookups. Shared by all jobs of the handler.
-    lookups: Arc<Semaphore>,
     denied: Mutex<Option<String>>,
 }
 
@@ -67,16 +63,15 @@ pub(super) struct Times {
 impl JobRequests {
     pub(super) fn new(
         client: Arc<Client>,
-        access: HostAccess,
+        outside: Arc<Outside>,
         manifest: String,
         deadline: Monotonic,
         log: Arc<JobLog>,
     ) -> Self {
-        let connections = Arc::new(Semaphore::new(access.grants.http.connections_max.max(1) as usize));
-        let lookups = client.lookups_of(&manifest);
+        let connections = Arc::new(Semaphore::new(outside.grants.http.connections_max.max(1) as usize));
         Self {
             client,
-            access,
+            outside,
             manifest,
             deadline,
             log,
@@ -86,7 +81,6 @@ impl JobRequests {
             sent: AtomicU64::new(0),
             received: AtomicU64::new(0),
             connections,
-            lookups,
             denied: Mutex::new(None),
         }
     }
@@ -97,7 +91,7 @@ impl JobRequests {
     }
 
     pub(super) fn grant(&self) -> &HttpGrant {
-        &self.access.grants.http
+        &self.outside.grants.http
     }
 
     pub(super) fn denied(&self) -> Option<String> {
@@ -230,22 +224,6 @@ impl JobRequests {
                 Err(RequestError::new(Error::ConnectionLimitReached, &why))
             }
         }
-    }
-
-    /// Resolves a name.
-    ///
-    /// # Errors
-    /// Why it has no addresses.
-    pub(super) async fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
-        let turn = Arc::clone(&self.lookups).acquire_owned().await.map_err(io::Error::other)?;
-        let (resolver, name) = (Arc::clone(&self.client.resolver), name.to_owned());
-        // A lookup can't be cancelled. It outlives its request and holds its permit until it ends.
-        let looked_up = tokio::spawn(async move {
-            let found = resolver.resolve(&name).await;
-            drop(turn);
-            found
-        });
-        looked_up.await.map_err(io::Error::other)?
     }
 
     /// The time until the job's timeout.

@@ -3,8 +3,10 @@
 pub(super) mod resolve;
 mod tls;
 
+use std::collections::HashMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hourhand_core::clock;
@@ -14,12 +16,14 @@ use http::{HeaderMap, Method, Request, Response, Uri, Version};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use wasmtime_wasi_http::Error;
 
+use self::resolve::{Resolver, SystemResolver};
 use super::address;
 use super::body::{Begins, Counted, Outgoing};
 use super::job_requests::{JobRequests, Times};
@@ -37,8 +41,55 @@ const FIELDS_MAX: usize = 128;
 /// How long a request's head waits for the guest to begin or end its body.
 const BODY_BEGINS: Duration = Duration::from_millis(250);
 
+/// The maximum number of concurrent DNS lookups per handler. The global limit is far higher, so a handler whose names
+/// never resolve delays only its own jobs.
+pub(super) const LOOKUPS_OF_HANDLER_MAX: usize = 8;
+
+/// The handle of the network, which all jobs share. A request needs it to connect.
+pub(crate) struct Network {
+    resolver: Arc<dyn Resolver>,
+    /// The lookup semaphore of each handler that has lookups in progress.
+    lookups: Mutex<HashMap<String, Weak<Semaphore>>>,
+}
+
+impl Network {
+    /// `None` uses the resolver of this machine.
+    pub(crate) fn new(resolver: Option<Arc<dyn Resolver>>) -> Arc<Self> {
+        let resolver = resolver.unwrap_or_else(|| Arc::new(SystemResolver::new()));
+        Arc::new(Self { resolver, lookups: Mutex::default() })
+    }
+
+    /// Resolves a name.
+    ///
+    /// # Errors
+    /// Why it has no addresses.
+    async fn resolve(&self, handler: &str, name: &str) -> io::Result<Vec<IpAddr>> {
+        let turn = self.lookups_of(handler).acquire_owned().await.map_err(io::Error::other)?;
+        let (resolver, name) = (Arc::clone(&self.resolver), name.to_owned());
+        // A lookup can't be cancelled. It outlives its request and holds its permit until it ends.
+        let looked_up = tokio::spawn(async move {
+            let found = resolver.resolve(&name).await;
+            drop(turn);
+            found
+        });
+        looked_up.await.map_err(io::Error::other)?
+    }
+
+    fn lookups_of(&self, handler: &str) -> Arc<Semaphore> {
+        let mut all = self.lookups.lock();
+        if let Some(turns) = all.get(handler).and_then(Weak::upgrade) {
+            return turns;
+        }
+        all.retain(|_, turns| turns.strong_count() > 0);
+        let turns = Arc::new(Semaphore::new(LOOKUPS_OF_HANDLER_MAX));
+        all.insert(handler.to_owned(), Arc::downgrade(&turns));
+        turns
+    }
+}
+
 /// Sends a request, and waits for the head of its response.
 pub(super) async fn send(
+    network: &Network,
     job: &Arc<JobRequests>,
     target: &Target,
     request: Request<Outgoing>,
@@ -53,7 +104,7 @@ pub(super) async fn send(
     let within = times.connect.min(job.remaining());
     // Connect and TLS handshake share one timeout.
     let until = clock::monotonic() + within;
-    let (stream, tls) = tokio::time::timeout_at(until.into(), connect(job, target, within))
+    let (stream, tls) = tokio::time::timeout_at(until.into(), connect(network, job, target, within))
         .await
         .unwrap_or_else(|_| Err(no_connection(within)))?;
     let request = prepared(job, target, request)?;
@@ -120,6 +171,7 @@ fn private(address: IpAddr, what: &str) -> RequestError {
 
 /// Connects to a checked address. Returns the TLS settings for `https`.
 async fn connect(
+    network: &Network,
     job: &JobRequests,
     target: &Target,
     within: Duration,
@@ -131,7 +183,7 @@ async fn connect(
     };
     let addresses = match &target.host {
         Host::Address(address) => vec![*address],
-        Host::Name(name) => job.resolve(name).await.map_err(|error| {
+        Host::Name(name) => network.resolve(&job.manifest, name).await.map_err(|error| {
             let code = Error::DnsError { rcode: Some("name not resolved".to_owned()), info_code: None };
             RequestError::new(code, &format!("the name does not resolve: {error}"))
         })?,
@@ -216,7 +268,7 @@ async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &mut Outgoin
 
 /// Adds the secrets for this target. They replace headers that the guest has set.
 fn inject(job: &JobRequests, target: &Target, headers: &mut HeaderMap) -> Result<(), RequestError> {
-    for secret in &job.access.grants.secrets {
+    for secret in &job.outside.grants.secrets {
         for injection in secret.injections.iter().filter(|injection| target.is(&injection.to)) {
             let value = injection.format.replace("{}", &secret.value.0);
             let header = HeaderName::try_from(injection.header.as_str()).ok();

@@ -16,6 +16,8 @@ use super::log::{BodyEnd, Exchange};
 use super::network::{self, Connection};
 use super::request_error::RequestError;
 use super::target::Target;
+use crate::capabilities::outside::{Call, HttpPeer, Live, Replay};
+use crate::journal::Recorder;
 
 /// A response whose body is still arriving.
 type Answer = Result<Response<WasiBody>, Error>;
@@ -97,35 +99,77 @@ async fn answer(
     request: Request<Outgoing>,
     options: Option<RequestOptions>,
     found: &mut Option<Target>,
-    noted: &mut Option<Exchange>,
+    exchange: &mut Option<Exchange>,
 ) -> Result<Answered, RequestError> {
-    job.count_request()?;
-    let target =
-        Target::of(request.uri()).map_err(|why| RequestError::new(Error::HttpRequestUriInvalid, &why))?;
-    let target = &*found.insert(target);
-    if !target.is_allowed(job.grant()) {
-        return Err(job.not_allowed(target));
+    let target = match Target::of(request.uri()) {
+        Ok(target) => found.insert(target),
+        Err(why) => {
+            job.count_request()?;
+            return Err(RequestError::new(Error::HttpRequestUriInvalid, &why));
+        }
+    };
+    job.outside.call(&mut SendRequest { job, target, options, exchange }, request).await
+}
+
+struct SendRequest<'a> {
+    job: &'a Arc<JobRequests>,
+    target: &'a Target,
+    options: Option<RequestOptions>,
+    /// The request's place in the journal. Its bodies and its end are recorded there while they stream.
+    exchange: &'a mut Option<Exchange>,
+}
+
+impl Call for SendRequest<'_> {
+    type Request = Request<Outgoing>;
+    type Answer = Answered;
+    type Error = RequestError;
+
+    fn admit(&mut self, request: &Self::Request) -> Result<(), RequestError> {
+        self.job.count_request()?;
+        if !self.target.is_allowed(self.job.grant()) {
+            return Err(self.job.not_allowed(self.target));
+        }
+        self.job.times(self.options)?;
+        check_framing(request)
     }
-    let times = job.times(options)?;
-    check_framing(&request)?;
-    if let Some(recorder) = &job.access.recorder {
-        let url = answers::absolute(request.uri(), target)?.to_string();
-        *noted = Exchange::begin(recorder, request.method(), url, request.headers());
-        if recorder.is_replay() {
-            let exchange =
-                noted.as_ref().ok_or_else(|| RequestError::limit("too many requests".to_owned()))?;
-            return answers::play(exchange, job, request).await.map(Answered::Instead);
+
+    fn record_request(
+        &mut self,
+        request: &Self::Request,
+        recorder: &Arc<Recorder>,
+    ) -> Result<(), RequestError> {
+        let url = answers::absolute(request.uri(), self.target)?.to_string();
+        *self.exchange = Exchange::begin(recorder, request.method(), url, request.headers());
+        Ok(())
+    }
+
+    async fn live(&mut self, request: Self::Request, live: &Live) -> Result<Answered, RequestError> {
+        let Self { job, target, options, .. } = *self;
+        match &live.http {
+            HttpPeer::Answers(answers) => {
+                let response = answers::answer(&**answers, job, target, request).await?;
+                Ok(Answered::Instead((response, BodyEnd::Whole)))
+            }
+            HttpPeer::Network(network) => {
+                let (times, exchange) = (job.times(options)?, self.exchange.clone());
+                let (response, connection) =
+                    network::send(network, job, target, request, times, exchange.clone()).await?;
+                Ok(Answered::Network { response, between: times.between_bytes, connection, exchange })
+            }
         }
     }
-    if let Some(answers) = &job.access.http_answers {
-        let answer = answers::answer(&**answers, job, target, request).await?;
-        return Ok(Answered::Instead((answer, BodyEnd::Whole)));
+
+    fn record_answer(&mut self, answer: &Answered, _: &Recorder) {
+        if let Answered::Network { response, exchange: Some(exchange), .. } = answer {
+            exchange.responded(response.status(), response.headers());
+        }
     }
-    let (response, connection) = network::send(job, target, request, times, noted.clone()).await?;
-    if let Some(exchange) = &noted {
-        exchange.responded(response.status(), response.headers());
+
+    async fn replay(&mut self, request: Self::Request, _: &Replay) -> Result<Answered, RequestError> {
+        let exchange =
+            self.exchange.as_ref().ok_or_else(|| RequestError::limit("too many requests".to_owned()))?;
+        answers::play(exchange, self.job, request).await.map(Answered::Instead)
     }
-    Ok(Answered::Network { response, between: times.between_bytes, connection, exchange: noted.clone() })
 }
 
 /// Refuses requests that two servers could read differently, and methods that handlers may not use.

@@ -20,7 +20,9 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody};
 use super::body::Outgoing;
 use super::client::Client;
 use super::job_requests::{JobRequests, Times};
+use super::network::Network;
 use super::send::send;
+use crate::capabilities::outside::Outside;
 use crate::grants::{Grants, HttpGrant, Origin, Scheme};
 use crate::{HostAccess, JobLog};
 
@@ -33,13 +35,13 @@ async fn listener() -> (TcpListener, u16) {
 }
 
 fn calls(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobRequests> {
-    calls_of("test", &Arc::new(Client::new(None, None)), port, change)
+    calls_of("test", &Network::new(None), port, change)
 }
 
 /// The request state of a job of `handler` that is allowed to send to `port`.
 fn calls_of(
     handler: &str,
-    client: &Arc<Client>,
+    network: &Arc<Network>,
     port: u16,
     change: impl FnOnce(&mut HttpGrant),
 ) -> Arc<JobRequests> {
@@ -53,8 +55,14 @@ fn calls_of(
     let access =
         HostAccess { grants: Arc::new(Grants { http, ..Grants::default() }), ..HostAccess::default() };
     let deadline = clock::monotonic() + Duration::from_secs(60);
-    let (client, log) = (Arc::clone(client), Arc::new(JobLog::new(64 << 10)));
-    Arc::new(JobRequests::new(client, access, format!("{handler}.toml"), deadline, log))
+    let (client, log) = (Arc::new(Client::new(None)), Arc::new(JobLog::new(64 << 10)));
+    Arc::new(JobRequests::new(
+        client,
+        Outside::new(access, network),
+        format!("{handler}.toml"),
+        deadline,
+        log,
+    ))
 }
 
 fn ask(calls: &Arc<JobRequests>, port: u16, body: WasiBody) -> oneshot::Receiver<Answer> {
@@ -111,8 +119,13 @@ async fn a_turn_that_never_comes_is_said_when_the_job_s_time_is_up() {
     let deadline = clock::monotonic() + Duration::from_millis(100);
     let base = calls(port, |grant| grant.connections_max = 1);
     let (client, log) = (Arc::clone(&base.client), Arc::new(JobLog::new(1_000)));
-    let calls =
-        Arc::new(JobRequests::new(client, base.access.clone(), String::new(), deadline, Arc::clone(&log)));
+    let calls = Arc::new(JobRequests::new(
+        client,
+        Arc::clone(&base.outside),
+        String::new(),
+        deadline,
+        Arc::clone(&log),
+    ));
     let turn = calls.connection().await.ok().expect("free");
     let answer = ask(&calls, port, nothing()).await.unwrap();
     assert!(matches!(answer, Err(Error::ConnectionLimitReached)), "{answer:?}");

@@ -4,7 +4,6 @@
 //! only approximate.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use hourhand_core::effects::{
@@ -12,15 +11,10 @@ use hourhand_core::effects::{
     StateEffects, StateFound, StateValue, whole_number,
 };
 
-use crate::grants::StateGrant;
-
-use crate::HostServices;
+use super::grant::StateGrant;
+use super::read::ReadEntry;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-
-/// The maximum number of store reads per attempt: one per entry, plus retries while the store is unavailable.
-pub(super) const FETCHES_MAX: usize = 2 * STATE_ENTRIES_MAX;
-
-pub(crate) type Asked<'a> = Option<&'a Arc<dyn HostServices>>;
+use crate::capabilities::outside::Outside;
 
 pub(crate) struct StateBuffer {
     pub(super) grant: StateGrant,
@@ -29,7 +23,8 @@ pub(crate) struct StateBuffer {
     totals: (u64, u64),
     /// The size of all values that are kept here.
     bytes: usize,
-    fetches: usize,
+    /// Reads from the store so far.
+    reads: usize,
 }
 
 /// An entry that the run has read or changed.
@@ -67,12 +62,12 @@ impl Entry {
 
 impl StateBuffer {
     pub(crate) fn new(grant: StateGrant) -> Self {
-        Self { grant, entries: BTreeMap::new(), totals: (0, 0), bytes: 0, fetches: 0 }
+        Self { grant, entries: BTreeMap::new(), totals: (0, 0), bytes: 0, reads: 0 }
     }
 
     /// The value of an entry, with the changes of this run.
-    pub(crate) async fn get(&mut self, key: &str, services: Asked<'_>) -> Result<Option<Vec<u8>>, Refusal> {
-        let entry = self.entry(key, services).await?;
+    pub(crate) async fn get(&mut self, key: &str, outside: &Outside) -> Result<Option<Vec<u8>>, Refusal> {
+        let entry = self.entry(key, outside).await?;
         match &entry.change {
             Some(StateChange::Set(value)) => return Ok(Some(value.to_vec())),
             Some(StateChange::Delete) => return Ok(None),
@@ -89,35 +84,25 @@ impl StateBuffer {
         })
     }
 
-    pub(crate) async fn set(
-        &mut self,
-        key: &str,
-        value: Vec<u8>,
-        services: Asked<'_>,
-    ) -> Result<(), Refusal> {
+    pub(crate) async fn set(&mut self, key: &str, value: Vec<u8>, outside: &Outside) -> Result<(), Refusal> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             return Err(Refusal::Limit(format!(
                 "state entry {key:?} of {} bytes: expected at most {STATE_VALUE_BYTES_MAX}",
                 value.len()
             )));
         }
-        self.entry(key, services).await?;
+        self.entry(key, outside).await?;
         self.change(key, StateChange::Set(Bytes::from(value)))
     }
 
-    pub(crate) async fn delete(&mut self, key: &str, services: Asked<'_>) -> Result<(), Refusal> {
-        self.entry(key, services).await?;
+    pub(crate) async fn delete(&mut self, key: &str, outside: &Outside) -> Result<(), Refusal> {
+        self.entry(key, outside).await?;
         self.change(key, StateChange::Delete)
     }
 
     /// Adds to an entry, and returns the sum.
-    pub(crate) async fn increment(
-        &mut self,
-        key: &str,
-        by: i64,
-        services: Asked<'_>,
-    ) -> Result<i64, Refusal> {
-        let entry = self.entry(key, services).await?;
+    pub(crate) async fn increment(&mut self, key: &str, by: i64, outside: &Outside) -> Result<i64, Refusal> {
+        let entry = self.entry(key, outside).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
         let (number, change) = match &entry.change {
             // The guest gets the sum, but the entry isn't marked as read, so concurrent increments don't conflict.
@@ -158,10 +143,10 @@ impl StateBuffer {
     }
 
     /// An entry. It is read from the store at the first access.
-    async fn entry(&mut self, key: &str, services: Asked<'_>) -> Result<&mut Entry, Refusal> {
+    async fn entry(&mut self, key: &str, outside: &Outside) -> Result<&mut Entry, Refusal> {
         if !self.entries.contains_key(key) {
             self.check_key(key)?;
-            let found = self.fetch(key, services).await?;
+            let found = self.fetch(key, outside).await?;
             let entry = Entry { found, read: false, change: None };
             if self.bytes + entry.kept() > STATE_BYTES_MAX {
                 return Err(too_much());
@@ -192,17 +177,10 @@ impl StateBuffer {
         Ok(())
     }
 
-    async fn fetch(&mut self, key: &str, services: Asked<'_>) -> Result<Option<StateValue>, Refusal> {
-        let Some(services) = services else {
-            return Err(Refusal::Unavailable("there is no store here to keep state".to_owned()));
-        };
-        self.fetches += 1;
-        if self.fetches > FETCHES_MAX {
-            return Err(Refusal::Limit(format!("an attempt may ask for state at most {FETCHES_MAX} times")));
-        }
-        let keys = [key.to_owned()];
-        let StateFound { mut values, entries, bytes } =
-            services.read_state(&self.grant.bucket, &keys).await.map_err(Refusal::Unavailable)?;
+    async fn fetch(&mut self, key: &str, outside: &Outside) -> Result<Option<StateValue>, Refusal> {
+        let mut read =
+            ReadEntry { bucket: &self.grant.bucket, key: [key.to_owned()], reads: &mut self.reads };
+        let StateFound { mut values, entries, bytes } = outside.call(&mut read, ()).await?;
         self.totals = (entries, bytes);
         Ok(values.pop().flatten())
     }

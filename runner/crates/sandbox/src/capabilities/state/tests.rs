@@ -12,10 +12,13 @@ use hourhand_core::effects::{
 use hourhand_core::names::Name;
 use parking_lot::Mutex;
 
-use super::host::{FETCHES_MAX, StateBuffer};
-use crate::HostServices;
+use super::host::StateBuffer;
+use super::read::READS_MAX;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::capabilities::http::Network;
+use crate::capabilities::outside::Outside;
 use crate::grants::StateGrant;
+use crate::{HostAccess, HostServices};
 
 /// An in-memory bucket that records which keys are read.
 #[derive(Default)]
@@ -47,9 +50,13 @@ impl HostServices for Bucket {
 }
 
 struct Fixture {
-    services: Arc<dyn HostServices>,
+    outside: Arc<Outside>,
     bucket: Arc<Bucket>,
     seen: StateBuffer,
+}
+
+fn outside(bucket: Arc<Bucket>) -> Arc<Outside> {
+    Outside::new(HostAccess { services: Some(bucket), ..HostAccess::default() }, &Network::new(None))
 }
 
 fn fixture(entries: &[(&str, &str)]) -> Fixture {
@@ -59,25 +66,25 @@ fn fixture(entries: &[(&str, &str)]) -> Fixture {
         .map(|(n, (key, value))| ((*key).to_owned(), (value.as_bytes().to_vec(), n as u64 + 1)));
     let bucket = Arc::new(Bucket { entries: entries.collect(), ..Bucket::default() });
     let grant = StateGrant { bucket: Name::new("b").unwrap(), entries_max: 3, bytes_max: 100 };
-    Fixture { services: Arc::<Bucket>::clone(&bucket), bucket, seen: StateBuffer::new(grant) }
+    Fixture { outside: outside(Arc::clone(&bucket)), bucket, seen: StateBuffer::new(grant) }
 }
 
 impl Fixture {
     async fn get(&mut self, key: &str) -> Result<Option<String>, Refusal> {
-        let value = self.seen.get(key, Some(&self.services)).await?;
+        let value = self.seen.get(key, &self.outside).await?;
         Ok(value.map(|bytes| String::from_utf8(bytes).unwrap()))
     }
 
     async fn set(&mut self, key: &str, value: &str) -> Result<(), Refusal> {
-        self.seen.set(key, value.as_bytes().to_vec(), Some(&self.services)).await
+        self.seen.set(key, value.as_bytes().to_vec(), &self.outside).await
     }
 
     async fn add(&mut self, key: &str, by: i64) -> Result<i64, Refusal> {
-        self.seen.increment(key, by, Some(&self.services)).await
+        self.seen.increment(key, by, &self.outside).await
     }
 
     async fn delete(&mut self, key: &str) -> Result<(), Refusal> {
-        self.seen.delete(key, Some(&self.services)).await
+        self.seen.delete(key, &self.outside).await
     }
 }
 
@@ -171,9 +178,8 @@ async fn what_a_run_has_in_its_hands_is_bounded() {
 #[tokio::test]
 async fn a_store_that_is_away_is_asked_again_and_not_for_ever() {
     let mut fixture = fixture(&[]);
-    let away: Arc<dyn HostServices> = Arc::new(Bucket { away: true, ..Bucket::default() });
-    fixture.services = away;
-    for _ in 0..FETCHES_MAX {
+    fixture.outside = outside(Arc::new(Bucket { away: true, ..Bucket::default() }));
+    for _ in 0..READS_MAX {
         assert!(matches!(fixture.get("a").await, Err(Refusal::Unavailable(text)) if text == "away"));
     }
     assert!(is_limit(&fixture.get("a").await));

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use tokio::sync::Semaphore;
 
 /// The maximum number of concurrent lookups of all jobs. A lookup can't be cancelled, so those of finished jobs count
-/// too. `client` limits the lookups of each handler.
+/// too. `Network` limits the lookups of each handler.
 const LOOKUPS_MAX: usize = 64;
 
 /// Resolves names.
@@ -24,12 +24,12 @@ pub trait Resolver: Send + Sync + fmt::Debug {
 
 /// The resolver of this machine, with its hosts file and DNS servers.
 #[derive(Debug)]
-pub(crate) struct SystemResolver {
+pub(super) struct SystemResolver {
     lookups: Arc<Semaphore>,
 }
 
 impl SystemResolver {
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
     }
 }

@@ -16,8 +16,8 @@ use tokio::sync::Semaphore;
 use wasmtime_wasi_http::Error;
 
 use super::{Answer, ask_at, calls, calls_of, head, listener, nothing};
-use crate::capabilities::http::client::{Client, LOOKUPS_OF_HANDLER_MAX};
 use crate::capabilities::http::network::resolve::Resolver;
+use crate::capabilities::http::network::{LOOKUPS_OF_HANDLER_MAX, Network};
 use crate::capabilities::http::target::Target;
 use crate::grants::{Origin, Scheme};
 
@@ -116,10 +116,10 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
     let (listener, port) = listener().await;
     let gate = Arc::new(Gate { open: Semaphore::new(0), begun: AtomicUsize::new(0) });
     let resolver: Arc<dyn Resolver> = gate.clone();
-    let client = Arc::new(Client::new(None, Some(resolver)));
+    let network = Network::new(Some(resolver));
     let origin = |host: &str| Origin { scheme: Scheme::Http, host: host.to_owned(), port };
     let job = |handler: &str, timeout_ms: u64| {
-        calls_of(handler, &client, port, |grant| {
+        calls_of(handler, &network, port, |grant| {
             grant.allow = vec![origin("stuck.test"), origin("fine.test")];
             grant.timeout_ms = timeout_ms;
         })
@@ -161,12 +161,12 @@ impl Resolver for Slow {
 async fn the_look_up_the_connection_and_tls_share_one_timeout() {
     // Accepts connections but never starts the TLS handshake.
     let (silent, port) = listener().await;
-    let client = Arc::new(Client::new(None, Some(Arc::new(Slow(Duration::from_millis(900))))));
+    let network = Network::new(Some(Arc::new(Slow(Duration::from_millis(900)))));
     assert!(
         hourhand_core::tls::config().await.is_ok(),
         "this machine has certificates, which take a moment to read"
     );
-    let calls = calls_of("test", &client, port, |grant| {
+    let calls = calls_of("test", &network, port, |grant| {
         grant.allow = vec![Origin { scheme: Scheme::Https, host: "slow.test".to_owned(), port }];
         grant.timeout_ms = 1_000;
     });

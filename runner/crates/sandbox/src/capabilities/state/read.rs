@@ -1,0 +1,81 @@
+//! Reads one entry of state from the store, or from a journal.
+
+use std::sync::Arc;
+
+use hourhand_core::effects::{STATE_ENTRIES_MAX, StateFound, StateValue};
+use hourhand_core::names::Name;
+use serde::{Deserialize, Serialize};
+
+use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::capabilities::outside::{Call, Live, Replay};
+use crate::journal::{Blob, Recorder};
+
+/// Reads from the store in one attempt: one for each entry, and some more while the store is unavailable.
+pub(super) const READS_MAX: usize = 2 * STATE_ENTRIES_MAX;
+
+/// An entry in a journal, and the size of its bucket when it was read.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RecordedEntry {
+    pub(crate) key: String,
+    pub(crate) value: Option<Blob>,
+    version: u64,
+    entries: u64,
+    bytes: u64,
+}
+
+pub(super) struct ReadEntry<'a> {
+    pub(super) bucket: &'a Name,
+    pub(super) key: [String; 1],
+    /// The reads of the attempt so far.
+    pub(super) reads: &'a mut usize,
+}
+
+impl Call for ReadEntry<'_> {
+    type Request = ();
+    type Answer = StateFound;
+    type Error = Refusal;
+
+    fn admit(&mut self, (): &()) -> Result<(), Refusal> {
+        *self.reads += 1;
+        if *self.reads > READS_MAX {
+            return Err(Refusal::Limit(format!("an attempt may ask for state at most {READS_MAX} times")));
+        }
+        Ok(())
+    }
+
+    /// Two runs may read different entries and still do the same.
+    fn record_request(&mut self, (): &(), _: &Arc<Recorder>) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    async fn live(&mut self, (): (), live: &Live) -> Result<StateFound, Refusal> {
+        let services = live.services.as_ref().ok_or_else(no_store)?;
+        services.read_state(self.bucket, &self.key).await.map_err(Refusal::Unavailable)
+    }
+
+    fn record_answer(&mut self, found: &StateFound, recorder: &Recorder) {
+        let value = found.values.first().and_then(Option::as_ref);
+        recorder.count(value.map_or(0, |value| value.value.len()));
+        recorder.state.lock().push(RecordedEntry {
+            key: self.key[0].clone(),
+            value: value.map(|value| Blob::of(&value.value)),
+            version: value.map_or(0, |value| value.version),
+            entries: found.entries,
+            bytes: found.bytes,
+        });
+    }
+
+    async fn replay(&mut self, (): (), replay: &Replay) -> Result<StateFound, Refusal> {
+        let recorded = replay.recorder.state.lock().iter().find(|entry| entry.key == self.key[0]).cloned();
+        let Some(RecordedEntry { value, version, entries, bytes, .. }) = recorded else {
+            let found = replay.read_state(self.bucket, &self.key).await.ok_or_else(no_store)?;
+            return found.map_err(Refusal::Unavailable);
+        };
+        let value = value.map(|value| StateValue { value: value.bytes(), version });
+        Ok(StateFound { values: vec![value], entries, bytes })
+    }
+}
+
+fn no_store() -> Refusal {
+    Refusal::Unavailable("there is no store here to keep state".to_owned())
+}
