@@ -1,8 +1,100 @@
-//! What a handler may reach beyond its own memory, one capability a module.
+//! What a handler may reach beyond its own memory. Each capability is a directory:
+//!
+//! - `grant.rs` reads its keys of the manifest, and applies the operator's ceiling.
+//! - `host.rs` has its host functions and their limits. [`Linkers`] links them for every kind of handler.
+//! - Its calls to the outside go through [`Outside::call`].
 
 pub(crate) mod files;
-pub(crate) mod host;
+mod host;
 pub(crate) mod http;
 pub(crate) mod jobs;
+mod linkers;
 pub(crate) mod outside;
 pub(crate) mod state;
+
+use std::sync::Arc;
+
+use hourhand_core::effects::Effects;
+
+use self::http::GuestHttp;
+use self::jobs::EnqueuedJobs;
+use self::outside::Outside;
+use self::state::StateBuffer;
+use crate::GuestJob;
+use crate::grants::Grants;
+use crate::limits::host_usage::Held;
+
+pub(crate) use linkers::Linkers;
+
+/// Host calls of one attempt, without those of the log. One more stops it with reason `denied`.
+pub const HOST_CALLS_MAX: u64 = 10_000_000;
+
+/// The guest has made too many host calls.
+#[derive(Debug, thiserror::Error)]
+#[error("more than {HOST_CALLS_MAX} host calls in one attempt")]
+pub(crate) struct TooManyCalls;
+
+/// Adds the host functions of all capabilities.
+pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+    host::link(linkers)?;
+    http::link(linkers)?;
+    jobs::link(linkers)?;
+    state::link(linkers)
+}
+
+/// What the capabilities keep for one attempt.
+pub(crate) struct Capabilities {
+    outside: Arc<Outside>,
+    calls: u64,
+    /// The last refusal for lack of a grant, or for a limit.
+    denial: Option<String>,
+    pub(crate) http: GuestHttp,
+    /// `None` without a grant.
+    jobs: Option<Box<EnqueuedJobs>>,
+    /// `None` until the first access.
+    state: Option<Box<StateBuffer>>,
+}
+
+impl Capabilities {
+    pub(crate) fn new(outside: Arc<Outside>, http: GuestHttp, job: &GuestJob) -> Self {
+        let jobs = outside.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
+        Self { outside, calls: 0, denial: None, http, jobs, state: None }
+    }
+
+    pub(crate) fn grants(&self) -> &Grants {
+        &self.outside.grants
+    }
+
+    /// Whether a grant lets the host hold much for the attempt. Objects of `wasi:http` need no grant.
+    pub(crate) fn may_hold_much(&self) -> bool {
+        let grants = self.grants();
+        !grants.dirs.is_empty() || grants.enqueue.is_some() || grants.state.is_some()
+    }
+
+    pub(crate) fn held(&self) -> Held {
+        let mut held = self.http.held();
+        held.bytes += self.jobs.as_ref().map_or(0, |jobs| jobs.bytes());
+        held.bytes += self.state.as_ref().map_or(0, |state| state.bytes());
+        held
+    }
+
+    /// The last denial. A denied HTTP request takes precedence over other denials.
+    pub(crate) fn denied(&self) -> Option<String> {
+        self.http.denied().or_else(|| self.denial.clone())
+    }
+
+    /// Takes the jobs and state to commit with the job's completion; `None` if there are none.
+    pub(crate) fn take_effects(&mut self) -> Option<Box<Effects>> {
+        let (enqueued_jobs, state_buffer) = (self.jobs.take(), self.state.take());
+        let effects = Effects {
+            children: enqueued_jobs.map(|jobs| jobs.into_jobs()).unwrap_or_default(),
+            state: state_buffer.map(|buffer| buffer.into_effects()),
+        };
+        (!effects.is_empty()).then(|| Box::new(effects))
+    }
+
+    fn count_call(&mut self) -> wasmtime::Result<()> {
+        self.calls += 1;
+        if self.calls > HOST_CALLS_MAX { Err(TooManyCalls.into()) } else { Ok(()) }
+    }
+}

@@ -32,7 +32,7 @@ use self::module::load::Loader;
 pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, RunReport};
 pub use attempt::stop::{Stop, StopSignal};
-pub use capabilities::host::HOST_CALLS_MAX;
+pub use capabilities::HOST_CALLS_MAX;
 pub use capabilities::http::Resolver;
 pub use capabilities::jobs::RunId;
 pub use capabilities::jobs::has_made_id;

@@ -14,7 +14,7 @@ use super::direct::TooMuchAtOnce;
 use super::guest::GuestState;
 use super::output::OutputFull;
 use super::stop::Stop;
-use crate::capabilities::host::TooManyCalls;
+use crate::capabilities::TooManyCalls;
 use crate::limits::engine::STACK_BYTES;
 use crate::limits::limiter::{RunnerFilesFull, RunnerMemoryFull};
 use crate::{Limits, size};
@@ -55,7 +55,7 @@ pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunE
             failed(Reason::Trap, format!("the sandbox itself failed: {text}"))
         }
     };
-    match state.denied() {
+    match state.capabilities.denied() {
         Some(denial) => after_denial(end, &denial),
         None => end,
     }

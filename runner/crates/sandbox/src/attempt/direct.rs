@@ -7,21 +7,31 @@
 use std::sync::Arc;
 
 use wasmtime::{
-    AsContext, AsContextMut, Engine, Error, Extern, Instance, InstancePre, Linker, Memory, Module,
-    ModuleExport, Store, StoreContext, TypedFunc, WasmParams, WasmResults,
+    AsContext, AsContextMut, Error, Extern, Instance, InstancePre, Linker, Memory, Module, ModuleExport,
+    Store, StoreContext, TypedFunc, WasmParams, WasmResults,
 };
 
-use super::bindings::hourhand::job::types::{Failure, Job, Retry};
+use super::bindings::hourhand::job::types::{self as wit, Failure, Job};
 use super::guest::GuestState;
 use super::preview1;
 use crate::LoadError;
 use crate::module::module_info::ModuleInfo;
+use crate::module::world;
 
-mod host_calls;
+mod core_function;
+#[cfg(test)]
+pub(crate) mod tests;
+mod types;
 mod values;
 
-pub(crate) use values::TooMuchAtOnce;
-use values::{PAIR_BYTES, Reader, Span, Writer};
+pub(crate) use core_function::CoreFunction;
+pub(crate) use types::{FromGuest, ToGuest, record, test_order, variant};
+pub(crate) use values::{Layout, Reader, TooMuchAtOnce, Writer};
+
+record!(wit::Job<'_> { id, kind, queue, attempt, max_attempts, enqueued_at, due_at, deadline, meta, facts, payload });
+record!(wit::Retry { message, after_ms });
+variant!(wit::Failure { Retry(retry), Permanent(message), Snooze(ms), Decode(message) });
+variant!(wit::Refusal { Denied(message), Limit(message), Invalid(message), Unavailable(message) });
 
 const HANDLE: &str = "hourhand:job/handler@0.1.0#handle";
 const AFTER_HANDLE: &str = "cabi_post_hourhand:job/handler@0.1.0#handle";
@@ -30,9 +40,6 @@ const REALLOC: &str = "cabi_realloc";
 /// The SDK exports a function whose name is this prefix followed by the kind.
 const SDK_EXPORT: &str = "the handler of the kind ";
 const MEMORY: &str = "memory";
-/// The sizes of the argument and of the result of the handler.
-const JOB_BYTES: usize = 80;
-const RESULT_BYTES: usize = 40;
 /// The WASI preview 1 functions that behave the same with and without the adapter, for valid arguments.
 const WASI: [&str; 11] = [
     "args_get",
@@ -53,7 +60,7 @@ const WASI: [&str; 11] = [
 pub(crate) fn is_possible(info: &ModuleInfo) -> bool {
     let is_offered = |import: &String| match import.rsplit_once('.') {
         Some((preview1::WASI, name)) => WASI.contains(&name),
-        Some((interface, name)) => host_calls::is_offered(interface, name),
+        Some((interface, name)) => world::core_signature(interface, name).is_some(),
         None => false,
     };
     // The wrapper accepts alternative export names for the same functions, and would call those.
@@ -64,13 +71,6 @@ pub(crate) fn is_possible(info: &ModuleInfo) -> bool {
         && info.imports.iter().all(is_offered)
         && [HANDLE, REALLOC, MEMORY].iter().all(|name| info.exports.iter().any(|export| export == name))
         && !info.exports.iter().any(is_other_name)
-}
-
-/// A linker with all that such handlers may import.
-pub(crate) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
-    let mut linker = preview1::wasi_linker(engine)?;
-    host_calls::link(&mut linker)?;
-    Ok(linker)
 }
 
 /// A linked handler.
@@ -116,9 +116,10 @@ impl DirectHandler {
         if let Some(initialize) = &self.initialize {
             heap.call::<(), ()>(store, instance, initialize, ()).await?;
         }
-        let job_at = heap.put_job(store, job).await?;
+        let job_at = heap.allocate(store, Job::LAYOUT.align, Job::LAYOUT.size).await?;
+        heap.put(store, job_at, &job).await?;
         let result_at = heap.call(store, instance, &self.handle, job_at).await?;
-        let result = read_result(heap.reader(store.as_context()), result_at)?;
+        let result = heap.reader(store.as_context()).value_at(result_at)?;
         if let Some(after_handle) = &self.after_handle {
             function::<u32, ()>(store, instance, after_handle)?.call_async(store, result_at).await?;
         }
@@ -133,19 +134,6 @@ fn function<P: WasmParams, R: WasmResults>(
 ) -> wasmtime::Result<TypedFunc<P, R>> {
     let function = instance.get_module_export(&mut *store, export).and_then(Extern::into_func);
     function.ok_or_else(|| Error::msg("an export of the module is no function"))?.typed(store)
-}
-
-fn read_result(mut reader: Reader<'_>, at: u32) -> wasmtime::Result<Result<Vec<u8>, Failure>> {
-    reader.go_to(at, 8, RESULT_BYTES)?;
-    if reader.case(2, 8)? == 0 {
-        return reader.bytes().map(Ok);
-    }
-    Ok(Err(match reader.case(4, 8)? {
-        0 => Failure::Retry(Retry { message: reader.text()?, after_ms: reader.option_u64()? }),
-        1 => Failure::Permanent(reader.text()?),
-        2 => Failure::Snooze(reader.u64()?),
-        _ => Failure::Decode(reader.text()?),
-    }))
 }
 
 /// The memory of an instance, and its allocator.
@@ -180,48 +168,30 @@ impl Heap {
     async fn allocate(
         &self,
         store: &mut impl AsContextMut<Data = GuestState>,
-        align: u32,
+        align: usize,
         bytes: usize,
     ) -> wasmtime::Result<u32> {
-        self.realloc.call_async(store, (0, 0, align, u32::try_from(bytes)?)).await
+        self.realloc.call_async(store, (0, 0, align as u32, u32::try_from(bytes)?)).await
     }
 
-    /// Copies a text or a list of bytes to the guest.
+    /// Writes a value to an address, and its texts and lists to memory that the guest allocates.
     async fn put(
         &self,
         store: &mut impl AsContextMut<Data = GuestState>,
-        bytes: &[u8],
-    ) -> wasmtime::Result<Span> {
-        let at = self.allocate(store, 1, bytes.len()).await?;
-        values::write(self.memory.data_mut(store), at, 1, bytes)?;
-        Ok(Span { at, length: u32::try_from(bytes.len())? })
-    }
-
-    async fn put_pairs(
-        &self,
-        store: &mut Store<GuestState>,
-        pairs: &[(&str, &str)],
-    ) -> wasmtime::Result<Span> {
-        let bytes = PAIR_BYTES * pairs.len();
-        let (at, mut list) = (self.allocate(store, 4, bytes).await?, Writer::with_capacity(bytes));
-        for (key, value) in pairs {
-            list.span(self.put(store, key.as_bytes()).await?);
-            list.span(self.put(store, value.as_bytes()).await?);
+        at: u32,
+        value: &(impl ToGuest + Sync),
+    ) -> wasmtime::Result<()> {
+        let (value, lists) = Writer::blocks(value);
+        value.write(self.memory.data_mut(&mut *store), at)?;
+        let mut addresses = Vec::with_capacity(1 + lists.len());
+        addresses.push(at);
+        for list in lists {
+            let at = self.allocate(store, list.align, list.bytes.len()).await?;
+            list.write(self.memory.data_mut(&mut *store), at)?;
+            let (block, offset) = list.pointer;
+            self.memory.write(&mut *store, addresses[block] as usize + offset, &at.to_le_bytes())?;
+            addresses.push(at);
         }
-        values::write(self.memory.data_mut(store), at, 4, list.bytes())?;
-        Ok(Span { at, length: u32::try_from(pairs.len())? })
-    }
-
-    async fn put_job(&self, store: &mut Store<GuestState>, job: Job<'_>) -> wasmtime::Result<u32> {
-        let (at, mut record) = (self.allocate(store, 8, JOB_BYTES).await?, Writer::with_capacity(JOB_BYTES));
-        for text in [job.id, job.kind, job.queue] {
-            record.span(self.put(store, text.as_bytes()).await?);
-        }
-        record.u32(job.attempt).u32(job.max_attempts).u64(job.enqueued_at).u64(job.due_at).u64(job.deadline);
-        record.span(self.put_pairs(store, job.meta).await?);
-        record.span(self.put_pairs(store, job.facts).await?);
-        record.span(self.put(store, job.payload).await?);
-        values::write(self.memory.data_mut(store), at, 8, record.bytes())?;
-        Ok(at)
+        Ok(())
     }
 }

@@ -1,10 +1,9 @@
-//! The data of one running job. The functions that it may call are in `host_calls`.
+//! The data of one running job. The functions that it may call are in `capabilities`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hourhand_core::clock::{self, Monotonic};
-use hourhand_core::effects::Effects;
 use wasmtime_wasi::p1::WasiP1Ctx;
 use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
@@ -15,18 +14,15 @@ use super::log::JobLog;
 use super::output::Output;
 use super::preview1::Listing;
 use super::stop::StopSignal;
+use crate::Recorder;
+use crate::capabilities::Capabilities;
 use crate::capabilities::files::calls::Opened;
-use crate::capabilities::http::GuestHttp;
-use crate::capabilities::jobs::EnqueuedJobs;
-use crate::capabilities::outside::Outside;
-use crate::capabilities::state::StateBuffer;
 use crate::grants::Grants;
 use crate::journal::{RecordedMonotonic, RecordedWall, SeededRng};
 use crate::limits::cpu_slots::Preempted;
 use crate::limits::host_usage::HostUsage;
 use crate::limits::limiter::JobMemory;
 use crate::module::load::Module;
-use crate::{GuestJob, Recorder};
 
 /// Random bytes that a guest may ask for at once.
 const RANDOM_BYTES_MAX: u64 = 64 << 10;
@@ -49,17 +45,9 @@ pub(crate) struct GuestState {
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
     pub(crate) panic: Option<PanicReport>,
-    pub(crate) outside: Arc<Outside>,
-    pub(crate) http: GuestHttp,
+    pub(crate) capabilities: Capabilities,
     /// The end of the grace period of a cancelled guest that has called `is-cancelled`.
     pub(crate) cancelled_until: Option<Monotonic>,
-    /// The last refusal for lack of a grant.
-    pub(crate) denial: Option<String>,
-    pub(crate) calls: u64,
-    /// The jobs that it enqueues; `None` without a grant.
-    pub(crate) enqueued_jobs: Option<Box<EnqueuedJobs>>,
-    /// The state that it reads and changes; `None` until the first access.
-    pub(crate) state_buffer: Option<Box<StateBuffer>>,
     module: Module,
     pub(crate) command: Option<Command>,
     /// The seeded random generator of a plain program, if its run is recorded or replayed.
@@ -118,18 +106,15 @@ impl GuestState {
     /// `wasi` comes from [`wasi`], with the directories added.
     pub(crate) fn new(
         module: &Module,
-        job: &GuestJob,
         bounds: Bounds,
         mut wasi: WasiP1Ctx,
-        outside: Arc<Outside>,
-        http: GuestHttp,
+        capabilities: Capabilities,
         command: Option<Command>,
     ) -> Self {
         let Bounds { memory, usage, opened, deadline, stop, log } = bounds;
-        let has_dirs = !outside.grants.dirs.is_empty();
+        let has_dirs = !capabilities.grants().dirs.is_empty();
         let resources_max = if has_dirs { RESOURCES_MAX_WITH_DIRS } else { RESOURCES_MAX };
         wasi.ctx().table.set_max_capacity(resources_max);
-        let enqueued_jobs = outside.grants.enqueue.as_ref().map(|_| Box::new(EnqueuedJobs::of(job)));
         Self {
             wasi,
             memory,
@@ -141,13 +126,8 @@ impl GuestState {
             stop,
             log,
             panic: None,
-            outside,
-            http,
+            capabilities,
             cancelled_until: None,
-            denial: None,
-            calls: 0,
-            enqueued_jobs,
-            state_buffer: None,
             module: module.clone(),
             command,
             rng: None,
@@ -159,21 +139,6 @@ impl GuestState {
     pub(crate) fn manifest(&self) -> String {
         format!("{}.toml", self.module.name())
     }
-
-    /// The last denial. A denied HTTP request takes precedence over other denials.
-    pub(crate) fn denied(&self) -> Option<String> {
-        self.http.denied().or_else(|| self.denial.clone())
-    }
-
-    /// Takes the jobs and state to commit with the job's completion; `None` if there are none.
-    pub(crate) fn take_effects(&mut self) -> Option<Box<Effects>> {
-        let (enqueued_jobs, state_buffer) = (self.enqueued_jobs.take(), self.state_buffer.take());
-        let effects = Effects {
-            children: enqueued_jobs.map(|jobs| jobs.into_jobs()).unwrap_or_default(),
-            state: state_buffer.map(|buffer| buffer.into_effects()),
-        };
-        (!effects.is_empty()).then(|| Box::new(effects))
-    }
 }
 
 impl WasiView for GuestState {
@@ -184,7 +149,7 @@ impl WasiView for GuestState {
 
 impl WasiHttpView for GuestState {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
-        let http = &mut self.http;
+        let http = &mut self.capabilities.http;
         WasiHttpCtxView { ctx: &mut http.context, table: self.wasi.ctx().table, hooks: &mut http.hooks }
     }
 }

@@ -2,32 +2,31 @@
 //! grant are refused. Modules with such imports load all the same, because the standard libraries of most languages
 //! import all of WASI.
 
-use wasmtime::component::{HasSelf, Linker, Resource};
+use wasmtime::component::{Linker, Resource};
 use wasmtime::{Engine, Error, StoreContextMut};
 use wasmtime_wasi::WasiView;
 use wasmtime_wasi::p2::DynPollable;
 use wasmtime_wasi::p2::bindings::io::poll::Host as _;
 
-use super::bindings::JobHandler;
 use super::guest::GuestState;
-use crate::capabilities::http;
+use super::preview1;
+use crate::capabilities::{self, Linkers};
 
 /// The wasmtime-wasi interface whose `poll` function we replace.
 const POLL: &str = "wasi:io/poll@0.2.12";
 /// Objects that a guest may poll at once. The host keeps the list until one is ready.
 const POLLED_MAX: usize = 10_000;
 
-/// A linker with all that components may import.
-pub(crate) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
+/// The linkers with all that components, and handlers that run directly, may import.
+pub(crate) fn linkers(engine: &Engine) -> wasmtime::Result<Linkers> {
     let mut linker = Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
     linker.allow_shadowing(true);
     linker.instance(POLL)?.func_wrap_async("poll", |store, (list,)| Box::new(poll(store, list)))?;
     linker.allow_shadowing(false);
-    // Requests go only to targets that the handler's grants allow.
-    http::link(&mut linker)?;
-    JobHandler::add_to_linker::<GuestState, HasSelf<GuestState>>(&mut linker, |state| state)?;
-    Ok(linker)
+    let mut linkers = Linkers { component: linker, direct: preview1::wasi_linker(engine)? };
+    capabilities::link(&mut linkers)?;
+    Ok(linkers)
 }
 
 async fn poll(

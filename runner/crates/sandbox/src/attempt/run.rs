@@ -24,6 +24,7 @@ use super::guest::{self, Bounds, GuestState};
 use super::log::JobLog;
 use super::preview1;
 use super::stop::{Stop, StopSignal};
+use crate::capabilities::Capabilities;
 use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
 use crate::capabilities::files::{self as dirs, calls as file_calls};
 use crate::capabilities::http::{Client, GuestHttp, Network};
@@ -159,10 +160,11 @@ impl Sandbox {
             }
         }
         let http = GuestHttp::new(&shared.http, &outside, module, deadline, &log);
+        let capabilities = Capabilities::new(outside, http, &job);
         let usage = HostUsage::new(Arc::clone(&shared.files));
         let opened = file_threads.clone().map(Opened::new);
         let bounds = Bounds { memory, usage, opened, deadline, stop: stop.clone(), log };
-        let mut state = GuestState::new(module, &job, bounds, wasi.build_p1(), outside, http, command);
+        let mut state = GuestState::new(module, bounds, wasi.build_p1(), capabilities, command);
         state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
         let preempted = state.preempted.clone();
         let mut store = new_store(&shared.engine, module, state, limits);
@@ -180,7 +182,7 @@ impl Sandbox {
             end = RunEnd::Cancelled;
         }
         let effects = match end {
-            RunEnd::Completed(_) => store.data_mut().take_effects(),
+            RunEnd::Completed(_) => store.data_mut().capabilities.take_effects(),
             _ => None,
         };
         if let Some(opened) = store.data_mut().opened.take() {
@@ -264,7 +266,7 @@ fn returned(called: Result<Called, Box<dyn std::any::Any + Send>>) -> Ended {
 fn new_store(engine: &Engine, module: &Module, state: GuestState, limits: &Limits) -> Store<GuestState> {
     let mut store = Store::new(engine, state);
     store.limiter(|state| &mut state.memory);
-    if host_usage::may_be_much(module, &store.data().outside.grants) {
+    if host_usage::may_be_much(module, &store.data().capabilities) {
         store.call_hook(host_usage::after_call);
     }
     store.set_hostcall_fuel(CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(64 << 10)));

@@ -34,7 +34,7 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpH
 
 use crate::attempt::log::JobLog;
 use crate::capabilities::outside::Outside;
-use crate::limits::host_usage::RequestUsage;
+use crate::limits::host_usage::Held;
 use crate::module::load::Module;
 
 pub(crate) use client::Client;
@@ -92,8 +92,8 @@ impl GuestHttp {
     }
 
     /// Memory and connections that its requests hold.
-    pub(crate) fn held(&self) -> RequestUsage {
-        self.hooks.calls.as_ref().map_or_else(RequestUsage::default, |(calls, _)| calls.held())
+    pub(crate) fn held(&self) -> Held {
+        self.hooks.calls.as_ref().map_or_else(Held::default, |(calls, _)| calls.held())
     }
 
     /// The message of the last denial, with the missing line of the manifest.

@@ -6,5 +6,5 @@ mod run_id;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use host::{EnqueuedJobs, not_granted};
+pub(crate) use host::{EnqueuedJobs, link};
 pub use run_id::{RunId, has_made_id};

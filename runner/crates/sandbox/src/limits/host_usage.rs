@@ -27,11 +27,10 @@ use wasmtime_wasi_http::p2::types::{
 };
 use wasmtime_wasi_http::{FieldMap, RequestOptions};
 
-use crate::grants::Grants;
-
 use super::limiter::{HeldTooMuch, Meter, RunnerFilesFull};
 use crate::attempt::guest::GuestState;
 use crate::attempt::preview1::Listing;
+use crate::capabilities::Capabilities;
 use crate::capabilities::http::BODY_BYTES;
 use crate::module::load::{Entry, Module};
 
@@ -99,9 +98,10 @@ impl Drop for HostUsage {
 
 /// Whether a job can use more host memory than its log and a few small objects. Accounting has a small cost per job, and
 /// most jobs don't need it.
-pub(crate) fn may_be_much(module: &Module, grants: &Grants) -> bool {
-    let is_granted = !grants.dirs.is_empty() || grants.enqueue.is_some() || grants.state.is_some();
-    is_granted || module.imports_http() || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
+pub(crate) fn may_be_much(module: &Module, capabilities: &Capabilities) -> bool {
+    capabilities.may_hold_much()
+        || module.imports_http()
+        || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
 }
 
 /// The hook that runs after each host call. Ends a job that uses too many host resources.
@@ -120,24 +120,22 @@ pub(crate) fn after_call(mut store: StoreContextMut<'_, GuestState>, hook: CallH
     if state.opened.is_some() {
         objects.bytes += objects.streams * STREAM_BYTES;
     }
-    let calls = state.http.held();
-    let kept = state.enqueued_jobs.as_ref().map_or(0, |enqueued_jobs| enqueued_jobs.bytes())
-        + state.state_buffer.as_ref().map_or(0, |state_buffer| state_buffer.bytes())
-        + state.command.as_ref().map_or(0, |command| command.bytes())
+    let held = state.capabilities.held();
+    let kept = state.command.as_ref().map_or(0, |command| command.bytes())
         + state.listings.values().map(Listing::bytes).sum::<usize>()
         + state.log.bytes();
-    state.usage.connections = calls.connections;
+    state.usage.connections = held.connections;
     state.usage.set_files(files)?;
-    if state.memory.hold((objects.bytes + calls.bytes + kept) as u64)? {
+    if state.memory.hold((objects.bytes + held.bytes + kept) as u64)? {
         Ok(())
     } else {
         Err(HeldTooMuch.into())
     }
 }
 
-/// The memory and connections used by HTTP requests in progress.
+/// What capabilities hold for a job.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct RequestUsage {
+pub(crate) struct Held {
     pub(crate) bytes: usize,
     pub(crate) connections: usize,
 }

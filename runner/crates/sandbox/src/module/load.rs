@@ -9,7 +9,6 @@ use hourhand_core::outcome::capped;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use wasmtime::Engine;
-use wasmtime::component::Linker;
 use wasmtime_wasi::p2::bindings::CommandPre;
 
 use super::cache::CodeCache;
@@ -18,10 +17,11 @@ use super::compile::{Bounds, Compiled, Compiler};
 use super::module_info::{self, ModuleInfo};
 use super::{check, file_type, size_limits};
 use crate::attempt::bindings::JobHandlerPre;
-use crate::attempt::direct::{self, DirectHandler};
+use crate::attempt::direct::DirectHandler;
 use crate::attempt::guest::GuestState;
 use crate::attempt::imports;
 use crate::attempt::preview1::{self, Program};
+use crate::capabilities::Linkers;
 use crate::limits::engine::CodeSettings;
 use crate::limits::engine::{MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
 use crate::{HandlerMetadata, Role, SandboxConfig};
@@ -175,9 +175,8 @@ impl std::fmt::Debug for Module {
 /// Loads modules for one engine.
 pub(crate) struct Loader {
     engine: Engine,
-    linker: Linker<GuestState>,
+    linkers: Linkers,
     programs: wasmtime::Linker<GuestState>,
-    direct: wasmtime::Linker<GuestState>,
     cache: Option<CodeCache>,
     /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
     compiler: Mutex<Compiler>,
@@ -200,9 +199,8 @@ impl Loader {
             Bounds { time_max: config.compile_time_max, memory_bytes_max: config.compile_memory_bytes_max };
         Ok(Self {
             engine: engine.clone(),
-            linker: imports::linker(engine).map_err(text)?,
+            linkers: imports::linkers(engine).map_err(text)?,
             programs: preview1::linker(engine).map_err(text)?,
-            direct: direct::linker(engine).map_err(text)?,
             cache,
             compiler: Mutex::new(Compiler::new(engine, settings, bounds)),
             memory_bytes_max: config.memory_bytes_max,
@@ -291,11 +289,11 @@ impl Loader {
         let component = match code {
             Code::Component(component) => component,
             Code::Core(module) if role == Role::Handler => {
-                return DirectHandler::link(&self.direct, module).map(Entry::Direct);
+                return DirectHandler::link(&self.linkers.direct, module).map(Entry::Direct);
             }
             Code::Core(module) => return preview1::link(&self.programs, module).map(Entry::Program),
         };
-        let pre = self.linker.instantiate_pre(component).map_err(|error| {
+        let pre = self.linkers.component.instantiate_pre(component).map_err(|error| {
             LoadError::Refused(format!(
                 "{error:#}; the sandbox offers WASI 0.2 with wasi:http and hourhand:job, nothing else"
             ))

@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 
 use wasmparser::{Parser, Payload};
 use wit_component::{StringEncoding, embed_component_metadata};
+use wit_parser::abi::{AbiVariant, WasmSignature};
 use wit_parser::{Function, Interface, Resolve, Type, TypeDefKind, WorldId, WorldItem};
 
 use crate::{LoadError, Role};
@@ -41,8 +42,6 @@ pub(crate) const WASI_PATCH: u32 = 12;
 /// The maximum size of a world section, in bytes. The SDK's has 773.
 const SECTION_BYTES_MAX: usize = 64 << 10;
 const HANDLER: &str = "hourhand:job/handler";
-/// Interfaces that the host offers.
-const OFFERED: [&str; 3] = ["hourhand:job/host", "hourhand:job/jobs", "hourhand:job/state"];
 
 /// Imports of a module beside `hourhand:job` and preview 1.
 #[derive(Debug, Clone, Copy, Default)]
@@ -83,6 +82,21 @@ fn parsed_all(files: &[(&str, &str)], world: &str) -> Result<World, String> {
 #[cfg(test)]
 pub(crate) fn all() -> [&'static Resolve; 2] {
     [&JOB, &WASI].map(|world| &world.as_ref().expect("it parses").resolve)
+}
+
+/// The interfaces that a world imports, with their full names.
+fn imports(world: &World) -> impl Iterator<Item = (String, &Interface)> {
+    world.resolve.worlds[world.id].imports.values().filter_map(|item| {
+        let WorldItem::Interface { id, .. } = item else { return None };
+        Some((world.resolve.id_of(*id)?, &world.resolve.interfaces[*id]))
+    })
+}
+
+/// How a core module imports this function of `wit/job.wit`; `None` if the file has no such function.
+pub(crate) fn core_signature(interface: &str, name: &str) -> Option<WasmSignature> {
+    let job = JOB.as_ref().ok()?;
+    let (_, interface) = imports(job).find(|(full_name, _)| full_name == interface)?;
+    Some(job.resolve.wasm_signature(AbiVariant::GuestImport, interface.functions.get(name)?))
 }
 
 fn trusted(world: &'static LazyLock<Result<World, String>>) -> Result<&'static World, LoadError> {
@@ -182,9 +196,9 @@ fn same(theirs: &World, handler: &Interface, ours: &World) -> Result<(), LoadErr
             return refused("its handler has another signature than hourhand:job asks for");
         }
     }
-    for offered in OFFERED {
-        let pair = (interface(theirs, offered, Side::Import), interface(ours, offered, Side::Import));
-        let (Some(their_side), Some(our_side)) = pair else { continue };
+    for (_, our_side) in imports(ours) {
+        let offered = format!("hourhand:job/{}", our_side.name.as_deref().unwrap_or_default());
+        let Some(their_side) = interface(theirs, &offered, Side::Import) else { continue };
         for (name, function) in &their_side.functions {
             match our_side.functions.get(name) {
                 Some(ours) if same_function(types, function, ours) => {}

@@ -6,6 +6,7 @@ use wasmtime_wasi_http::p2::bindings::http::types::{self, ErrorCode, HostOutgoin
 use wasmtime_wasi_http::{Error, WasiHttpCtxView, WasiHttpView};
 
 use crate::attempt::guest::GuestState;
+use crate::capabilities::Linkers;
 
 use super::target::AUTHORITY_BYTES_MAX;
 
@@ -14,8 +15,9 @@ const TYPES: &str = "wasi:http/types@0.2.12";
 const METHOD_BYTES_MAX: usize = 64;
 const PATH_BYTES_MAX: usize = 16 << 10;
 
-/// Adds `wasi:http` to a linker.
-pub(crate) fn link(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
+/// Adds `wasi:http`, which only components can import.
+pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+    let linker = &mut linkers.component;
     wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
     linker.allow_shadowing(true);
     let shadowed = shadow(linker);

@@ -13,7 +13,7 @@ use wasmtime_wasi_http::{Error, RequestOptions};
 use crate::attempt::log::JobLog;
 use crate::capabilities::outside::Outside;
 use crate::grants::HttpGrant;
-use crate::limits::host_usage::{RequestUsage, fields_bytes};
+use crate::limits::host_usage::{Held, fields_bytes};
 
 use super::BODY_BYTES;
 use super::client::Client;
@@ -124,10 +124,10 @@ impl JobRequests {
         HeldRequest { job: Arc::clone(self), bytes }
     }
 
-    pub(super) fn held(&self) -> RequestUsage {
+    pub(super) fn held(&self) -> Held {
         let connections_max = self.grant().connections_max.max(1) as usize;
         let connections = connections_max.saturating_sub(self.connections.available_permits());
-        RequestUsage { bytes: self.held.load(Relaxed) + connections * CONNECTION_BYTES, connections }
+        Held { bytes: self.held.load(Relaxed) + connections * CONNECTION_BYTES, connections }
     }
 
     pub(super) fn count_request(&self) -> Result<(), RequestError> {

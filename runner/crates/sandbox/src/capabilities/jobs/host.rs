@@ -1,4 +1,4 @@
-//! Buffers the jobs that a run enqueues until it completes, and checks them against the manifest.
+//! The host function `enqueue`. It checks a job against the manifest, and buffers it until the run completes.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +10,35 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::capped;
 
 use super::RunId;
+use super::grant::EnqueueGrant;
 use crate::GuestJob;
 use crate::attempt::bindings::hourhand::job::jobs;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
-use crate::grants::EnqueueGrant;
+use crate::attempt::direct::{record, variant};
+use crate::attempt::guest::GuestState;
+use crate::capabilities::Linkers;
 
 /// The maximum length of a job's `source` field, in bytes: see [`NewJob::validate`].
 const SOURCE_BYTES_MAX: usize = 256;
+
+record!(jobs::NewJob { kind, queue, id, priority, due, max_attempts, timeout_ms, meta, payload });
+variant!(jobs::Priority { High, Normal, Low });
+variant!(jobs::Due { In(ms), At(ms) });
+
+pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+    linkers.add("jobs", "enqueue", enqueue)
+}
+
+async fn enqueue(guest: &mut GuestState, (job,): (jobs::NewJob,)) -> Result<String, Refusal> {
+    let manifest = guest.manifest();
+    match (&mut guest.capabilities.jobs, &guest.capabilities.outside.grants.enqueue) {
+        (Some(jobs), Some(grant)) => jobs.add(job, grant, &manifest),
+        _ => {
+            let kind = Name::new(&job.kind).map_err(|error| Refusal::Invalid(error.to_string()))?;
+            Err(not_granted(&kind, None, &manifest))
+        }
+    }
+}
 
 /// The jobs that a run has enqueued so far.
 pub(crate) struct EnqueuedJobs {
@@ -70,7 +92,7 @@ impl EnqueuedJobs {
     }
 
     /// Adds a job and returns its id. `manifest` is the name of the file with the grant.
-    pub(crate) fn add(
+    pub(super) fn add(
         &mut self,
         job: jobs::NewJob,
         grant: &EnqueueGrant,
@@ -205,7 +227,7 @@ fn not_too_far(due: Due, now_ms: u64) -> Result<(), String> {
 }
 
 /// The denial for an ungranted kind. It names the manifest line that would grant the kind.
-pub(crate) fn not_granted(kind: &Name, grant: Option<&EnqueueGrant>, manifest: &str) -> Refusal {
+fn not_granted(kind: &Name, grant: Option<&EnqueueGrant>, manifest: &str) -> Refusal {
     const SHOWN: usize = 10;
     let granted = grant.map(|grant| grant.kinds.as_slice()).unwrap_or_default();
     let mut kinds: Vec<String> = granted.iter().take(SHOWN).map(|kind| format!("{kind:?}")).collect();

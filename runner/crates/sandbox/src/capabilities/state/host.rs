@@ -1,4 +1,4 @@
-//! Buffers a run's state: entries are read on demand, changed in memory, and committed when the run completes.
+//! The host functions of state. Entries are read on demand, changed in memory, and committed when the run completes.
 //!
 //! An increment is not a read: any number of jobs may add to one entry at the same time. The value that it returns is
 //! only approximate.
@@ -14,8 +14,47 @@ use hourhand_core::effects::{
 use super::grant::StateGrant;
 use super::read::ReadEntry;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
+use crate::attempt::guest::GuestState;
+use crate::capabilities::Linkers;
 use crate::capabilities::outside::Outside;
 
+pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+    linkers.add("state", "get", get)?;
+    linkers.add("state", "set", set)?;
+    linkers.add("state", "delete", delete)?;
+    linkers.add("state", "increment", increment)
+}
+
+async fn get(guest: &mut GuestState, (key,): (String,)) -> Result<Option<Vec<u8>>, Refusal> {
+    let (buffer, outside) = granted(guest)?;
+    buffer.get(&key, outside).await
+}
+
+async fn set(guest: &mut GuestState, (key, value): (String, Vec<u8>)) -> Result<(), Refusal> {
+    let (buffer, outside) = granted(guest)?;
+    buffer.set(&key, value, outside).await
+}
+
+async fn delete(guest: &mut GuestState, (key,): (String,)) -> Result<(), Refusal> {
+    let (buffer, outside) = granted(guest)?;
+    buffer.delete(&key, outside).await
+}
+
+async fn increment(guest: &mut GuestState, (key, by): (String, i64)) -> Result<i64, Refusal> {
+    let (buffer, outside) = granted(guest)?;
+    buffer.increment(&key, by, outside).await
+}
+
+/// The attempt's buffer, if its manifest grants state.
+fn granted(guest: &mut GuestState) -> Result<(&mut StateBuffer, &Outside), Refusal> {
+    let Some(grant) = &guest.capabilities.outside.grants.state else {
+        return Err(Refusal::Denied(format!("state needs {}: [allow] state = true", guest.manifest())));
+    };
+    let buffer = guest.capabilities.state.get_or_insert_with(|| Box::new(StateBuffer::new(grant.clone())));
+    Ok((buffer, &guest.capabilities.outside))
+}
+
+/// The entries that an attempt has read or changed.
 pub(crate) struct StateBuffer {
     pub(super) grant: StateGrant,
     entries: BTreeMap<String, Entry>,
@@ -61,12 +100,12 @@ impl Entry {
 }
 
 impl StateBuffer {
-    pub(crate) fn new(grant: StateGrant) -> Self {
+    pub(super) fn new(grant: StateGrant) -> Self {
         Self { grant, entries: BTreeMap::new(), totals: (0, 0), bytes: 0, reads: 0 }
     }
 
     /// The value of an entry, with the changes of this run.
-    pub(crate) async fn get(&mut self, key: &str, outside: &Outside) -> Result<Option<Vec<u8>>, Refusal> {
+    pub(super) async fn get(&mut self, key: &str, outside: &Outside) -> Result<Option<Vec<u8>>, Refusal> {
         let entry = self.entry(key, outside).await?;
         match &entry.change {
             Some(StateChange::Set(value)) => return Ok(Some(value.to_vec())),
@@ -84,7 +123,7 @@ impl StateBuffer {
         })
     }
 
-    pub(crate) async fn set(&mut self, key: &str, value: Vec<u8>, outside: &Outside) -> Result<(), Refusal> {
+    pub(super) async fn set(&mut self, key: &str, value: Vec<u8>, outside: &Outside) -> Result<(), Refusal> {
         if value.len() > STATE_VALUE_BYTES_MAX {
             return Err(Refusal::Limit(format!(
                 "state entry {key:?} of {} bytes: expected at most {STATE_VALUE_BYTES_MAX}",
@@ -95,13 +134,13 @@ impl StateBuffer {
         self.change(key, StateChange::Set(Bytes::from(value)))
     }
 
-    pub(crate) async fn delete(&mut self, key: &str, outside: &Outside) -> Result<(), Refusal> {
+    pub(super) async fn delete(&mut self, key: &str, outside: &Outside) -> Result<(), Refusal> {
         self.entry(key, outside).await?;
         self.change(key, StateChange::Delete)
     }
 
     /// Adds to an entry, and returns the sum.
-    pub(crate) async fn increment(&mut self, key: &str, by: i64, outside: &Outside) -> Result<i64, Refusal> {
+    pub(super) async fn increment(&mut self, key: &str, by: i64, outside: &Outside) -> Result<i64, Refusal> {
         let entry = self.entry(key, outside).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
         let (number, change) = match &entry.change {

@@ -1,0 +1,90 @@
+//! A function of `wit/job.wit` as a core function: where its arguments are, and where its results go.
+
+use std::sync::Arc;
+
+use wasmtime::{AsContext, Caller, Engine, Error, FuncType, Result, Val, ValType};
+use wit_parser::abi::{WasmSignature, WasmType};
+
+use super::Heap;
+use super::types::{FromGuest, ToGuest};
+use super::values::Writer;
+use crate::attempt::guest::GuestState;
+use crate::module::world;
+
+/// How a core module calls one host function.
+#[derive(Clone, Copy)]
+pub(crate) struct CoreFunction {
+    /// The arguments are too many for core arguments: the first one is their address.
+    arguments_in_memory: bool,
+    /// The type of the core result. Without one, the results are at the address in the last argument, if there are any.
+    result: Option<WasmType>,
+}
+
+impl CoreFunction {
+    /// The function with this name in the WIT file, and its core type.
+    pub(crate) fn of(engine: &Engine, interface: &str, name: &str) -> Result<(Self, FuncType)> {
+        let WasmSignature { params, results, indirect_params, .. } =
+            world::core_signature(interface, name)
+                .ok_or_else(|| Error::msg(format!("wit/job.wit has no function {name} in {interface}")))?;
+        let function = Self { arguments_in_memory: indirect_params, result: results.first().copied() };
+        Ok((function, FuncType::new(engine, params.into_iter().map(core), results.into_iter().map(core))))
+    }
+
+    pub(crate) fn arguments<A: FromGuest>(self, caller: &Caller<'_, GuestState>, core: &[Val]) -> Result<A> {
+        let reader = heap(caller)?.reader(caller.as_context());
+        if self.arguments_in_memory { reader.value_at(address(core.first())?) } else { reader.value_in(core) }
+    }
+
+    /// Returns results of any size.
+    pub(crate) async fn reply<R: ToGuest + Sync>(
+        self,
+        mut caller: Caller<'_, GuestState>,
+        arguments: &[Val],
+        core: &mut [Val],
+        results: &R,
+    ) -> Result<()> {
+        if R::LAYOUT.flat <= 1 {
+            return self.reply_flat(core, results);
+        }
+        let heap = Arc::clone(heap(&caller)?);
+        // The allocator runs on a second stack. If it could call the host, each level would take another one.
+        caller.data_mut().heap = None;
+        heap.put(&mut caller, address(arguments.last())?, results).await?;
+        caller.data_mut().heap = Some(heap);
+        Ok(())
+    }
+
+    /// Returns nothing, or one number.
+    pub(crate) fn reply_flat<R: ToGuest>(self, core: &mut [Val], results: &R) -> Result<()> {
+        let (Some(ty), [result]) = (self.result, core) else {
+            return if R::LAYOUT.flat == 0 { Ok(()) } else { Err(Error::msg("the results need memory")) };
+        };
+        let (block, _) = Writer::blocks(results);
+        let bits = block.bytes.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+        *result = match self::core(ty) {
+            ValType::I64 => Val::I64(bits.cast_signed()),
+            ValType::F64 => Val::F64(bits),
+            _ => Val::I32(bits as i32),
+        };
+        Ok(())
+    }
+}
+
+fn core(ty: WasmType) -> ValType {
+    match ty {
+        WasmType::I32 | WasmType::Pointer | WasmType::Length => ValType::I32,
+        WasmType::I64 | WasmType::PointerOrI64 => ValType::I64,
+        WasmType::F32 => ValType::F32,
+        WasmType::F64 => ValType::F64,
+    }
+}
+
+fn address(argument: Option<&Val>) -> Result<u32> {
+    argument.and_then(Val::i32).map(i32::cast_unsigned).ok_or_else(|| Error::msg("an address is missing"))
+}
+
+/// The heap of the caller, if it may call the host now.
+fn heap<'a>(caller: &'a Caller<'_, GuestState>) -> Result<&'a Arc<Heap>> {
+    let heap = caller.data().heap.as_ref();
+    heap.ok_or_else(|| Error::msg("the module called the host from its allocator, or outside of its handler"))
+}
