@@ -122,7 +122,7 @@ impl Context {
     /// # Errors
     /// [`Refused::Denied`] when it does not.
     pub fn secret(&self, name: impl AsRef<str>) -> Result<String, Refused> {
-        host::secret(name.as_ref())
+        host::secret(name.as_ref()).map_err(host::refused)
     }
 
     /// Adds a line to the job's log at [`Level::Error`].

@@ -217,9 +217,43 @@ impl Enqueue {
     /// # Errors
     /// [`Refused`]: the manifest does not grant it, there are too many, or something of it is not valid.
     pub fn send(self) -> Result<String, Refused> {
-        match self.broken {
-            Some(refused) => Err(refused),
-            None => host::enqueue(self.job),
+        if let Some(refused) = self.broken {
+            return Err(refused);
         }
+        let job = self.job;
+        #[cfg(target_family = "wasm")]
+        let job = &lowered(job);
+        host::jobs::enqueue(job).map_err(host::refused)
+    }
+}
+
+/// The job in the types of `wit/job.wit`.
+#[cfg(target_family = "wasm")]
+fn lowered(job: NewJob) -> host::jobs::NewJob {
+    use crate::host::jobs;
+    use crate::spans::whole_milliseconds;
+
+    let due = match job.due {
+        Due::In(delay) => jobs::Due::In(whole_milliseconds(delay)),
+        // A time before 1970 is in the past.
+        Due::At(time) => {
+            jobs::Due::At(whole_milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()))
+        }
+    };
+    let priority = match job.priority {
+        Priority::High => jobs::Priority::High,
+        Priority::Normal => jobs::Priority::Normal,
+        Priority::Low => jobs::Priority::Low,
+    };
+    jobs::NewJob {
+        kind: job.kind,
+        queue: job.queue,
+        id: job.id,
+        priority,
+        due,
+        max_attempts: job.max_attempts,
+        timeout_ms: job.timeout.map(whole_milliseconds),
+        meta: job.meta,
+        payload: job.payload,
     }
 }

@@ -54,7 +54,7 @@ impl State {
     /// [`Refused`]; [`Refused::Invalid`] also when it is no such value.
     pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<str>) -> Result<Option<T>, Refused> {
         let key = self.key(key);
-        let Some(bytes) = host::state_get(&key)? else { return Ok(None) };
+        let Some(bytes) = host::state::get(&key).map_err(host::refused)? else { return Ok(None) };
         serde_json::from_slice(&bytes)
             .map(Some)
             .map_err(|error| Refused::Invalid(format!("the state entry {key:?} is no such value: {error}")))
@@ -65,7 +65,7 @@ impl State {
     /// # Errors
     /// [`Refused`].
     pub fn get_bytes(&self, key: impl AsRef<str>) -> Result<Option<Vec<u8>>, Refused> {
-        host::state_get(&self.key(key))
+        host::state::get(&self.key(key)).map_err(host::refused)
     }
 
     /// Remembers `value` under `key`, written as JSON.
@@ -77,7 +77,7 @@ impl State {
         let bytes = serde_json::to_vec(value).map_err(|error| {
             Refused::Invalid(format!("the state entry {key:?} cannot be written as JSON: {error}"))
         })?;
-        host::state_set(&key, &bytes)
+        host::state::set(&key, &bytes).map_err(host::refused)
     }
 
     /// Remembers these bytes under `key`.
@@ -85,7 +85,7 @@ impl State {
     /// # Errors
     /// [`Refused`].
     pub fn set_bytes(&self, key: impl AsRef<str>, bytes: impl AsRef<[u8]>) -> Result<(), Refused> {
-        host::state_set(&self.key(key), bytes.as_ref())
+        host::state::set(&self.key(key), bytes.as_ref()).map_err(host::refused)
     }
 
     /// Forgets what was remembered under `key`, if anything.
@@ -93,7 +93,7 @@ impl State {
     /// # Errors
     /// [`Refused`].
     pub fn delete(&self, key: impl AsRef<str>) -> Result<(), Refused> {
-        host::state_delete(&self.key(key))
+        host::state::delete(&self.key(key)).map_err(host::refused)
     }
 
     /// Adds `by` to the whole number under `key` (none counts as 0), and returns what it would be now. It conflicts with no other
@@ -103,7 +103,7 @@ impl State {
     /// # Errors
     /// [`Refused`]; [`Refused::Invalid`] also when the entry is no whole number of 64 bits, or would not be one any more.
     pub fn increment(&self, key: impl AsRef<str>, by: i64) -> Result<i64, Refused> {
-        host::state_increment(&self.key(key), by)
+        host::state::increment(&self.key(key), by).map_err(host::refused)
     }
 
     fn key(&self, key: impl AsRef<str>) -> String {

@@ -30,10 +30,10 @@
 //! ```
 
 mod http;
-mod jobs;
-mod recorder;
+pub(crate) mod jobs;
+pub(crate) mod recorder;
 mod run;
-mod state;
+pub(crate) mod state;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -43,12 +43,12 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
-use crate::{Context, Handler, host};
+use crate::{Context, Handler};
 
 pub use http::{Answer, SentRequest};
 pub use run::{EnqueuedJob, LogLine, Outcome, Progress, TestRun};
 
-use recorder::Recorder;
+use recorder::{Recorder, entered};
 use run::read;
 
 /// What the job's timeout is until [`TestHost::timeout`] says otherwise.
@@ -238,9 +238,8 @@ impl TestHost {
     pub fn run<H: Handler>(&self, payload: impl Into<Vec<u8>>) -> TestRun {
         let ctx = self.context(H::KIND);
         let recorder = self.recorder(&ctx);
-        let caught = host::entered(recorder.clone(), || {
-            catch_unwind(AssertUnwindSafe(|| H::run(&ctx, payload.into())))
-        });
+        let caught =
+            entered(recorder.clone(), || catch_unwind(AssertUnwindSafe(|| H::run(&ctx, payload.into()))));
         let outcome = match caught {
             _ if recorder.has_told_cancelled() => Outcome::Cancelled,
             Ok(Ok(result)) => Outcome::Completed(result),
@@ -261,7 +260,7 @@ impl TestHost {
     /// Calls `work` with a context, and with this host behind it.
     pub fn enter<T>(&self, work: impl FnOnce(&Context) -> T) -> T {
         let ctx = self.context("test");
-        host::entered(self.recorder(&ctx), || work(&ctx))
+        entered(self.recorder(&ctx), || work(&ctx))
     }
 
     fn recorder(&self, ctx: &Context) -> Rc<Recorder> {

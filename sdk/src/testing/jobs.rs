@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use super::EnqueuedJob;
+use super::{EnqueuedJob, recorder};
 use crate::enqueue::NewJob;
 use crate::spans::whole_milliseconds;
-use crate::{Due, Refused};
+use crate::{Due, Refused, host};
 
 const JOBS_MAX: usize = 2_000;
 const LANES_MAX: usize = 64;
@@ -24,6 +24,10 @@ const DAY_MS: u64 = 86_400_000;
 const META_DEPTH: &str = "hourhand.depth";
 const META_PARENT: &str = "hourhand.parent";
 
+pub(crate) fn enqueue(job: NewJob) -> Result<String, Refused> {
+    recorder::required()?.jobs.borrow_mut().add(job, host::now())
+}
+
 /// The jobs that an attempt has enqueued so far.
 pub(super) struct Jobs {
     /// Queue and id of the job that enqueues them.
@@ -39,7 +43,7 @@ impl Jobs {
     }
 
     /// Takes a job, and returns its id.
-    pub(super) fn add(&mut self, job: NewJob, now: SystemTime) -> Result<String, Refused> {
+    fn add(&mut self, job: NewJob, now: SystemTime) -> Result<String, Refused> {
         check_name(&job.kind)?;
         self.check_room(job.payload.len())?;
         let id = job.id.clone().unwrap_or_else(|| format!("child-{}", self.enqueued.len()));

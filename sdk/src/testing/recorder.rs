@@ -1,16 +1,24 @@
-//! The thread's host while a handler runs natively: serves what the test has set, and keeps what the handler did.
+//! The thread's host while a handler runs natively: serves what the test has set, and records what the handler did.
+//!
+//! Without one, log lines and progress go nowhere, the clock is the system's, and everything else is unavailable.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::rc::Rc;
+use std::time::{Duration, SystemTime};
 
 use super::http::{self, Answers};
 use super::jobs::Jobs;
 use super::state::State;
 use super::{LogLine, Progress, SentRequest};
-use crate::enqueue::NewJob;
 use crate::http::{HttpError, Response, Sent};
-use crate::{Level, Refused, host};
+use crate::{Level, Refused};
+
+const NO_HOST: &str = "no runner is here, and no TestHost::enter around the call";
+
+thread_local! {
+    static HOST: RefCell<Option<Rc<Recorder>>> = const { RefCell::new(None) };
+}
 
 pub(super) struct Recorder {
     now: Option<SystemTime>,
@@ -55,51 +63,76 @@ impl Recorder {
     }
 }
 
-impl host::Host for Recorder {
-    fn log(&self, level: Level, message: &str) {
-        self.logs.borrow_mut().push(LogLine { level, message: message.to_owned() });
-    }
+/// Restores the previous host when a run ends, also by a panic.
+struct Previous(Option<Rc<Recorder>>);
 
-    fn now(&self) -> SystemTime {
-        #[allow(clippy::disallowed_methods, reason = "a test host without a set time has the system's")]
-        self.now.unwrap_or_else(SystemTime::now)
+impl Drop for Previous {
+    fn drop(&mut self) {
+        HOST.set(self.0.take());
     }
+}
 
-    fn progress(&self, percent: u8, message: &str) {
-        self.progress.borrow_mut().push(Progress { percent, message: message.to_owned() });
-    }
+/// Runs `work` with `host` as this thread's host.
+pub(super) fn entered<T>(host: Rc<Recorder>, work: impl FnOnce() -> T) -> T {
+    let _previous = Previous(HOST.replace(Some(host)));
+    work()
+}
 
-    fn is_cancelled(&self) -> bool {
-        self.asked.set(self.asked.get().saturating_add(1));
-        self.has_told_cancelled()
-    }
+fn current() -> Option<Rc<Recorder>> {
+    HOST.with_borrow(Option::clone)
+}
 
-    fn secret(&self, name: &str) -> Result<String, Refused> {
-        let denied =
-            || Refused::Denied(format!("secret {name:?}: the test grants none, see TestHost::secret"));
-        self.secrets.get(name).cloned().ok_or_else(denied)
-    }
+/// This thread's host, for a call that is refused without one.
+pub(super) fn required() -> Result<Rc<Recorder>, Refused> {
+    current().ok_or_else(|| Refused::Unavailable(NO_HOST.to_owned()))
+}
 
-    fn enqueue(&self, job: NewJob) -> Result<String, Refused> {
-        self.jobs.borrow_mut().add(job, host::Host::now(self))
-    }
+/// In a module, this converts the refusal of `wit/job.wit`.
+pub(crate) fn refused(refused: Refused) -> Refused {
+    refused
+}
 
-    fn http(&self, sent: &Sent) -> Result<Response, HttpError> {
-        http::check(sent)?;
-        let request = SentRequest::of(sent);
-        self.requests.borrow_mut().push(request.clone());
-        self.answers.answer(sent, &request)
-    }
+/// The time that the test has set.
+pub(crate) fn time_of_test() -> Option<SystemTime> {
+    current()?.now
+}
 
-    fn state_get(&self, key: &str) -> Result<Option<Vec<u8>>, Refused> {
-        self.state.borrow_mut().get(key)
+pub(crate) fn log(level: Level, message: &str) {
+    if let Some(host) = current() {
+        host.logs.borrow_mut().push(LogLine { level, message: message.to_owned() });
     }
+}
 
-    fn state_put(&self, key: &str, value: Option<&[u8]>) -> Result<(), Refused> {
-        self.state.borrow_mut().put(key, value)
+pub(crate) fn progress(percent: u8, message: &str) {
+    if let Some(host) = current() {
+        host.progress.borrow_mut().push(Progress { percent, message: message.to_owned() });
     }
+}
 
-    fn state_increment(&self, key: &str, by: i64) -> Result<i64, Refused> {
-        self.state.borrow_mut().increment(key, by)
+pub(crate) fn is_cancelled() -> bool {
+    let Some(host) = current() else { return false };
+    host.asked.set(host.asked.get().saturating_add(1));
+    host.has_told_cancelled()
+}
+
+pub(crate) fn secret(name: &str) -> Result<String, Refused> {
+    let denied = || Refused::Denied(format!("secret {name:?}: the test grants none, see TestHost::secret"));
+    required()?.secrets.get(name).cloned().ok_or_else(denied)
+}
+
+/// Stands in for a module's timer: a test host stops no request.
+pub(crate) struct Timer;
+
+impl Timer {
+    pub(crate) fn new(_timeout: Option<Duration>) -> Self {
+        Self
     }
+}
+
+pub(crate) fn http(sent: &Sent, _timer: &Timer) -> Result<Response, HttpError> {
+    let host = current().ok_or_else(|| HttpError::Connection(NO_HOST.to_owned()))?;
+    http::check(sent)?;
+    let request = SentRequest::of(sent);
+    host.requests.borrow_mut().push(request.clone());
+    host.answers.answer(sent, &request)
 }

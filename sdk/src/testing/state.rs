@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::recorder;
 use crate::Refused;
 
 const KEY_BYTES_MAX: usize = 256;
@@ -12,6 +13,22 @@ const ENTRIES_MAX: usize = 200;
 /// Bytes of values that an attempt has read and written.
 const BYTES_MAX: usize = 4 << 20;
 const DIGITS_MAX: usize = 19;
+
+pub(crate) fn get(key: &str) -> Result<Option<Vec<u8>>, Refused> {
+    recorder::required()?.state.borrow_mut().get(key)
+}
+
+pub(crate) fn set(key: &str, value: &[u8]) -> Result<(), Refused> {
+    recorder::required()?.state.borrow_mut().put(key, Some(value))
+}
+
+pub(crate) fn delete(key: &str) -> Result<(), Refused> {
+    recorder::required()?.state.borrow_mut().put(key, None)
+}
+
+pub(crate) fn increment(key: &str, by: i64) -> Result<i64, Refused> {
+    recorder::required()?.state.borrow_mut().increment(key, by)
+}
 
 /// All entries, as the handler has left them so far.
 pub(super) struct State {
@@ -52,13 +69,13 @@ impl State {
         std::mem::take(&mut self.values)
     }
 
-    pub(super) fn get(&mut self, key: &str) -> Result<Option<Vec<u8>>, Refused> {
+    fn get(&mut self, key: &str) -> Result<Option<Vec<u8>>, Refused> {
         self.touch(key)?;
         Ok(self.values.get(key).cloned())
     }
 
     /// Sets an entry, or removes it.
-    pub(super) fn put(&mut self, key: &str, value: Option<&[u8]>) -> Result<(), Refused> {
+    fn put(&mut self, key: &str, value: Option<&[u8]>) -> Result<(), Refused> {
         let bytes = value.map_or(0, <[u8]>::len);
         if bytes > VALUE_BYTES_MAX {
             return Err(Refused::Limit(format!(
@@ -74,7 +91,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn increment(&mut self, key: &str, by: i64) -> Result<i64, Refused> {
+    fn increment(&mut self, key: &str, by: i64) -> Result<i64, Refused> {
         let touched = self.touch(key)?;
         let too_large = || invalid(format!("state entry {key:?} would not fit into 64 bits"));
         let old = self.values.get(key).map_or(Some(0), |value| whole_number(value)).ok_or_else(|| {
