@@ -156,3 +156,34 @@ impl RecordedJob {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_keys_of_a_stored_journal_stay() {
+        let stored = json!({
+            "format": 1, "module": "ab", "duration_us": 1, "memory_bytes": 2, "left_out": [],
+            "job": {
+                "id": "1", "kind": "k", "queue": "q", "attempt": 1, "max_attempts": 5, "enqueued_ms": 1, "due_ms": 2,
+                "meta": [], "facts": [], "payload": {"base64": "/w=="}, "run": [1, "s", 2]
+            },
+            "given": {
+                "seed": "00", "deadline_ms": 3, "wall": [4], "monotonic": [5],
+                "answers": [{"status": 200, "headers": [], "body": "b", "failure": null, "unfinished": false}],
+                "state": [{"key": "n", "value": "1", "version": 1, "entries": 1, "bytes": 2}]
+            },
+            "did": {
+                "end": "completed", "reason": null, "message": null, "after_ms": null, "result": "r",
+                "requests": [{"method": "GET", "url": "http://a.test/", "headers": [], "body": ""}],
+                "jobs": [{"kind": "k", "queue": "q", "id": "2", "payload": "", "how": []}],
+                "state": [["n", {"added": 1}]]
+            }
+        });
+        let journal = Journal::read(stored.to_string().as_bytes()).unwrap();
+        assert_eq!(serde_json::from_slice::<Value>(&journal.bytes()).unwrap(), stored);
+    }
+}
