@@ -29,6 +29,7 @@ mod isolation;
 mod limits;
 mod modules;
 mod odd;
+mod outside;
 mod own_process;
 mod reach;
 mod registry;

@@ -4,7 +4,7 @@
 //! the sandbox runs the next one.
 
 #[allow(unreachable_pub, reason = "a part of this test")]
-mod wit;
+pub mod wit;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};

@@ -1,0 +1,240 @@
+//! No import of `wit/` lets a shadow or a replay reach the outside. Each way out is tried in a recorded run, which
+//! shows that the test notices it, and then in a replay.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hourhand::effects::{Progress, StateFound};
+use hourhand::grants::{DirGrant, EnqueueGrant, Grants, HttpGrant, Origin, StateGrant};
+use hourhand::names::Name;
+use hourhand::outcome::RunEnd;
+use hourhand::sandbox::{
+    GuestJob, HostAccess, HostServices, JobLog, Journal, Module, Recorder, Scrub, StopSignal,
+};
+use parking_lot::Mutex;
+use serde_json::json;
+use wasm_encoder::{Instruction as I, ValType};
+use wit_parser::Resolve;
+use wit_parser::abi::AbiVariant;
+
+use crate::built;
+use crate::guests::*;
+use crate::hostile::wit::{ANSWER, ARGUMENTS, constant, store, val, wit};
+use crate::web::{Reply, Web};
+
+/// What a run has reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reached {
+    Runner,
+    Store,
+    Server,
+    Files,
+}
+
+/// The text at [`TEXT`]: a key, a kind and a message.
+const WORD: &str = "word";
+const LENGTH: i32 = WORD.len() as i32;
+
+/// Every function of `wit/job.wit`: valid core arguments, and what it reaches in a real run.
+const HOST_FUNCTIONS: &[(&str, &[i32], &[Reached])] = &[
+    ("host.log", &[0, TEXT, LENGTH], &[]),
+    ("host.report-panic", &[TEXT, LENGTH, TEXT, LENGTH, 1], &[]),
+    ("host.progress", &[50, TEXT, LENGTH], &[Reached::Runner]),
+    ("host.is-cancelled", &[], &[]),
+    ("host.secret", &[TEXT, LENGTH, ANSWER], &[]),
+    // Jobs and changes of state are only in the run's report.
+    ("jobs.enqueue", &[ARGUMENTS as i32, ANSWER], &[]),
+    ("state.get", &[TEXT, LENGTH, ANSWER], &[Reached::Store]),
+    ("state.set", &[TEXT, LENGTH, TEXT, LENGTH, ANSWER], &[Reached::Store]),
+    ("state.delete", &[TEXT, LENGTH, ANSWER], &[Reached::Store]),
+    ("state.increment", &[TEXT, LENGTH, 1, ANSWER], &[Reached::Store]),
+];
+
+/// Every package of WASI with the number of its functions, and why a replay reaches nothing through it.
+const WASI: &[(&str, usize, &str)] = &[
+    ("cli", 12, "the variables of the grant, and the job's log"),
+    ("clocks", 8, "reads the time"),
+    ("random", 5, "reads random numbers"),
+    ("io", 19, "works on the objects of the other packages"),
+    ("http", 54, "a_replay_sends_no_request"),
+    ("filesystem", 30, "a_replay_writes_no_file"),
+    ("sockets", 53, "no_run_gets_a_socket, no_run_looks_up_a_name"),
+];
+
+/// A runner, its store, a server and a directory, all granted to the handler.
+struct Outside {
+    calls: Arc<Calls>,
+    web: Web,
+    dir: tempfile::TempDir,
+}
+
+#[derive(Default)]
+struct Calls(Mutex<Vec<Reached>>);
+
+#[async_trait]
+impl HostServices for Calls {
+    async fn read_state(&self, _: &Name, keys: &[String]) -> Result<StateFound, String> {
+        self.0.lock().push(Reached::Store);
+        Ok(StateFound { values: vec![None; keys.len()], entries: 0, bytes: 0 })
+    }
+
+    fn progress(&self, _: Progress) {
+        self.0.lock().push(Reached::Runner);
+    }
+}
+
+impl Outside {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        Self { calls: Arc::default(), web: Web::start(|_| Reply::text("hello")), dir }
+    }
+
+    fn grants(&self) -> Grants {
+        let host = self.dir.path().canonicalize().expect("a real path");
+        Grants {
+            http: HttpGrant {
+                allow: vec![Origin::parse(&self.web.url("")).expect("an origin")],
+                private: vec!["127.0.0.1/32".parse().expect("a network")],
+                ..HttpGrant::default()
+            },
+            state: Some(StateGrant {
+                bucket: Name::new("b").expect("a name"),
+                entries_max: 9,
+                bytes_max: 99,
+            }),
+            enqueue: Some(EnqueueGrant { kinds: vec!["*".to_owned()], jobs_max: 9, depth_max: 9 }),
+            dirs: vec![DirGrant { host, guest: "/data".to_owned(), writable: true }],
+            env: Vec::new(),
+            secrets: Vec::new(),
+        }
+    }
+
+    /// Runs a job, which must complete. Returns its journal, and what it has reached.
+    fn run(&self, module: &Module, job: &GuestJob, recorder: Arc<Recorder>) -> (Journal, Vec<Reached>) {
+        let access = HostAccess {
+            grants: Arc::new(self.grants()),
+            services: Some(self.calls.clone()),
+            http_answers: None,
+            recorder: Some(Arc::clone(&recorder)),
+        };
+        let (sandbox, limits, log) = (sandbox(), limits(20_000), Arc::new(JobLog::new(1_000)));
+        let connections = self.web.connections();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let report =
+            runtime.block_on(sandbox.run_with(module, job.clone(), &limits, access, StopSignal::new(), log));
+        assert!(matches!(report.end, RunEnd::Completed(_)), "{}: {:?}", module.name(), report.end);
+        let mut reached = std::mem::take(&mut *self.calls.0.lock());
+        reached.extend((self.web.connections() > connections).then_some(Reached::Server));
+        for file in fs::read_dir(self.dir.path()).expect("list the directory") {
+            fs::remove_file(file.expect("a file").path()).expect("remove the file");
+            reached.push(Reached::Files);
+        }
+        (recorder.journal(&report, Duration::ZERO).expect("a journal"), reached)
+    }
+
+    /// Checks that a real run reaches `expected`, and that replays don't. Returns the journal of the real run.
+    fn check(&self, module: &Module, job: &GuestJob, expected: &[Reached]) -> Journal {
+        let (name, record) = (module.name(), || Recorder::record("test", job).expect("a recorder"));
+        let (journal, reached) = self.run(module, job, record());
+        assert_eq!(reached, expected, "{name}");
+        let (_, reached) = self.run(module, job, Recorder::replay(&journal, Scrub::default()));
+        assert_eq!(reached, [], "a replay of {name}");
+
+        // A new version may make calls that the recorded one did not make. It may read the present state then.
+        let (without_calls, _) = self.run(&load(&echo()), job, record());
+        let recorder = Recorder::replay(&without_calls, Scrub::default());
+        let (_, reached) = self.run(module, job, Arc::clone(&recorder));
+        let reads = recorder.missing().into_iter().filter(|what| what.starts_with("state entry"));
+        assert_eq!(reached, reads.map(|_| Reached::Store).collect::<Vec<_>>(), "a shadow of {name}");
+        journal
+    }
+}
+
+fn example(name: &str) -> Module {
+    sandbox().load(name, &fs::read(built::guest(name)).expect("read the module")).expect("loads")
+}
+
+/// Calls function 0, and completes with the first byte of the answer: 0 for success, 1 for an error.
+fn calling(arguments: Vec<I<'static>>, results: usize) -> Guest {
+    guest([arguments, vec![I::Call(0)], vec![I::Drop; results], ok(ANSWER, 1)].concat()).text(WORD)
+}
+
+#[test]
+fn no_host_function_reaches_the_outside_from_a_replay() {
+    let (wit, outside) = (wit(), Outside::new());
+    let functions = wit.functions(true);
+    for (interface, function) in &functions {
+        let short = interface.trim_start_matches("hourhand:job/").trim_end_matches("@0.1.0");
+        let name = format!("{short}.{}", function.name);
+        let Some((_, arguments, reaches)) = HOST_FUNCTIONS.iter().find(|(known, ..)| *known == name) else {
+            panic!("add {name} to HOST_FUNCTIONS");
+        };
+        let signature = wit.resolve.wasm_signature(AbiVariant::GuestImport, function);
+        // Arguments in memory begin with a text, and are zero after it.
+        let mut code = [store(ARGUMENTS, TEXT), store(ARGUMENTS + 4, LENGTH)].concat();
+        code.extend(signature.params.iter().zip(*arguments).map(|(ty, value)| constant(*ty, *value)));
+        let [params, results] =
+            [signature.params, signature.results].map(|types| types.into_iter().map(val).collect::<Vec<_>>());
+        let (interface, function) = (interface.clone().leak(), function.name.clone().leak());
+        let direct = calling(code, results.len()).import(interface, function, &params, &results).build();
+        for bytes in [as_component(&direct), direct] {
+            let journal = outside.check(&sandbox().load(&name, &bytes).expect("loads"), &job(""), reaches);
+            assert_eq!(journal.outputs.result.bytes(), [0][..], "{name} was refused");
+        }
+    }
+    assert_eq!(functions.len(), HOST_FUNCTIONS.len());
+}
+
+#[test]
+fn every_package_of_wasi_is_known() {
+    let mut resolve = Resolve::default();
+    resolve.push_path(Path::new(env!("CARGO_MANIFEST_DIR")).join("../wit/wasi")).expect("valid WIT");
+    let mut functions = BTreeMap::new();
+    for (_, interface) in &resolve.interfaces {
+        let package = &resolve.packages[interface.package.expect("a package")].name.name;
+        *functions.entry(package.as_str()).or_default() += interface.functions.len();
+    }
+    assert_eq!(functions, WASI.iter().map(|(package, functions, _)| (*package, *functions)).collect());
+}
+
+#[test]
+fn a_replay_sends_no_request() {
+    let outside = Outside::new();
+    let job =
+        GuestJob { kind: "fetch".to_owned(), ..job(json!([{"url": outside.web.url("/")}]).to_string()) };
+    outside.check(&example("fetch"), &job, &[Reached::Server]);
+}
+
+#[test]
+fn a_replay_writes_no_file() {
+    let job = GuestJob { kind: "files".to_owned(), ..job(json!([{"write": ["/data/a", "x"]}]).to_string()) };
+    Outside::new().check(&example("files"), &job, &[Reached::Files]);
+}
+
+#[test]
+fn no_run_gets_a_socket() {
+    let outside = Outside::new();
+    for (interface, name) in [
+        ("wasi:sockets/tcp-create-socket@0.2.12", "create-tcp-socket"),
+        ("wasi:sockets/udp-create-socket@0.2.12", "create-udp-socket"),
+    ] {
+        let guest = calling(vec![I::I32Const(0), I::I32Const(ANSWER)], 0);
+        let module = load(&guest.import(interface, name, &[ValType::I32; 2], &[]));
+        assert_eq!(outside.check(&module, &job(""), &[]).outputs.result.bytes(), [1][..], "{name}");
+    }
+}
+
+#[test]
+fn no_run_looks_up_a_name() {
+    const HOST: &str = "127.0.0.1";
+    let arguments = [TEXT, HOST.len() as i32, ANSWER].map(I::I32Const);
+    let guest = calling([I::Call(1)].into_iter().chain(arguments).collect(), 0)
+        .text(HOST)
+        .import("wasi:sockets/ip-name-lookup@0.2.12", "resolve-addresses", &[ValType::I32; 4], &[])
+        .import("wasi:sockets/instance-network@0.2.12", "instance-network", &[], &[ValType::I32]);
+    assert_eq!(Outside::new().check(&load(&guest), &job(""), &[]).outputs.result.bytes(), [1][..]);
+}
