@@ -344,18 +344,28 @@ fn silent(place: &str) -> StoreError {
 fn no_primary(place: &str, faults: &[StoreError]) -> StoreError {
     let said: Vec<&str> = faults.iter().map(StoreError::text).collect();
     let text = format!("{place}: no primary found: {}", said.join("; "));
-    if faults.iter().any(StoreError::is_passing) {
-        StoreError::NotReady(text)
-    } else if faults.iter().any(StoreError::is_locked_out) {
-        StoreError::caused_by(Cause::Login, StoreError::Refused, &text)
-    } else {
-        StoreError::Refused(text)
+    // Callers act on the cause of any one fault.
+    let (variant, causes): (fn(String) -> StoreError, &[Cause]) =
+        match faults.iter().any(StoreError::is_passing) {
+            true => (StoreError::NotReady, &[Cause::SlotMoving]),
+            false => (StoreError::Refused, &[Cause::Login, Cause::Permission]),
+        };
+    match causes.iter().find(|cause| faults.iter().any(|fault| fault.is_caused_by(**cause))) {
+        Some(cause) => StoreError::caused_by(*cause, variant, &text),
+        None => variant(text),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_moving_slot_and_a_missing_permission_stay_the_cause() {
+        use crate::connection::errors::refusal;
+        assert!(no_primary("p", &[silent("a"), refusal("ASK 1 b:2", "b")]).is_caused_by(Cause::SlotMoving));
+        assert!(no_primary("p", &[refusal("NOPERM no", "a")]).is_caused_by(Cause::Permission));
+    }
 
     #[test]
     fn a_login_that_one_guide_rejects_locks_out_unless_another_may_answer_later() {
