@@ -1,6 +1,6 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package guests languages demo check format types advisories advisories-if-possible test faults soak schedules keys canaries cluster planning many-runners scale soak-handlers mutants bench bench-check bench-peers bench-shards bench-stages bench-native cost api-load
+.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults soak schedules keys canaries cluster planning many-runners scale soak-handlers mutants bench bench-check bench-peers bench-shards bench-stages bench-native cost api-load
 
 help: ## show this menu
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -24,10 +24,16 @@ guests: toolchain ## build the example handlers into target/guests
 languages: setup ## build the examples in other languages into target/languages (minutes the first time)
 	@scripts/languages.sh
 
-# There are no examples: asking for them turns on the features of dev-dependencies, so that `make test` reuses this build.
 demo: toolchain ## build target/debug/hourhand, and show a runner with a few real jobs
-	@nice scripts/guests.sh order_close faults thumbnail & scripts/cargo.sh build --bins --examples; built=$$?; wait $$! && exit $$built
+	@$(MAKE) --no-print-directory --jobs demo-binary demo-guests
 	@scripts/demo.sh
+
+# There are no examples: asking for them turns on the features of dev-dependencies, so that `make test` reuses this build.
+demo-binary:
+	@scripts/cargo.sh build --bins --examples
+
+demo-guests:
+	@nice scripts/guests.sh order_close faults thumbnail
 
 check: setup format types advisories-if-possible ## formatting, lints and known advisories of everything
 	@scripts/lint.sh
@@ -49,6 +55,9 @@ format: toolchain
 
 test: setup format ## everything that must hold: what check looks at, and all tests against real servers
 	@scripts/test.sh
+
+full: setup guests ## all tests of make test, each at its full size (an hour or more)
+	HOURHAND_TEST_FULL=1 scripts/cargo.sh test -q --no-fail-fast
 
 SEED ?=
 SCENARIO ?=

@@ -4,8 +4,11 @@
 set -eu
 cd "$(dirname "$0")/.."
 clippy-driver --version >/dev/null
-scripts/cargo.sh test --all-targets --no-run
-messages=$(scripts/cargo.sh test --all-targets --no-run --quiet --message-format json)
+build() {
+    scripts/cargo.sh build --lib --bins --tests --bench '*' "$@"
+}
+build
+messages=$(build --quiet --message-format json)
 case $messages in
 *'"level":"warning"'*)
     echo "lint: fix the warnings above" >&2

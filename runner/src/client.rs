@@ -46,10 +46,10 @@ pub use hourhand_sqlite::spool::{Spool, SpoolDeleted, SpoolEntry, SpoolError, Sp
 
 mod deliver;
 mod drain;
-#[cfg(test)]
+#[cfg(all(test, feature = "runner"))]
 mod fake;
 mod prepare;
-#[cfg(test)]
+#[cfg(all(test, feature = "runner"))]
 mod tests;
 
 pub use self::drain::{DrainError, Drained};
