@@ -1,11 +1,13 @@
 #!/bin/sh
 # Builds what is installed without a checkout: a .deb, a tarball and SHA256SUMS.
 #   package.sh [DIR]   into target/package, or DIR
-# HOURHAND_BIN names a binary that is built already.
+# HOURHAND_BIN names a binary that is built already. PACKAGE_COMPRESSION=fast is for tests, whose binary is large.
 set -eu
 cd "$(dirname "$0")/.."
 # The oldest system that the package is for is Ubuntu 22.04.
 newest_glibc=2.35
+deb_compression=xz gzip_level=9
+[ "${PACKAGE_COMPRESSION:-}" != fast ] || deb_compression=none gzip_level=1
 
 fail() {
     echo "package: $*" >&2
@@ -58,7 +60,7 @@ name=hourhand-$version-$machine-linux
 mkdir "$staged/$name"
 cp -r "$usr/bin" "$usr/share" "$staged/$name/"
 install -m 644 runner/packaging/hourhand.service "$staged/$name/"
-tar -C "$staged" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$name" | gzip -9n >"$out/$name.tar.gz"
+tar -C "$staged" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$name" | gzip "-${gzip_level}n" >"$out/$name.tar.gz"
 
 mkdir -p "$usr/lib/systemd/system" "$staged/deb/DEBIAN"
 sed 's#/usr/local/bin/#/usr/bin/#' runner/packaging/hourhand.service >"$usr/lib/systemd/system/hourhand.service"
@@ -80,6 +82,6 @@ Description: delayed and scheduled jobs, each in a fresh WebAssembly sandbox
  jobs of its kind run on it. Jobs are in an embedded SQLite file or in Redis.
 END
 find "$staged/deb" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
-dpkg-deb --root-owner-group -Zxz --build "$staged/deb" "$out/hourhand_${version}_$architecture.deb" >/dev/null
+dpkg-deb --root-owner-group "-Z$deb_compression" --build "$staged/deb" "$out/hourhand_${version}_$architecture.deb" >/dev/null
 (cd "$out" && sha256sum -- *.deb *.tar.gz >SHA256SUMS)
 wc -c "$out"/*.deb "$out"/*.tar.gz "$out/SHA256SUMS" | awk '$2 != "total" { print $2 "  " $1 " bytes" }'

@@ -1,4 +1,4 @@
-//! How large a test is: small in `make test`, and at full size with `HOURHAND_TEST_FULL=1`.
+//! How large a test is: small in `make test`, and at full size in `make full`, which sets `HOURHAND_TEST_FULL`.
 
 /// The first value, or at full size the second.
 pub fn small_or_full<T>(small: T, full: T) -> T {

@@ -23,5 +23,6 @@ mod redis_access;
 mod redis_faults;
 mod redis_late_repeats;
 mod redis_scale;
+#[path = "../harness/size.rs"]
 mod size;
 mod sqlite;

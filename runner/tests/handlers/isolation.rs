@@ -15,7 +15,7 @@ use crate::built::guest;
 use crate::guests::with_shared_cache;
 use crate::not_tried::not_tried;
 use crate::own_process::in_its_own_process;
-use crate::size::sized;
+use crate::size::small_or_full;
 
 /// Jobs at once, each in a slot of the pool.
 const SLOTS: u32 = 4;
@@ -67,7 +67,7 @@ fn in_a_guest_runtime<F: Future>(body: F) -> F::Output {
 
 #[test]
 fn many_jobs_in_four_slots_find_nothing_of_each_other() {
-    find_nothing_of_each_other(sized(500, 10_000));
+    find_nothing_of_each_other(small_or_full(500, 10_000));
 }
 
 /// Where the machine has swap: pages that are not there when a slot is made clean were once left as they were.
@@ -88,7 +88,7 @@ fn jobs_find_nothing_of_each_other_while_their_memory_is_swapped_out() {
                         swap_out();
                     }
                 });
-                find_nothing_of_each_other(sized(500, 1_000));
+                find_nothing_of_each_other(small_or_full(500, 1_000));
                 done.store(true, Relaxed);
             });
             let status = fs::read_to_string("/proc/self/status").unwrap();

@@ -33,4 +33,5 @@ mod outside;
 mod own_process;
 mod reach;
 mod registry;
+#[path = "../../../tests/harness/size.rs"]
 mod size;

@@ -361,7 +361,7 @@ fn damaged_modules_do_the_host_no_harm() {
     crate::guests::in_a_guest_runtime(async {
         let limits = crate::guests::limits(50);
         for tried in 0..400 {
-            if tried >= crate::size::sized(80, 400) && loaded > 0 && refused > 0 {
+            if tried >= crate::size::small_or_full(80, 400) && loaded > 0 && refused > 0 {
                 break;
             }
             let mut damaged = whole.clone();

@@ -23,16 +23,7 @@ on_both_stores! {
 fn scaled_natively(picture: &Path, to: PathBuf) -> Vec<u8> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args([
-            "run",
-            "--quiet",
-            "--locked",
-            "--package",
-            "thumbnail",
-            "--example",
-            "scale",
-            "--manifest-path",
-        ])
+        .args(["run", "--quiet", "--locked", "--example", "scale", "--manifest-path"])
         .arg(root.join("guest-examples/Cargo.toml"))
         .arg("--target-dir")
         .arg(root.join("target/guests-native"))

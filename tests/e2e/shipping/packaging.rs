@@ -269,7 +269,11 @@ fn the_dockerfile_builds_with_the_rust_that_the_workspace_names() {
 fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
     let out = tempfile::tempdir().expect("a directory");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/package.sh");
-    let built = Command::new(script).arg(out.path()).env("HOURHAND_BIN", BINARY).output().expect("run it");
+    let built = Command::new(script)
+        .arg(out.path())
+        .envs([("HOURHAND_BIN", BINARY), ("PACKAGE_COMPRESSION", "fast")])
+        .output()
+        .expect("run it");
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     let sums = Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&out).output();
     assert!(sums.expect("run sha256sum").status.success());

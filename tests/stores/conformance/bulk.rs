@@ -4,11 +4,11 @@ use hourhand_core::job::{NewJob, State};
 use hourhand_store::{BATCH_MAX, JobRef, Settlement, Verdict};
 
 use crate::conformance::fixture::*;
-use crate::size::sized;
+use crate::size::small_or_full;
 
 pub(crate) async fn a_backlog_of_many_batches_is_claimed_in_order<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let jobs: usize = sized(3_000, 100_000);
+    let jobs: usize = small_or_full(3_000, 100_000);
     let expected = enqueue_all(store, &vec![job("a"); jobs]).await;
     let mut hand = Hand::new(store, "s");
     let mut got = Vec::with_capacity(jobs);

@@ -33,7 +33,7 @@ use self::driver::World;
 use crate::conformance::fixture::Fixture;
 use crate::conformance::on_cluster::cluster_fixture::ClusterFixture;
 use crate::conformance::random::{given_seed, new_seed};
-use crate::size::sized;
+use crate::size::small_or_full;
 
 /// Steps of one run at full size.
 const STEPS: u64 = 2_600;
@@ -56,7 +56,7 @@ macro_rules! runs {
     ($($claim:ident $seed:literal)+) => {
         $(
             pub(crate) async fn $claim<B: Fixture>(fixture: B) {
-                run(&fixture, given_seed().unwrap_or($seed), sized(FEW_STEPS, STEPS)).await;
+                run(&fixture, given_seed().unwrap_or($seed), small_or_full(FEW_STEPS, STEPS)).await;
             }
         )+
     };
@@ -74,7 +74,7 @@ async fn every_step_agrees_on_a_cluster_whose_slot_moves_and_whose_primary_dies(
     let fixture = ClusterFixture::<1>::start().await;
     let cluster = &fixture.cluster;
     let mut world = World::new(&fixture, given_seed().unwrap_or(5)).await;
-    let quarter: u64 = sized(80, 200);
+    let quarter: u64 = small_or_full(80, 200);
     for step in 0..4 * quarter {
         match (step / quarter, step % quarter) {
             (1, 0) => cluster.lock().move_slot(0),

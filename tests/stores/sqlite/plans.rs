@@ -8,7 +8,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, JobRef, ListQuery, LogWrite, Retention, Settlement, Store};
 
 use crate::conformance::fixture::{Hand, KEEP, dead, job, job_with_id, name, retry, settlement};
-use crate::size::sized;
+use crate::size::small_or_full;
 use crate::sqlite::support::{quick_store, stranger, tell};
 use crate::sqlite::traces::{Cost, costs, total, trace};
 
@@ -189,7 +189,7 @@ async fn hundred(store: &dyn Store, file: &Path) -> [Cost; 4] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backlog_of_scheduled_jobs_does_not_add_to_what_a_hundred_cost() {
-    let scheduled: usize = sized(10_000, 200_000);
+    let scheduled: usize = small_or_full(10_000, 200_000);
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let store = traced(&file).await;

@@ -6,7 +6,7 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, Retention, Settlement};
 
 use crate::conformance::fixture::{Hand, job, settlement};
-use crate::size::sized;
+use crate::size::small_or_full;
 use crate::sqlite::support::{assert_whole, beside, bytes_of, quick_store, tell};
 
 const MIB: u64 = 1 << 20;
@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
     // Both sizes have 30 MB of payloads.
-    let (jobs, payload_bytes): (usize, usize) = sized((3_000, 10_000), (30_000, 1_000));
+    let (jobs, payload_bytes): (usize, usize) = small_or_full((3_000, 10_000), (30_000, 1_000));
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let log = beside(&file, "-wal");

@@ -13,7 +13,7 @@ use crate::conformance::fixture::*;
 use crate::conformance::on_redis::redis_fixture::RedisFixture;
 use crate::conformance::random::Random;
 use crate::conformance::work::commit::{children, committing};
-use crate::size::sized;
+use crate::size::small_or_full;
 
 const QUEUES: [&str; 3] = ["a", "b", "c"];
 const FAR_MS: u64 = 3_600_000;
@@ -128,7 +128,7 @@ async fn every_step_agrees_with_a_namespace_without_shards() {
     programs[0].expect_state(&name("b"));
     let (mut ours, mut theirs) = (Hand::new(&programs[0], "s"), Hand::new(plain.store(), "s"));
     let (mut our_jobs, mut their_jobs, mut random) = (Vec::new(), Vec::new(), Random::seeded());
-    let quarter: usize = sized(100, 300);
+    let quarter: usize = small_or_full(100, 300);
     for number in 1..=4 * quarter {
         match (number / quarter, number % quarter) {
             (1, 0) => fixture.cluster.lock().move_slot(0),
