@@ -47,6 +47,8 @@ fn lived_in(url: &str) -> Hourhand {
     here.ok(&["queue", "pause", "boom"]);
     here.ok(&["queue", "pause", "empty"]);
     here.ok(&["dead", "retry", "again"]);
+    // Its backoff would last for many seconds.
+    here.ok(&["job", "reschedule", "retried", "--delay", "0"]);
     here.ok(&["enqueue", "later", "--delay", "1h", "--timeout", "3s", "--max-attempts", "7"]);
     // Of one millisecond, some with ids that the store makes.
     let due = "\"at\": \"2090-01-01T00:00:00Z\"";

@@ -28,10 +28,14 @@ fn source(name: &str) -> PathBuf {
 static GO: LazyLock<PathBuf> = LazyLock::new(|| {
     language("go");
     let (tools, program) = (tools("go"), Path::new(env!("CARGO_TARGET_TMPDIR")).join("enqueue-go"));
+    // One build at a time: the first compiles Go's library, and the others find that in the cache.
+    let turn = fs::File::create(program.with_extension("lock")).expect("a lock file");
+    turn.lock().expect("the lock");
     // Another test may run the last one right now.
     let staged = program.with_extension(std::process::id().to_string());
     let output = Command::new(tools.join("venv/bin/go"))
-        .args(["build", "-o"])
+        // Without optimisation and debug information, the library compiles sooner.
+        .args(["build", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w", "-o"])
         .args([&staged, &source("enqueue.go")])
         .env("GOCACHE", tools.join("cache"))
         .env("CGO_ENABLED", "0")

@@ -77,7 +77,7 @@ fn the_wall_clocks_of_runners_and_command_lines_do_not_matter(on: StoreKind) {
     let mut site = Site::new(&store.url());
     (site.ledger.by_files, site.starts_within_ms) = (true, STARTS_WITHIN_MS);
     let mut work = Work { pause_ms: 50..=250, ..Work::default() };
-    (work.mix.delay_ms_max, work.mix.ms_max) = (4_000, 1_500);
+    (work.mix.delay_ms_max, work.mix.ms_max) = (sized(2_500, 4_000), sized(700, 1_500));
     // Within the minute for which an embedded store disbelieves a wall clock.
     let steps = Plan::draw(&mut site.dice, sized(8, 40), 500..=1_200, |dice| {
         (dice.below(3) as usize, [-3_600, -30, -2, 0, 2, 30, 3_600][dice.below(7) as usize])

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::scenario::dice::{Dice, seed};
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 on_both_stores! {
@@ -18,8 +19,10 @@ const NAP_MS_MAX: u64 = 600;
 /// The pill is anywhere among its neighbours, and its runner dies a moment after it began. `HOURHAND_TEST_NEIGHBOURS=127` fills all
 /// slots; those that were beside it twice run one after the other in the end, so that it takes a minute.
 fn a_poison_pill_convicts_itself_and_not_its_neighbours(on: StoreKind) {
-    let neighbours: u64 =
-        std::env::var("HOURHAND_TEST_NEIGHBOURS").ok().and_then(|n| n.parse().ok()).unwrap_or(24);
+    let neighbours: u64 = std::env::var("HOURHAND_TEST_NEIGHBOURS")
+        .ok()
+        .and_then(|n| n.parse().ok())
+        .unwrap_or(small_or_full(12, 24));
     let mut draw = Dice::new(seed());
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["nap"]);

@@ -112,6 +112,9 @@ fn on_a_slow_way_every_job_completes_once() {
         link.delay(Duration::from_millis(150), Duration::from_millis(150));
     });
     let here = Hourhand::new(&redis.url(), &["nonce"]);
+    // The runner starts while the jobs are enqueued, and then finds all of them at once.
+    here.ok(&["queue", "pause", "nonce"]);
+    let runner = here.runner_unready(&["--store", &links.url(0)]);
     // One that takes ten seconds alone, and small ones that come after it.
     let payload = "x".repeat(160_000);
     fs::write(here.dir.path().join("large"), &payload).expect("a file");
@@ -122,7 +125,8 @@ fn on_a_slow_way_every_job_completes_once() {
         .collect();
     fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--store", &far]);
-    let runner = here.runner(&["--store", &links.url(0)]);
+    eventually("the runner serves", 2 * SOON, || runner.log().contains("the runner serves").then_some(()));
+    here.ok(&["queue", "resume", "nonce"]);
     here.counts("nonce", "all complete", Duration::from_secs(90), |queue| queue["completed"] == 41);
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
     assert!(jobs.iter().all(|job| job["attempt"] == 1 && job["crashes"] == 0), "each once: {}", runner.log());
@@ -134,11 +138,13 @@ fn a_store_far_away_is_no_store_that_is_away() {
     let redis = RedisServer::start();
     let links = Links::to(redis.port(), 1);
     links.link(0).delay(Duration::from_millis(150), Duration::from_millis(150));
-    let here = Hourhand::new(&links.url(0), &["echo"]);
+    let mut here = Hourhand::new(&links.url(0), &["echo"]);
     for n in 0..2 {
         let said = here.json(&["enqueue", "echo", "1", "--spool", "--id", &format!("j{n}")]);
         assert_eq!(said["state"], "ready", "{said:#}");
     }
+    // The doctor makes many calls at the end, so it connects directly.
+    here.store = redis.url();
 }
 
 #[test]

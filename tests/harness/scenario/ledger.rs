@@ -11,7 +11,7 @@ use hourhand::clock::wall_us;
 use serde_json::{Value, json};
 
 use super::dice::Dice;
-use super::faults::sized;
+use super::faults::{full, sized};
 
 /// The kind that keeps the ledger.
 pub const KIND: &str = "ledger";
@@ -71,17 +71,14 @@ impl Order {
     /// A job that the dice decide.
     pub fn draw(dice: &mut Dice, key: String, mix: Mix) -> Self {
         let dies = mix.varied && dice.percent(3);
-        let spin = dice.percent(5);
-        // A job that spins uses a core for all its time, so it is short at the small size.
-        let ms_max = if spin { mix.ms_max.min(sized(40, u64::MAX)) } else { mix.ms_max };
-        Self {
+        let mut order = Self {
             key,
             named: dice.percent(60),
             queue: QUEUES[dice.below(3) as usize],
             priority: ["high", "normal", "normal", "low"][dice.below(4) as usize],
             delay_ms: if dice.percent(40) { 0 } else { dice.of(0..=mix.delay_ms_max) },
-            ms: dice.of(0..=ms_max),
-            spin,
+            ms: dice.of(0..=mix.ms_max),
+            spin: dice.percent(5),
             fails: u32::from(mix.varied && dice.percent(8)),
             dies,
             child: mix.varied && !dies && dice.percent(8),
@@ -89,7 +86,12 @@ impl Order {
             asked_us: 0,
             answered_us: 0,
             answer: Answer::Unsure,
+        };
+        // A job that spins uses a core for all its time, so it is short at the small size.
+        if order.spin && !full() {
+            order.ms %= 40;
         }
+        order
     }
 
     pub fn payload(&self) -> Value {
