@@ -7,6 +7,8 @@ unset REDIS_URL HOURHAND_STORE HOURHAND_NAMESPACE HOURHAND_HANDLERS HOURHAND_CON
 
 # The work beside the build. It runs at a low priority, and takes the time that the build leaves over.
 if [ "${1:-}" = beside ]; then
+    # Downloads. The tests that need them try again, and report a failure.
+    { scripts/schemathesis.sh --version; scripts/promtool.sh; scripts/photographs.sh; } >/dev/null 2>&1 &
     scripts/guests.sh
     scripts/languages.sh deliver python c go plain-rust
     cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native
@@ -19,6 +21,7 @@ if [ "${1:-}" = beside ]; then
     for script in bee bullmq common; do
         node --check "node/$script.js"
     done
+    wait
     exit
 fi
 
@@ -56,9 +59,9 @@ cat target/beside.log
 scripts/compiled.sh keep
 
 # Tests wait more than they compute: for servers, due times and ends of processes.
-threads=$(($(nproc) * 2))
+threads=$(($(nproc) * 3))
 if cargo nextest --version >/dev/null 2>&1; then
-    attempt tests scripts/cargo.sh nextest run --no-fail-fast --test-threads "$threads"
+    attempt tests scripts/cargo.sh nextest run --config-file scripts/nextest.toml --no-fail-fast --test-threads "$threads"
     attempt "doc tests" scripts/cargo.sh test --doc
 else
     attempt tests scripts/cargo.sh test --no-fail-fast -- --test-threads "$threads"
