@@ -125,6 +125,8 @@ impl StateBuffer {
 
     pub(super) async fn set(&mut self, key: &str, value: Vec<u8>, outside: &Outside) -> Result<(), Refusal> {
         if value.len() > STATE_VALUE_BYTES_MAX {
+            // The key is not checked yet, and may have megabytes.
+            let key = &key[..key.floor_char_boundary(STATE_KEY_BYTES_MAX)];
             return Err(Refusal::Limit(format!(
                 "state entry {key:?} of {} bytes: expected at most {STATE_VALUE_BYTES_MAX}",
                 value.len()

@@ -154,6 +154,8 @@ async fn keys_values_and_their_number_are_bounded() {
         assert!(matches!(fixture.get(key).await, Err(Refusal::Invalid(_))), "{key:?}");
     }
     assert!(is_limit(&fixture.set("a", &"x".repeat(STATE_VALUE_BYTES_MAX + 1)).await));
+    let both = fixture.set(&"k".repeat(1 << 20), &"x".repeat(STATE_VALUE_BYTES_MAX + 1)).await;
+    assert!(matches!(both, Err(Refusal::Limit(text)) if text.len() < 2 * STATE_KEY_BYTES_MAX));
     for n in 0..STATE_ENTRIES_MAX {
         fixture.get(&n.to_string()).await.unwrap();
     }
