@@ -35,7 +35,7 @@ demo-binary:
 demo-guests:
 	@nice scripts/guests.sh order_close faults thumbnail
 
-check: setup format types advisories-if-possible ## formatting, lints and known advisories of everything
+check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
 	@scripts/lint.sh
 
 types: ## the types of the dashboard's script and of Python programs; needs npm
@@ -56,7 +56,7 @@ format: toolchain
 test: setup format ## everything that must hold: what check looks at, and all tests against real servers
 	@scripts/test.sh
 
-full: setup guests ## all tests of make test, each at its full size (an hour or more)
+full: setup guests ## all tests of make test at their full sizes; the fault scenarios have make faults
 	HOURHAND_TEST_FULL=1 scripts/cargo.sh test -q --no-fail-fast
 
 SEED ?=
@@ -87,7 +87,7 @@ RUNNERS ?= 200
 many-runners: setup guests ## what a large fleet costs its Redis, and how it shares the work: make many-runners RUNNERS=200 (a release build first; 60 MB for each)
 	HOURHAND_TEST_RUNNERS=$(RUNNERS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture many_runners::
 
-scale: setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
+scale: toolchain setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
 	scripts/cargo.sh test -q --test stores -- --ignored --nocapture --test-threads=1 redis_scale::
 
 JOBS ?= 200000

@@ -1,5 +1,5 @@
 //! Tests of the stores: what all of them do (`conformance`), and what concerns only one of them. They are one program,
-//! because each program links all of the runner.
+//! because each program takes its time to link.
 
 #![allow(unreachable_pub, reason = "modules that the end-to-end tests share")]
 
