@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand::effects::{Progress, StateFound};
-use hourhand::grants::{DirGrant, EnqueueGrant, Grants, HttpGrant, Origin, StateGrant};
+use hourhand::grants::{
+    DirGrant, EnqueueGrant, Grants, HttpGrant, Origin, SecretGrant, SecretText, StateGrant,
+};
 use hourhand::names::Name;
 use hourhand::outcome::RunEnd;
 use hourhand::sandbox::{
@@ -35,7 +37,7 @@ enum Reached {
     Files,
 }
 
-/// The text at [`TEXT`]: a key, a kind and a message.
+/// The text at [`TEXT`]: a key, a kind, a message and the name of a secret.
 const WORD: &str = "word";
 const LENGTH: i32 = WORD.len() as i32;
 
@@ -54,15 +56,15 @@ const HOST_FUNCTIONS: &[(&str, &[i32], &[Reached])] = &[
     ("state.increment", &[TEXT, LENGTH, 1, ANSWER], &[Reached::Store]),
 ];
 
-/// Every package of WASI with the number of its functions, and why a replay reaches nothing through it.
+/// Every package of WASI with the number of its stable functions, and why a replay reaches nothing through it.
 const WASI: &[(&str, usize, &str)] = &[
     ("cli", 12, "the variables of the grant, and the job's log"),
-    ("clocks", 8, "reads the time"),
+    ("clocks", 6, "reads the time"),
     ("random", 5, "reads random numbers"),
     ("io", 19, "works on the objects of the other packages"),
-    ("http", 54, "a_replay_sends_no_request"),
+    ("http", 53, "a_replay_sends_no_request"),
     ("filesystem", 30, "a_replay_writes_no_file"),
-    ("sockets", 53, "no_run_gets_a_socket, no_run_looks_up_a_name"),
+    ("sockets", 52, "no_run_gets_a_socket, no_run_looks_up_a_name"),
 ];
 
 /// A runner, its store, a server and a directory, all granted to the handler.
@@ -109,7 +111,12 @@ impl Outside {
             enqueue: Some(EnqueueGrant { kinds: vec!["*".to_owned()], jobs_max: 9, depth_max: 9 }),
             dirs: vec![DirGrant { host, guest: "/data".to_owned(), writable: true }],
             env: Vec::new(),
-            secrets: Vec::new(),
+            secrets: vec![SecretGrant {
+                name: WORD.to_owned(),
+                value: SecretText("hush".to_owned()),
+                readable: true,
+                injections: Vec::new(),
+            }],
         }
     }
 
