@@ -337,7 +337,8 @@ fn progress_is_told_at_once_and_fit_to_be_shown() {
 
 #[test]
 fn calls_of_the_host_are_bounded() {
-    let fixture = fixture(&[]);
+    // Without optimisation, so many calls take longer than the usual timeout.
+    let fixture = Fixture { timeout_ms: 120_000, ..fixture(&[]) };
     let ask = |times: u64| json!({"steps": [{"do": "ask_cancelled", "times": times}]});
     assert_eq!(completed(fixture.run(&ask(HOST_CALLS_MAX))).0, [json!(false)]);
     let report = fixture.run(&ask(HOST_CALLS_MAX + 1));
