@@ -1,6 +1,6 @@
 //! `src/bindings.rs` and `src/http/bindings.rs` are what the generator makes of `wit/`.
 //!
-//! After a change of `wit/`: `UPDATE_BINDINGS=1 cargo test -p hourhand-sdk --test bindings`.
+//! After a change of `wit/`: `UPDATE_BINDINGS=1 scripts/cargo.sh test --test bindings`.
 
 use std::fs;
 use std::path::Path;

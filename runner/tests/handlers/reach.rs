@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 
 use crate::built::guest;
 use crate::guests::sandbox_of_examples;
+use crate::size::small_or_full;
 
 mod same_rules;
 
@@ -338,9 +339,9 @@ fn progress_is_told_at_once_and_fit_to_be_shown() {
 #[test]
 fn calls_of_the_host_are_bounded() {
     // Without optimisation, so many calls take longer than the usual timeout.
-    let fixture = Fixture { timeout_ms: 120_000, ..fixture(&[]) };
+    let fixture = Fixture { timeout_ms: 600_000, ..fixture(&[]) };
     let ask = |times: u64| json!({"steps": [{"do": "ask_cancelled", "times": times}]});
-    assert_eq!(completed(fixture.run(&ask(HOST_CALLS_MAX))).0, [json!(false)]);
+    assert_eq!(completed(fixture.run(&ask(small_or_full(1_000, HOST_CALLS_MAX)))).0, [json!(false)]);
     let report = fixture.run(&ask(HOST_CALLS_MAX + 1));
     let (reason, message) = failed(&report);
     assert_eq!(reason, Reason::Denied);

@@ -1,4 +1,4 @@
-//! Answers to a handler's HTTP requests, in place of the network, and a runner's rules for them (`runner/src/sandbox/http`). A test of the
+//! Answers to a handler's HTTP requests, in place of the network, and a runner's rules for them (`runner/crates/sandbox/src/capabilities/http`). A test of the
 //! runner compares the two.
 
 use std::fmt;

@@ -22,8 +22,9 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
     let mut longest = 0;
     let mut look = || longest = longest.max(bytes_of(&log));
     let small = NewJob { payload: Bytes::from(vec![b'x'; payload_bytes]), ..job("a") };
-    for _ in 0..jobs / BATCH_MAX {
-        store.enqueue(&vec![small.clone(); BATCH_MAX]).await.expect("taken");
+    let batch = 250_000 / payload_bytes;
+    for _ in 0..jobs / batch {
+        store.enqueue(&vec![small.clone(); batch]).await.expect("taken");
         look();
     }
     let mut hand = Hand::new(&store, "s");
