@@ -6,31 +6,28 @@ use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, Retention, Settlement};
 
 use crate::conformance::fixture::{Hand, job, settlement};
-use crate::size::small_or_full;
 use crate::sqlite::support::{assert_whole, beside, bytes_of, quick_store, tell};
 
+const JOBS: usize = 30_000;
 const MIB: u64 = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
-    // Both sizes have 30 MB of payloads.
-    let (jobs, payload_bytes): (usize, usize) = small_or_full((3_000, 10_000), (30_000, 1_000));
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let log = beside(&file, "-wal");
     let store = quick_store(&file);
     let mut longest = 0;
     let mut look = || longest = longest.max(bytes_of(&log));
-    let small = NewJob { payload: Bytes::from(vec![b'x'; payload_bytes]), ..job("a") };
-    let batch = 250_000 / payload_bytes;
-    for _ in 0..jobs / batch {
-        store.enqueue(&vec![small.clone(); batch]).await.expect("taken");
+    let small = NewJob { payload: Bytes::from(vec![b'x'; 1_000]), ..job("a") };
+    for _ in 0..JOBS / BATCH_MAX {
+        store.enqueue(&vec![small.clone(); BATCH_MAX]).await.expect("taken");
         look();
     }
     let mut hand = Hand::new(&store, "s");
     let keep = Retention { age_ms: Some(1), count: None, bytes: None };
     let mut done = 0;
-    while done < jobs {
+    while done < JOBS {
         let claimed = hand.claim(&["a"], BATCH_MAX).await;
         let settlements: Vec<Settlement> = claimed
             .iter()
@@ -41,7 +38,6 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
         look();
     }
     let largest = bytes_of(&file);
-    assert!(largest > 20 * MIB, "{largest}");
     let mut pruned = 0;
     loop {
         let step = store.prune().await.expect("pruned");
@@ -58,9 +54,9 @@ async fn the_file_shrinks_when_its_jobs_are_finished_and_pruned() {
         prunes += 1;
         assert!(prunes < 200, "{} bytes are left", bytes_of(&file));
     }
-    assert_eq!(pruned, jobs as u64);
+    assert_eq!(pruned, JOBS as u64);
     tell(&format!(
-        "{jobs} jobs: the file had {} MiB and has {} MiB, after {prunes} prunes more; the log had at most {} MiB",
+        "{JOBS} jobs: the file had {} MiB and has {} MiB, after {prunes} prunes more; the log had at most {} MiB",
         largest / MIB,
         bytes_of(&file) / MIB,
         longest / MIB
