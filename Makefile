@@ -38,7 +38,7 @@ demo-guests:
 check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
 	@scripts/lint.sh
 
-types: ## the types of the dashboard's script and of Python programs; needs npm
+types: ## the types of the dashboard's script and of Python programs; needs npm, which make setup installs
 	@scripts/types.sh
 
 advisories: ## known advisories, licences and sources of all dependencies; needs cargo-deny and a network

@@ -29,7 +29,8 @@ pub fn with_shared_cache(concurrency: u32) -> SandboxConfig {
 /// As [`sandbox`], for the modules of `guest-examples`.
 pub fn sandbox_of_examples() -> Arc<Sandbox> {
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
-    Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(with_shared_cache(CONCURRENCY)).expect("a sandbox")))
+    // Under `cargo test`, each test thread may have a job in it.
+    Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(with_shared_cache(128)).expect("a sandbox")))
 }
 
 pub fn load(guest: &Guest) -> Module {

@@ -162,6 +162,9 @@ fn the_job_s_facts_are_variables_and_so_is_what_the_manifest_grants() {
 
 #[test]
 fn limits_and_stops_hold_as_for_handlers() {
+    if crate::own_process::ran_in_its_own_process() {
+        return;
+    }
     in_a_guest_runtime(async {
         for asked in ["do spin", "do sleep 3600000"] {
             assert_failed(&perform(asked, &limits(200)).await.0, Reason::Timeout, "200 ms");

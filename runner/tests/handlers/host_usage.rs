@@ -70,6 +70,9 @@ fn log() -> Arc<JobLog> {
 
 #[test]
 fn what_the_host_holds_for_a_job_is_bounded_by_its_memory_limit() {
+    if crate::own_process::ran_in_its_own_process() {
+        return;
+    }
     in_a_guest_runtime(async {
         let eight = Limits { memory_bytes: 8 << 20, ..limits(10_000) };
         assert_eq!(run(&hoarder(100, 0), &eight).await.end, RunEnd::Completed("".into()));

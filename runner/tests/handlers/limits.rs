@@ -41,6 +41,9 @@ fn endless() -> Vec<(&'static str, Guest)> {
 
 #[test]
 fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
+    if crate::own_process::ran_in_its_own_process() {
+        return;
+    }
     in_a_guest_runtime(async {
         let others = load(&echo());
         for (what, guest) in endless() {

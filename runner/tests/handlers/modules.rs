@@ -345,6 +345,9 @@ fn settings_that_make_no_sense_are_refused() {
 #[test]
 #[allow(clippy::print_stderr, reason = "the seed, for who wants to see it again")]
 fn damaged_modules_do_the_host_no_harm() {
+    if crate::own_process::ran_in_its_own_process() {
+        return;
+    }
     let seed = std::env::var("HOURHAND_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = seed.unwrap_or_else(|| hourhand::clock::wall_us() | 1);
     eprintln!("HOURHAND_TEST_SEED={seed}");

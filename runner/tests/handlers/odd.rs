@@ -112,6 +112,9 @@ fn odd(random: &mut Random, handler: &[u8]) -> Option<Vec<u8>> {
 #[test]
 #[allow(clippy::print_stderr, reason = "the seed, for who wants to see it again")]
 fn odd_modules_are_refused_or_end_and_their_neighbours_notice_nothing() {
+    if crate::own_process::ran_in_its_own_process() {
+        return;
+    }
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seed = number("HOURHAND_TEST_SEED").unwrap_or_else(|| clock::wall_us() | 1);
     let until = clock::monotonic() + Duration::from_secs(number("HOURHAND_SOAK_SECONDS").unwrap_or(SECONDS));

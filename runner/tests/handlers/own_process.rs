@@ -11,6 +11,17 @@ pub(crate) fn in_its_own_process(test: &str, body: impl FnOnce()) {
     in_a_process_with(None, test, body);
 }
 
+/// For a test that needs a shared sandbox to itself. Runs the calling test in a process of its own and returns true, after
+/// which the caller returns. In that process it returns false.
+pub(crate) fn ran_in_its_own_process() -> bool {
+    let thread = std::thread::current();
+    // A test's thread has the test's name. On the main thread, tests run one at a time.
+    let Some(test) = thread.name().filter(|name| *name != "main") else { return false };
+    let mut is_inside = false;
+    in_its_own_process(test, || is_inside = true);
+    !is_inside
+}
+
 /// As [`in_its_own_process`], with at most so many bytes of address space.
 pub(crate) fn in_a_process_with(address_space: Option<u64>, test: &str, body: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {

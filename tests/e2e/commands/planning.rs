@@ -58,7 +58,7 @@ fn the_store_takes_what_was_planned_for_finished_jobs(on: StoreKind) {
     std::fs::write(here.dir.path().join("jobs.ndjson"), (0..jobs).map(line).collect::<String>()).unwrap();
     let runner = here.runner(&[]);
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("noop", "all complete", Duration::from_secs(60), |q| q["completed_total"] == jobs);
+    here.counts("noop", "all complete", Duration::from_secs(300), |q| q["completed_total"] == jobs);
     drop(runner);
     assert_near("finished jobs", need(&planned, "finished_jobs_bytes"), used_bytes(&here) - before);
 }

@@ -115,7 +115,7 @@ fn soak(on: StoreKind, jobs: usize, reloads: usize) -> BTreeMap<usize, Held> {
         fs::write(&file, round(number, JOBS_A_ROUND)).expect("a round");
         here.ok(&["enqueue", "--ndjson", "round.ndjson"]);
         while replaced < reloads * (number + 1) / rounds {
-            replace(&here, &runner, if replaced % 5 == 4 { "faults" } else { "echo" }, replaced);
+            replace(&here, &runner, if replaced % 2 == 1 { "faults" } else { "echo" }, replaced);
             replaced += 1;
         }
         // Ten looks at it, each when nothing runs.
@@ -147,7 +147,8 @@ fn no_old_code(held: &BTreeMap<usize, Held>) {
 
 #[test]
 fn replaced_handlers_and_failed_jobs_leave_nothing_behind() {
-    let held = soak(StoreKind::Sqlite, 1_600, 12);
+    // Each handler is replaced six times after the first look: more often than the bounds allow a leak.
+    let held = soak(StoreKind::Sqlite, 2_800, 14);
     no_old_code(&held);
 }
 
