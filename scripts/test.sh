@@ -65,7 +65,7 @@ scripts/compiled.sh keep
 threads=$(($(nproc) * 3))
 if cargo nextest --version >/dev/null 2>&1; then
     attempt scripts/cargo.sh nextest run --config-file scripts/nextest.toml --no-fail-fast --test-threads "$threads"
-    attempt scripts/cargo.sh test --doc
+    attempt scripts/cargo.sh test --doc --no-fail-fast
 else
     attempt scripts/cargo.sh test --no-fail-fast -- --test-threads "$threads"
 fi

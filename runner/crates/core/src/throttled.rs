@@ -7,10 +7,10 @@ use crate::clock::Monotonic;
 /// Lets one message through per [`PERIOD`](Self::PERIOD), and counts the others.
 ///
 /// ```
-/// use hourhand::throttled::Throttled;
+/// use hourhand_core::throttled::Throttled;
 ///
 /// let mut outage = Throttled::new();
-/// let now = hourhand::clock::monotonic();
+/// let now = hourhand_core::clock::monotonic();
 /// assert_eq!(outage.admit(now), Some(0));
 /// assert_eq!(outage.admit(now), None);
 /// ```
