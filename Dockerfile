@@ -21,9 +21,9 @@ ENV HOURHAND_DEFAULT_STORE=sqlite:///var/lib/hourhand/hourhand.db \
     HOURHAND_DEFAULT_HANDLERS=/var/lib/hourhand/handlers \
     HOURHAND_DEFAULT_STATE_DIR=/var/lib/hourhand \
     HOURHAND_DEFAULT_CACHE_DIR=/var/lib/hourhand/cache
-USER 10001:10001
-# Where hourhand.toml is read: root's, and not of whoever installs handlers.
+# The runner reads hourhand.toml here. Before USER, so that root owns the directory, and not the user who installs handlers.
 WORKDIR /etc/hourhand
+USER 10001:10001
 VOLUME /var/lib/hourhand
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["hourhand"]

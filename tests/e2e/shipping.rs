@@ -2,6 +2,7 @@
 
 pub(crate) mod architecture;
 pub(crate) mod demo;
+pub(crate) mod docker;
 pub(crate) mod docs;
 pub(crate) mod docs_log_lines;
 pub(crate) mod packaging;
