@@ -1,8 +1,7 @@
 #!/bin/sh
 # Records what a build stores and answers, for tests/e2e/shipping/released.rs:
 #   tests/released/record.sh PATH/TO/hourhand FOLDER      (redis-server and sqlite3 on the PATH)
-# FOLDER holds `handlers` with echo.wasm and boom.wasm of that build's SDK. What is in tests/released was recorded from the first release,
-# 2dd5fd4, and so were the modules, enqueue.lua and reclaim.lua: it does not change.
+# FOLDER holds `handlers` with echo.wasm and boom.wasm of that build's SDK. README.md has the other steps for a release.
 set -eu
 binary=$(realpath "$1")
 here=$(realpath "$2")

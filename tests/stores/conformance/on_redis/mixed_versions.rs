@@ -9,7 +9,7 @@ use crate::conformance::on_redis::redis_fixture::{RedisFixture, key};
 use crate::conformance::work::keys::{at_once, claim_with, ids, limited, ordered};
 
 /// The first release's script that takes jobs back from lost runners.
-const RECLAIM: &str = include_str!("../../../released/reclaim.lua");
+const RECLAIM: &str = include_str!("../../../released/2dd5fd4/reclaim.lua");
 const GLOBALS: [&str; 19] = [
     "seq", "jobs", "past", "running", "recalls", "ids", "memory", "lanes", "paused", "totals", "sizes",
     "sessions", "holders", "logs", "orphans", "dirt", "meta", "buckets", "holdings",

@@ -140,7 +140,7 @@ async fn finished_jobs_are_found_where_the_first_programs_have_them() {
 }
 
 /// The enqueue.lua of the first release. Programs have copies of it.
-const FIRST_ENQUEUE: &str = include_str!("../../../released/enqueue.lua");
+const FIRST_ENQUEUE: &str = include_str!("../../../released/2dd5fd4/enqueue.lua");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_id_is_free_for_the_first_programs_when_it_is_free_and_still_names_its_job() {
