@@ -16,6 +16,7 @@ mod web;
 mod guests;
 
 mod address_space;
+mod checkpoints;
 mod commands;
 mod compile_process;
 mod direct;
@@ -31,6 +32,7 @@ mod modules;
 mod odd;
 mod outside;
 mod own_process;
+mod random;
 mod reach;
 mod registry;
 #[path = "../../../tests/harness/size.rs"]

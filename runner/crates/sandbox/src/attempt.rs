@@ -1,6 +1,7 @@
 //! One attempt of a job in a fresh instance, from its start to its outcome.
 
 pub(crate) mod bindings;
+mod checkpoint;
 pub(crate) mod classify;
 pub(crate) mod command;
 pub(crate) mod direct;
@@ -9,5 +10,6 @@ pub(crate) mod imports;
 pub(crate) mod log;
 pub(crate) mod output;
 pub(crate) mod preview1;
+mod random;
 pub(crate) mod run;
 pub(crate) mod stop;

@@ -22,16 +22,15 @@ use crate::journal::{RecordedMonotonic, RecordedWall, SeededRng};
 use crate::limits::cpu_slots::Preempted;
 use crate::limits::host_usage::HostUsage;
 use crate::limits::limiter::JobMemory;
+use crate::limits::ticker::Ticking;
 use crate::module::load::Module;
 
-/// Random bytes that a guest may ask for at once.
-const RANDOM_BYTES_MAX: u64 = 64 << 10;
 /// Host resources (streams, pollables) that a guest may hold.
 const RESOURCES_MAX: usize = 1_000;
 /// The lower limit for guests with directories, because each open file uses one of the runner's file descriptors.
 const RESOURCES_MAX_WITH_DIRS: usize = 128;
 
-/// The data of a job's store. The epoch callback reads it and changes nothing else.
+/// The data of a job's store.
 pub(crate) struct GuestState {
     /// WASI, with the table of the resources that the host holds for the guest.
     pub(crate) wasi: WasiP1Ctx,
@@ -41,6 +40,7 @@ pub(crate) struct GuestState {
     /// Directories that a plain program is listing, by their descriptors.
     pub(crate) listings: BTreeMap<i32, Listing>,
     pub(crate) deadline: Monotonic,
+    pub(crate) ticking: Ticking,
     pub(crate) preempted: Preempted,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
@@ -70,6 +70,7 @@ pub(crate) struct Bounds {
     pub(crate) usage: HostUsage,
     pub(crate) opened: Option<Opened>,
     pub(crate) deadline: Monotonic,
+    pub(crate) ticking: Ticking,
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
 }
@@ -85,7 +86,7 @@ pub(crate) fn wasi(
     // and random numbers are real.
     let mut wasi = WasiCtxBuilder::new();
     let log = Output::Log(Arc::clone(log));
-    wasi.stdout(log.clone()).stderr(log).max_random_size(RANDOM_BYTES_MAX);
+    wasi.stdout(log.clone()).stderr(log);
     // Set the command's variables before the manifest's: if two have the same name, guests use the first.
     if let Some(command) = command {
         command.set_up(&mut wasi);
@@ -111,7 +112,7 @@ impl GuestState {
         capabilities: Capabilities,
         command: Option<Command>,
     ) -> Self {
-        let Bounds { memory, usage, opened, deadline, stop, log } = bounds;
+        let Bounds { memory, usage, opened, deadline, ticking, stop, log } = bounds;
         let has_dirs = !capabilities.grants().dirs.is_empty();
         let resources_max = if has_dirs { RESOURCES_MAX_WITH_DIRS } else { RESOURCES_MAX };
         wasi.ctx().table.set_max_capacity(resources_max);
@@ -122,6 +123,7 @@ impl GuestState {
             opened,
             listings: BTreeMap::new(),
             deadline,
+            ticking,
             preempted: Preempted::default(),
             stop,
             log,

@@ -9,7 +9,7 @@ use wasmtime_wasi::p2::DynPollable;
 use wasmtime_wasi::p2::bindings::io::poll::Host as _;
 
 use super::guest::GuestState;
-use super::preview1;
+use super::{preview1, random};
 use crate::capabilities::{self, Linkers};
 
 /// The wasmtime-wasi interface whose `poll` function we replace.
@@ -23,8 +23,11 @@ pub(crate) fn linkers(engine: &Engine) -> wasmtime::Result<Linkers> {
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
     linker.allow_shadowing(true);
     linker.instance(POLL)?.func_wrap_async("poll", |store, (list,)| Box::new(poll(store, list)))?;
+    random::link(&mut linker)?;
     linker.allow_shadowing(false);
-    let mut linkers = Linkers { component: linker, direct: preview1::wasi_linker(engine)? };
+    // With the generator of WASI 0.2, a journal replays on a handler whether or not the handler is wrapped.
+    let direct = preview1::wasi_linker(engine, random::Generator::Secure)?;
+    let mut linkers = Linkers { component: linker, direct };
     capabilities::link(&mut linkers)?;
     Ok(linkers)
 }

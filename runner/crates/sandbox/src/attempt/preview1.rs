@@ -3,12 +3,13 @@
 //! They run unchanged. An adapter to WASI 0.2 would keep its state in the program's memory, which the allocators of Go
 //! and old C libraries would overwrite.
 
-use wasmtime::{Caller, Engine, Error, Extern, InstancePre, Linker, Memory, Module, Store, Trap};
+use wasmtime::{Caller, Engine, Error, Extern, InstancePre, Linker, Memory, Module, Store};
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p1::wasi_snapshot_preview1::WasiSnapshotPreview1;
 use wasmtime_wasi::p1::{self, WasiP1Ctx};
 
 use super::guest::GuestState;
+use super::random::{self, Generator};
 use crate::LoadError;
 
 mod listing;
@@ -19,8 +20,8 @@ use transfer::{Buffers, Transfer};
 
 pub(crate) const WASI: &str = "wasi_snapshot_preview1";
 const START: &str = "_start";
-/// The size of one batch of random bytes. Other jobs can use the thread between two batches.
-const RANDOM_BYTES_AT_ONCE: usize = 1 << 20;
+/// The most that one call of wasmtime-wasi may copy, in bytes. A longer iovec list gets an error code.
+const COPY_BYTES_MAX: usize = 4 << 20;
 /// The error code of all calls to sockets.
 const NO_SOCKET: i32 = 57;
 
@@ -28,21 +29,15 @@ pub(crate) type Program = InstancePre<GuestState>;
 
 /// A linker with all that programs may import.
 pub(crate) fn linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
-    let mut linker = wasi_linker(engine)?;
-    linker.allow_shadowing(true);
-    // The wasmtime-wasi version generates the bytes in host memory first, and limits their number.
-    linker.func_wrap_async(WASI, "random_get", |caller, (at, length): (u32, u32)| {
-        Box::new(random_get(caller, at as usize, length as usize))
-    })?;
-    Ok(linker)
+    wasi_linker(engine, Generator::Program)
 }
 
-/// A linker with WASI preview 1. It uses the random generator of WASI 0.2, so a journal replays on a handler whether or
-/// not the handler is wrapped.
-pub(crate) fn wasi_linker(engine: &Engine) -> wasmtime::Result<Linker<GuestState>> {
+/// A linker with WASI preview 1.
+pub(super) fn wasi_linker(engine: &Engine, generator: Generator) -> wasmtime::Result<Linker<GuestState>> {
     let mut linker = Linker::new(engine);
     p1::add_to_linker_async(&mut linker, |state: &mut GuestState| &mut state.wasi)?;
     linker.allow_shadowing(true);
+    random::link_preview1(&mut linker, generator)?;
     // The wasmtime-wasi version refuses codes above 125. This one keeps the low 8 bits of a code, as Unix does.
     linker.func_wrap(WASI, "proc_exit", |code: u32| -> wasmtime::Result<()> {
         Err(I32Exit(i32::from(code as u8)).into())
@@ -104,35 +99,12 @@ pub(crate) async fn run(program: &Program, store: &mut Store<GuestState>) -> Err
     ended.await.map_or_else(|error| error, |()| I32Exit(0).into())
 }
 
-async fn random_get(mut caller: Caller<'_, GuestState>, at: usize, length: usize) -> wasmtime::Result<u32> {
-    const SUCCESS: u32 = 0;
-    let memory = memory_of(&mut caller)?;
-    let end = at.checked_add(length).ok_or(Trap::MemoryOutOfBounds)?;
-    for from in (at..end).step_by(RANDOM_BYTES_AT_ONCE) {
-        let to = end.min(from + RANDOM_BYTES_AT_ONCE);
-        let (memory, state) = memory.data_and_store_mut(&mut caller);
-        let place = memory.get_mut(from..to).ok_or(Trap::MemoryOutOfBounds)?;
-        match &mut state.rng {
-            Some(rng) => rng.fill(place),
-            None => {
-                getrandom::fill(place).map_err(|error| Error::msg(format!("no random numbers: {error}")))?;
-            }
-        }
-        if to < end {
-            tokio::task::yield_now().await;
-        }
-    }
-    // Checked for empty ranges too.
-    if end > memory.data_size(&caller) { Err(Trap::MemoryOutOfBounds.into()) } else { Ok(SUCCESS) }
-}
-
-fn memory_of(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {
+pub(super) fn memory_of(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {
     let memory = caller.get_export("memory").and_then(Extern::into_memory);
     memory.ok_or_else(|| Error::msg("the program exports no memory"))
 }
 
 /// Sets enough host-call fuel for the copies of the next wasmtime-wasi call. The caller has already limited their size.
 fn allow_copies(to: &mut WasiP1Ctx) {
-    const BYTES: usize = 4 << 20;
-    to.set_hostcall_fuel(BYTES);
+    to.set_hostcall_fuel(COPY_BYTES_MAX);
 }

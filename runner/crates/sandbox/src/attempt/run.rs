@@ -1,7 +1,7 @@
 //! Runs one job in a fresh instance, within its limits, whatever the guest does.
 //!
-//! Three things stop a guest: the epoch if it computes, the timeout if it waits in a host call, and the memory limit.
-//! After any of them, the store is dropped and never entered again.
+//! Three things stop a guest: a checkpoint if it computes or calls the host, the timeout if it waits in a host call, and
+//! the memory limit. After any of them, the store is dropped and never entered again.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use futures_util::FutureExt;
 use hourhand_core::clock;
 use hourhand_core::effects::Effects;
 use hourhand_core::outcome::{Reason, RunEnd};
-use wasmtime::{Engine, Store, StoreContextMut, UpdateDeadline};
+use wasmtime::{Engine, Store};
 use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
 
 use crate::grants::Grants;
 
 use super::bindings::hourhand::job::types::{Failure, Job};
+use super::checkpoint::{self, CANCEL_GRACE};
 use super::classify::{self, Ended};
 use super::command::Command;
 use super::guest::{self, Bounds, GuestState};
@@ -29,17 +30,15 @@ use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
 use crate::capabilities::files::{self as dirs, calls as file_calls};
 use crate::capabilities::http::{Client, GuestHttp, Network};
 use crate::capabilities::outside::Outside;
-use crate::limits::cpu_slots::{CpuSlots, Slice};
+use crate::limits::cpu_slots::CpuSlots;
 use crate::limits::host_usage::{self, HostUsage};
 use crate::limits::limiter::{JobMemory, Meter};
 use crate::limits::ticker::Ticker;
 use crate::module::load::{Entry, Module};
-use crate::{HostAccess, Limits, Recorder, RunId, Sandbox};
+use crate::{HostAccess, Limits, Recorder, RunId, Sandbox, Scrub};
 
-/// Time after the deadline for the epoch to stop a computing guest, before its future is dropped.
+/// Time after the deadline for a checkpoint to stop a computing guest, before its future is dropped.
 const GRACE: Duration = Duration::from_millis(20);
-/// The grace period in which a cancelled guest may end by itself, if it has called `is-cancelled`.
-const CANCEL_GRACE: Duration = Duration::from_secs(1);
 /// The limit on the bytes that one host call or the result may copy to the host. A larger output limit raises it.
 const CALL_BYTES_MIN: usize = 16 << 20;
 /// The maximum number of live handles of a guest.
@@ -122,7 +121,7 @@ impl Sandbox {
         module: &Module,
         job: GuestJob,
         limits: &Limits,
-        access: HostAccess,
+        mut access: HostAccess,
         stop: StopSignal,
         log: Arc<JobLog>,
     ) -> RunReport {
@@ -130,11 +129,12 @@ impl Sandbox {
         if let Some(why) = stop.get() {
             return RunReport { end: classify::stopped(why), memory_bytes_peak: 0, effects: None };
         }
+        log.begin(scrubber(module, &job, &mut access));
         let recorder = access.recorder.clone();
         let outside = Outside::new(access, &shared.network);
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
         let deadline = clock::monotonic() + timeout;
-        let _ticking = shared.ticker.guest();
+        let ticking = shared.ticker.guest();
         let in_background = recorder.as_ref().is_some_and(|recorder| recorder.is_replay());
         let (slots, meter) = match in_background {
             true => (&shared.background, &shared.background_memory),
@@ -161,13 +161,13 @@ impl Sandbox {
         }
         let http = GuestHttp::new(&shared.http, &outside, module, deadline, &log);
         let capabilities = Capabilities::new(outside, http, &job);
-        let usage = HostUsage::new(Arc::clone(&shared.files));
+        let usage = HostUsage::new(Arc::clone(&shared.files), host_usage::may_be_much(module, &capabilities));
         let opened = file_threads.clone().map(Opened::new);
-        let bounds = Bounds { memory, usage, opened, deadline, stop: stop.clone(), log };
+        let bounds = Bounds { memory, usage, opened, deadline, ticking, stop: stop.clone(), log };
         let mut state = GuestState::new(module, bounds, wasi.build_p1(), capabilities, command);
         state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
         let preempted = state.preempted.clone();
-        let mut store = new_store(&shared.engine, module, state, limits);
+        let mut store = new_store(&shared.engine, state, limits);
 
         let ends_at = ends_at(timeout, recorder.as_deref());
         let in_slots = slots.take(preempted, call(&mut store, module, &job, ends_at));
@@ -198,6 +198,17 @@ impl Sandbox {
         }
         RunReport { end, memory_bytes_peak, effects }
     }
+}
+
+/// The scrubber of an attempt. It learns hidden values from the payload, and through a recorder from bodies and state.
+fn scrubber(module: &Module, job: &GuestJob, access: &mut HostAccess) -> Scrub {
+    let scrub = Scrub::new(&[&access.grants]);
+    if !scrub.pointers().is_empty() {
+        scrub.learn(&job.payload);
+        access.recorder = access.recorder.take().or_else(|| Recorder::record(module.sha256(), job));
+        access.recorder.iter().for_each(|recorder| recorder.share(&scrub));
+    }
+    scrub
 }
 
 /// Opens the directories of a guest, and starts the threads for its file calls.
@@ -263,36 +274,13 @@ fn returned(called: Result<Called, Box<dyn std::any::Any + Send>>) -> Ended {
     }
 }
 
-fn new_store(engine: &Engine, module: &Module, state: GuestState, limits: &Limits) -> Store<GuestState> {
+fn new_store(engine: &Engine, state: GuestState, limits: &Limits) -> Store<GuestState> {
     let mut store = Store::new(engine, state);
     store.limiter(|state| &mut state.memory);
-    if host_usage::may_be_much(module, &store.data().capabilities) {
-        store.call_hook(host_usage::after_call);
-    }
     store.set_hostcall_fuel(CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(64 << 10)));
     store.set_max_component_handles(HANDLES_MAX);
-    // Set before instantiation, because start functions run guest code too.
-    store.set_epoch_deadline(1);
-    store.epoch_deadline_callback(at_tick);
+    checkpoint::install(&mut store);
     store
-}
-
-/// Runs at each tick while a guest computes: stops it, or lets other jobs use the thread.
-fn at_tick(mut store: StoreContextMut<'_, GuestState>) -> wasmtime::Result<UpdateDeadline> {
-    let state = store.data_mut();
-    let now = clock::monotonic();
-    let mut until = state.deadline;
-    if state.stop.get().is_some() {
-        if !state.stop.may_end_itself() {
-            return Ok(UpdateDeadline::Interrupt);
-        }
-        until = until.min(*state.cancelled_until.get_or_insert(now + CANCEL_GRACE));
-    }
-    if now >= until {
-        return Ok(UpdateDeadline::Interrupt);
-    }
-    state.preempted.mark();
-    Ok(UpdateDeadline::YieldCustom(1, Box::pin(Slice::over())))
 }
 
 async fn call(store: &mut Store<GuestState>, module: &Module, job: &GuestJob, deadline: u64) -> Called {

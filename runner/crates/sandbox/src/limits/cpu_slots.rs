@@ -20,7 +20,7 @@ pub(crate) struct CpuSlots {
     slots: Arc<Semaphore>,
 }
 
-/// Set by the epoch callback when it preempts the guest.
+/// Set by a checkpoint when it preempts the guest.
 #[derive(Clone, Default)]
 pub(crate) struct Preempted(Arc<AtomicBool>);
 
@@ -83,7 +83,7 @@ impl<F: Future> Future for InSlots<F> {
     }
 }
 
-/// The future that the epoch callback awaits. It returns `Pending` once, and [`InSlots`] polls it again.
+/// The future that a checkpoint awaits. It returns `Pending` once, and [`InSlots`] polls it again.
 pub(crate) struct Slice(bool);
 
 impl Slice {

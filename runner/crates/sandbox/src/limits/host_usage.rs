@@ -15,8 +15,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use http::HeaderMap;
+use wasmtime::Error;
 use wasmtime::component::ResourceTable;
-use wasmtime::{CallHook, Error, StoreContextMut};
 use wasmtime_wasi::WasiView;
 use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p2::{DynInputStream, DynOutputStream, DynPollable, IoError, Network, ReaddirIterator};
@@ -44,8 +44,13 @@ const STREAM_BYTES: usize = 64 << 10;
 const LISTING_BYTES: usize = 64 << 10;
 /// The overhead of a header field in addition to its name and value, in bytes.
 const FIELD_BYTES: usize = 96;
+/// The largest answer that is not counted, in bytes.
+const ANSWER_BYTES_FREE: u64 = 64 << 10;
 
 pub(crate) struct HostUsage {
+    is_counted: bool,
+    /// The size of the largest answer so far: see [`reserve_answer`].
+    answer_bytes: u64,
     calls: u32,
     connections: usize,
     files: u64,
@@ -54,9 +59,17 @@ pub(crate) struct HostUsage {
 }
 
 impl HostUsage {
-    /// `files_of_all` counts the open files of all jobs.
-    pub(crate) fn new(files_of_all: Arc<Meter>) -> Self {
-        Self { calls: 0, connections: 0, files: 0, files_wanted: 0, files_of_all }
+    /// `files_of_all` counts the open files of all jobs. `is_counted` comes from [`may_be_much`].
+    pub(crate) fn new(files_of_all: Arc<Meter>, is_counted: bool) -> Self {
+        Self {
+            is_counted,
+            answer_bytes: 0,
+            calls: 0,
+            connections: 0,
+            files: 0,
+            files_wanted: 0,
+            files_of_all,
+        }
     }
 
     /// Triggers a recount after the current host call, which may allocate a lot.
@@ -104,12 +117,21 @@ pub(crate) fn may_be_much(module: &Module, capabilities: &Capabilities) -> bool 
         || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
 }
 
-/// The hook that runs after each host call. Ends a job that uses too many host resources.
-pub(crate) fn after_call(mut store: StoreContextMut<'_, GuestState>, hook: CallHook) -> wasmtime::Result<()> {
-    if !matches!(hook, CallHook::ReturningFromHost) {
+/// Counts a buffer of `bytes` that the host fills for an answer. The largest one stays counted until the attempt ends:
+/// the host keeps the buffer for as long as the guest's allocator runs, and the guest decides how long that is.
+pub(crate) fn reserve_answer(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
+    if bytes > state.usage.answer_bytes.max(ANSWER_BYTES_FREE) {
+        hold(state, state.memory.held().saturating_add(bytes - state.usage.answer_bytes))?;
+        state.usage.answer_bytes = bytes;
+    }
+    Ok(())
+}
+
+/// Runs after each host call. Ends a job that uses too many host resources.
+pub(crate) fn after_call(state: &mut GuestState) -> wasmtime::Result<()> {
+    if !state.usage.is_counted {
         return Ok(());
     }
-    let state = store.data_mut();
     let files = state.opened.as_mut().map_or(0, |opened| opened.look(state.wasi.ctx().table));
     state.usage.calls += 1;
     if state.usage.calls < CALLS_BETWEEN {
@@ -126,11 +148,11 @@ pub(crate) fn after_call(mut store: StoreContextMut<'_, GuestState>, hook: CallH
         + state.log.bytes();
     state.usage.connections = held.connections;
     state.usage.set_files(files)?;
-    if state.memory.hold((objects.bytes + held.bytes + kept) as u64)? {
-        Ok(())
-    } else {
-        Err(HeldTooMuch.into())
-    }
+    hold(state, (objects.bytes + held.bytes + kept) as u64 + state.usage.answer_bytes)
+}
+
+fn hold(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
+    if state.memory.hold(bytes)? { Ok(()) } else { Err(HeldTooMuch.into()) }
 }
 
 /// What capabilities hold for a job.

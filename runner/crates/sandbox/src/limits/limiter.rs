@@ -97,6 +97,11 @@ impl JobMemory {
         self.peak
     }
 
+    /// The host memory that is counted for the job, in bytes.
+    pub(crate) fn held(&self) -> u64 {
+        self.held
+    }
+
     /// The peak use that the job requested within its limit, in bytes.
     pub(crate) fn wanted(&self) -> u64 {
         self.wanted

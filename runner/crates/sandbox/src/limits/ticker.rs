@@ -30,12 +30,18 @@ pub(crate) struct Ticker {
 
 #[derive(Default)]
 struct Shared {
+    /// A copy of the epoch, which wasmtime does not expose.
+    ticks: AtomicU64,
     guests: AtomicU64,
     asleep: AtomicBool,
 }
 
 /// A guard for a running guest. The ticks continue until it is dropped.
-pub(crate) struct Ticking(Arc<Shared>);
+pub(crate) struct Ticking {
+    shared: Arc<Shared>,
+    /// The tick in which the time slice of the guest began.
+    began: u64,
+}
 
 impl Ticker {
     /// Starts the thread, which calls `each` at each tick. It must not block.
@@ -68,13 +74,24 @@ impl Ticker {
         if self.shared.asleep.load(SeqCst) {
             self.thread.unpark();
         }
-        Ticking(Arc::clone(&self.shared))
+        Ticking { shared: Arc::clone(&self.shared), began: 0 }
+    }
+}
+
+impl Ticking {
+    /// Begins a time slice, which lasts until the next tick.
+    pub(crate) fn begin_slice(&mut self) {
+        self.began = self.shared.ticks.load(SeqCst);
+    }
+
+    pub(crate) fn is_slice_over(&self) -> bool {
+        self.shared.ticks.load(SeqCst) != self.began
     }
 }
 
 impl Drop for Ticking {
     fn drop(&mut self) {
-        self.0.guests.fetch_sub(1, SeqCst);
+        self.shared.guests.fetch_sub(1, SeqCst);
     }
 }
 
@@ -82,6 +99,8 @@ impl Shared {
     fn run(&self, engine: &EngineWeak, step: impl Fn()) {
         let mut idle = 0;
         while let Some(engine) = engine.upgrade() {
+            // Count first, so that a guest that the epoch interrupts finds its slice over.
+            self.ticks.fetch_add(1, SeqCst);
             engine.increment_epoch();
             drop(engine);
             step();

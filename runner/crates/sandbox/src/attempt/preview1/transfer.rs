@@ -6,7 +6,7 @@ use wasmtime::{Caller, Trap};
 use wasmtime_wasi::p1::wasi_snapshot_preview1 as wasi;
 use wiggle::GuestMemory;
 
-use super::memory_of;
+use super::{COPY_BYTES_MAX, memory_of};
 use crate::attempt::guest::GuestState;
 
 /// The most that one call of the library copies, in bytes.
@@ -97,7 +97,8 @@ impl Transfer {
 
 /// The first non-empty buffer, the only one that wasmtime-wasi uses. Returns the address of its iovec entry, its start and its length.
 fn first_buffer(bytes: &[u8], buffers: Buffers) -> wasmtime::Result<Option<(u32, u32, u32)>> {
-    for index in 0..buffers.count as u32 {
+    // wasmtime-wasi refuses a longer list, and the search must not hold the thread.
+    for index in 0..(buffers.count as u32).min(COPY_BYTES_MAX as u32 / 8) {
         let entry = index.checked_mul(8).and_then(|offset| offset.checked_add(buffers.list as u32));
         let entry = entry.ok_or(Trap::MemoryOutOfBounds)?;
         let length = get(bytes, entry.checked_add(4).ok_or(Trap::MemoryOutOfBounds)?)?;

@@ -1,0 +1,92 @@
+//! The one place where a running guest is stopped, or gives its thread to other jobs.
+//!
+//! wasmtime's call hook runs around every call from a guest to the host: each import of each linker, `memory.grow`, and
+//! the call that compiled code makes after a tick, at its next loop, function entry or bulk instruction. So no import
+//! needs a check of its own, unless one call can do unbounded work: it then calls [`pass`] between its pieces.
+
+use std::future::{poll_fn, ready};
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use hourhand_core::clock;
+use wasmtime::{CallHook, CallHookHandler, Result, Store, StoreContextMut, Trap, UpdateDeadline};
+
+use super::guest::GuestState;
+use crate::limits::cpu_slots::Slice;
+use crate::limits::host_usage;
+
+/// The grace period in which a cancelled guest may end by itself, if it has called `is-cancelled`.
+pub(super) const CANCEL_GRACE: Duration = Duration::from_secs(1);
+
+/// Sets the checks of a store. Call it before instantiation, because start functions run guest code too.
+pub(super) fn install(store: &mut Store<GuestState>) {
+    store.data_mut().ticking.begin_slice();
+    store.call_hook_async(Hook);
+    store.set_epoch_deadline(1);
+    // The hook runs around this callback too, and yields there.
+    store.epoch_deadline_callback(|mut store| check(store.data_mut()).map(|()| UpdateDeadline::Continue(1)));
+}
+
+/// After a tick, stops the guest or lets other jobs use the thread. Between two ticks it only reads a counter.
+///
+/// # Errors
+/// [`Trap::Interrupt`] when the run is stopped or past its deadline.
+pub(super) async fn pass(state: &mut GuestState) -> Result<()> {
+    if state.ticking.is_slice_over() {
+        check(state)?;
+        state.preempted.mark();
+        Slice::over().await;
+        state.ticking.begin_slice();
+    }
+    Ok(())
+}
+
+fn check(state: &mut GuestState) -> Result<()> {
+    check_stop(state)?;
+    let now = clock::monotonic();
+    let mut until = state.deadline;
+    if state.stop.may_end_itself() {
+        until = until.min(*state.cancelled_until.get_or_insert(now + CANCEL_GRACE));
+    }
+    if now < until { Ok(()) } else { Err(Trap::Interrupt.into()) }
+}
+
+fn check_stop(state: &GuestState) -> Result<()> {
+    if state.stop.get().is_some() && !state.stop.may_end_itself() {
+        return Err(Trap::Interrupt.into());
+    }
+    Ok(())
+}
+
+struct Hook;
+
+// Written without `async_trait`, which would allocate a future twice for each host call.
+impl CallHookHandler<GuestState> for Hook {
+    fn handle_call_event<'hook, 'store, 'future>(
+        &'hook self,
+        mut store: StoreContextMut<'store, GuestState>,
+        event: CallHook,
+    ) -> BoxFuture<'future, Result<()>>
+    where
+        'hook: 'future,
+        'store: 'future,
+    {
+        let state = store.data_mut();
+        let checked = match event {
+            CallHook::CallingHost => check_stop(state),
+            CallHook::ReturningFromHost => host_usage::after_call(state),
+            CallHook::CallingWasm | CallHook::ReturningFromWasm => return go_on(),
+        };
+        match checked {
+            Err(error) => Box::pin(ready(Err(error))),
+            Ok(()) if state.ticking.is_slice_over() => Box::pin(async move { pass(store.data_mut()).await }),
+            Ok(()) => go_on(),
+        }
+    }
+}
+
+/// A ready future of size zero, so its box allocates nothing.
+fn go_on() -> BoxFuture<'static, Result<()>> {
+    Box::pin(poll_fn(|_| Poll::Ready(Ok(()))))
+}

@@ -1,0 +1,90 @@
+//! Random bytes for guests, in any amount that fits their memory.
+//!
+//! wasmtime-wasi generates all bytes of a call at once, in host memory. These functions generate them in pieces, and pass
+//! a checkpoint before each piece. The bytes don't depend on the size of a piece, so journals replay them.
+
+use wasmtime::component::Linker;
+use wasmtime::{Caller, Error, Result, StoreContextMut, Trap};
+use wasmtime_wasi::p2::bindings::random::insecure::Host as _;
+use wasmtime_wasi::p2::bindings::random::random::Host as _;
+use wasmtime_wasi::random::WasiRandomView;
+
+use super::guest::GuestState;
+use super::{checkpoint, preview1};
+use crate::limits::host_usage;
+
+/// The size of a piece, in bytes. A recorded run computes one hash for each byte, a plain program one for 32 bytes.
+const PIECE_BYTES: usize = 4 << 10;
+
+/// The generator of a function. Each has its own sequence in a journal.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Generator {
+    Secure,
+    Insecure,
+    /// That of plain programs.
+    Program,
+}
+
+impl Generator {
+    async fn fill(self, state: &mut GuestState, place: &mut [u8]) -> Result<()> {
+        for piece in place.chunks_mut(PIECE_BYTES) {
+            checkpoint::pass(state).await?;
+            let length = piece.len() as u64;
+            match (self, &mut state.rng) {
+                (Self::Secure, _) => piece.copy_from_slice(&state.random().get_random_bytes(length)?),
+                (Self::Insecure, _) => {
+                    piece.copy_from_slice(&state.random().get_insecure_random_bytes(length)?);
+                }
+                (Self::Program, Some(rng)) => rng.fill(piece),
+                (Self::Program, None) => getrandom::fill(piece)
+                    .map_err(|error| Error::msg(format!("no random numbers: {error}")))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Replaces the functions of WASI 0.2 that return random bytes. The linker must allow shadowing.
+pub(super) fn link(linker: &mut Linker<GuestState>) -> Result<()> {
+    for (interface, name, generator) in [
+        ("wasi:random/random@0.2.12", "get-random-bytes", Generator::Secure),
+        ("wasi:random/insecure@0.2.12", "get-insecure-random-bytes", Generator::Insecure),
+    ] {
+        linker
+            .instance(interface)?
+            .func_wrap_async(name, move |store, (length,)| Box::new(bytes(store, generator, length)))?;
+    }
+    Ok(())
+}
+
+/// Replaces `random_get` of preview 1. The linker must allow shadowing.
+pub(super) fn link_preview1(linker: &mut wasmtime::Linker<GuestState>, generator: Generator) -> Result<()> {
+    linker.func_wrap_async(preview1::WASI, "random_get", move |caller, (at, length): (u32, u32)| {
+        Box::new(random_get(caller, generator, at as usize, length as usize))
+    })?;
+    Ok(())
+}
+
+async fn bytes(
+    mut store: StoreContextMut<'_, GuestState>,
+    generator: Generator,
+    length: u64,
+) -> Result<(Vec<u8>,)> {
+    host_usage::reserve_answer(store.data_mut(), length)?;
+    let mut bytes = vec![0; usize::try_from(length)?];
+    generator.fill(store.data_mut(), &mut bytes).await?;
+    Ok((bytes,))
+}
+
+async fn random_get(
+    mut caller: Caller<'_, GuestState>,
+    generator: Generator,
+    at: usize,
+    length: usize,
+) -> Result<u32> {
+    const SUCCESS: u32 = 0;
+    let (memory, state) = preview1::memory_of(&mut caller)?.data_and_store_mut(&mut caller);
+    let place = memory.get_mut(at..).and_then(|rest| rest.get_mut(..length));
+    generator.fill(state, place.ok_or(Trap::MemoryOutOfBounds)?).await?;
+    Ok(SUCCESS)
+}
