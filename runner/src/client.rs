@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
-use hourhand_core::job::NewJob;
+use hourhand_core::job::{NewJob, reserved};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::check_batch;
 use hourhand_store::{Disposition, Enqueued, Store, StoreError};
@@ -169,6 +169,10 @@ impl Client {
     /// # Errors
     /// When neither the store nor the spool has taken them.
     pub async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
+        for (index, job) in jobs.iter().enumerate() {
+            let refused = |error| StoreError::Invalid(format!("job {index}: {error}"));
+            reserved::check_given(&job.meta, &[]).map_err(refused)?;
+        }
         let spool = self.spool.read().clone();
         let Some(spool) = spool else {
             return Ok(stored(self.store.enqueue(jobs).await?));

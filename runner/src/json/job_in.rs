@@ -4,13 +4,15 @@
 //! white space and repeated keys. Unknown keys, repeated keys and wrong types are errors. `null` means "not given", but
 //! a payload of `null` is the text `null`.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, PAYLOAD_BYTES_MAX};
+use hourhand_core::job::{Due, IdUntil, Key as JobKey, META_BYTES_MAX, NewJob, PAYLOAD_BYTES_MAX, reserved};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::capped;
 use hourhand_util::units;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -38,6 +40,11 @@ pub const KEYS: [&str; 20] = [
     "batch",
     "after_batch",
 ];
+
+/// The most JSON text of a word, a duration or a time, in bytes.
+const WORD_BYTES_MAX: usize = 1 << 10;
+/// The most JSON text of `meta`, in bytes: the largest valid one fits with escapes and indentation.
+const META_TEXT_BYTES_MAX: usize = 32 * META_BYTES_MAX;
 
 /// The raw values of one object, each with its key.
 type Fields<'a> = Vec<(&'static str, &'a RawValue)>;
@@ -89,7 +96,7 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     job.due = due(given("delay"), given("at"), now_ms)?;
     if let Some(raw) = given("expires_in") {
         let ms = parsed("expires_in", raw, units::duration_ms)?;
-        job = job.expiring_in(ms, now_ms).map_err(|e| format!("expires_in: {e}, got {raw}"))?;
+        job = job.expiring_in(ms, now_ms).map_err(|e| format!("expires_in: {e}, got {}", shown(raw)))?;
     }
     if let Some(raw) = given("ordering_key") {
         job = job.with_key(JobKey::Ordering(&string("ordering_key", raw)?));
@@ -189,17 +196,22 @@ fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
             Ok(pairs)
         }
     }
+    if raw.len() > META_TEXT_BYTES_MAX {
+        return Err(format!("meta of {} bytes: expected at most {META_BYTES_MAX}", raw.len()));
+    }
     let pairs = serde_json::Deserializer::from_str(raw)
         .deserialize_map(Pairs)
         .map_err(|_| format!("meta: expected an object of texts, got {}", shown(raw)))?;
-    let mut meta: Vec<(String, String)> = Vec::with_capacity(pairs.len());
+    let mut keys = HashSet::with_capacity(pairs.len());
+    if let Some((key, _)) = pairs.iter().find(|(key, _)| !keys.insert(key)) {
+        return Err(format!("meta: expected each key once, got {:?} twice", shown(key)));
+    }
+    let mut meta = Vec::with_capacity(pairs.len());
     for (key, value) in pairs {
-        if meta.iter().any(|(k, _)| *k == key) {
-            return Err(format!("meta: expected each key once, got {key:?} twice"));
-        }
-        let value = string("meta", value.get()).map_err(|e| format!("{e} for {key:?}"))?;
+        let value = string("meta", value.get()).map_err(|e| format!("{e} for {:?}", shown(&key)))?;
         meta.push((key, value));
     }
+    reserved::check_given(&meta, &[]).map_err(|e| format!("meta: {e}"))?;
     Ok(meta)
 }
 
@@ -209,6 +221,9 @@ fn string(key: &str, raw: &str) -> Result<String, String> {
 }
 
 fn parsed<T>(key: &str, raw: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
+    if raw.len() > WORD_BYTES_MAX {
+        return Err(format!("{key}: expected at most {WORD_BYTES_MAX} bytes, got {}", shown(raw)));
+    }
     parse(&string(key, raw)?).map_err(|e| format!("{key}: {e}"))
 }
 
@@ -251,6 +266,10 @@ fn fields(text: &str) -> Result<Fields<'_>, String> {
             Ok(problem.map_or(Ok(fields), Err))
         }
     }
+    // serde would quote all of it, at up to six times its size.
+    if text.trim_ascii_start().starts_with('"') {
+        return Err(format!("expected one JSON object, got the text {}", shown(text.trim_ascii())));
+    }
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let fields = deserializer.deserialize_map(Object).and_then(|f| deserializer.end().map(|()| f));
     fields.map_err(|e| format!("expected one JSON object: {}", without_line(&e)))?
@@ -288,7 +307,7 @@ impl<'de> serde::Deserialize<'de> for Key {
 fn without_line(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let message = text.rsplit_once(" at line ").map_or(text.as_str(), |(message, _)| message);
-    format!("{message} at column {}", error.column())
+    format!("{} at column {}", capped(message.to_owned(), 200), error.column())
 }
 
 #[cfg(test)]
@@ -395,6 +414,8 @@ mod tests {
             (r#"{"kind":"k","meta":{"a":1}}"#, r#"meta: expected a text in quotes, got 1 for "a""#),
             (r#"{"kind":"k","meta":{"a":"1","a":"2"}}"#, r#"got "a" twice"#),
             (r#"{"kind":"k","meta":{"":"1"}}"#, "empty meta key"),
+            (r#"{"kind":"k","meta":{"hourhand.schedule":"s"}}"#, "meta: hourhand.schedule: only Hourhand"),
+            (r#"{"kind":"k","meta":{"hourhand.expires_in":"1m"}}"#, "meta: hourhand.expires_in: expected"),
             (r#"{"kind":"k","expires_in":"5"}"#, "expires_in: "),
             (
                 r#"{"kind":"k","expires_in":"1h","delay":"2h"}"#,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 pub use crate::job::ProgressSeen;
+pub use crate::job::reserved::{META_DEPTH, META_PARENT};
 use crate::job::{NewJob, OnConflict};
 use crate::names::Name;
 
@@ -22,10 +23,6 @@ pub const CHILDREN_MAX: usize = 2_000;
 pub const CHILDREN_LANES_MAX: usize = 64;
 /// Bytes of payloads of all jobs that one attempt enqueues.
 pub const CHILDREN_BYTES_MAX: usize = 4 << 20;
-/// The metadata key for a child's depth. A producer may set it, which can only shorten its own chain.
-pub const META_DEPTH: &str = "hourhand.depth";
-/// The meta key under which a child carries its parent: `queue/id`.
-pub const META_PARENT: &str = "hourhand.parent";
 
 /// Buffered until the attempt completes.
 #[derive(Debug, Clone, Default, PartialEq)]

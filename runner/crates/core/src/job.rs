@@ -6,17 +6,21 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::names::{JobId, Name};
+use crate::names::{JobId, Name, shortened};
 use crate::outcome::capped;
 use crate::words;
 
+mod batch_scope;
 pub mod id_until;
 mod key;
+pub mod reserved;
 mod view;
 
+pub use batch_scope::BatchScope;
 pub use id_until::IdUntil;
 pub use id_until::id_until;
-pub use key::{KEY_BYTES_MAX, Key, META_LIMIT_KEY, META_ORDERING_KEY};
+pub use key::{KEY_BYTES_MAX, Key};
+pub use reserved::{META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY};
 pub use view::{BLOCKED, Blocked, JobView, ProgressSeen};
 
 /// Largest payload, in bytes.
@@ -41,9 +45,6 @@ pub const TIMEOUT_MS_DEFAULT: u64 = 30_000;
 pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
 /// A job with so many crashes in a row is a poison pill: dead-lettered as `lost`.
 pub const CRASHES_MAX: u32 = 3;
-
-/// Metadata key for a job's expiry, in milliseconds after it was accepted. A job that has not started by then ends as cancelled.
-pub const META_EXPIRES: &str = "hourhand.expires_in";
 
 /// Suffixes of `source` that mark a job for which a command waits: `enqueue --wait`, and the doctor's smoke job.
 const AWAITED: [&str; 2] = [" --wait", " --smoke"];
@@ -92,7 +93,7 @@ impl FromStr for Priority {
 
     fn from_str(text: &str) -> Result<Self, String> {
         words::named(&Self::ALL, Self::as_str, text)
-            .ok_or_else(|| format!("invalid priority {text:?}: expected high, normal or low"))
+            .ok_or_else(|| format!("invalid priority {}: expected high, normal or low", shortened(text)))
     }
 }
 
@@ -151,7 +152,8 @@ impl FromStr for State {
     fn from_str(text: &str) -> Result<Self, String> {
         words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
             format!(
-                "invalid state {text:?}: expected scheduled, ready, running, completed, dead or cancelled"
+                "invalid state {}: expected scheduled, ready, running, completed, dead or cancelled",
+                shortened(text)
             )
         })
     }
@@ -203,7 +205,9 @@ impl FromStr for OnConflict {
 
     fn from_str(text: &str) -> Result<Self, String> {
         words::named(&[Self::Keep, Self::Replace, Self::Reschedule, Self::Reject], Self::as_str, text)
-            .ok_or_else(|| format!("invalid value {text:?}: expected keep, replace, reschedule or reject"))
+            .ok_or_else(|| {
+                format!("invalid value {}: expected keep, replace, reschedule or reject", shortened(text))
+            })
     }
 }
 
@@ -379,8 +383,7 @@ pub struct Job {
 impl Job {
     /// Until when it may start, if it expires, in milliseconds since 1970.
     pub fn expires_ms(&self) -> Option<u64> {
-        let (_, ms) = self.meta.iter().find(|(key, _)| key == META_EXPIRES)?;
-        self.enqueued_ms.checked_add(ms.parse().ok()?)
+        self.enqueued_ms.checked_add(reserved::value(&self.meta, META_EXPIRES)?.parse().ok()?)
     }
 
     /// Whether a command waits for its end.

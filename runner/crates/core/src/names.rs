@@ -86,7 +86,7 @@ impl JobId {
 }
 
 /// `text` quoted with its control characters escaped, at most about 60 characters of it.
-fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("{:?}... ({} bytes)", &text[..end], text.len()),
         None => format!("{text:?}"),

@@ -5,6 +5,7 @@
 //! both in one step, so a slot fires once however many runners there are. Pure, no IO.
 
 use bytes::Bytes;
+use hourhand_core::job::reserved::{self, META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR};
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::words;
@@ -20,13 +21,6 @@ pub use record::{CLOCK_MS, Declared, LastRun, Origin, Record, Upheld};
 pub use slots::{is_missed, unseen};
 pub use times::Times;
 pub use wanted::{Wanted, Wrong};
-
-/// Metadata of a slot's job: the name of its schedule.
-pub(crate) const META_SCHEDULE: &str = "hourhand.schedule";
-/// Metadata of a slot's job: the slot's time, regardless of when the job runs, with the offset of the schedule's zone.
-pub(crate) const META_SCHEDULED_FOR: &str = "hourhand.scheduled_for";
-/// Metadata that marks a slot's job to be skipped if an earlier one has not ended.
-pub(crate) const META_OVERLAP: &str = "hourhand.overlap";
 
 /// The file in a directory of handlers that has schedules.
 pub const SCHEDULES_FILE: &str = "schedules.toml";
@@ -162,7 +156,7 @@ impl Schedule {
             ],
             queue: self.queue.clone(),
             payload: Bytes::copy_from_slice(self.payload.as_bytes()),
-            source: format!("schedule:{name}"),
+            source: source_of(name),
             ..NewJob::new(self.kind.clone())
         }
     }
@@ -177,6 +171,11 @@ impl Schedule {
         let number = hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte));
         number % (self.jitter_ms + 1)
     }
+}
+
+/// The source of a schedule's jobs. No request can choose the source of a job.
+pub fn source_of(name: &Name) -> String {
+    format!("schedule:{name}")
 }
 
 /// The id of a slot's job: `nightly@2026-12-25T01:00:00Z`.
@@ -203,7 +202,7 @@ pub struct Slot {
 impl Slot {
     /// The slot of a job with this id and metadata. `None` if the job belongs to no slot.
     pub fn of(id: &JobId, meta: &[(String, String)]) -> Option<Self> {
-        let value = |key| meta.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str());
+        let value = |key| reserved::value(meta, key);
         let schedule = Name::new(value(META_SCHEDULE)?).ok()?;
         let slot_ms = units::instant_ms(value(META_SCHEDULED_FOR)?).ok()?;
         // A handler may have passed its own metadata on to a job that it enqueued.

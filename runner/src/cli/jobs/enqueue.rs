@@ -1,12 +1,13 @@
 //! `enqueue`: enqueues one job, and waits for its end if asked to. `ndjson` enqueues many.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use hourhand_core::clock;
-use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, awaited};
+use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, awaited, reserved};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::unique_id;
 use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
@@ -26,7 +27,7 @@ use crate::operate::exit::{CliError, ExitCode, flag};
 use crate::operate::find::{find_matching, find_same, removed_job};
 
 mod items;
-mod lines;
+pub(in crate::cli) mod lines;
 mod ndjson;
 mod remarks;
 
@@ -211,11 +212,11 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     // clap requires a kind without --ndjson.
     let kind = args.kind.clone().ok_or_else(|| CliError::usage("expected a KIND"))?;
     let timeout = args.timeout.as_deref().map(units::duration_ms).transpose();
-    for (at, (key, _)) in args.meta.iter().enumerate() {
-        if args.meta[..at].iter().any(|(k, _)| k == key) {
-            return Err(flag("--meta", &format!("expected each key once, got {key:?} twice")));
-        }
+    let mut keys = HashSet::new();
+    if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
+        return Err(flag("--meta", &format!("expected each key once, got {key:?} twice")));
     }
+    reserved::check_given(&args.meta, &[]).map_err(|e| flag("--meta", &e))?;
     let mut job = NewJob {
         id: args.id.clone(),
         queue: args.queue.clone().unwrap_or_else(|| kind.clone()),

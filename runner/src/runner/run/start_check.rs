@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hourhand_core::job::{JobView, State};
 use hourhand_core::outcome::{Outcome, Reason};
-use hourhand_handlers::schedule::{Record, Slot, is_missed, slot_id, slot_text};
+use hourhand_handlers::schedule::{Record, Slot, is_missed, slot_id, slot_text, source_of};
 use hourhand_store::{JobRef, ScheduleChanged, Store, StoreError};
 use hourhand_util::units::rfc3339;
 use tokio::runtime::Handle;
@@ -85,7 +85,8 @@ impl Check {
             if self.is_late && self.is_missed(&record, &slot).await? {
                 return not_started(Reason::Expired, "no runner was there at its time".to_owned());
             }
-            if !slot.alone {
+            // The schedule had another queue, or somebody else has named it in a job.
+            if !slot.alone || record.schedule.queue != self.place.queue {
                 return Ok(None);
             }
             if let Some(before) = self.running_before(&record, &slot).await? {
@@ -120,8 +121,10 @@ impl Check {
         else {
             return Ok(None);
         };
-        // In any queue: the schedule may have had another one.
-        let found = self.store.find(None, &id).await?;
+        let mut found = self.store.find(None, &id).await?;
+        // The schedule may have had another queue. But anybody who may use another queue can choose this id there.
+        let source = source_of(&slot.schedule);
+        found.retain(|view| view.job.queue == record.schedule.queue || view.job.source == source);
         let is_open = |job: &JobView| {
             job.state == State::Running
                 || !job.state.is_finished() && job.history.iter().any(|event| event.event == "started")

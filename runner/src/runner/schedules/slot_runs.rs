@@ -14,12 +14,15 @@ use tokio::sync::Notify;
 
 use crate::runner::shared::active_job::ActiveJob;
 
+/// The name of a schedule, and the queue of a job that names it. A job counts only in the queue of its schedule.
+type InQueue = (Name, Name);
+
 #[derive(Default)]
 pub(crate) struct SlotRuns {
-    /// Slots whose jobs run, by token.
-    running: Mutex<HashMap<u64, Slot>>,
+    /// Slots whose jobs run, with their times, by token.
+    running: Mutex<HashMap<u64, (InQueue, u64)>>,
     /// The last finished run of each schedule, until it is written to the store.
-    ended: Mutex<BTreeMap<Name, LastRun>>,
+    ended: Mutex<BTreeMap<InQueue, LastRun>>,
     pub(crate) arrived: Notify,
     /// Whether schedules have been updated since startup, so that missed jobs are enqueued.
     pub(crate) looked: AtomicBool,
@@ -32,7 +35,7 @@ impl SlotRuns {
         if !job.job.meta.is_empty()
             && let Some(slot) = Slot::of(&job.job.id, &job.job.meta)
         {
-            self.running.lock().insert(job.token(), slot);
+            self.running.lock().insert(job.token(), ((slot.schedule, job.job.queue.clone()), slot.slot_ms));
         }
     }
 
@@ -50,7 +53,7 @@ impl SlotRuns {
             return;
         }
         for (settlement, answer) in settlements.iter().zip(answers) {
-            let Some(slot) = running.remove(&settlement.lease.token) else { continue };
+            let Some((schedule, slot_ms)) = running.remove(&settlement.lease.token) else { continue };
             let state = match &settlement.outcome {
                 Outcome::Completed { .. } | Outcome::Dead { .. } | Outcome::Cancelled
                     if *answer == Settled::Done =>
@@ -59,10 +62,10 @@ impl SlotRuns {
                 }
                 _ => continue,
             };
-            let last = LastRun { slot_ms: slot.slot_ms, ended_ms: now_ms, state: state.to_owned() };
+            let last = LastRun { slot_ms, ended_ms: now_ms, state: state.to_owned() };
             let mut ended = self.ended.lock();
-            if ended.get(&slot.schedule).is_none_or(|known| known.slot_ms <= last.slot_ms) {
-                ended.insert(slot.schedule, last);
+            if ended.get(&schedule).is_none_or(|known| replaces(&last, known)) {
+                ended.insert(schedule, last);
             }
         }
         self.arrived.notify_one();
@@ -71,7 +74,7 @@ impl SlotRuns {
     /// Writes the pending last runs. Any that the store refuses are dropped: no job depends on them.
     pub(crate) async fn report(&self, store: &dyn Schedules) -> Result<(), StoreError> {
         loop {
-            let some: BTreeMap<Name, LastRun> = {
+            let some: BTreeMap<InQueue, LastRun> = {
                 let ended = self.ended.lock();
                 ended.iter().take(BATCH_MAX).map(|(name, last)| (name.clone(), last.clone())).collect()
             };
@@ -83,18 +86,25 @@ impl SlotRuns {
                 return written.map(drop);
             }
             let again = written.unwrap_or_default();
-            self.ended.lock().retain(|name, last| again.contains(name) || some.get(name) != Some(last));
+            self.ended.lock().retain(|key, last| again.contains(&key.0) || some.get(key) != Some(last));
         }
     }
 }
 
+/// Whether a run is later than the known one. A slot that is still ahead was run early, and hides no real run.
+fn replaces(run: &LastRun, known: &LastRun) -> bool {
+    known.slot_ms <= run.slot_ms || known.slot_ms > run.ended_ms
+}
+
 /// Writes the last runs. Returns the schedules that need a retry because of a concurrent change.
-async fn write(store: &dyn Schedules, some: &BTreeMap<Name, LastRun>) -> Result<Vec<Name>, StoreError> {
-    let names: Vec<Name> = some.keys().cloned().collect();
+async fn write(store: &dyn Schedules, some: &BTreeMap<InQueue, LastRun>) -> Result<Vec<Name>, StoreError> {
+    let mut names: Vec<Name> = some.keys().map(|(name, _)| name.clone()).collect();
+    names.dedup();
     let mut changes = Vec::with_capacity(names.len());
     for stored in store.schedules_named(&names).await? {
-        let (Ok(record), Some(last)) = (Record::read(&stored), some.get(&stored.name)) else { continue };
-        if record.last.as_ref().is_none_or(|known| known.slot_ms <= last.slot_ms) {
+        let Ok(record) = Record::read(&stored) else { continue };
+        let Some(last) = some.get(&(stored.name.clone(), record.schedule.queue.clone())) else { continue };
+        if record.last.as_ref().is_none_or(|known| replaces(last, known)) {
             changes.push(Record { last: Some(last.clone()), ..record }.noted(&stored));
         }
     }

@@ -1,11 +1,7 @@
 //! How long a job's id stays taken, so that no other job can use it.
 
+use super::reserved::{META_AT_LATEST, META_ID_UNTIL, expect, milliseconds, value};
 use super::{Job, NewJob};
-
-/// Metadata key for how long the job's id is taken: `started`, `ended`, or a number of milliseconds.
-const META_ID_UNTIL: &str = "hourhand.id_until";
-/// Metadata key for the longest debounce, in milliseconds: how long enqueues with the same id may postpone the job.
-const META_AT_LATEST: &str = "hourhand.at_latest";
 
 /// How long a job's id stays taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +34,8 @@ impl IdUntil {
     }
 }
 
-fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    meta.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+pub(super) fn check(text: &str) -> Result<(), String> {
+    expect(IdUntil::read(text).is_some(), "started, ended or milliseconds", text)
 }
 
 /// The `id_until` in a job's metadata, if there is a valid one.
@@ -75,17 +71,11 @@ impl NewJob {
 
     /// Validates the `id_until` and `at_latest` metadata.
     pub(super) fn check_id_until(&self) -> Result<(), String> {
-        let wrong = |name| value(&self.meta, name).unwrap_or_default();
-        if value(&self.meta, META_ID_UNTIL).is_some() && id_until(&self.meta).is_none() {
-            return Err(format!(
-                "{META_ID_UNTIL}: expected started, ended or milliseconds, got {:?}",
-                wrong(META_ID_UNTIL)
-            ));
-        }
-        if value(&self.meta, META_AT_LATEST).is_some() && self.put_off_ms().is_none() {
-            return Err(format!("{META_AT_LATEST}: expected milliseconds, got {:?}", wrong(META_AT_LATEST)));
-        }
-        Ok(())
+        let checked = |name: &str, check: fn(&str) -> Result<(), String>| {
+            value(&self.meta, name).map_or(Ok(()), check).map_err(|error| format!("{name}: {error}"))
+        };
+        checked(META_ID_UNTIL, check)?;
+        checked(META_AT_LATEST, milliseconds)
     }
 }
 

@@ -1,23 +1,15 @@
 //! Job keys, which group jobs that must run in order or share a limit.
 
+use super::reserved::{META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, value};
 use super::{Job, NewJob};
-use crate::names::{JobId, NAME_BYTES_MAX};
+use crate::names::{JobId, NAME_BYTES_MAX, shortened};
 
-/// Metadata of a job with an ordering key. Jobs with the same one in a queue run one at a time, in order.
-pub const META_ORDERING_KEY: &str = "hourhand.ordering_key";
-/// Metadata of a job with a limit key. The manifest of its kind says how many jobs with the same one run at once, and how
-/// fast they start.
-pub const META_LIMIT_KEY: &str = "hourhand.limit_key";
-/// Metadata of a job that starts once all jobs of a batch have ended.
-const META_AFTER_BATCH: &str = "hourhand.after_batch";
-/// Metadata of the jobs of a batch.
-const META_BATCH: &str = "hourhand.batch";
 /// All names of a key in the metadata.
 const NAMES: [&str; 3] = [META_ORDERING_KEY, META_LIMIT_KEY, META_AFTER_BATCH];
 /// Longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 200;
 /// Longest name of a batch, in bytes.
-const BATCH_BYTES_MAX: usize = 194;
+pub(super) const BATCH_BYTES_MAX: usize = 194;
 /// Longest kind of a job with a key, in bytes: its lane has a longer name.
 const KIND_BYTES_MAX: usize = NAME_BYTES_MAX - 2;
 
@@ -86,7 +78,7 @@ impl NewJob {
 
     /// Its batch.
     pub fn batch(&self) -> Option<&str> {
-        batch_in(&self.meta)
+        value(&self.meta, META_BATCH)
     }
 
     /// Checks its key and its batch.
@@ -119,11 +111,7 @@ impl NewJob {
     }
 }
 
-fn batch_in(meta: &[(String, String)]) -> Option<&str> {
-    meta.iter().find(|(name, _)| name == META_BATCH).map(|(_, batch)| batch.as_str())
-}
-
-fn check(key: &str) -> Result<(), String> {
+pub(super) fn check(key: &str) -> Result<(), String> {
     if key.is_empty() || key.len() > KEY_BYTES_MAX || key.contains(char::is_control) {
         return Err(format!(
             "invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes without control characters",
@@ -135,11 +123,12 @@ fn check(key: &str) -> Result<(), String> {
 
 /// Validates a batch name. The name becomes part of the id of the job that the command line enqueues after the batch. Quotes
 /// and backslashes are rejected because they would need escaping in the batch's counts.
-fn check_batch(name: &str) -> Result<(), String> {
+pub(super) fn check_batch(name: &str) -> Result<(), String> {
     if name.len() > BATCH_BYTES_MAX || name.contains(['"', '\\']) || JobId::new(name).is_err() {
         return Err(format!(
-            "invalid batch {name:?}: expected 1 to {BATCH_BYTES_MAX} bytes without control characters, quotes and backslashes, \
-             and no white space at either end"
+            "invalid batch {}: expected 1 to {BATCH_BYTES_MAX} bytes without control characters, quotes and backslashes, \
+             and no white space at either end",
+            shortened(name)
         ));
     }
     Ok(())
@@ -148,7 +137,7 @@ fn check_batch(name: &str) -> Result<(), String> {
 impl Job {
     /// Its batch.
     pub fn batch(&self) -> Option<&str> {
-        batch_in(&self.meta)
+        value(&self.meta, META_BATCH)
     }
 
     /// Its key.

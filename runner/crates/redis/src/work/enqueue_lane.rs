@@ -54,7 +54,7 @@ fn are_usual(jobs: &[NewJob], first: &NewJob) -> bool {
         (&job.queue, &job.kind, job.priority) == (&first.queue, &first.kind, first.priority)
             && job.age_ms == 0
             && matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject)
-            && !job.meta.iter().any(|(key, _)| key.starts_with("hourhand."))
+            && !job.meta.iter().any(|(key, _)| key.starts_with(hourhand_core::job::reserved::PREFIX))
             && job.id.as_ref().is_none_or(|id| names_no_record(id) && ids.insert(id))
     })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use hourhand_core::clock;
 use hourhand_core::effects::{CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT};
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict, Priority};
+use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, reserved};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::capped;
 
@@ -59,6 +59,8 @@ struct Parent {
     place: String,
     /// `queue/id` of the job that enqueued this one.
     enqueued_by: Option<String>,
+    /// The reserved metadata of the running job, which its handler may pass on.
+    reserved: Vec<(String, String)>,
     source: String,
     traceparent: Option<String>,
     depth: u32,
@@ -70,7 +72,8 @@ impl EnqueuedJobs {
         let parent = Parent {
             run_id: job.run_id.clone(),
             place: format!("{}/{}", job.queue, job.id),
-            enqueued_by: job.meta.iter().find(|(key, _)| key == META_PARENT).map(|(_, place)| place.clone()),
+            enqueued_by: reserved::value(&job.meta, META_PARENT).map(str::to_owned),
+            reserved: job.meta.iter().filter(|(key, _)| key.starts_with(reserved::PREFIX)).cloned().collect(),
             source: capped(format!("job:{}/{}", job.kind, job.id), SOURCE_BYTES_MAX),
             traceparent: job
                 .facts
@@ -127,7 +130,7 @@ impl EnqueuedJobs {
             payload: Bytes::from(job.payload),
             max_attempts: job.max_attempts,
             timeout_ms: job.timeout_ms,
-            meta: self.meta_of_child(job.meta, depth),
+            meta: self.meta_of_child(job.meta, depth).map_err(Refusal::Invalid)?,
             traceparent: self.parent.traceparent.clone(),
             source: self.parent.source.clone(),
             on_conflict: OnConflict::Keep,
@@ -205,12 +208,17 @@ impl EnqueuedJobs {
     }
 
     /// The metadata that the guest supplied, plus depth and parent. The guest can't set those two, or it could build an endless chain.
-    fn meta_of_child(&self, given: Vec<(String, String)>, depth: u32) -> Vec<(String, String)> {
+    fn meta_of_child(
+        &self,
+        given: Vec<(String, String)>,
+        depth: u32,
+    ) -> Result<Vec<(String, String)>, String> {
         let mut meta = given;
         meta.retain(|(key, _)| key != META_DEPTH && key != META_PARENT);
+        reserved::check_given(&meta, &self.parent.reserved)?;
         meta.push((META_DEPTH.to_owned(), depth.to_string()));
         meta.push((META_PARENT.to_owned(), self.parent.place.clone()));
-        meta
+        Ok(meta)
     }
 }
 

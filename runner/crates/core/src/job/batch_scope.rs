@@ -1,0 +1,106 @@
+//! Keeps the batches of bound tokens apart from all others.
+//!
+//! A store knows a batch by its name alone. So the batch of a bound token gets a suffix there, which stands for the token's
+//! bounds. The token and the handlers see the name without it. Jobs that a job of such a batch enqueues get the same suffix.
+
+use bytes::Bytes;
+
+use super::NewJob;
+use super::key::BATCH_BYTES_MAX;
+use super::reserved::{META_AFTER_BATCH, META_BATCH, value};
+
+const MARK: &str = "~of-";
+/// The bytes of a hash that a suffix has, as hex digits.
+const HASH_BYTES: usize = 8;
+const SUFFIX_BYTES: usize = MARK.len() + 2 * HASH_BYTES;
+
+/// The suffix that the batches of some tokens have in the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BatchScope(String);
+
+fn names_batch(key: &str) -> bool {
+    key == META_BATCH || key == META_AFTER_BATCH
+}
+
+impl BatchScope {
+    /// The scope for a hash of a token's bounds.
+    pub fn new(hash: &[u8; 32]) -> Self {
+        let digits: String = hash[..HASH_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
+        Self(format!("{MARK}{digits}"))
+    }
+
+    /// The scope of a stored job with this metadata, if it belongs to or follows a batch of a bound token.
+    pub fn of(meta: &[(String, String)]) -> Option<Self> {
+        meta.iter().filter(|(key, _)| names_batch(key)).find_map(|(_, name)| {
+            let suffix = name.get(name.len().checked_sub(SUFFIX_BYTES)?..)?;
+            let digits = suffix.strip_prefix(MARK)?;
+            digits.bytes().all(|digit| digit.is_ascii_hexdigit()).then(|| Self(suffix.to_owned()))
+        })
+    }
+
+    /// Puts the batches that a new job names into this scope.
+    ///
+    /// # Errors
+    /// When a name or the metadata has no room for the suffix.
+    pub fn add_to(&self, job: &mut NewJob) -> Result<(), String> {
+        for (_, name) in job.meta.iter_mut().filter(|(key, _)| names_batch(key)) {
+            let (bytes, most) = (name.len(), BATCH_BYTES_MAX - SUFFIX_BYTES);
+            if bytes > most {
+                return Err(format!(
+                    "batch of {bytes} bytes: expected at most {most} for a token with bounds"
+                ));
+            }
+            name.push_str(&self.0);
+        }
+        job.validate()
+    }
+
+    /// Gives a stored job the names that were asked for: in its metadata, and in the counts that it got as its payload.
+    pub fn remove_from(&self, meta: &mut [(String, String)], payload: &mut Bytes) {
+        if let Some(stored) = value(meta, META_AFTER_BATCH)
+            && let Some(name) = stored.strip_suffix(&self.0)
+            && let Ok(counts) = std::str::from_utf8(payload)
+            && let Some(rest) = counts.strip_prefix(r#"{"batch":""#)
+            // Redis writes a slash as `\/`. A name has no quote.
+            && let Some((_, rest)) = rest.split_once('"')
+        {
+            *payload = format!(r#"{{"batch":"{name}"{rest}"#).into();
+        }
+        for (_, name) in meta.iter_mut().filter(|(key, _)| names_batch(key)) {
+            name.truncate(name.strip_suffix(&self.0).map_or(name.len(), str::len));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::Key;
+
+    fn job() -> NewJob {
+        NewJob::new("report".parse().expect("a name"))
+    }
+
+    #[test]
+    fn a_name_comes_back_as_it_was_given_even_if_it_looks_like_a_stored_one() {
+        let (own, other) = (BatchScope::new(&[1; 32]), BatchScope::new(&[2; 32]));
+        for name in ["import".to_owned(), "é/1".to_owned(), format!("x{}", other.0), format!("x{}", own.0)] {
+            let given = job().in_batch("next").with_key(Key::AfterBatch(&name));
+            let mut stored = given.clone();
+            own.add_to(&mut stored).expect("room");
+            assert_eq!(BatchScope::of(&stored.meta), Some(own.clone()));
+            let counts = |name: &str| format!(r#"{{"batch":"{name}","jobs":2}}"#);
+            let mut payload = counts(&stored.key().expect("a key").as_str().replace('/', "\\/")).into();
+            own.remove_from(&mut stored.meta, &mut payload);
+            assert_eq!((stored.meta, payload), (given.meta, counts(&name).into()));
+        }
+        assert_eq!(BatchScope::of(&job().in_batch(&"é".repeat(30)).meta), None);
+    }
+
+    #[test]
+    fn a_name_needs_room_for_the_suffix() {
+        let add = |bytes| BatchScope::new(&[1; 32]).add_to(&mut job().in_batch(&"b".repeat(bytes)));
+        assert_eq!(add(174), Ok(()));
+        assert!(add(175).expect_err("too long").contains("at most 174"));
+    }
+}
