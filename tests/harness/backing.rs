@@ -3,10 +3,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand::job::NewJob;
 use hourhand::names::Name;
 use hourhand::queue::Store;
+use hourhand::queue::redis::{RedisOptions, RedisStore};
 use hourhand::queue::sqlite::{SqliteOptions, SqliteStore};
 use rusqlite::Connection;
 use tempfile::TempDir;
@@ -85,13 +88,29 @@ impl Backing {
 
     /// Makes an embedded store, which the first who puts something into it would make.
     pub fn make(&self) {
-        if let Self::Sqlite(file) = self {
-            let namespace = Name::new("hourhand").expect("a name");
-            let store =
-                SqliteStore::open(&file.path(), &namespace, SqliteOptions::default()).expect("a path");
+        if let Self::Sqlite(_) = self {
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-            runtime.block_on(store.identity()).expect("a new store");
+            runtime.block_on(self.open().identity()).expect("a new store");
         }
+    }
+
+    /// The store as another program opens it.
+    pub fn open(&self) -> Arc<dyn Store> {
+        let namespace = Name::new("hourhand").expect("a name");
+        match self {
+            Self::Redis(server) => Arc::new(
+                RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL"),
+            ),
+            Self::Sqlite(file) => Arc::new(
+                SqliteStore::open(&file.path(), &namespace, SqliteOptions::default()).expect("a path"),
+            ),
+        }
+    }
+
+    /// Puts jobs into it, also with metadata that only Hourhand sets.
+    pub fn enqueue(&self, jobs: &[NewJob]) {
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        runtime.block_on(self.open().enqueue(jobs)).expect("the store takes the jobs");
     }
 
     /// Lets it answer no call that changes anything, for so long: a script that does not end, or a process that

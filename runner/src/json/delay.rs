@@ -49,6 +49,22 @@ impl Delay {
             Self::TooSlow => "too_slow",
         }
     }
+
+    /// Whether its explanation can name runners and modules.
+    pub fn is_about_runners(self) -> bool {
+        match self {
+            Self::DueTime | Self::Key | Self::PausedQueue => false,
+            Self::NoRunner
+            | Self::NoHandler
+            | Self::BrokenModule
+            | Self::FullRunners
+            | Self::Turn
+            | Self::Limit
+            | Self::FailingClaims
+            | Self::Failing
+            | Self::TooSlow => true,
+        }
+    }
 }
 
 impl Serialize for Delay {

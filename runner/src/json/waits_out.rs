@@ -44,6 +44,7 @@ pub fn waits_for(view: &JobView, sessions: &[SessionSeen], paused: bool, now_ms:
                     format!("a free place: {by} and others with limit key {name} use up what its kind allows")
                 }
                 (Key::AfterBatch(_), Some(by)) => format!("the other jobs of batch {name}, such as {by}"),
+                (Key::AfterBatch(_), None) => format!("the other jobs of batch {name}"),
                 (_, None) => format!("its turn: the rate for jobs with key {name} is used up"),
             },
         );

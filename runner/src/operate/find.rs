@@ -97,6 +97,10 @@ pub(crate) async fn find(store: &dyn Operate, queue: Option<&Name>, id: &JobId) 
     }
 }
 
+pub(crate) fn no_job(id: &JobId, queue: &Name) -> CliError {
+    CliError::not_found(format!("there is no job {id} in queue {queue}"))
+}
+
 /// The error for an id without a job. The id may belong to a job whose record was removed.
 pub(crate) async fn not_found(
     store: &dyn JobIds,
@@ -105,7 +109,7 @@ pub(crate) async fn not_found(
 ) -> Result<CliError, StoreError> {
     let gone = removed_jobs(store, queue, id).await?;
     Ok(match (&gone[..], queue) {
-        ([], Some(queue)) => CliError::not_found(format!("there is no job {id} in queue {queue}")),
+        ([], Some(queue)) => no_job(id, queue),
         ([], None) => CliError::not_found(format!("there is no job {id}")),
         ([kept], _) => CliError::not_found(removed_text(id, kept)),
         (several, _) => ambiguous(id, several.iter().map(|kept| &kept.queue)),

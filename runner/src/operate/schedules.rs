@@ -20,6 +20,12 @@ const GIVE_BACK_MAX: Duration = Duration::from_secs(2);
 /// The pause before another try.
 const AGAIN_AFTER: Duration = Duration::from_millis(20);
 
+/// Refuses a change of a schedule. It sees the schedule as the change finds it, so no other writer can come between.
+pub(crate) type Guard<'a> = &'a (dyn Fn(&Record) -> Result<(), CliError> + Sync);
+
+/// The guard that allows every change.
+pub(crate) const ANY: Guard<'static> = &|_| Ok(());
+
 /// The answer to a change.
 #[derive(Debug, Serialize)]
 pub(crate) struct ScheduleAnswer<'a> {
@@ -64,7 +70,7 @@ pub(crate) async fn find(store: &dyn Records, name: &Name) -> Result<(Record, u6
     Ok((Record::read(&stored)?, now_ms))
 }
 
-fn unknown(name: &Name) -> CliError {
+pub(crate) fn unknown(name: &Name) -> CliError {
     CliError::not_found(format!("there is no schedule {name}"))
 }
 
@@ -78,10 +84,11 @@ pub(crate) async fn add(
     name: &Name,
     schedule: &Schedule,
     by: &str,
+    guard: Guard<'_>,
 ) -> Result<(&'static str, bool), CliError> {
     let times = schedule.times().map_err(CliError::failed)?;
     let origin = || Origin::Added { by: by.to_owned() };
-    change(store, name, |known, now_ms| {
+    change(store, name, guard, |known, now_ms| {
         if schedule.slot_after(&times, now_ms).is_none() {
             return Err(CliError::usage(
                 "expected a time in the future, and at most 100 years ahead: this schedule would never fire",
@@ -114,7 +121,7 @@ pub(crate) async fn add(
 ///
 /// # Errors
 /// When there is none, when it is in a file of a live runner, or the store fails.
-pub(crate) async fn remove(store: &dyn Store, name: &Name) -> Result<(), CliError> {
+pub(crate) async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> Result<(), CliError> {
     let live = store.sessions().await?;
     let is_live = |session: &str| live.iter().any(|seen: &SessionSeen| &*seen.session.0 == session);
     if let Some(stored) = store.schedules_named(std::slice::from_ref(name)).await?.pop()
@@ -127,7 +134,7 @@ pub(crate) async fn remove(store: &dyn Store, name: &Name) -> Result<(), CliErro
             _ => Err(CliError::conflict(format!("schedule {name} has just changed: try again"))),
         };
     }
-    let (lane, until_ms) = change(store, name, |known, now_ms| {
+    let (lane, until_ms) = change(store, name, guard, |known, now_ms| {
         let (stored, record) = known.ok_or_else(|| unknown(name))?;
         if let Origin::Declared(declared) = &record.origin
             && declared.upheld.iter().any(|by| is_live(&by.session))
@@ -175,8 +182,13 @@ async fn delete_late(store: &dyn Operate, name: &Name, lane: &Lane, until_ms: u6
 ///
 /// # Errors
 /// When there is none, or the store fails.
-pub(crate) async fn pause(store: &dyn Store, name: &Name, paused: bool) -> Result<(), CliError> {
-    let late = change(store, name, |known, now_ms| {
+pub(crate) async fn pause(
+    store: &dyn Store,
+    name: &Name,
+    paused: bool,
+    guard: Guard<'_>,
+) -> Result<(), CliError> {
+    let late = change(store, name, guard, |known, now_ms| {
         let (stored, record) = known.ok_or_else(|| unknown(name))?;
         let late = paused.then(|| (record.lane(), now_ms));
         if record.paused == paused {
@@ -196,8 +208,14 @@ pub(crate) async fn pause(store: &dyn Store, name: &Name, paused: bool) -> Resul
 ///
 /// # Errors
 /// When there is none, or the store fails.
-pub(crate) async fn trigger(store: &dyn Store, name: &Name, by: &str) -> Result<Enqueued, CliError> {
+pub(crate) async fn trigger(
+    store: &dyn Store,
+    name: &Name,
+    by: &str,
+    guard: Guard<'_>,
+) -> Result<Enqueued, CliError> {
     let (record, now_ms) = find(store, name).await?;
+    guard(&record)?;
     let times = record.schedule.times().map_err(CliError::failed)?;
     let job = NewJob { source: by.to_owned(), ..record.schedule.job_now(name, &times, now_ms) };
     let mut answers =
@@ -212,7 +230,7 @@ pub(crate) async fn renew(store: &dyn Records, queue: &Name) -> Result<usize, Cl
     let of_queue = all.iter().filter(|(_, record)| record.schedule.queue == *queue && !record.paused);
     let mut renewed = 0;
     for (name, _) in of_queue {
-        change(store, name, |known, now_ms| {
+        change(store, name, ANY, |known, now_ms| {
             let Some((stored, record)) = known else { return Ok(((), None)) };
             Ok(((), Some(record.change_to(record.clone(), stored, now_ms, None)?)))
         })
@@ -279,6 +297,7 @@ type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
 async fn change<T>(
     store: &dyn Records,
     name: &Name,
+    guard: Guard<'_>,
     decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), CliError>,
 ) -> Result<T, CliError> {
     let began = monotonic();
@@ -288,7 +307,8 @@ async fn change<T>(
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
         let stored = store.schedules_named(std::slice::from_ref(name)).await?.pop();
         let record = stored.as_ref().map(Record::read).transpose()?;
-        let decided = decide(stored.as_ref().zip(record.as_ref()), now_ms);
+        let allowed = record.as_ref().map_or(Ok(()), guard);
+        let decided = allowed.and_then(|()| decide(stored.as_ref().zip(record.as_ref()), now_ms));
         let (answer, change) = match (decided, tried.take()) {
             (Ok((answer, Some(change))), _) => (answer, change),
             (_, Some(answer)) => return Ok(answer),

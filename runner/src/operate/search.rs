@@ -110,13 +110,13 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     false
 }
 
-/// Fills a page as far as that goes quickly. When few jobs match, it may have some more than the limit. `hide` removes
-/// what the caller may not see.
+/// Fills a page as far as that goes quickly. When few jobs match, it may have some more than the limit. `shown` removes
+/// the parts of a job that the caller may not see, and says whether the caller may see the job.
 pub(crate) async fn search(
     store: &dyn FindJobs,
     mut query: ListQuery,
     wanted: &Wanted,
-    hide: impl Fn(&mut JobView),
+    shown: impl Fn(&mut JobView) -> bool,
 ) -> Result<FoundJobs, StoreError> {
     let (began, limit) = (monotonic(), query.limit);
     let (mut found, mut bytes) = (FoundJobs::default(), 0);
@@ -130,8 +130,7 @@ pub(crate) async fn search(
         }
         for mut view in page.items {
             // What is hidden is not found either.
-            hide(&mut view);
-            if !wanted.matches(&view) {
+            if !shown(&mut view) || !wanted.matches(&view) {
                 continue;
             }
             if !wanted.keeps_payloads {
@@ -156,7 +155,7 @@ pub(crate) async fn search_each(
     queues: &BTreeSet<Name>,
     query: ListQuery,
     wanted: &Wanted,
-    hide: impl Fn(&mut JobView),
+    shown: impl Fn(&mut JobView) -> bool,
 ) -> Result<Option<FoundJobs>, StoreError> {
     let (from, cursor) = match query.cursor.as_deref().map(|cursor| cursor.split_once('/')) {
         None => (queues.first(), None),
@@ -167,7 +166,7 @@ pub(crate) async fn search_each(
     };
     let Some(queue) = from else { return Ok(None) };
     let mut found =
-        search(store, ListQuery { queue: Some(queue.clone()), cursor, ..query }, wanted, hide).await?;
+        search(store, ListQuery { queue: Some(queue.clone()), cursor, ..query }, wanted, shown).await?;
     let next = queues.range(queue.clone()..).nth(1);
     found.cursor = match found.cursor {
         Some(cursor) => Some(format!("{queue}/{cursor}")),

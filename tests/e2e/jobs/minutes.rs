@@ -1,12 +1,8 @@
 //! Counts of runs by minute, as runners report them for charts.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::names::Name;
-use hourhand::queue::redis::{RedisOptions, RedisStore};
-use hourhand::queue::sqlite::{SqliteOptions, SqliteStore};
-use hourhand::queue::{KindMinute, Store};
+use hourhand::queue::KindMinute;
 use hourhand::store_view::StoreView;
 
 use crate::harness::backing::{Backing, StoreKind, on_both_stores};
@@ -19,23 +15,10 @@ on_both_stores! {
     each_run_is_counted_once_also_that_of_a_runner_that_stops
 }
 
-/// The store as another program opens it.
-fn opened(store: &Backing) -> Arc<dyn Store> {
-    let namespace = Name::new("hourhand").expect("a name");
-    match store {
-        Backing::Redis(server) => {
-            Arc::new(RedisStore::connect(&server.url(), &namespace, RedisOptions::default()).expect("a URL"))
-        }
-        Backing::Sqlite(file) => {
-            Arc::new(SqliteStore::open(&file.path(), &namespace, SqliteOptions::default()).expect("a path"))
-        }
-    }
-}
-
 /// The counts of the last hour for each kind: the outcomes, then those that ran.
 fn last_hour(store: &Backing) -> Vec<(String, [u64; 7], u64)> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let hour = runtime.block_on(StoreView::new(opened(store)).last_hour()).expect("an answer");
+    let hour = runtime.block_on(StoreView::new(store.open()).last_hour()).expect("an answer");
     let mut kinds: Vec<KindMinute> = Vec::new();
     for counts in &hour.counts {
         assert!(counts.minute <= hour.minute, "{hour:?}");

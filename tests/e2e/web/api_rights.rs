@@ -1,5 +1,6 @@
 //! What tokens may do and see. The routes come from the OpenAPI document, so that a new one is tried too.
 
+use hourhand::job::{Due, NewJob};
 use serde_json::{Value, json};
 
 use crate::harness::api::{Api, runner_with_api};
@@ -56,21 +57,32 @@ fn a_reader_changes_nothing(on: StoreKind) {
     assert_eq!(enqueue.get("/v1/jobs").status, 403);
 }
 
+/// A job that a job of the queue `secret` has enqueued.
+pub(super) fn child_of_secret(kind: &str, queue: &str, id: &str) -> NewJob {
+    NewJob {
+        id: Some(id.parse().expect("an id")),
+        queue: queue.parse().expect("a name"),
+        meta: vec![("hourhand.parent".to_owned(), "secret/x".to_owned())],
+        ..NewJob::new(kind.parse().expect("a name"))
+    }
+}
+
 fn a_token_for_one_queue_never_sees_the_name_of_another(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
-    let new = |queue: &str, id: String| {
-        let parent = json!({"hourhand.parent": "secret/x"});
-        json!({"kind": "work", "queue": queue, "id": id, "delay": "1h", "meta": parent, "payload": "hidden"})
+    let new = |queue: &str, id: String| NewJob {
+        due: Due::In(3_600_000),
+        payload: "hidden".into(),
+        ..child_of_secret("work", queue, &id)
     };
-    let jobs: Vec<Value> = (0..6)
+    let jobs: Vec<NewJob> = (0..6)
         .flat_map(|n| {
             [("own", "own"), ("secret", "other"), ("secret", "own")]
                 .map(|(queue, id)| new(queue, format!("{id}-{n}")))
         })
         .collect();
-    assert_eq!(local.post("/v1/jobs", &json!(jobs).to_string()).status, 200);
+    store.enqueue(&jobs);
     let own = local.with_token(&here, "own", &["--role", "admin", "--queues", "own"]);
     let mut seen = 0;
     for (method, path, route) in routes(&local) {

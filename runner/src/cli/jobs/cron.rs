@@ -107,20 +107,20 @@ pub(crate) async fn run(context: &mut Context, command: &CronCommand) -> Result<
         CronCommand::Add(args) => add(context, args).await?,
         CronCommand::Next(args) => next(context, args).await?,
         CronCommand::Remove { name } => {
-            schedules::remove(&*context.store()?, name).await?;
+            schedules::remove(&*context.store()?, name, schedules::ANY).await?;
             say(context, name, "removed");
         }
         CronCommand::Pause { name } => {
-            schedules::pause(&*context.store()?, name, true).await?;
+            schedules::pause(&*context.store()?, name, true, schedules::ANY).await?;
             say(context, name, "paused");
         }
         CronCommand::Resume { name } => {
-            schedules::pause(&*context.store()?, name, false).await?;
+            schedules::pause(&*context.store()?, name, false, schedules::ANY).await?;
             say(context, name, "resumed");
         }
         CronCommand::Trigger { name } => {
             let source = context.machine.source();
-            let enqueued = schedules::trigger(&*context.store()?, name, &source).await?;
+            let enqueued = schedules::trigger(&*context.store()?, name, &source, schedules::ANY).await?;
             context.out.answer(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
         }
     }
@@ -178,7 +178,7 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     let schedule = read(&wanted)?;
     let store = context.store_or_new()?;
     let (result, is_paused) =
-        schedules::add(&*store, &args.name, &schedule, &context.machine.source()).await?;
+        schedules::add(&*store, &args.name, &schedule, &context.machine.source(), schedules::ANY).await?;
     let warnings = times.surprises(now_ms, schedule.until_ms);
     for surprise in &warnings {
         note(&format!("warning: {surprise}"));

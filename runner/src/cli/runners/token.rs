@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
+use hourhand_store::StoredToken;
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
@@ -11,7 +12,7 @@ use crate::cli::jobs::listing;
 use crate::cli::print::output::note;
 use crate::cli::print::table::Table;
 use crate::operate::exit::{CliError, ExitCode};
-use crate::web::api::access::tokens::{NewToken, Role, StoredRecord, check_name};
+use crate::web::api::access::tokens::{NewToken, Rights, Role, StoredRecord, check_name};
 
 /// Commands of `token`.
 #[derive(Debug, Subcommand)]
@@ -23,7 +24,10 @@ pub(crate) enum TokenCommand {
         /// What it may do; several are written enqueue,read
         #[arg(long, required = true, value_delimiter = ',')]
         role: Vec<Role>,
-        /// Only queues that it may use and see [default: all]
+        /// Only kinds that it may enqueue, change and see [default: all]
+        #[arg(long, value_delimiter = ',', value_name = "A,B")]
+        kinds: Vec<Name>,
+        /// Only queues that it may use and see [default: those with the names of its kinds, or all]
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         queues: Vec<Name>,
         /// Let it read payloads, results and logs
@@ -43,10 +47,8 @@ pub(crate) enum TokenCommand {
 #[derive(Debug, Serialize)]
 struct TokenOut<'a> {
     name: &'a str,
-    roles: Vec<Role>,
-    /// The queues that the token may access; all if empty.
-    queues: Vec<Name>,
-    payloads: bool,
+    #[serde(flatten)]
+    rights: Rights,
     created_at: String,
     created_by: String,
 }
@@ -54,13 +56,15 @@ struct TokenOut<'a> {
 /// Runs `token`.
 pub(crate) async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, CliError> {
     match command {
-        TokenCommand::Add { name, role, queues, payloads } => {
+        TokenCommand::Add { name, role, kinds, queues, payloads } => {
             check_name(name).map_err(CliError::usage)?;
-            let rights = (role.clone(), queues.clone(), *payloads);
-            let record = StoredRecord::new(rights, clock::wall_ms(), context.machine.source());
+            let queues = if queues.is_empty() { kinds } else { queues }.clone();
+            let rights = Rights { roles: role.clone(), queues, kinds: kinds.clone(), payloads: *payloads };
+            let record = StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
             let token = NewToken::new(name.clone(), record)
                 .map_err(|error| CliError::failed(format!("cannot make a token: {error}")))?;
             let store = context.store()?;
+            let others = store.tokens().await?;
             if !store.add_token(&token.stored).await? {
                 return Err(CliError::conflict(format!(
                     "there is a token {name}: revoke it first, or choose another name"
@@ -72,6 +76,9 @@ pub(crate) async fn run(context: &mut Context, command: &TokenCommand) -> Result
                 token: &'a str,
             }
             context.out.answer(&Added { name: name.as_str(), token: &token.text }, &token.text);
+            if let Some(warning) = weak_bounds(&rights, &others) {
+                note(&format!("warning: {warning}"));
+            }
         }
         TokenCommand::List => list(context).await?,
         TokenCommand::Revoke { name } => {
@@ -89,6 +96,25 @@ pub(crate) async fn run(context: &mut Context, command: &TokenCommand) -> Result
     Ok(ExitCode::Done)
 }
 
+/// Says if the bounds of a new token hold back less than one would think.
+fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
+    let starts_jobs = new.roles.iter().any(|role| matches!(role, Role::Enqueue | Role::Admin));
+    if new.kinds.is_empty() {
+        let any_kind = "this token can run every handler, because a job of any kind can go into its queues: limit that with --kinds";
+        return (starts_jobs && !new.queues.is_empty()).then(|| any_kind.to_owned());
+    }
+    others.iter().find_map(|token| {
+        let other = StoredRecord::read(token)?.rights;
+        let is_apart = !other.kinds.is_empty() && other.kinds.iter().all(|kind| !new.kinds.contains(kind));
+        let queue = other.queues.iter().find(|queue| is_apart && new.queues.contains(queue))?;
+        Some(format!(
+            "token {} uses queue {queue} for other kinds. Both share its ids, its ordering keys and its pause: \
+             to keep them apart, give each a queue of its own",
+            token.name
+        ))
+    })
+}
+
 async fn list(context: &mut Context) -> Result<(), CliError> {
     let tokens = context.store()?.tokens().await?;
     let mut items = Vec::with_capacity(tokens.len());
@@ -100,23 +126,27 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
             ));
             continue;
         };
-        let StoredRecord { roles, queues, payloads, created_ms, created_by, .. } = record;
+        let StoredRecord { rights, created_ms, created_by, .. } = record;
         let created_at = rfc3339(created_ms);
-        items.push(TokenOut { name: token.name.as_str(), roles, queues, payloads, created_at, created_by });
+        items.push(TokenOut { name: token.name.as_str(), rights, created_at, created_by });
     }
     if context.out.json() {
         listing::whole(context, items);
         return Ok(());
     }
-    let mut table = Table::new(&["name", "roles", "queues", "payloads", "created", "by"]);
+    let mut table = Table::new(&["name", "roles", "queues", "kinds", "payloads", "created", "by"]);
     for item in items {
-        let roles: Vec<String> = item.roles.iter().map(ToString::to_string).collect();
-        let queues: Vec<&str> = item.queues.iter().map(Name::as_str).collect();
+        let roles: Vec<String> = item.rights.roles.iter().map(ToString::to_string).collect();
+        let listed = |names: &[Name]| match names {
+            [] => "all".to_owned(),
+            _ => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+        };
         table.row([
             item.name.to_owned(),
             roles.join(", "),
-            if queues.is_empty() { "all".to_owned() } else { queues.join(", ") },
-            if item.payloads { "yes" } else { "no" }.to_owned(),
+            listed(&item.rights.queues),
+            listed(&item.rights.kinds),
+            if item.rights.payloads { "yes" } else { "no" }.to_owned(),
             item.created_at,
             item.created_by,
         ]);

@@ -23,7 +23,8 @@ mod record;
 
 pub(crate) use caller::Caller;
 pub use local::LocalToken;
-pub(crate) use record::{NewToken, Role, StoredRecord, check_name, hex, secret};
+pub use record::is_readable_token;
+pub(crate) use record::{NewToken, Rights, Role, StoredRecord, check_name, hex, secret};
 
 /// What every token begins with.
 const START: &str = "hh_";

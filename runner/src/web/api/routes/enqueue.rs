@@ -1,9 +1,10 @@
 //! `POST /v1/jobs`.
 
 use hourhand_core::clock;
-use hourhand_core::job::NewJob;
+use hourhand_core::job::{Key, NewJob};
 use hourhand_store::{BATCH_MAX, Disposition};
 use http::StatusCode;
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::client::Accepted;
@@ -15,9 +16,13 @@ use crate::web::api::call::{Answer, Call};
 
 pub(crate) async fn enqueue(call: Call) -> Result<Answer, Problem> {
     let caller = call.caller()?;
-    let (jobs, is_list) = read(&call.body, &caller.source())?;
-    for job in &jobs {
-        caller.check_queue(&job.queue)?;
+    let (mut jobs, is_list) = read(&call.body, &caller.source())?;
+    for job in &mut jobs {
+        caller.check(&job.queue, &job.kind)?;
+        let has_batch = job.batch().is_some() || matches!(job.key(), Some(Key::AfterBatch(_)));
+        if has_batch && let Some(scope) = caller.batches() {
+            scope.add_to(job).map_err(Problem::wrong)?;
+        }
     }
     let opened = call.store()?;
     let answers = match (opened.client.enqueue(&jobs).await, &jobs[..]) {
@@ -53,17 +58,18 @@ fn read(body: &[u8], source: &str) -> Result<(Vec<NewJob>, bool), Problem> {
     if body.trim_ascii_start().first() != Some(&b'[') {
         return Ok((vec![parse(body).map_err(Problem::wrong)?], false));
     }
-    let items: Vec<&RawValue> = serde_json::from_slice(body)
-        .map_err(|error| Problem::wrong(format!("expected a job, or an array of jobs: {error}")))?;
-    if items.is_empty() {
+    let broken = |error| Problem::wrong(format!("expected a job, or an array of jobs: {error}"));
+    // Counting takes no memory. A list of millions of tiny items would take eight times that of the body.
+    let got = serde_json::from_slice::<Vec<IgnoredAny>>(body).map_err(broken)?.len();
+    if got == 0 {
         return Err(Problem::wrong("expected at least one job, got an empty array"));
     }
-    if items.len() > BATCH_MAX {
-        let got = items.len();
+    if got > BATCH_MAX {
         return Err(Problem::wrong(format!(
             "expected at most {BATCH_MAX} jobs, got {got}: send them in several requests"
         )));
     }
+    let items: Vec<&RawValue> = serde_json::from_slice(body).map_err(broken)?;
     let mut jobs = Vec::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
         let job = parse(item.get().as_bytes());

@@ -7,7 +7,7 @@ use hourhand_store::{Change, FindJobs, JobRef, ListQuery, Operate};
 use hourhand_util::units;
 use http::StatusCode;
 
-use super::page::{hide, hide_runners, of_jobs, shown};
+use super::page::{check_job, hide, hide_runners, of_jobs, shown};
 use crate::json::job_out::{List, LogOut};
 use crate::operate::act;
 use crate::operate::find::{self, ambiguous, what_waits};
@@ -27,8 +27,8 @@ pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
 
 async fn answer_with(call: &Call, store: &dyn Operate, mut view: JobView) -> Result<Answer, Problem> {
     let caller = call.caller()?;
-    let (mut waits, _) = what_waits(store, &view).await?;
     hide(&mut view, caller);
+    let (mut waits, _) = what_waits(store, &view).await?;
     hide_runners(&mut waits, caller);
     Answer::json(StatusCode::OK, &shown(&view, caller).waiting_for(&waits))
 }
@@ -98,7 +98,9 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
 
 async fn found(call: &Call, store: &dyn Operate) -> Result<JobView, Problem> {
     let (queue, id) = place(call, store).await?;
-    Ok(find::find(store, queue.as_ref(), &id).await?)
+    let view = find::find(store, queue.as_ref(), &id).await?;
+    check_job(&view, call.caller()?)?;
+    Ok(view)
 }
 
 /// The id in the path, and the queue in which to look: `None` for all, which only callers without bounds get.
@@ -106,15 +108,16 @@ async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId
     let (caller, id) = (call.caller()?, call.named::<JobId>()?);
     let queue: Option<Name> = call.query.parsed("queue")?;
     let Some(queues) = &caller.queues else { return Ok((queue, id)) };
-    if let Some(queue) = queue {
-        caller.check_queue(&queue)?;
+    queue.as_ref().map_or(Ok(()), |queue| caller.check_queue(queue))?;
+    let only = queue.or_else(|| queues.first().filter(|_| queues.len() == 1).cloned());
+    let found = store.find(only.as_ref(), &id).await?;
+    if let Some(queue) = only {
+        // Without a record there is no kind, and the id belongs to the queue.
+        found.iter().try_for_each(|view| check_job(view, caller))?;
         return Ok((Some(queue), id));
     }
-    if let (Some(only), 1) = (queues.first(), queues.len()) {
-        return Ok((Some(only.clone()), id));
-    }
-    let mut own: Vec<Name> = store.find(None, &id).await?.into_iter().map(|view| view.job.queue).collect();
-    own.retain(|queue| queues.contains(queue));
+    let own = found.into_iter().filter(|view| check_job(view, caller).is_ok());
+    let own: Vec<Name> = own.map(|view| view.job.queue).collect();
     match &own[..] {
         [queue] => Ok((Some(queue.clone()), id)),
         [] => Err(Problem::new(StatusCode::NOT_FOUND, format!("there is no job {id}"))),

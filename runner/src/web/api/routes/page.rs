@@ -1,18 +1,21 @@
-//! Pages of jobs, within the queues of the caller.
+//! Pages of jobs, within the bounds of the caller.
 
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::JobView;
+use hourhand_core::job::{BatchScope, Job, JobView, Key};
 use hourhand_store::ListQuery;
 use http::StatusCode;
 
-use crate::json::delay::Delay;
 use crate::json::job_out::{JobOut, List};
 use crate::json::waits_out::WaitOut;
+use crate::operate::find::no_job;
 use crate::operate::search::{FoundJobs, Wanted, search, search_each};
 use crate::operate::since::Since;
 use crate::web::api::access::tokens::Caller;
 use crate::web::api::call::{Answer, Call};
 use crate::web::api::{Api, Problem};
+
+/// What a bound caller sees in place of the name of a runner.
+pub(crate) const A_RUNNER: &str = "a runner";
 
 /// Answers with a page of jobs in the states of this query.
 pub(crate) async fn of_jobs(call: &Call, states: ListQuery) -> Result<Answer, Problem> {
@@ -49,20 +52,31 @@ pub(crate) async fn found(
         ));
     }
     query.queue.as_ref().map_or(Ok(()), |queue| caller.check_queue(queue))?;
+    query.kind.as_ref().map_or(Ok(()), |kind| caller.check_kind(kind))?;
     let wanted = &Wanted { without_payloads: !caller.payloads, ..wanted.clone() };
     let opened = api.store()?;
     let _turn = api.pages.acquire().await;
-    let hide = |view: &mut JobView| hide(view, caller);
+    let shown = |view: &mut JobView| {
+        hide(view, caller);
+        caller.reaches(&view.job.queue, &view.job.kind)
+    };
     match (&caller.queues, &query.queue) {
         (Some(queues), None) => {
-            let found = search_each(&*opened.store, queues, query, wanted, hide).await?;
+            let found = search_each(&*opened.store, queues, query, wanted, shown).await?;
             found.ok_or_else(|| Problem::wrong("invalid cursor: expected the one of the previous page"))
         }
-        _ => Ok(search(&*opened.store, query, wanted, hide).await?),
+        _ => Ok(search(&*opened.store, query, wanted, shown).await?),
     }
 }
 
-/// Removes the names of queues that the caller may not see, and texts of handlers if it may not read payloads.
+/// # Errors
+/// When the job is outside the caller's bounds. The answer is the same as if it did not exist.
+pub(crate) fn check_job(view: &JobView, caller: &Caller) -> Result<(), Problem> {
+    let Job { id, queue, kind, .. } = &view.job;
+    if caller.reaches(queue, kind) { Ok(()) } else { Err(no_job(id, queue).into()) }
+}
+
+/// Removes the names of runners and of queues that the caller may not see, and texts of handlers if it may not read payloads.
 pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
     if let Some(queues) = &caller.queues {
         let is_own = |place: &str| {
@@ -76,6 +90,15 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
         // It may name jobs of other queues that were not enqueued.
         let completed = view.history.iter_mut().filter(|event| event.event == "completed");
         completed.for_each(|event| event.message = None);
+        let runners = view.history.iter_mut().map(|event| &mut event.runner).chain([&mut view.runner]);
+        runners.flatten().for_each(|name| A_RUNNER.clone_into(name));
+        if let (Some(blocked), Some(Key::AfterBatch(_))) = (&mut view.blocked, view.job.key()) {
+            // The jobs of a batch can be in any queue.
+            blocked.by = None;
+        }
+        if let Some(scope) = BatchScope::of(&view.job.meta) {
+            scope.remove_from(&mut view.job.meta, &mut view.job.payload);
+        }
     }
     if !caller.payloads {
         // They may quote the payload.
@@ -94,8 +117,7 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
 /// What a job waits for, without names of modules and runners for a caller that is bound to queues.
 pub(crate) fn hide_runners(waits: &mut [WaitOut], caller: &Caller) {
     if caller.queues.is_some() {
-        let of_runners =
-            waits.iter_mut().filter(|wait| ![Delay::DueTime, Delay::PausedQueue].contains(&wait.reason));
+        let of_runners = waits.iter_mut().filter(|wait| wait.reason.is_about_runners());
         of_runners.for_each(|wait| wait.message = "the runners: ask who runs them".to_owned());
     }
 }

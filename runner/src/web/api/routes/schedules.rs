@@ -2,13 +2,16 @@
 
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_handlers::schedule::Record;
+use hourhand_handlers::schedule::{Origin, Record};
 use http::StatusCode;
 
+use super::page::A_RUNNER;
 use crate::json::job_out::{EnqueuedOut, List};
 use crate::json::schedule_out::{self, ScheduleDetails, ScheduleOut};
+use crate::operate::exit::CliError;
 use crate::operate::schedules::{self, ScheduleAnswer};
 use crate::web::api::Problem;
+use crate::web::api::access::tokens::Caller;
 use crate::web::api::call::{Answer, Call};
 
 /// Schedules in order of name.
@@ -16,13 +19,13 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     let (caller, limit) = (call.caller()?, call.limit()?);
     let after = call.query.parsed::<Name>("cursor")?;
     let (all, _, now_ms) = schedules::all(&*call.store()?.store).await?;
-    let mut wanted = all.iter().filter(|(name, record)| {
-        after.as_ref().is_none_or(|after| name > after) && caller.check_queue(&record.schedule.queue).is_ok()
-    });
+    let mut wanted = all
+        .iter()
+        .filter(|(name, record)| after.as_ref().is_none_or(|after| name > after) && reaches(caller, record));
     let page: Vec<_> = wanted.by_ref().take(limit).collect();
     let cursor = page.last().filter(|_| wanted.next().is_some()).map(|(name, _)| name.to_string());
     let shown = |(name, record): &(Name, Record)| {
-        let mut out = ScheduleOut::new(name, record, now_ms);
+        let mut out = ScheduleOut::new(name, &hidden(record, caller), now_ms);
         out.payload = out.payload.filter(|_| caller.payloads);
         out
     };
@@ -31,7 +34,7 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
 
 pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
     let (name, record, now_ms) = found(&call).await?;
-    let details = ScheduleDetails::new(&name, &record, now_ms);
+    let details = ScheduleDetails::new(&name, &hidden(&record, call.caller()?), now_ms);
     Answer::json(StatusCode::OK, &if call.caller()?.payloads { details } else { details.without_payload() })
 }
 
@@ -39,45 +42,37 @@ pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
     let (name, wanted) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
     let schedule = wanted.read(&name).map_err(|wrong| Problem::wrong(wrong.to_string()))?;
     let (caller, opened) = (call.caller()?, call.store()?);
-    caller.check_queue(&schedule.queue)?;
-    if caller.queues.is_some() {
-        // It may change one of its own queues only.
-        let known = opened.store.schedules_named(std::slice::from_ref(&name)).await?.pop();
-        if let Some(record) = known.map(|known| Record::read(&known)).transpose()? {
-            caller.check_queue(&record.schedule.queue).map_err(|_| taken(&name))?;
-        }
-    }
-    let (result, _) = schedules::add(&*opened.store, &name, &schedule, &caller.source()).await?;
+    caller.check(&schedule.queue, &schedule.kind)?;
+    let taken = |_| CliError::conflict(format!("the name {name} is taken: choose another one"));
+    let guard = |known: &Record| own(caller, &name)(known).map_err(taken);
+    let (result, _) = schedules::add(&*opened.store, &name, &schedule, &caller.source(), &guard).await?;
     let times = schedule.times().map_err(Problem::wrong)?;
     answer(&call, &name, result, times.surprises(clock::wall_ms(), schedule.until_ms))
 }
 
-fn taken(name: &Name) -> Problem {
-    Problem::new(StatusCode::CONFLICT, format!("the name {name} is taken: choose another one"))
-}
-
 pub(crate) async fn remove(call: Call) -> Result<Answer, Problem> {
     let (name, ..) = found(&call).await?;
-    schedules::remove(&*call.store()?.store, &name).await?;
+    schedules::remove(&*call.store()?.store, &name, &own(call.caller()?, &name)).await?;
     changed(&call, &name, "removed")
 }
 
 pub(crate) async fn pause(call: Call) -> Result<Answer, Problem> {
     let (name, ..) = found(&call).await?;
-    schedules::pause(&*call.store()?.store, &name, true).await?;
+    schedules::pause(&*call.store()?.store, &name, true, &own(call.caller()?, &name)).await?;
     changed(&call, &name, "paused")
 }
 
 pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
     let (name, ..) = found(&call).await?;
-    schedules::pause(&*call.store()?.store, &name, false).await?;
+    schedules::pause(&*call.store()?.store, &name, false, &own(call.caller()?, &name)).await?;
     changed(&call, &name, "resumed")
 }
 
 pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
     let (name, ..) = found(&call).await?;
     let caller = call.caller()?;
-    let enqueued = schedules::trigger(&*call.store()?.store, &name, &caller.source()).await?;
+    let enqueued =
+        schedules::trigger(&*call.store()?.store, &name, &caller.source(), &own(caller, &name)).await?;
     tracing::info!(token = %caller.name, schedule = %name, id = %enqueued.id, "a schedule was triggered over HTTP");
     Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))
 }
@@ -95,8 +90,24 @@ fn answer(call: &Call, name: &Name, result: &'static str, warnings: Vec<String>)
 async fn found(call: &Call) -> Result<(Name, Record, u64), Problem> {
     let name: Name = call.named()?;
     let (record, now_ms) = schedules::find(&*call.store()?.store, &name).await?;
-    if call.caller()?.check_queue(&record.schedule.queue).is_err() {
-        return Err(Problem::new(StatusCode::NOT_FOUND, format!("there is no schedule {name}")));
-    }
+    own(call.caller()?, &name)(&record)?;
     Ok((name, record, now_ms))
+}
+
+pub(crate) fn reaches(caller: &Caller, record: &Record) -> bool {
+    caller.reaches(&record.schedule.queue, &record.schedule.kind)
+}
+
+/// The guard for a caller. A schedule outside its bounds looks as if it did not exist.
+pub(crate) fn own(caller: &Caller, name: &Name) -> impl Fn(&Record) -> Result<(), CliError> + Sync {
+    move |record| if reaches(caller, record) { Ok(()) } else { Err(schedules::unknown(name)) }
+}
+
+/// The record without the name of a runner, if the caller is bound.
+fn hidden(record: &Record, caller: &Caller) -> Record {
+    let mut record = record.clone();
+    if let (Origin::Declared(declared), Some(_)) = (&mut record.origin, &caller.queues) {
+        A_RUNNER.clone_into(&mut declared.runner);
+    }
+    record
 }

@@ -13,6 +13,7 @@ use crate::web::api::Problem;
 use crate::web::api::access::sign_in::SignedIn;
 use crate::web::api::access::tokens::{Caller, Role};
 use crate::web::api::call::Answer;
+use crate::web::api::routes::page::A_RUNNER;
 use crate::web::dashboard::outlook::Outlook;
 use crate::web::dashboard::parts::charts;
 use crate::web::dashboard::parts::frame::{Frame, dead_count, title};
@@ -237,7 +238,7 @@ fn runner(seen: &SessionSeen, now_ms: u64, is_bound: bool) -> Markup {
     let kinds: Vec<&str> = info.kinds.iter().take(KINDS_SHOWN).map(Name::as_str).collect();
     let more = info.kinds.len().saturating_sub(KINDS_SHOWN);
     // Names of runners are for those who may see all queues.
-    let name = if is_bound { "a runner" } else { &info.name };
+    let name = if is_bound { A_RUNNER } else { &info.name };
     let slots = format!("Slots of {name} in use");
     html! {
         tr id=(format!("runner-{}", seen.session)) {

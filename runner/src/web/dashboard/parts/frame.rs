@@ -41,7 +41,11 @@ impl Frame<'_> {
             caller: Some(visit.caller()),
             dead: visit.dead,
             search: visit.query.text("q").unwrap_or_default(),
-            store: visit.store().ok().map(|opened| opened.store.describe()),
+            store: visit
+                .store()
+                .ok()
+                .filter(|_| visit.caller().queues.is_none())
+                .map(|opened| opened.store.describe()),
         };
         Answer::text(HTML, page(&self, &around, content).into_string())
     }
@@ -99,6 +103,9 @@ fn navigation(frame: &Frame<'_>, around: &Around<'_>, caller: &Caller) -> Markup
             p { "Signed in with the token " b { (caller.name) } ", role " b { (role) } "." }
             @if let Some(queues) = &caller.queues {
                 p { "It sees the queues " b { (queues.iter().map(AsRef::as_ref).collect::<Vec<&str>>().join(", ")) } "." }
+            }
+            @if let Some(kinds) = &caller.kinds {
+                p { "It sees jobs of the kinds " b { (kinds.iter().map(AsRef::as_ref).collect::<Vec<&str>>().join(", ")) } "." }
             }
             form method="post" action="/sign-out" { button { "Sign out" } }
         }

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use hourhand_core::job::BatchScope;
 use hourhand_core::names::Name;
+use sha2::{Digest, Sha256};
 
-use super::{LOCAL, Role, StoredRecord};
+use super::{LOCAL, Rights, Role, StoredRecord};
 use crate::web::api::Problem;
 
 /// Who sent a request, and what that allows.
@@ -17,19 +19,22 @@ pub(crate) struct Caller {
     roles: Vec<Role>,
     /// The only queues; `None` for all.
     pub(crate) queues: Option<BTreeSet<Name>>,
+    /// The only kinds; `None` for all. A caller with kinds has queues too.
+    pub(crate) kinds: Option<BTreeSet<Name>>,
     pub(crate) payloads: bool,
 }
 
 impl Caller {
     pub(super) fn local(mark: String) -> Self {
-        Self { name: LOCAL.into(), mark, roles: vec![Role::Admin], queues: None, payloads: true }
+        Self { name: LOCAL.into(), mark, roles: vec![Role::Admin], queues: None, kinds: None, payloads: true }
     }
 
     pub(super) fn of(name: &Name, record: StoredRecord) -> Self {
-        let StoredRecord { roles, queues, payloads, sha256: mark, .. } = record;
+        let StoredRecord { rights: Rights { roles, queues, kinds, payloads }, sha256: mark, .. } = record;
         let is_admin = roles.contains(&Role::Admin);
-        let queues = (!queues.is_empty()).then(|| queues.into_iter().collect());
-        Self { name: name.as_str().into(), mark, roles, queues, payloads: payloads || is_admin }
+        let [queues, kinds] =
+            [queues, kinds].map(|names| (!names.is_empty()).then(|| names.into_iter().collect()));
+        Self { name: name.as_str().into(), mark, roles, queues, kinds, payloads: payloads || is_admin }
     }
 
     pub(crate) fn may(&self, role: Role) -> bool {
@@ -45,6 +50,41 @@ impl Caller {
             }
             _ => Ok(()),
         }
+    }
+
+    /// # Errors
+    /// When the token is bound to other kinds.
+    pub(crate) fn check_kind(&self, kind: &Name) -> Result<(), Problem> {
+        match &self.kinds {
+            Some(kinds) if !kinds.contains(kind) => {
+                Err(Problem::forbidden(format!("this token may not use kind {kind}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks a job or a schedule.
+    ///
+    /// # Errors
+    /// When its queue or its kind is outside the token's bounds.
+    pub(crate) fn check(&self, queue: &Name, kind: &Name) -> Result<(), Problem> {
+        self.check_queue(queue).and_then(|()| self.check_kind(kind))
+    }
+
+    /// Whether a job or a schedule is within the token's bounds.
+    pub(crate) fn reaches(&self, queue: &Name, kind: &Name) -> bool {
+        self.check(queue, kind).is_ok()
+    }
+
+    /// The scope of its batches, if it is bound. Tokens with the same bounds share their batches, so a token can be replaced
+    /// while a batch is open. Stored jobs have this hash: it must stay as it is.
+    pub(crate) fn batches(&self) -> Option<BatchScope> {
+        let mut hash = Sha256::new();
+        for names in [Some(self.queues.as_ref()?), self.kinds.as_ref()] {
+            names.into_iter().flatten().for_each(|name| hash.update(format!("{name},")));
+            hash.update(";");
+        }
+        Some(BatchScope::new(&hash.finalize().into()))
     }
 
     /// Whether it is the same token, and not another one with the same name.

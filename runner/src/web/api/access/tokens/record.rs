@@ -19,6 +19,8 @@ const SECRET_BYTES: usize = 32;
 pub(crate) enum Role {
     /// Enqueue jobs
     Enqueue,
+    /// Cancel and reschedule jobs
+    Cancel,
     /// Look at jobs, queues, runners and metrics
     Read,
     /// Everything
@@ -29,27 +31,46 @@ impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Enqueue => "enqueue",
+            Self::Cancel => "cancel",
             Self::Read => "read",
             Self::Admin => "admin",
         })
     }
 }
 
-/// What the store has of a token, as JSON.
+/// What a token may do, and with which jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoredRecord {
+pub(crate) struct Rights {
     pub(crate) roles: Vec<Role>,
     /// The only queues that it may use; all when empty.
     #[serde(default)]
     pub(crate) queues: Vec<Name>,
+    /// The only kinds that it may use; all when empty. A token with kinds has queues too.
+    #[serde(default)]
+    pub(crate) kinds: Vec<Name>,
     /// Whether it may read payloads, results and logs.
     #[serde(default)]
     pub(crate) payloads: bool,
+}
+
+/// What the store has of a token, as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredRecord {
+    #[serde(flatten)]
+    pub(crate) rights: Rights,
     /// Of the secret, in hex.
     pub(super) sha256: String,
     pub(crate) created_ms: u64,
     /// Who made it.
     pub(crate) created_by: String,
+}
+
+/// A record in the store. Runners that don't know kinds would ignore them, so they must not be able to read such a record.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Written {
+    Plain(StoredRecord),
+    WithKinds { with_kinds: StoredRecord },
 }
 
 /// A token that was just made. Only this has its text.
@@ -60,18 +81,21 @@ pub(crate) struct NewToken {
 
 impl StoredRecord {
     /// Rights without a secret yet.
-    pub(crate) fn new(
-        (roles, queues, payloads): (Vec<Role>, Vec<Name>, bool),
-        created_ms: u64,
-        created_by: String,
-    ) -> Self {
-        Self { roles, queues, payloads, sha256: String::new(), created_ms, created_by }
+    pub(crate) fn new(rights: Rights, created_ms: u64, created_by: String) -> Self {
+        Self { rights, sha256: String::new(), created_ms, created_by }
     }
 
     /// Reads what the store has; `None` if it is damaged.
     pub(crate) fn read(token: &StoredToken) -> Option<Self> {
-        serde_json::from_str(&token.record).ok()
+        let (Written::Plain(record) | Written::WithKinds { with_kinds: record }) =
+            serde_json::from_str(&token.record).ok()?;
+        Some(record)
     }
+}
+
+/// Whether this version can read the record of a token. For the fuzzer.
+pub fn is_readable_token(token: &StoredToken) -> bool {
+    StoredRecord::read(token).is_some()
 }
 
 impl NewToken {
@@ -83,7 +107,10 @@ impl NewToken {
         let secret = secret()?;
         let record = StoredRecord { sha256: hex(&Sha256::digest(&secret)), ..record };
         let text = format!("{START}{name}_{secret}");
-        Ok(Self { text, stored: StoredToken { name, record: serde_json::to_string(&record)? } })
+        let has_kinds = !record.rights.kinds.is_empty();
+        let written =
+            if has_kinds { Written::WithKinds { with_kinds: record } } else { Written::Plain(record) };
+        Ok(Self { text, stored: StoredToken { name, record: serde_json::to_string(&written)? } })
     }
 }
 
@@ -108,4 +135,23 @@ pub(crate) fn check_name(name: &Name) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runner_that_knows_no_kinds_cannot_read_a_token_that_has_some() {
+        let name: Name = "mail".parse().expect("a name");
+        for kinds in [Vec::new(), vec![name.clone()]] {
+            let rights =
+                Rights { roles: vec![Role::Enqueue], queues: vec![name.clone()], kinds, payloads: false };
+            let token = NewToken::new(name.clone(), StoredRecord::new(rights.clone(), 1, String::new()));
+            let stored = token.expect("a token").stored;
+            let json: serde_json::Value = serde_json::from_str(&stored.record).expect("JSON");
+            assert_eq!(json.get("sha256").is_some(), rights.kinds.is_empty(), "{json}");
+            assert_eq!(StoredRecord::read(&stored).map(|record| record.rights), Some(rights));
+        }
+    }
 }
