@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use hourhand_handlers::manifest::operator::SECRET_FILE_BYTES_MAX;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore, is_cluster};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
@@ -80,15 +81,17 @@ pub fn spool(settings: &SpoolSettings) -> Spool {
 /// All secrets that cannot be read.
 pub fn operator(settings: &OperatorSettings) -> Result<Operator, Problems> {
     let variable = |name: &str| std::env::var(name).ok();
-    Ok(settings
-        .resolve(variable, |path| std::fs::read(path))?
-        .with_real_dirs(|dir| std::fs::canonicalize(dir)))
+    Ok(settings.resolve(variable, read_secret)?.with_real_dirs(|dir| std::fs::canonicalize(dir)))
+}
+
+fn read_secret(path: &Path) -> std::io::Result<Vec<u8>> {
+    hourhand_util::file::read(path, SECRET_FILE_BYTES_MAX)
 }
 
 /// The same for replays: they need no secret that is missing here.
 pub fn operator_for_replays(settings: &OperatorSettings) -> Operator {
     let variable = |name: &str| std::env::var(name).ok();
-    let (operator, _) = settings.resolve_some(variable, |path| std::fs::read(path));
+    let (operator, _) = settings.resolve_some(variable, read_secret);
     Operator { stands_in: true, ..operator.with_real_dirs(|dir| std::fs::canonicalize(dir)) }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::words;
 use hourhand_sandbox::grants::SecretText;
-use hourhand_util::text;
+use hourhand_util::{file, text};
 use url::Url;
 
 use super::machine::Machine;
@@ -85,14 +85,9 @@ fn secret(text: &str) -> Result<String, String> {
             Ok(text.to_owned())
         };
     };
-    let read = || {
-        let bytes = std::fs::metadata(path).map_err(|error| error.to_string())?.len();
-        if bytes > FILE_BYTES_MAX {
-            return Err(format!("it has {bytes} bytes, expected at most {FILE_BYTES_MAX}"));
-        }
-        text::decoded(&std::fs::read(path).map_err(|error| error.to_string())?)
-    };
-    match read().map_err(|error| format!("cannot read {}: {error}", Path::new(path).display()))?.trim() {
+    let bytes = file::read(Path::new(path), FILE_BYTES_MAX).map_err(|error| error.to_string());
+    let text = bytes.and_then(|bytes| text::decoded(&bytes));
+    match text.map_err(|error| format!("cannot read {path}: {error}"))?.trim() {
         "" => Err(format!("{path} is empty")),
         text => Ok(text.to_owned()),
     }

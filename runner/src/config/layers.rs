@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use hourhand_handlers::manifest::OperatorSettings;
 use hourhand_handlers::manifest::operator;
 use hourhand_util::document::{Document, sort_of};
-use hourhand_util::text;
+use hourhand_util::{file, text};
 use toml::de::DeValue;
 
 use super::Problems;
@@ -171,10 +171,7 @@ fn read(path: &Path) -> Result<String, String> {
     if !facts.is_file() {
         return Err("it is not a file".to_owned());
     }
-    if facts.len() > FILE_BYTES_MAX {
-        return Err(format!("it has {} bytes, expected at most {FILE_BYTES_MAX}", facts.len()));
-    }
-    text::decoded(&std::fs::read(path).map_err(|e| e.to_string())?)
+    text::decoded(&file::read(path, FILE_BYTES_MAX).map_err(|e| e.to_string())?)
 }
 
 /// The contents of a file.
@@ -201,7 +198,7 @@ fn parse(shown: &str, text: &str) -> Result<Parsed, Problems> {
             operator.limits = operator::read_limits(item).unwrap_or_default();
         } else if name == TABLES[1] {
             operator.secrets = operator::read_secrets(item).unwrap_or_default();
-        } else {
+        } else if !document.is_full() {
             let allowed =
                 [settings::keys().join(", "), TABLES.map(|table| format!("[{table}]")).join(", ")].join(", ");
             document.stray(key, &format!("unknown key {name:?}: expected one of {allowed}"));

@@ -1,5 +1,7 @@
 //! Reads settings from the layers, and collects their problems.
 
+use hourhand_util::problems::cut_short;
+
 use super::{Layers, Problems, settings};
 
 pub(super) struct Reader<'a> {
@@ -30,7 +32,7 @@ impl<'a> Reader<'a> {
         match parse(&found.text) {
             Ok(value) => Some(value),
             Err(message) => {
-                self.problems.push(format!("{}: {message}", found.origin));
+                self.problems.push(format!("{}: {}", found.origin, cut_short(message)));
                 None
             }
         }

@@ -8,6 +8,7 @@ use hourhand_core::names::Name;
 use hourhand_redis as redis;
 use hourhand_sqlite::{self as sqlite, Durability};
 use hourhand_store::IdMemory;
+use hourhand_util::problems::cut_short;
 use hourhand_util::units;
 
 use super::reader::Reader;
@@ -42,7 +43,7 @@ impl StoreUrl {
     /// When it is no URL of a store. The message never has user or password.
     pub fn new(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let shown = redacted(text);
+        let shown = cut_short(format!("{:?}", redacted(text)));
         let (form, read) = match text.split_once("://") {
             Some(("sqlite", "")) => (SQLITE_FORM, Err("there is no path")),
             Some(("sqlite", _)) => (SQLITE_FORM, sqlite::path_of(text).map(Some)),
@@ -56,11 +57,11 @@ impl StoreUrl {
             }
             _ => {
                 return Err(format!(
-                    "expected {SQLITE_FORM}, {REDIS_FORM}, {SENTINEL_FORM} or {CLUSTER_FORM}, got {shown:?}"
+                    "expected {SQLITE_FORM}, {REDIS_FORM}, {SENTINEL_FORM} or {CLUSTER_FORM}, got {shown}"
                 ));
             }
         };
-        let file = read.map_err(|problem| format!("expected {form}, got {shown:?}: {problem}"))?;
+        let file = read.map_err(|problem| format!("expected {form}, got {shown}: {problem}"))?;
         Ok(Self { text: text.to_owned(), file })
     }
 

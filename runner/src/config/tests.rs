@@ -352,6 +352,17 @@ fn what_is_no_store_is_refused_with_what_was_expected() {
 }
 
 #[test]
+fn a_url_or_a_file_over_its_limit_is_refused_in_few_words() {
+    let refused = StoreUrl::new(&format!("redis+cluster://{}h", "h,".repeat(9_000))).expect_err("too long");
+    assert!(refused.ends_with("it is longer than 16 KiB") && refused.len() < 1_200, "{refused}");
+    let refused = layers(&[], &[], &"#".repeat((1 << 20) + 1)).expect_err("too large").to_string();
+    assert_eq!(
+        refused,
+        "hourhand.toml: cannot be read: too large: expected at most 1048576 bytes, got 1048577"
+    );
+}
+
+#[test]
 fn an_embedded_store_is_a_file_in_the_working_directory_or_anywhere() {
     for (url, file) in [("sqlite://a b/@x.db", "a b/@x.db"), ("sqlite:///srv/h.db", "/srv/h.db")] {
         let store = StoreSettings::resolve(&layers(&[("store", url)], &[], "").expect("valid"));

@@ -2,6 +2,7 @@
 
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{LastRun, Missed, Origin, Overlap, Record, Wanted};
+use hourhand_util::problems::cut_short;
 use hourhand_util::units::rfc3339;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
@@ -176,8 +177,12 @@ fn any_value<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Box<RawValue>
 /// # Errors
 /// When it is not such an object. Its parts are checked by [`Wanted::read`].
 pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
+    // serde would quote all of it, at up to six times its size.
+    if text.trim_ascii_start().starts_with(b"\"") {
+        return Err("expected a schedule as one JSON object, got a text".to_owned());
+    }
     let schedule: ScheduleIn = serde_json::from_slice(text)
-        .map_err(|error| format!("expected a schedule as one JSON object: {error}"))?;
+        .map_err(|error| cut_short(format!("expected a schedule as one JSON object: {error}")))?;
     let ScheduleIn { name, cron, tz, kind, queue, payload, missed, overlap, jitter, until } = schedule;
     let name = Name::new(&name).map_err(|error| format!("name: {error}"))?;
     let payload = payload.map(|payload| payload.get().to_owned());

@@ -196,6 +196,7 @@ impl Canaries {
             return Ok(Self::default());
         }
         serde_json::from_str(record).map_err(|error| {
+            let error = hourhand_util::problems::cut_short(error.to_string());
             StoreError::Refused(format!("the canaries cannot be read by this version: {error}"))
         })
     }

@@ -14,6 +14,8 @@ mod secret;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use hourhand_sandbox::MEMORY_BYTES;
@@ -205,8 +207,9 @@ fn read_kinds(item: Item<'_>) -> Option<(Vec<Name>, String)> {
     if kinds.is_empty() {
         return item.wrong("expected one kind or more, got an empty list");
     }
-    if let Some(twice) = kinds.iter().enumerate().find(|(n, kind)| kinds[..*n].contains(kind)) {
-        return item.wrong(&format!("{} is there more than once", twice.1));
+    let mut seen = BTreeSet::new();
+    if let Some(twice) = kinds.iter().find(|kind| !seen.insert(*kind)) {
+        return item.wrong(&format!("{twice} is there more than once"));
     }
     Some((kinds, item.origin()))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_util::document::{Document, Item};
+use hourhand_util::document::{Document, Item, PROBLEMS_MAX};
 use hourhand_util::problems::Problems;
 use hourhand_util::text;
 use serde_json::Value;
@@ -88,14 +88,15 @@ impl SchedulesFile {
 
 /// Reads and parses the file; `None` if it has changed since the scan.
 fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
-    let text = match crate::files::read::unchanged(path, id, FileId::eq) {
-        _ if id.len > MANIFEST_BYTES_MAX => {
-            Err(format!("{SCHEDULES_FILE}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len))
+    let text = if id.len > MANIFEST_BYTES_MAX {
+        Err(format!("expected at most {MANIFEST_BYTES_MAX} bytes, got {}", id.len))
+    } else {
+        match crate::files::read::unchanged(path, id, FileId::eq) {
+            Ok(bytes) => text::decoded(&bytes?),
+            Err(error) => Err(format!("cannot be read: {error}")),
         }
-        Ok(None) => return None,
-        Ok(Some(bytes)) => text::decoded(&bytes).map_err(|error| format!("{SCHEDULES_FILE}: {error}")),
-        Err(error) => Err(format!("{SCHEDULES_FILE}: cannot be read: {error}")),
     };
+    let text = text.map_err(|error| format!("{SCHEDULES_FILE}: {error}"));
     let parsed = text.and_then(|text| parse(SCHEDULES_FILE, &text).map_err(|problems| problems.to_string()));
     match parsed {
         Ok((schedules, problems)) => {
@@ -114,12 +115,18 @@ fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
 /// Parses the file; `shown` is its name in messages. Returns its schedules and what is wrong with them.
 ///
 /// # Errors
-/// When it is not TOML.
+/// When it is not TOML, or has so many errors that the rest is not read.
 pub fn parse(shown: &str, text: &str) -> Result<(NamedSchedules, Problems), Problems> {
     let table = Document::table(text, shown)?;
     let document = Document::new(shown, text);
     let mut schedules = Vec::new();
     for (key, value) in &table {
+        // An error costs more than a valid schedule: it may search all zones for a similar name, or all years for a date.
+        if document.is_full() {
+            let mut problems = document.problems();
+            problems.push(format!("{shown}: it has {PROBLEMS_MAX} errors or more: the rest is not read"));
+            return Err(problems);
+        }
         match Name::new(key.get_ref()) {
             Ok(name) => {
                 let schedule = read_schedule(&name, &document.item(key.get_ref(), key, value));
@@ -258,5 +265,23 @@ mod tests {
         }
         assert_eq!(problems.0.len(), 5);
         assert!(parse("s.toml", "[a").is_err());
+    }
+
+    #[test]
+    fn a_file_with_too_many_errors_is_refused_whole() {
+        let wrong = |count| (0..count).map(|n| format!("[s{n}]\ncron = 'x'\n")).collect::<String>();
+        let (schedules, problems) = parse("s.toml", &wrong(PROBLEMS_MAX)).expect("all are read");
+        assert_eq!((schedules.len(), problems.0.len()), (PROBLEMS_MAX, PROBLEMS_MAX));
+        let refused = parse("s.toml", &wrong(PROBLEMS_MAX + 1)).expect_err("too many").to_string();
+        assert!(refused.ends_with("s.toml: it has 100 errors or more: the rest is not read"), "{refused}");
+    }
+
+    #[test]
+    fn a_file_over_the_limit_is_not_read() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let PathState::File(mut id) = PathState::at(file.path()) else { panic!("a file") };
+        // A read would notice that the file has another size, and return `None`.
+        id.len = MANIFEST_BYTES_MAX + 1;
+        assert_eq!(read(file.path(), &id), Some(FileSchedules::default()));
     }
 }

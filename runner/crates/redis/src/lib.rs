@@ -22,6 +22,8 @@ use self::connection::replicas::Replicas;
 use self::connection::sentinel_address::is_sentinel;
 use self::connection::{Repeat, SharedConnection, Target};
 use self::format::keys::Keys;
+#[doc(hidden)]
+pub use self::format::record::{Raw, read_view};
 use self::format::reply::text;
 pub use self::format::scripts::ScriptEdit;
 use self::format::scripts::Scripts;
@@ -120,6 +122,10 @@ pub fn check_url(url: &str) -> Result<(), &'static str> {
 /// # Errors
 /// The reason why the URL is invalid. The message quotes no part of the URL.
 fn target_of(url: &str, shard: usize) -> Result<(Target, String), &'static str> {
+    // Each host gets a copy of the password, so the memory grows with the square of the length.
+    if url.len() > 16 << 10 {
+        return Err("it is longer than 16 KiB");
+    }
     let guides = if is_sentinel(url) {
         sentinel_address::read(url)?
     } else if is_cluster(url) {

@@ -95,6 +95,7 @@ impl Journal {
     /// When it is damaged, or a newer version of Hourhand has written it.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         let journal: Self = serde_json::from_slice(bytes)
+            .map_err(|error| hourhand_util::problems::cut_short(error.to_string()))
             .map_err(|error| format!("the journal cannot be read by this version: {error}"))?;
         if journal.format != FORMAT {
             return Err(format!("expected a journal of format {FORMAT}, got {}", journal.format));

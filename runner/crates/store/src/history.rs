@@ -239,7 +239,7 @@ pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
         view.max_attempts = lease.max_attempts;
         view.due_ms = lease.due_ms;
         view.state = State::Running;
-        view.started_us = Some(lease.claimed_ms.max(lease.due_ms) * 1_000);
+        view.started_us = Some(lease.claimed_ms.max(lease.due_ms).saturating_mul(1_000));
         (view.ended_us, view.lateness_us, view.handler) = (None, None, None);
         view.runner = some(runner);
         view.progress = reported.and_then(|reported| reported.shown(view.attempt, Some(&lease.owner), None));
@@ -253,7 +253,7 @@ pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
 
 fn enqueued_event(job: &Job) -> HistoryEvent {
     HistoryEvent {
-        at_us: job.enqueued_ms * 1_000,
+        at_us: job.enqueued_ms.saturating_mul(1_000),
         event: "enqueued".to_owned(),
         attempt: 0,
         runner: None,
@@ -270,7 +270,7 @@ fn add_history(view: &mut JobView, past: &History) {
             Event::Run { started_us, duration_us, lateness_us, runner, handler, .. } => {
                 add_run(view, event);
                 view.started_us = Some(*started_us);
-                view.ended_us = Some(started_us + duration_us);
+                view.ended_us = Some(started_us.saturating_add(*duration_us));
                 view.lateness_us = Some(*lateness_us);
                 (view.runner, view.handler) = (some(runner), some(handler));
             }
@@ -300,12 +300,12 @@ fn add_run(view: &mut JobView, event: &Event) {
     };
     // A cancel request during the run is stored before the run's own event. Show the start before that request.
     let asked = |event: &&HistoryEvent| event.event == CANCELLING && event.at_us >= *started_us;
-    let later = view.history.iter().rev().take_while(asked).count();
+    let later = view.history.iter().rev().take(EVENTS_KEPT).take_while(asked).count();
     view.history.insert(view.history.len() - later, entry(*started_us, "started", None, None));
     if outcome.is_empty() {
         return;
     }
-    let ended_us = started_us + duration_us;
+    let ended_us = started_us.saturating_add(*duration_us);
     view.history.push(entry(ended_us, outcome, *reason, message.clone()));
     match (outcome.as_str(), reason) {
         ("completed", _) => view.error = None,

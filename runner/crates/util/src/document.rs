@@ -3,25 +3,29 @@
 //!
 //! Messages quote a text only where the caller allows it: a value may be a secret.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::ops::RangeInclusive;
 
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 
-use crate::problems::Problems;
+use crate::problems::{Problems, cut_short};
 use crate::text::pasted_at;
 use crate::units;
 
+mod nesting;
+
 /// The maximum number of entries in a list, or in a table whose keys are names.
 pub(crate) const ENTRIES_MAX: usize = 1_000;
-/// The maximum number of errors reported per file. Finding the line of each one costs a pass through the file.
-const PROBLEMS_MAX: usize = 100;
+/// The maximum number of errors reported per file.
+pub const PROBLEMS_MAX: usize = 100;
 
 /// A file, and its errors so far.
 pub struct Document<'a> {
     shown: &'a str,
     text: &'a str,
+    /// The offsets of all line ends.
+    line_ends: OnceCell<Vec<usize>>,
     problems: RefCell<Vec<(usize, String)>>,
 }
 
@@ -45,18 +49,24 @@ pub struct Keys<'a> {
 impl<'a> Document<'a> {
     /// `shown` is the name of the file in messages.
     pub fn new(shown: &'a str, text: &'a str) -> Self {
-        Self { shown, text, problems: RefCell::default() }
+        Self { shown, text, line_ends: OnceCell::new(), problems: RefCell::default() }
     }
 
     /// Parses the file.
     ///
     /// # Errors
-    /// When it is not TOML. The message does not quote the file.
+    /// When it is not TOML, or nested too deep. The message does not quote the file.
     pub fn table(text: &'a str, shown: &str) -> Result<DeTable<'a>, Problems> {
+        let line_of = |at| Document::new(shown, text).line_of(at);
+        if let Some(at) = nesting::too_deep_at(text) {
+            let (line, most) = (line_of(at), nesting::DEPTH_MAX);
+            let message = format!("expected at most {most} levels of tables and lists, got more");
+            return Err(Problems::one(format!("{shown}:{line}: {message}")));
+        }
         // The library's own message quotes the line, which may contain a password.
         DeTable::parse(text).map(Spanned::into_inner).map_err(|error| {
             let at = error.span().map_or(0, |span| span.start);
-            let (line, pasted) = (line_of(text, at), pasted_at(text, at));
+            let (line, pasted) = (line_of(at), pasted_at(text, at));
             Problems::one(format!("{shown}:{line}: not valid TOML: {}{pasted}", error.message()))
         })
     }
@@ -82,6 +92,11 @@ impl<'a> Document<'a> {
         Problems(problems.into_iter().map(|(_, message)| message).collect())
     }
 
+    /// Whether it has [`PROBLEMS_MAX`] errors. Further ones are dropped.
+    pub fn is_full(&self) -> bool {
+        self.problems.borrow().len() >= PROBLEMS_MAX
+    }
+
     /// Reports an error at a key.
     pub fn stray(&self, key: &Spanned<DeString<'_>>, message: &str) {
         self.note(key.span().start, message);
@@ -92,16 +107,16 @@ impl<'a> Document<'a> {
     }
 
     fn note(&self, at: usize, message: &str) {
-        let mut problems = self.problems.borrow_mut();
-        if problems.len() < PROBLEMS_MAX {
-            let line = line_of(self.text, at);
-            problems.push((at, format!("{}:{line}: {message}", self.shown)));
+        if !self.is_full() {
+            let message = format!("{}:{}: {}", self.shown, self.line_of(at), cut_short(message));
+            self.problems.borrow_mut().push((at, message));
         }
     }
-}
 
-fn line_of(text: &str, at: usize) -> usize {
-    text.as_bytes()[..at.min(text.len())].iter().filter(|b| **b == b'\n').count() + 1
+    fn line_of(&self, at: usize) -> usize {
+        let ends = self.line_ends.get_or_init(|| self.text.match_indices('\n').map(|(at, _)| at).collect());
+        ends.partition_point(|end| *end < at) + 1
+    }
 }
 
 /// The type of a value, for messages.
@@ -189,7 +204,7 @@ impl<'a> Item<'a> {
     }
 
     pub fn line(&self) -> usize {
-        line_of(self.document.text, self.at)
+        self.document.line_of(self.at)
     }
 
     /// The prefix of messages about the value: file, line and key.

@@ -1,6 +1,7 @@
 //! Helpers of the runner that programs which only enqueue don't need: units, text files, TOML documents, the loop monitor.
 
 pub mod document;
+pub mod file;
 pub mod loop_monitor;
 pub mod own_dir;
 pub mod problems;

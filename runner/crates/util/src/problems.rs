@@ -2,6 +2,22 @@
 
 use std::fmt;
 
+/// Bytes that [`cut_short`] keeps of the start and of the end of a message.
+const HEAD_BYTES: usize = 600;
+const TAIL_BYTES: usize = 400;
+
+/// A message without its middle, if it is long because it quotes an input. The start says what was expected, and the end
+/// what to do.
+pub fn cut_short(message: impl Into<String>) -> String {
+    let message = message.into();
+    if message.len() <= HEAD_BYTES + TAIL_BYTES {
+        return message;
+    }
+    let (from, to) =
+        (message.floor_char_boundary(HEAD_BYTES), message.ceil_char_boundary(message.len() - TAIL_BYTES));
+    format!("{}... ({} bytes cut) ...{}", &message[..from], to - from, &message[to..])
+}
+
 /// All problems of a file or of settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Problems(pub Vec<String>);
@@ -33,3 +49,15 @@ impl fmt::Display for Problems {
 }
 
 impl std::error::Error for Problems {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_message_keeps_its_start_and_its_end() {
+        assert_eq!(cut_short("short"), "short");
+        let cut = cut_short(format!("got a{}: write less", "é".repeat(10_000)));
+        assert!(cut.starts_with("got aé") && cut.ends_with("é: write less") && cut.len() < 1_100, "{cut}");
+    }
+}

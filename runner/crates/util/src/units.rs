@@ -7,6 +7,8 @@
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::words;
 
+use crate::problems::cut_short;
+
 /// Units of durations, the largest first, in milliseconds.
 const DURATION_UNITS: [(&str, u64); 7] = [
     ("y", 31_557_600_000),
@@ -39,8 +41,9 @@ const SIZE_UNITS: [(&str, u64); 9] = [
 /// # Errors
 /// When the text is not a duration.
 pub fn duration_ms(text: &str) -> Result<u64, String> {
-    let fail =
-        |hint: &str| Err(format!("expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}"));
+    let fail = |hint: &str| {
+        Err(cut_short(format!("expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}")))
+    };
     if text == "0" {
         return Ok(0);
     }
@@ -83,7 +86,9 @@ pub fn duration_ms(text: &str) -> Result<u64, String> {
 /// # Errors
 /// When the text is not a size.
 pub fn size_bytes(text: &str) -> Result<u64, String> {
-    let fail = |hint: &str| Err(format!("expected a size such as 512KiB, 64MiB or 2GiB, got {text:?}{hint}"));
+    let fail = |hint: &str| {
+        Err(cut_short(format!("expected a size such as 512KiB, 64MiB or 2GiB, got {text:?}{hint}")))
+    };
     if text == "0" {
         return Ok(0);
     }
@@ -115,7 +120,7 @@ pub fn whole(text: &str) -> Result<u64, String> {
     digits
         .then(|| text.parse().ok())
         .flatten()
-        .ok_or_else(|| format!("expected a whole number of 0 or more, got {text:?}"))
+        .ok_or_else(|| cut_short(format!("expected a whole number of 0 or more, got {text:?}")))
 }
 
 /// Parses the delay of a job, in milliseconds. `now_ms` (since 1970) is used to show the resulting date in a message.
@@ -126,7 +131,7 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
     let too_far = |ms: Option<u64>| {
         let date = ms.and_then(|ms| now_ms.checked_add(ms)).and_then(date_of);
         let date = date.unwrap_or_else(|| BEYOND.to_owned());
-        format!("expected a delay of at most 100 years, got {text:?}: that is {date}")
+        cut_short(format!("expected a delay of at most 100 years, got {text:?}: that is {date}"))
     };
     match duration_ms(text) {
         Ok(ms) if ms > DELAY_MS_MAX => Err(too_far(Some(ms))),
@@ -152,8 +157,9 @@ fn rough_ms(text: &str) -> Option<f64> {
 /// # Errors
 /// When the text is not RFC 3339 with an offset, before 1970, or over 100 years after `now_ms`.
 pub fn due_instant_ms(text: &str, now_ms: u64) -> Result<u64, String> {
-    let too_far =
-        |date: &str| format!("expected an instant at most 100 years ahead, got {text:?}: that is {date}");
+    let too_far = |date: &str| {
+        cut_short(format!("expected an instant at most 100 years ahead, got {text:?}: that is {date}"))
+    };
     if is_beyond(text) {
         return Err(too_far(BEYOND));
     }
@@ -198,8 +204,9 @@ fn is_leap_second(text: &str) -> bool {
 /// # Errors
 /// When the text is not RFC 3339 with an offset, or before 1970.
 pub fn instant_ms(text: &str) -> Result<u64, String> {
-    let fail =
-        |hint: &str| Err(format!("expected an instant such as 2026-12-01T09:00:00Z, got {text:?}{hint}"));
+    let fail = |hint: &str| {
+        Err(cut_short(format!("expected an instant such as 2026-12-01T09:00:00Z, got {text:?}{hint}")))
+    };
     if let Some(hint) = epoch_hint(text) {
         return fail(&hint);
     }

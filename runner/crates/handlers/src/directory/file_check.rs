@@ -58,7 +58,8 @@ pub fn check_file(path: &Path, bytes: &[u8], operator: &Operator, memory_bytes_m
 
 /// The kinds that another module of the directory would serve.
 fn kinds_of_file(path: &Path) -> Option<Vec<Name>> {
-    let (bytes, manifest) = (std::fs::read(path).ok()?, manifest_beside(path).ok()?);
+    let (bytes, manifest) =
+        (crate::files::read::whole(path, MODULE_BYTES_MAX).ok()?, manifest_beside(path).ok()?);
     kinds_of(&stem_of(path), &bytes, manifest.as_ref()).ok()
 }
 

@@ -25,13 +25,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 
 /// The whole file, if it has at most `bytes_max`.
 pub(crate) fn whole(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let file = open(path)?;
-    let mut bytes = Vec::new();
-    file.take(bytes_max + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > bytes_max {
-        return Err(io::Error::other("too large"));
-    }
-    Ok(bytes)
+    hourhand_util::file::read_open(&open(path)?, bytes_max)
 }
 
 /// Reads the whole file; `None` unless it matches the scanned state `seen` both before and after the read.

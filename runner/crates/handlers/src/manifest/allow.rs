@@ -1,5 +1,6 @@
 //! Parses the table `[allow]` of a manifest: the grants of a handler.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, StateRule};
@@ -75,9 +76,8 @@ pub(crate) fn variable(item: &Item<'_>, text: &str) -> Option<String> {
 
 fn dirs(item: Item<'_>) -> Option<Vec<DirGrant>> {
     let dirs = item.list("a list of tables such as { host = \"/srv/x\", guest = \"/data\" }", dir)?;
-    let twice =
-        dirs.iter().enumerate().find(|(n, dir)| dirs[..*n].iter().any(|d: &DirGrant| d.guest == dir.guest));
-    if let Some((_, dir)) = twice {
+    let mut seen = BTreeSet::new();
+    if let Some(dir) = dirs.iter().find(|dir| !seen.insert(&dir.guest)) {
         return item.wrong(&format!("the guest path {:?} is there more than once", dir.guest));
     }
     Some(dirs)

@@ -18,6 +18,8 @@ use super::{CONCURRENCY_MAX, allow, secret};
 const EXPECTED_PATH: &str = "expected an absolute path without . and .. in it, such as /run/secrets/key";
 /// The largest secret, in bytes.
 const SECRET_BYTES_MAX: usize = 64 << 10;
+/// The largest file with a secret, in bytes: in UTF-16, with a byte order mark and a line end.
+pub const SECRET_FILE_BYTES_MAX: u64 = 2 * SECRET_BYTES_MAX as u64 + 6;
 
 /// The operator's limits for any handler. `None` is no limit.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -120,6 +122,9 @@ impl OperatorSettings {
                     Ok(bytes) => text::decoded(&bytes)
                         .map(without_line_end)
                         .map_err(|message| format!("{}: {message}", path.display())),
+                    Err(error) if error.kind() == std::io::ErrorKind::FileTooLarge => {
+                        Err(format!("it is too large, expected at most {SECRET_BYTES_MAX} bytes"))
+                    }
                     Err(error) => Err(format!("cannot read {}: {error}", path.display())),
                 },
             };

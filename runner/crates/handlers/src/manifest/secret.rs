@@ -1,6 +1,6 @@
 //! Parses `[allow] secrets`: the operator's secrets that a handler may read, or that the runner injects into its requests.
 
-use hourhand_sandbox::grants::{Injection, Origin, common};
+use hourhand_sandbox::grants::{Injection, Origin};
 use hourhand_util::document::Item;
 
 use super::SecretAsk;
@@ -72,7 +72,7 @@ fn injection(item: Item<'_>, http: &[Origin]) -> Option<Injection> {
         item.keys("a table such as { to = \"https://api.example.com\", header = \"authorization\" }")?;
     let to = keys.take("to", |item| {
         let to = item.parsed("a target such as \"https://api.example.com\"", Origin::parse)?;
-        if common(http, std::slice::from_ref(&to), Origin::covers) == [to.clone()] {
+        if http.iter().any(|allowed| allowed.covers(&to)) {
             return Some(to);
         }
         item.wrong(&format!("expected a target that allow.http has, got {to}: add it there"))

@@ -710,3 +710,21 @@ fn lists_and_tables_have_an_end_and_so_has_what_is_said_of_a_file() {
     let unknown: String = (0..500).map(|n| format!("unknown{n} = 1\n")).collect();
     assert_eq!(parse("k.toml", &unknown).unwrap_err().0.len(), 100);
 }
+
+#[test]
+fn a_value_that_is_nested_too_deep_is_refused_before_it_is_parsed() {
+    let text = format!("\nkinds = {}1{}", format!("{{{}a = ", "a.".repeat(78)).repeat(79), "}".repeat(79));
+    let problems = parse("k.toml", &text).unwrap_err().to_string();
+    assert_eq!(problems, "k.toml:2: expected at most 128 levels of tables and lists, got more");
+}
+
+#[test]
+fn a_secret_for_a_wildcard_is_sent_by_one_rule_however_many_targets_are_below_it() {
+    let text = "[allow]\nhttp = ['https://a.b.test', 'https://*.b.test', 'https://c.b.test']\n\
+                secrets.s = { to = 'https://*.b.test', header = 'x-key' }";
+    let (manifest, operator) =
+        (parse("k.toml", text).unwrap(), Operator { stands_in: true, ..Operator::default() });
+    let grants = effective(&Name::new("k").unwrap(), None, Some(&manifest), &operator).unwrap().grants;
+    let targets: Vec<String> = grants.secrets[0].injections.iter().map(|it| it.to.to_string()).collect();
+    assert_eq!(targets, ["https://*.b.test"]);
+}

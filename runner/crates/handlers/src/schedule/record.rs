@@ -2,10 +2,12 @@
 
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Away, Lane, ScheduleChange, ScheduleText, StoreError, StoredSchedule};
+use hourhand_util::problems::cut_short;
+use hourhand_util::units;
 use serde::{Deserialize, Serialize};
 
 use super::slots::{Plan, plan, unseen};
-use super::{Schedule, Times, slot_id};
+use super::{JITTER_MS_MAX, Schedule, Times, slot_id};
 
 /// A clock that is set back by less than this changes nothing, in milliseconds.
 pub const CLOCK_MS: u64 = 60_000;
@@ -123,9 +125,19 @@ impl Record {
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
     pub fn read(stored: &StoredSchedule) -> Result<Self, StoreError> {
-        serde_json::from_str(&stored.record).map_err(|error| {
+        let record = serde_json::from_str(&stored.record).map_err(|error| cut_short(error.to_string()));
+        record.and_then(Self::in_range).map_err(|error| {
             StoreError::Refused(format!("schedule {} cannot be read by this version: {error}", stored.name))
         })
+    }
+
+    /// Refuses numbers that no version writes: sums with them would overflow.
+    fn in_range(self) -> Result<Self, String> {
+        let latest = self.waiting.iter().copied().fold(self.settled_ms.max(self.looked_ms), u64::max);
+        if self.schedule.jitter_ms > JITTER_MS_MAX || units::date_of(latest).is_none() {
+            return Err("expected a jitter of at most 24h and times before the year 10000".to_owned());
+        }
+        Ok(self)
     }
 
     /// The next slot; `None` while it is paused, and after its end.

@@ -20,6 +20,8 @@ mod tests;
 
 /// The longest expression, in bytes.
 const EXPRESSION_BYTES_MAX: usize = 256;
+/// The longest name of a zone that is compared with all known ones, in bytes. The longest known one has 32.
+const ZONE_BYTES_MAX: usize = 60;
 /// The longest interval of `@every`, in milliseconds: 366 days.
 const EVERY_MS_MAX: u64 = 366 * 86_400_000;
 /// Most expressions in the cache of descriptions.
@@ -62,9 +64,10 @@ impl Times {
     /// When only a newer version of Hourhand accepts the expression or the zone.
     pub fn accepted(expression: &str, zone: &str) -> Result<Self, String> {
         let found = zone_named(zone)?;
-        match cron_parser().parse(expression) {
-            Ok(cron) => Ok(Self { rule: Rule::Cron(Box::new(cron)), zone: found }),
-            Err(_) => Self::parse(expression, zone).map_err(|(key, error)| format!("{key}: {error}")),
+        let is_small = expression.len() <= EXPRESSION_BYTES_MAX && !has_long_number(expression);
+        match is_small.then(|| cron_parser().parse(expression)) {
+            Some(Ok(cron)) => Ok(Self { rule: Rule::Cron(Box::new(cron)), zone: found }),
+            _ => Self::parse(expression, zone).map_err(|(key, error)| format!("{key}: {error}")),
         }
     }
 
@@ -234,6 +237,10 @@ fn seconds_of(time: &ZonedDateTime) -> Option<u64> {
 fn zone_named(name: &str) -> Result<TimeZone, String> {
     static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
     let zones = &*ZONES;
+    let expected = "expected a time zone such as Europe/Berlin or UTC";
+    if name.len() > ZONE_BYTES_MAX {
+        return Err(format!("{expected}, got {} bytes", name.len()));
+    }
     if !name.is_empty()
         && !name.eq_ignore_ascii_case("Etc/Unknown")
         && let Ok(zone) = zones.get(name)
@@ -251,13 +258,17 @@ fn zone_named(name: &str) -> Result<TimeZone, String> {
         .available()
         .map(|known| (likeness(known.as_str()), known))
         .max_by(|(a, _), (b, _)| a.total_cmp(b))
-        .filter(|_| typed.len() < 60 && !typed.contains(|c: char| c.is_ascii_digit()));
+        .filter(|_| !typed.contains(|c: char| c.is_ascii_digit()));
     let hint = match nearest {
         Some((likeness, known)) if likeness > 0.8 => format!(": did you mean {known}?"),
         _ => String::new(),
     };
-    let name = hourhand_core::outcome::capped(name.to_owned(), 60);
-    Err(format!("expected a time zone such as Europe/Berlin or UTC, got {name:?}{hint}"))
+    Err(format!("{expected}, got {name:?}{hint}"))
+}
+
+/// Such a number must not reach the parser, which allocates memory for whatever number it reads.
+fn has_long_number(text: &str) -> bool {
+    text.split(|c: char| !c.is_ascii_digit()).any(|number| number.len() > 2)
 }
 
 fn cron_parser() -> CronParser {
@@ -301,10 +312,8 @@ fn rule_of(text: &str, zone: &TimeZone) -> Result<Rule, String> {
     }
     let names = &FIELDS[FIELDS.len() - fields.len()..];
     for (n, (field, name)) in fields.iter().zip(names).enumerate() {
-        // Reject long numbers first: the parser allocates memory for whatever number it reads.
-        let long = field.split(|c: char| !c.is_ascii_digit()).any(|number| number.len() > 2);
         let alone: Vec<&str> = (0..fields.len()).map(|other| if other == n { *field } else { "*" }).collect();
-        if long || parser(&alone.join(" ")).is_err() {
+        if has_long_number(field) || parser(&alone.join(" ")).is_err() {
             return Err(format!("{name}: expected {}, got {field:?}", range_of(name)));
         }
     }

@@ -1,6 +1,7 @@
 //! Validates a schedule as users write it, in a file, a command or a request.
 
 use hourhand_core::names::Name;
+use hourhand_util::problems::cut_short;
 use hourhand_util::units;
 
 use super::{JITTER_MS_MAX, Missed, Overlap, PAYLOAD_BYTES_MAX, Schedule, Times, named};
@@ -69,18 +70,21 @@ impl Wanted {
     /// # Errors
     /// The first part that is wrong.
     pub fn read(&self, name: &Name) -> Result<Schedule, Wrong> {
-        let wrong = |key| move |message| Wrong { key, message };
+        let wrong = |key| move |message: String| Wrong { key, message: cut_short(message) };
         let text = |part: &Option<String>| part.clone().unwrap_or_default();
         let named_part = |key, part: &Option<String>, otherwise: &Name| match part {
             Some(text) => Name::new(text).map_err(|error| wrong(key)(error.to_string())),
             None => Ok(otherwise.clone()),
         };
         let tz = self.tz.clone().unwrap_or_else(|| "UTC".to_owned());
-        let times = Times::parse(&text(&self.cron), &tz).map_err(|(key, message)| Wrong { key, message })?;
+        let times = Times::parse(&text(&self.cron), &tz).map_err(|(key, message)| wrong(key)(message))?;
         let kind = named_part("kind", &self.kind, name)?;
         let payload = text(&self.payload);
         // As the store keeps it: in JSON, a line break is two characters.
-        let bytes = serde_json::Value::from(&*payload).to_string().len();
+        let bytes = match payload.len() {
+            0..=PAYLOAD_BYTES_MAX => serde_json::Value::from(&*payload).to_string().len(),
+            more => more,
+        };
         if bytes > PAYLOAD_BYTES_MAX {
             return Err(wrong("payload")(format!(
                 "expected at most {PAYLOAD_BYTES_MAX} bytes as a text in JSON, got {bytes}"

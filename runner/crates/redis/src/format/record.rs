@@ -12,9 +12,8 @@ use hourhand_store::{Lane, served_kind};
 
 mod life;
 
-pub(crate) use life::{
-    LeaseParts, PastText, Raw, lease_parts, read_lease, read_past, read_progress, read_view,
-};
+pub(crate) use life::{LeaseParts, PastText, lease_parts, read_lease, read_past, read_progress};
+pub use life::{Raw, read_view};
 
 /// Separates the parts of a record.
 pub(crate) const UNIT: u8 = 0x1f;
@@ -87,7 +86,7 @@ pub(crate) fn read_record_with(
     for option in options.split(MARK) {
         read_option(&mut job, option);
     }
-    Some((job, enqueued_ms + delay_ms))
+    Some((job, enqueued_ms.saturating_add(delay_ms)))
 }
 
 /// Replaces the job's id with `name`, the `<id>~<record>` of lua/includes/name.lua. An empty `name` leaves the id as it is.

@@ -1,5 +1,8 @@
 //! Narrows what a manifest grants to what the operator allows and the module asks for, and notes what is left out.
 
+use std::collections::HashSet;
+use std::hash::Hash;
+
 use hourhand_core::names::Name;
 
 /// The notes for one handler.
@@ -65,7 +68,7 @@ impl<'a> Narrowing<'a> {
 
     /// The entries that the manifest grants, the operator allows and the module requests. Adds notes for entries that
     /// the operator excludes or the manifest lacks. `what` formats a requested entry for its note.
-    pub(crate) fn entries<T: Clone + PartialEq + ToString>(
+    pub(crate) fn entries<T: Clone + Eq + Hash + ToString>(
         &mut self,
         key: &str,
         granted: &[T],
@@ -97,15 +100,19 @@ impl<'a> Narrowing<'a> {
     }
 }
 
-/// The intersection of two grant lists: the narrower entry of each pair, without duplicates. `covers` returns whether
-/// its first argument grants everything that its second does.
-pub fn common<T: Clone + PartialEq>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool) -> Vec<T> {
-    let mut all: Vec<T> = Vec::new();
-    for (a, b) in a.iter().flat_map(|a| b.iter().map(move |b| (a, b))) {
-        let narrower = if covers(b, a) { Some(a) } else { Some(b).filter(|b| covers(a, b)) };
-        all.extend(narrower.filter(|narrower| !all.contains(narrower)).cloned());
+/// The intersection of two grant lists, without duplicates: each entry of `a` that `b` covers, or else the entries of `b`
+/// below it. `covers` returns whether its first argument grants everything that its second does.
+pub fn common<T: Clone + Eq + Hash>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool) -> Vec<T> {
+    let mut all: Vec<&T> = Vec::new();
+    for a in a {
+        if b.iter().any(|b| covers(b, a)) {
+            all.push(a);
+        } else {
+            all.extend(b.iter().filter(|b| covers(a, b)));
+        }
     }
-    all
+    let mut seen = HashSet::new();
+    all.into_iter().filter(|entry| seen.insert(*entry)).cloned().collect()
 }
 
 fn narrowed_to<T: ToString>(left: &[T]) -> String {

@@ -71,7 +71,7 @@ impl LoadError {
     /// printed to terminals.
     pub(crate) fn tidied(self) -> Self {
         let (letter, text) = self.parts();
-        let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let line = text.split_whitespace().take(LOAD_MESSAGE_BYTES_MAX).collect::<Vec<_>>().join(" ");
         let printable = line.chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect();
         Self::from_parts(letter, capped(printable, LOAD_MESSAGE_BYTES_MAX)).unwrap_or(self)
     }

@@ -10,6 +10,8 @@ const HANDLERS_SECTION: &str = "hourhand.handlers";
 /// The maximum number of imports and exports of a module, and the maximum total size of their names, in bytes.
 const NAMES_MAX: usize = 100_000;
 const NAME_BYTES_MAX: usize = 16 << 20;
+/// The deepest nesting of components. The validator allows no more than so many in all.
+const DEPTH_MAX: usize = 1_000;
 /// The maximum number of producers (tools) kept for messages, and the maximum length of one, in bytes.
 const PRODUCERS_MAX: usize = 32;
 const PRODUCER_BYTES_MAX: usize = 256;
@@ -96,6 +98,11 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
                     Encoding::Module => Form::Core,
                     Encoding::Component => Form::Component,
                 };
+            }
+            Payload::Version { .. } if depth == DEPTH_MAX => {
+                return Err(LoadError::Refused(format!(
+                    "its components are nested more than {DEPTH_MAX} deep"
+                )));
             }
             Payload::Version { .. } => depth += 1,
             Payload::End(_) => depth = depth.saturating_sub(1),
@@ -298,5 +305,18 @@ mod tests {
         assert_eq!(declared(256).unwrap().len(), 256);
         let refusal = declared(257).unwrap_err().to_string();
         assert!(refusal.contains("at most 256 handlers"), "{refusal}");
+    }
+
+    #[test]
+    fn components_that_are_nested_too_deep_are_refused() {
+        const HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
+        let around = |inner: Vec<u8>, _| {
+            let size = [inner.len() as u8 | 0x80, (inner.len() >> 7) as u8];
+            [HEADER, &[4], &size, &inner].concat()
+        };
+        let nested = |depth: usize| (1..depth).fold(HEADER.to_vec(), around);
+        assert!(read(&nested(DEPTH_MAX)).is_ok());
+        let refusal = read(&nested(DEPTH_MAX + 1)).unwrap_err();
+        assert_eq!(refusal.to_string(), "its components are nested more than 1000 deep");
     }
 }

@@ -1,6 +1,5 @@
 //! Bytes in fixtures and answers: as JSON if they are JSON, as text if they are text, otherwise in base64.
 
-use std::fs;
 use std::path::Path;
 
 use base64::Engine;
@@ -62,11 +61,7 @@ pub(in crate::cli) fn from_base64(text: &str) -> Result<Bytes, String> {
 /// # Errors
 /// When it cannot be read, is too large, or is in another encoding than UTF-8 and UTF-16.
 pub(in crate::cli) fn read_text(file: &Path) -> Result<String, String> {
-    let bytes = fs::metadata(file).map_err(|error| error.to_string())?.len();
-    if bytes > FIXTURE_BYTES_MAX {
-        return Err(format!("expected at most {FIXTURE_BYTES_MAX} bytes, got {bytes}"));
-    }
-    text::decoded(&fs::read(file).map_err(|error| error.to_string())?)
+    text::decoded(&hourhand_util::file::read(file, FIXTURE_BYTES_MAX).map_err(|error| error.to_string())?)
 }
 
 /// Adds bytes to an answer: as text under `key`, or in base64 under `key_base64`. `None` becomes `null`.
@@ -113,9 +108,9 @@ mod tests {
     fn a_fixture_may_be_utf_16_and_another_encoding_is_named() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let utf16: Vec<u8> = "\u{feff}a = 'ë'".encode_utf16().flat_map(u16::to_be_bytes).collect();
-        fs::write(file.path(), utf16).expect("written");
+        std::fs::write(file.path(), utf16).expect("written");
         assert_eq!(read_text(file.path()).as_deref(), Ok("a = 'ë'"));
-        fs::write(file.path(), b"a = '\xeb'").expect("written");
+        std::fs::write(file.path(), b"a = '\xeb'").expect("written");
         assert!(read_text(file.path()).expect_err("Latin-1").contains("got Windows-1252"));
     }
 

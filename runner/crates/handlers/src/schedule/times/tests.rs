@@ -228,3 +228,14 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
     }
     assert_eq!(times("@daily", "europe/berlin").local(now), "Thu 2026-12-24 13:00:00 +01:00");
 }
+
+#[test]
+fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
+    let (key, message) = Times::parse("@daily", &"x".repeat(3_000_000)).unwrap_err();
+    assert_eq!(
+        (key, &*message),
+        ("tz", "expected a time zone such as Europe/Berlin or UTC, got 3000000 bytes")
+    );
+    let refused = Times::accepted(&format!("{}1 * * * *", "1,".repeat(200)), "UTC").unwrap_err();
+    assert!(refused.ends_with("of at most 256 bytes, got 409 bytes"), "{refused}");
+}

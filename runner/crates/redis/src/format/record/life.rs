@@ -167,15 +167,15 @@ impl PastText<'_> {
 
 /// The reply of view.lua for one job. Missing parts are empty.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Raw<'a> {
-    pub(crate) record: &'a [u8],
-    pub(crate) past: &'a [u8],
-    pub(crate) lease: &'a [u8],
+pub struct Raw<'a> {
+    pub record: &'a [u8],
+    pub past: &'a [u8],
+    pub lease: &'a [u8],
     /// The name of the runner that has the lease.
-    pub(crate) runner: &'a str,
-    pub(crate) progress: &'a [u8],
+    pub runner: &'a str,
+    pub progress: &'a [u8],
     /// The job's lasting name (`<id>~<record>`), if a newer job has taken its id.
-    pub(crate) name: &'a str,
+    pub name: &'a str,
 }
 
 /// Parses the progress that a job has reported: see lua/work/logs.lua.
@@ -190,7 +190,7 @@ pub(crate) fn read_progress(bytes: &[u8]) -> Option<ReportedProgress> {
 }
 
 /// A job as it is at `now_ms`. `None` when there is no record.
-pub(crate) fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
+pub fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
     let (job, due_ms) = read_record(rid, raw.record)?;
     let job = called(job, raw.name);
     let lease = read_lease(raw.lease).map(|lease| LeaseFacts {

@@ -53,7 +53,9 @@ pub struct Stretches {
 
 impl Stretches {
     pub fn read(text: &str) -> Self {
-        let mut numbers = text.split(' ').map_while(|number| number.parse().ok());
+        // No sequence comes near 2^60. Larger numbers are damage, and their sums would overflow.
+        let mut numbers =
+            text.split(' ').map_while(|number| number.parse().ok().filter(|n: &u64| *n < 1 << 60));
         let complete = numbers.next().unwrap_or(0);
         let mut stretches = Vec::new();
         while let (Some(upto), Some(by)) = (numbers.next(), numbers.next()) {

@@ -177,15 +177,8 @@ impl CaseFile {
 }
 
 fn read_payload(file: &Path) -> Result<Bytes, String> {
-    let wrong = |message: String| format!("payload_file: {}: {message}", file.display());
-    let facts = std::fs::metadata(file).map_err(|error| wrong(error.to_string()))?;
-    if facts.len() > PAYLOAD_BYTES_MAX as u64 {
-        return Err(wrong(format!(
-            "expected at most {PAYLOAD_BYTES_MAX} bytes (1 MiB), got {}",
-            facts.len()
-        )));
-    }
-    std::fs::read(file).map(Bytes::from).map_err(|error| wrong(error.to_string()))
+    let read = hourhand_util::file::read(file, PAYLOAD_BYTES_MAX as u64);
+    read.map(Bytes::from).map_err(|error| format!("payload_file: {}: {error}", file.display()))
 }
 
 impl Expect {
