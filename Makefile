@@ -1,6 +1,6 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults soak schedules keys canaries cluster planning many-runners scale soak-handlers mutants bench bench-check bench-peers bench-shards bench-stages bench-native cost api-load
+.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults fuzz soak schedules keys canaries cluster planning many-runners scale soak-handlers mutants bench bench-check bench-peers bench-shards bench-stages bench-native cost api-load
 
 help: ## show this menu
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -65,6 +65,10 @@ faults: setup guests ## every fault at full size, with ledger and doctor: make f
 	@scripts/faults.sh "$(SEED)" "$(SCENARIO)"
 
 SECONDS ?= 60
+TARGET ?=
+fuzz: toolchain ## random input for every parser, with caps on time and memory: make fuzz SECONDS=600 SEED=7 TARGET=cron
+	HOURHAND_FUZZ_SECONDS=$(SECONDS) HOURHAND_TEST_SEED=$(SEED) scripts/cargo.sh test -q --test fuzz -- --nocapture --test-threads=32 $(TARGET)
+
 soak: setup guests ## random steps against a model of the stores: make soak SECONDS=60
 	@scripts/soak.sh $(SECONDS)
 

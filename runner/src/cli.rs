@@ -18,6 +18,8 @@ use self::input::{flags, secret};
 use self::jobs::cron::CronCommand;
 use self::jobs::dead::DeadCommand;
 use self::jobs::enqueue::EnqueueArgs;
+#[doc(hidden)]
+pub use self::jobs::enqueue::lines::count_jobs;
 use self::jobs::job::JobCommand;
 use self::jobs::queue::QueueCommand;
 use self::jobs::spool::SpoolCommand;

@@ -30,6 +30,8 @@ pub(crate) mod routes;
 mod tls;
 
 pub use access::tokens::LocalToken;
+#[doc(hidden)]
+pub use access::tokens::is_readable_token;
 pub(crate) use connections::reached_here;
 pub use connections::serve;
 pub use problem::Problem;

@@ -2,7 +2,7 @@
 
 use super::load::{Build, Loader, Module, sha256_of};
 use super::module_info::{self, Form, Role};
-use super::{check, file_type};
+use super::{check, file_type, sections, size_limits};
 use crate::limits::engine;
 use crate::{HandlerMetadata, LoadError, SandboxConfig};
 
@@ -46,6 +46,25 @@ pub fn declared_in(bytes: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
     file_type::looks_like_wasm(bytes)
         .and_then(|()| module_info::read(bytes)?.declared)
         .map_err(LoadError::tidied)
+}
+
+/// Runs the checks that come before the compiler, and rewrites the sections of a core module. For the fuzzer.
+///
+/// # Errors
+/// When a runner would refuse it.
+#[doc(hidden)]
+pub fn check_sections(bytes: &[u8]) -> Result<(), LoadError> {
+    let checked = || {
+        file_type::looks_like_wasm(bytes)?;
+        let info = module_info::read(bytes)?;
+        let role = check::role(&info)?;
+        size_limits::check(bytes)?;
+        if info.form == Form::Core {
+            sections::prepared(bytes, role)?;
+        }
+        info.declared.map(drop)
+    };
+    checked().map_err(LoadError::tidied)
 }
 
 /// Describes a module for a runner whose handlers may have `memory_bytes_max`; `name` is its file name without `.wasm`.

@@ -119,6 +119,21 @@ impl Reading {
     }
 }
 
+/// Counts the jobs of a text, as `enqueue --ndjson` reads them from a pipe. For the fuzzer.
+///
+/// # Errors
+/// The message about the first invalid job.
+pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
+    let reading =
+        Reading { shown: "stdin".to_owned(), from_line: 1, now_ms, source: String::new(), eager: true };
+    let mut jobs = 0;
+    let ended = reading.batches(text, |batch| {
+        jobs += batch.jobs.len();
+        true
+    });
+    ended.map(|()| jobs).map_err(|error| error.message)
+}
+
 #[cfg(test)]
 mod tests {
     use std::io;
