@@ -1,7 +1,7 @@
 //! Many dead letters at once: grouped by error, and retried or deleted page by page.
 
 use hourhand_core::job::{JobView, State};
-use hourhand_store::{BATCH_MAX, Change, JobRef, ListQuery, Operate, Verdict};
+use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, ListQuery, Operate, StoreError, Verdict};
 
 use super::exit::CliError;
 
@@ -51,6 +51,12 @@ fn error_key(message: &str) -> String {
         in_number = c.is_ascii_digit();
     }
     key
+}
+
+/// The limit for [`Change::DeleteDead`] and [`Change::RequeueDead`] that spares all jobs which die from now on. It is the last
+/// millisecond that is over by the store's clock: more jobs may die in the current one.
+pub(crate) async fn cutoff_ms(store: &dyn Operate) -> Result<u64, StoreError> {
+    Ok(store.counts_of(Counted::None).await?.now_ms.saturating_sub(1))
 }
 
 /// What became of dead letters that were to be changed.

@@ -100,6 +100,9 @@ pub trait ManageQueues: Send + Sync {
     /// Like `purge`, but only for jobs that were waiting at the first step. Later steps pass the mark that the first
     /// step returned. So a purge ends even while new jobs arrive, and does not delete them.
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError>;
+
+    /// The mark that a first step would return now. Deletes nothing. Steps with it spare all jobs that arrive later.
+    async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError>;
 }
 
 /// Counts jobs.

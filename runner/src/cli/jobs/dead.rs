@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand, ValueEnum};
 use hourhand_core::job::{JobView, State};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Counted, ListQuery};
+use hourhand_store::{Change, ListQuery};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
@@ -18,7 +18,7 @@ use crate::cli::context::Context;
 use crate::cli::input::args::{PageArgs, filter, since};
 use crate::cli::print::output::note;
 use crate::cli::print::table::Table;
-use crate::operate::dead::{Counts, Group, OTHER, change_all, error_group};
+use crate::operate::dead::{Counts, Group, OTHER, change_all, cutoff_ms, error_group};
 use crate::operate::exit::{CliError, ExitCode};
 
 /// Commands of `dead`.
@@ -222,7 +222,7 @@ async fn change(
     let store = context.store()?;
     let query = query(filter, from.ms(&*store).await?);
     // Jobs that die later, maybe because of this retry, are not selected.
-    let change = to(store.counts_of(Counted::None).await?.now_ms);
+    let change = to(cutoff_ms(&*store).await?);
     let (counts, ended) =
         change_all(&*store, change, &context.machine.source(), query, |_| true, |_| true).await;
     let Counts { done, changed, later } = counts;

@@ -92,7 +92,7 @@ fn say_paused(context: &mut Context, queue: &Name, paused: bool) {
     );
 }
 
-/// Deletes the waiting jobs of a queue. Asks first unless `yes`.
+/// Deletes the waiting jobs of a queue. Asks first unless `yes`. Jobs that arrive meanwhile stay.
 async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool) -> Result<(), CliError> {
     #[derive(Serialize)]
     struct Purged<'a> {
@@ -103,6 +103,7 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
         let counts = store.counts_of(Counted::One(queue)).await?;
         counts.queues.first().map(|q| q.scheduled + q.ready + q.blocked).ok_or_else(|| unknown(queue))
     };
+    let mark = store.purge_mark(queue).await?;
     if yes {
         waiting().await?;
     } else {
@@ -112,15 +113,15 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
         })
         .await?;
     }
-    let (mut deleted, mut mark) = (0, None);
+    let mut deleted = 0;
     loop {
-        let step = store.purge_step(queue, mark).await.map_err(|error| {
+        let step = store.purge_step(queue, Some(mark)).await.map_err(|error| {
             if deleted > 0 {
                 note(&format!("{deleted} jobs were deleted before the store failed"));
             }
             CliError::unsure(error, "more jobs", "deleted")
         })?;
-        (deleted, mark) = (deleted + step.jobs, Some(step.mark));
+        deleted += step.jobs;
         if !step.more {
             break;
         }

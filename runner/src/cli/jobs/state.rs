@@ -224,6 +224,12 @@ async fn empty(
     if !yes {
         let question = format!("delete the {} entries in bucket {bucket}? [y/N] ", held.entries);
         confirm("state delete", async || Ok(question)).await?;
+        let entries = store.read_state(bucket, &[]).await?.entries;
+        if entries > held.entries {
+            return Err(CliError::conflict(format!(
+                "bucket {bucket} has {entries} entries now: nothing was deleted. Run the command again"
+            )));
+        }
     }
     let mut deleted = 0;
     loop {

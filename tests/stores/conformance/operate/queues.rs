@@ -94,8 +94,9 @@ pub(crate) async fn purge_recalls_what_is_held<B: Fixture>(fixture: B) {
 pub(crate) async fn a_purge_by_steps_leaves_what_came_after_the_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &vec![NewJob { due: Due::In(60_000), ..job("a") }; 1_200]).await;
+    let mark = store.purge_mark(&name("a")).await.expect("a mark");
     let first = store.purge_step(&name("a"), None).await.expect("purged");
-    assert!(first.more && first.jobs > 0 && first.jobs < 1_200, "{first:?}");
+    assert!(first.more && first.jobs > 0 && first.jobs < 1_200 && first.mark == mark, "{first:?}");
     // Due before what is left.
     enqueue_all(store, &vec![job("a"); 700]).await;
     let mut purged = first.jobs;

@@ -35,25 +35,39 @@ impl ManageQueues for RedisStore {
     }
 
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
+        let (jobs, mark) = self.purge_up_to(queue, PURGE_JOBS, mark).await?;
+        // Prefetched jobs count as scheduled. Their runners must release them first, and a later step deletes them.
+        let more = jobs > 0 || self.recall_held(queue, &mark.to_string()).await? > 0;
+        Ok(Purged { jobs, more, mark })
+    }
+
+    async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError> {
+        Ok(self.purge_up_to(queue, 0, None).await?.1)
+    }
+}
+
+impl RedisStore {
+    /// Deletes at most `jobs` waiting jobs up to the mark. Returns how many, and the mark.
+    async fn purge_up_to(
+        &self,
+        queue: &Name,
+        jobs: usize,
+        mark: Option<u64>,
+    ) -> Result<(u64, u64), StoreError> {
         self.look_for_gates().await;
         let lanes = self.lanes_of(queue).await?;
         let mark = mark.map(|mark| mark.to_string()).unwrap_or_default();
         let mut args: Vec<Vec<u8>> =
-            vec![PURGE_JOBS.to_string().into(), PURGE_BYTES.to_string().into(), mark.into()];
+            vec![jobs.to_string().into(), PURGE_BYTES.to_string().into(), mark.into()];
         push_lanes(&mut args, &lanes);
         let reply = self
             .connection
             .script(&self.scripts.purge, &self.lane_keys(&lanes).await, &args, Repeat::Never)
             .await?;
         let mut reply = Items::of(reply)?;
-        let (jobs, mark): (u64, u64) = (reply.number()?, reply.number()?);
-        // Prefetched jobs count as scheduled. Their runners must release them first, and a later step deletes them.
-        let more = jobs > 0 || self.recall_held(queue, &mark.to_string()).await? > 0;
-        Ok(Purged { jobs, more, mark })
+        Ok((reply.number()?, reply.number()?))
     }
-}
 
-impl RedisStore {
     /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue order; all of them if `mark`
     /// is empty. Returns the number of these jobs.
     async fn recall_held(&self, queue: &Name, mark: &str) -> Result<u64, StoreError> {

@@ -52,28 +52,29 @@ impl ManageQueues for ClusterStore {
 
     /// The caller passes the purge mark of shard 0. This store keeps the marks of the other shards between steps.
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
-        let marks: Vec<(usize, Option<u64>)> = match mark {
-            None => {
-                self.relay_all().await?;
-                self.map().used().into_iter().map(|shard| (shard, None)).collect()
-            }
-            Some(_) => {
-                let others = self.0.purges.lock().get(queue).cloned().unwrap_or_default();
-                [(HOME, mark)]
-                    .into_iter()
-                    .chain(others.into_iter().map(|(shard, mark)| (shard, Some(mark))))
-                    .collect()
-            }
+        let mark = match mark {
+            Some(mark) => mark,
+            None => self.purge_mark(queue).await?,
         };
-        let steps = each(marks.clone(), |(shard, mark)| self.shard(shard).purge_step(queue, mark)).await;
+        let others = self.0.purges.lock().get(queue).cloned().unwrap_or_default();
+        let marks: Vec<(usize, u64)> = [(HOME, mark)].into_iter().chain(others).collect();
+        let steps =
+            each(marks.clone(), |(shard, mark)| self.shard(shard).purge_step(queue, Some(mark))).await;
         let steps = if marks.len() > 1 { steps.map_err(in_part)? } else { steps? };
         let more = steps.iter().any(|step| step.more);
-        let others = marks.iter().zip(&steps).skip(1).map(|((shard, _), step)| (*shard, step.mark));
-        match more {
-            true => self.0.purges.lock().insert(queue.clone(), others.collect()),
-            false => self.0.purges.lock().remove(queue),
-        };
-        Ok(Purged { jobs: steps.iter().map(|step| step.jobs).sum(), more, mark: steps[HOME].mark })
+        if !more {
+            self.0.purges.lock().remove(queue);
+        }
+        Ok(Purged { jobs: steps.iter().map(|step| step.jobs).sum(), more, mark })
+    }
+
+    async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError> {
+        self.relay_all().await?;
+        let shards: Vec<usize> = self.map().used().into_iter().collect();
+        let marks = each(shards.clone(), |shard| self.shard(shard).purge_mark(queue)).await?;
+        let others = shards.into_iter().zip(marks.iter().copied()).skip(1);
+        self.0.purges.lock().insert(queue.clone(), others.collect());
+        Ok(marks[HOME])
     }
 }
 

@@ -50,12 +50,20 @@ impl ManageQueues for SqliteStore {
             .write(Durable::Yes, move |tx| {
                 let mark = match mark {
                     Some(mark) => mark,
-                    None => tx.number("SELECT last FROM sequence", [])?,
+                    None => last_place(tx)?,
                 };
                 purge(tx, &queue, mark)
             })
             .await
     }
+
+    async fn purge_mark(&self, _: &Name) -> Result<u64, StoreError> {
+        self.database.write(Durable::Yes, last_place).await
+    }
+}
+
+fn last_place(tx: &Tx<'_>) -> Result<u64, StoreError> {
+    tx.number("SELECT last FROM sequence", [])
 }
 
 fn lanes_of(tx: &Tx<'_>, queue: i64) -> Result<Vec<i64>, StoreError> {
