@@ -25,6 +25,14 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// Reads the next answer of a connection.
+    pub fn read(stream: &mut TcpStream) -> Self {
+        let text = String::from_utf8(read_answer(stream)).expect("UTF-8");
+        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
+        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
+        Self { status, head: head.to_owned(), text: body.to_owned() }
+    }
+
     /// The body as JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
@@ -88,10 +96,7 @@ impl Api {
         stream.write_all(format!("{head}\r\n").as_bytes()).expect("send the head");
         // An early refusal closes the connection.
         let _ = stream.write_all(body.unwrap_or_default().as_bytes());
-        let text = String::from_utf8(read_answer(&mut stream)).expect("UTF-8");
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {text:?}"));
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        Answer { status, head: head.to_owned(), text: body.to_owned() }
+        Answer::read(&mut stream)
     }
 }
 

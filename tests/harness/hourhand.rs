@@ -85,6 +85,12 @@ impl Hourhand {
 
     /// Runs a command on a terminal of its own; all that it shows there.
     pub fn on_terminal(&self, args: &[&str]) -> String {
+        let shown = self.terminal(args).output().expect("run script").stdout;
+        String::from_utf8(shown).expect("UTF-8 on the terminal")
+    }
+
+    /// The command line on a terminal of its own.
+    pub fn terminal(&self, args: &[&str]) -> Command {
         let command = self.command(args);
         let words = std::iter::once(command.get_program()).chain(command.get_args());
         let quoted = words.map(|word| format!("'{}'", word.to_str().expect("text").replace('\'', r"'\''")));
@@ -95,8 +101,7 @@ impl Hourhand {
             .env_clear()
             .envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))))
             .stdin(Stdio::null());
-        let shown = terminal.output().expect("run script").stdout;
-        String::from_utf8(shown).expect("UTF-8 on the terminal")
+        terminal
     }
 
     /// Runs a command that must succeed; its stdout.

@@ -1,8 +1,8 @@
 //! The HTTP API of a runner: programs enqueue through it, and people and monitoring look at jobs.
 //!
 //! [`routes`] has every route once: who may call it, what it takes and answers, and what runs. The OpenAPI document
-//! follows from the same table. [`call`] checks each request before its route sees it. Nothing here delays a job: the
-//! API has a thread of its own.
+//! follows from the same table. [`call`] checks each request before its route sees it. Nothing here delays a job:
+//! connections have a thread of their own, and routes another one ([`dispatch`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,14 @@ use crate::observe::metrics::MetricsPage;
 use crate::observe::status::RunnerStatus;
 
 pub(crate) mod access;
+pub(crate) mod body;
 pub(crate) mod call;
 mod connections;
+mod dispatch;
 mod openapi;
 mod patient;
 pub(crate) mod pinned;
+mod places;
 mod problem;
 pub(crate) mod query;
 pub(crate) mod routes;
@@ -62,7 +65,7 @@ pub struct Api {
     answers: Arc<Semaphore>,
     /// Pages of jobs, each with megabytes of payload.
     pub(crate) pages: Semaphore,
-    /// Whether browsers reach it by TLS.
+    /// Whether it serves TLS itself.
     pub(crate) has_tls: bool,
     pub(crate) retention: RetentionSettings,
 }

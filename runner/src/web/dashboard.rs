@@ -12,6 +12,7 @@ use self::pages::bulk;
 use crate::web::api::Api;
 
 mod assets;
+mod form;
 mod outlook;
 mod pages;
 mod parts;

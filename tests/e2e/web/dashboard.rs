@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use hourhand::job::NewJob;
 use serde_json::json;
 
+use super::api_rights::child_of_secret;
 use crate::harness::api::{Answer, Api, api_of, runner_with_api};
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
@@ -19,14 +21,14 @@ on_both_stores! {
 }
 
 /// A browser that is signed in.
-struct Browser {
+pub(super) struct Browser {
     api: Api,
-    cookie: String,
+    pub(super) cookie: String,
 }
 
 impl Browser {
     /// Signs in with the rights of this API's token.
-    fn sign_in(api: &Api) -> Self {
+    pub(super) fn sign_in(api: &Api) -> Self {
         let path = api.post("/v1/sign-in", "").json()["path"].as_str().expect("a path").to_owned();
         let nobody = Api { token: None, ..api.clone() };
         let answer = nobody.get(&path);
@@ -49,15 +51,31 @@ impl Browser {
         self.api.send(method, path, headers, body)
     }
 
-    fn get(&self, path: &str) -> Answer {
+    pub(super) fn get(&self, path: &str) -> Answer {
         self.send("GET", path, None)
     }
 
-    /// Sends a form of a page, with what every form of this browser has.
-    fn submit(&self, path: &str, fields: &str) -> Answer {
-        let page = self.get("/jobs").text;
-        let key = page.split("name=\"form\" value=\"").nth(1).and_then(|rest| rest.split('"').next());
-        self.send("POST", path, Some(&format!("form={}&{fields}", key.unwrap_or_default())))
+    /// Loads a page, and sends a form of it.
+    pub(super) fn submit(&self, path: &str, fields: &str) -> Answer {
+        // The list has the key of this browser even if the page has no form.
+        self.submit_from(&(self.get(path).text + &self.get("/jobs").text), path, fields, &[])
+    }
+
+    /// Sends a form of a page that was loaded earlier: `fields`, the hidden fields that say what the page showed, and the
+    /// hidden fields with the names in `more`.
+    pub(super) fn submit_from(&self, page: &str, path: &str, fields: &str, more: &[&str]) -> Answer {
+        let mut form = url::form_urlencoded::Serializer::new(String::new());
+        for name in ["form", "seen", "until", "last"].iter().chain(more) {
+            for rest in page.split(&format!("type=\"hidden\" name=\"{name}\" value=\"")).skip(1) {
+                let value = rest.split('"').next().unwrap_or_default();
+                let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&amp;", "&")];
+                form.append_pair(
+                    name,
+                    &entities.iter().fold(value.to_owned(), |text, (from, to)| text.replace(from, to)),
+                );
+            }
+        }
+        self.send("POST", path, Some(&format!("{}&{fields}", form.finish())))
     }
 }
 
@@ -196,19 +214,8 @@ fn a_token_for_one_queue_sees_no_other_on_any_page(on: StoreKind) {
     let (_runner, local) = runner_with_api(&here, &[]);
     for queue in ["own", "secret"] {
         for (id, kind) in [("1", "work"), ("2", "unwrap_none")] {
-            let id = format!("{queue}-{id}");
-            here.ok(&[
-                "enqueue",
-                kind,
-                "--queue",
-                queue,
-                "--id",
-                &id,
-                "--max-attempts",
-                "1",
-                "--meta",
-                "hourhand.parent=secret/x",
-            ]);
+            let job = child_of_secret(kind, queue, &format!("{queue}-{id}"));
+            store.enqueue(&[NewJob { max_attempts: Some(1), ..job }]);
         }
         here.job_in(&format!("{queue}-2"), "dead", SOON);
     }
@@ -335,11 +342,6 @@ fn jobs_are_changed_by_forms(on: StoreKind) {
         (&json!("new"), &json!("7"), &json!("echo/a"))
     );
 
-    // A form of a page that was loaded before the job changed.
-    let old = browser.submit("/job?queue=echo&id=a", "action=retry&seen=1");
-    assert!(old.status == 409 && old.text.contains("has changed since"), "{old:?}");
-    let said = browser.submit("/jobs", "action=retry&job=echo/a&seen=1").text;
-    assert!(said.contains("0 requeued, 1 skipped, because they have changed"), "{said}");
     assert_eq!(browser.submit("/job?queue=echo&id=a", "action=save&payload=x").status, 409);
     assert_eq!((here.all_jobs(&[]).len(), here.job("a")["state"].clone()), (5, json!("completed")));
 

@@ -26,7 +26,6 @@ use super::dev::args::DevArgs;
 use super::local::project::{BuildStop, Project, WHAT_IS_ONE};
 use crate::cli::context::{Context, store_flags};
 use crate::cli::print::output::note;
-use crate::cli::runners::beside::Beside;
 use crate::cli::runners::dashboard::ANY_PORT;
 use crate::cli::runners::run::{beside, code_of};
 use crate::config::RunSettings;
@@ -82,7 +81,7 @@ pub(crate) fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, Cli
     let events = Arc::new(Reporter(news.clone()));
     let runner = Runner::new(settings.clone()).with_events(Some(events));
     let status = runner.status();
-    let _beside = Beside::start(|stopped| beside(status, settings, certificate, true, stopped))?;
+    let _beside = beside(status, settings, certificate, true)?;
     let runner = runner.start();
     let runner = runner.map_err(|error| CliError::failed(format!("{error:#}")))?;
     let runner = spawn("dev-runner", {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use hourhand_store::store_view::StoreView;
 
 use super::api::sign_in_link;
+use super::beside::Beside;
 use crate::cli::context::{Context, store_flags};
 use crate::cli::print::output::note;
 use crate::cli::stop::Stop;
@@ -61,7 +62,9 @@ pub(crate) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
         let (url, path) = (url.unwrap_or_default(), api.own_sign_in_path().unwrap_or_default());
         show(&url, &path);
     };
-    crate::web::api::serve((Arc::clone(&api), router), address, certificate, opened, stop.requested()).await;
+    let requests = Beside::start("requests", |stopped| async { _ = stopped.await })?;
+    let routes = (Arc::clone(&api), router, requests.runtime.clone());
+    crate::web::api::serve(routes, address, certificate, opened, stop.requested()).await;
     Ok(ExitCode::Done)
 }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use hourhand_store::store_view::StoreView;
 use hourhand_store::{Store, StoreError};
-use tokio::sync::oneshot;
 
 use super::beside::Beside;
 use super::dashboard::announce;
@@ -30,42 +29,66 @@ pub(crate) fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, C
     let status = runner.status();
     // No sign-in link with `--json`: a JSON log must contain only JSON lines.
     let shows_link = !context.out.json();
-    let _beside = Beside::start(move |stopped| beside(status, settings, certificate, shows_link, stopped))?;
+    let _beside = beside(status, settings, certificate, shows_link)?;
     code_of(runner.start().and_then(RunnerHandle::wait))
 }
 
-/// Runs the tasks beside the runner: the HTTP API, the dashboard and the alerts.
-pub(crate) async fn beside(
+/// Starts the threads beside the runner, which end when the result is dropped. The first sends alerts, accepts connections
+/// and answers probes. The second runs all other requests of the API and the dashboard.
+///
+/// Each has its own view of the store, and on Redis its own connections: a busy request would hold up shared ones.
+///
+/// # Errors
+/// When a thread cannot be started.
+pub(crate) fn beside(
     status: RunnerStatus,
     settings: RunSettings,
     certificate: Option<Certificate>,
     shows_link: bool,
-    stopped: oneshot::Receiver<()>,
-) {
+) -> Result<(Beside, Option<Beside>), CliError> {
     let local = LocalToken::new(&settings.state_dir);
     let api =
         Arc::new(Api::new(&settings.http, status.clone(), local.clone(), settings.retention, &settings.host));
-    let stopped = async { _ = stopped.await };
-    let opened = async {
-        let view = Arc::new(StoreView::new(store_beside(&status, &settings).await));
-        let client = Client::new(Arc::clone(view.store()));
-        api.open(Arc::clone(&view), client);
-        let watch = alerts::watch(settings.alerts.clone(), view, Some(status.clone()));
-        tokio::join!(watch, follow_spool(&api, &status, &settings.spool));
-    };
-    let served = async {
-        let Some(address) = settings.http.address.clone() else { return stopped.await };
-        if let Err(error) = local.make() {
-            tracing::warn!(%error, file = %local.path().display(), "cannot make the token of this machine's user");
+    let requests = settings.http.address.as_ref().map(|_| {
+        let (api, status, settings) = (Arc::clone(&api), status.clone(), settings.clone());
+        Beside::start("requests", move |stopped| async move {
+            tokio::select! {
+                () = open_api(&api, &status, &settings) => {}
+                _ = stopped => {}
+            }
+        })
+    });
+    let requests = requests.transpose()?;
+    let http = settings.http.address.clone().zip(requests.as_ref().map(|thread| thread.runtime.clone()));
+    let beside = Beside::start("beside", move |stopped| async move {
+        let stopped = async { _ = stopped.await };
+        let alerts = async {
+            let view = Arc::new(StoreView::new(store_beside(&status, &settings).await));
+            alerts::watch(settings.alerts.clone(), view, Some(status.clone())).await;
+        };
+        let served = async {
+            let Some((address, requests)) = http else { return stopped.await };
+            if let Err(error) = local.make() {
+                tracing::warn!(%error, file = %local.path().display(), "cannot make the token of this machine's user");
+            }
+            let routes = (Arc::clone(&api), dashboard::router(&api, store_flags(&settings.store)), requests);
+            let opened = |url: Option<String>| announce(&api, url.filter(|_| shows_link));
+            crate::web::api::serve(routes, address, certificate, opened, stopped).await;
+        };
+        tokio::select! {
+            () = alerts => {}
+            () = served => {}
         }
-        let router = dashboard::router(&api, store_flags(&settings.store));
-        let opened = |url: Option<String>| announce(&api, url.filter(|_| shows_link));
-        crate::web::api::serve((Arc::clone(&api), router), address, certificate, opened, stopped).await;
-    };
-    tokio::select! {
-        () = opened => {}
-        () = served => {}
-    }
+    })?;
+    // Dropped in this order, requests can end before their thread does.
+    Ok((beside, requests))
+}
+
+/// Gives the API its store once the runner has opened it, and then its spool.
+async fn open_api(api: &Api, status: &RunnerStatus, settings: &RunSettings) {
+    let store = store_beside(status, settings).await;
+    api.open(Arc::new(StoreView::new(Arc::clone(&store))), Client::new(store));
+    follow_spool(api, status, &settings.spool).await;
 }
 
 /// Gives the API the configured spool, and updates it when the settings are reloaded.

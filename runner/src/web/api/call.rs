@@ -6,27 +6,20 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::Bytes;
 use hourhand_core::clock::monotonic;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::access::tokens::{Caller, Role};
+use super::body::{discard, read};
 use super::query::Query;
 use super::routes::{Needs, Route};
 use super::{Api, BODIES_KIB_MAX, OpenedStore, Problem, REQUEST_TIMEOUT};
 
-/// Largest body, in bytes: a payload of 1 MiB fits in base64, with all other keys.
-const BODY_BYTES_MAX: usize = 4 << 20;
-/// How long a body may take.
-const BODY_WITHIN: Duration = Duration::from_secs(10);
 /// How long a probe waits to learn whether its token is valid.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
-/// How many bytes of a refused request are still read, and for how long.
-const DISCARDED_MAX: usize = 32 << 20;
-const DISCARD_FOR: Duration = Duration::from_secs(1);
 /// Items of a page: by default, and at most.
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
@@ -34,8 +27,9 @@ const LIMIT_MAX: usize = 1_000;
 /// A request that may be answered.
 pub(crate) struct Call {
     pub(super) api: Arc<Api>,
-    /// `None` for routes that need no token, when there is none.
+    /// `None` for routes that need no token.
     caller: Option<Caller>,
+    headers: HeaderMap,
     /// The last part of the path that names something.
     pub(super) name: Option<String>,
     pub(super) query: Query,
@@ -101,8 +95,9 @@ impl Call {
         self.caller.as_ref().ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "expected a token"))
     }
 
-    pub(super) fn has_token(&self) -> bool {
-        self.caller.is_some()
+    /// Whether a request that needs no token has a valid one.
+    pub(super) async fn has_token(&self) -> bool {
+        matches!(timeout(PROBE_WITHIN, caller_of(&self.api, &self.headers)).await, Ok(Ok(_)))
     }
 
     pub(super) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
@@ -161,31 +156,22 @@ async fn answer_in_time(
         let (caller, place) = admit(&api, route, &parts.headers).await?;
         let query = Query::read(parts.uri.query().unwrap_or_default(), route.query)?;
         let (read, held) = match route.body {
-            Some(_) => read(&api, &parts.headers, &mut body, "application/json").await?,
-            None => (Bytes::new(), None),
+            Some(_) => Some(read(&api, &parts.headers, &mut body, "application/json").await?).unzip(),
+            None => (None, None),
         };
-        Ok((Call { api: Arc::clone(&api), caller, name, query, body: read }, place, held))
+        let (headers, body) = (parts.headers, read.unwrap_or_default());
+        Ok((Call { api: Arc::clone(&api), caller, headers, name, query, body }, place, held))
     };
     match read.await {
-        Ok((call, place, _held)) => (route.run)(call).await?.response(&api, place),
+        Ok((call, place, _held)) => {
+            let is_bound = call.caller.as_ref().is_some_and(|caller| caller.queues.is_some());
+            (route.run)(call).await.map_err(|problem| problem.told(is_bound))?.response(&api, place)
+        }
         Err(problem) => {
             discard(body).await;
             Err(problem)
         }
     }
-}
-
-/// Reads what a refused request still sends. Its client would not see the answer otherwise.
-pub(crate) async fn discard(mut body: Body) {
-    let rest = async {
-        let mut left = DISCARDED_MAX;
-        while let Some(Ok(frame)) = body.frame().await
-            && left > 0
-        {
-            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
-        }
-    };
-    let _ = timeout(DISCARD_FOR, rest).await;
 }
 
 /// Checks where a request comes from and who sends it, and gives it a place among those that are worked on.
@@ -194,17 +180,18 @@ async fn admit(
     route: &Route,
     headers: &HeaderMap,
 ) -> Result<(Option<Caller>, Option<OwnedSemaphorePermit>), Problem> {
-    if route.needs != Needs::Nothing {
-        api.origin.check(headers)?;
-    }
-    let opened = api.opened.read().clone();
-    let caller = api.tokens.caller(headers, opened.as_ref().map(|opened| opened.store.clone() as _));
     if route.needs == Needs::Nothing {
         // Probes are answered however busy API and store are.
-        return Ok((timeout(PROBE_WITHIN, caller).await.ok().and_then(Result::ok), None));
+        return Ok((None, None));
     }
-    let (caller, place) = allowed(api, route.needs, caller.await)?;
+    api.origin.check(headers)?;
+    let (caller, place) = allowed(api, route.needs, caller_of(api, headers).await)?;
     Ok((Some(caller), Some(place)))
+}
+
+async fn caller_of(api: &Api, headers: &HeaderMap) -> Result<Caller, Problem> {
+    let opened = api.store().ok();
+    api.tokens.caller(headers, opened.map(|opened| opened.store.clone() as _)).await
 }
 
 /// The caller, if it may have now what this needs, with its place among the requests.
@@ -234,39 +221,4 @@ pub(crate) fn allowed(
     let place = Arc::clone(&api.requests).try_acquire_owned();
     let place = place.map_err(|_| Problem::unavailable("too many requests are being worked on"))?;
     Ok((caller, place))
-}
-
-/// Reads a body of this type, while there is room for it.
-pub(crate) async fn read(
-    api: &Api,
-    headers: &HeaderMap,
-    body: &mut Body,
-    wanted: &str,
-) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Problem> {
-    let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let kind = kind.split(';').next().unwrap_or_default().trim();
-    if !kind.eq_ignore_ascii_case(wanted) {
-        return Err(Problem::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            format!("expected the header `Content-Type: {wanted}`, got {kind:?}"),
-        ));
-    }
-    let too_large = || {
-        let detail =
-            format!("expected a body of at most {BODY_BYTES_MAX} bytes: send the jobs in several requests");
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
-    };
-    let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
-    let length = length.unwrap_or(BODY_BYTES_MAX);
-    if length > BODY_BYTES_MAX {
-        return Err(too_large());
-    }
-    let room = Arc::clone(&api.bodies).try_acquire_many_owned((length >> 10) as u32 + 1);
-    let room = room.map_err(|_| Problem::unavailable("too many large requests are being worked on"))?;
-    match timeout(BODY_WITHIN, Limited::new(body, BODY_BYTES_MAX).collect()).await {
-        Ok(Ok(body)) => Ok((body.to_bytes(), Some(room))),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(error)) => Err(Problem::wrong(format!("the body cannot be read: {error}"))),
-        Err(_) => Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "the body comes too slowly")),
-    }
 }

@@ -1,5 +1,6 @@
 //! Listens, and serves each connection.
 
+use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileTypeExt;
@@ -8,22 +9,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
+use http::Request;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
+use super::dispatch::Dispatch;
 use super::patient::Patient;
+use super::places::{Place, Places};
 use super::{Api, Certificate, REQUESTS_MAX};
 use crate::config::http::HttpAddress;
 
-/// Connections at once. More are closed.
-const CONNECTIONS_MAX: usize = 1_024;
-/// How long a client may take for the head of its next request, and for the handshake of TLS.
-const HEAD_WITHIN: Duration = Duration::from_secs(30);
+/// Largest head of a request, and largest read buffer of a connection, in bytes.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// How long a client may take for the handshake of TLS.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// The pause before another try to listen: an older runner may still have the port.
 const LISTEN_AGAIN: Duration = Duration::from_secs(2);
@@ -39,9 +45,9 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Serves these routes until `stop` resolves, and lets requests end. Once it listens, `opened` gets the URL; without
-/// one, for a socket in the file system.
+/// one, for a socket in the file system. The routes run on `requests`, which must be the runtime of another thread.
 pub async fn serve(
-    (api, router): (Arc<Api>, Router),
+    (api, router, requests): (Arc<Api>, Router, Handle),
     address: HttpAddress,
     certificate: Option<Certificate>,
     opened: impl FnOnce(Option<String>),
@@ -56,10 +62,7 @@ pub async fn serve(
     tracing::info!(address = %listener.address(&address), scheme, "the HTTP API is open");
     opened(listener.reached_at().map(|at| format!("{scheme}://{at}")));
     let certificate = certificate.map(Arc::new);
-    let service = TowerToHyperService::new(router);
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).half_close(true);
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let (dispatch, mut places) = (Dispatch::new(router, requests), Places::new());
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -74,24 +77,49 @@ pub async fn serve(
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(&connections).try_acquire_owned() else { continue };
-        let (http, service, certificate) = (http.clone(), service.clone(), certificate.clone());
+        let Some((place, expired)) = places.take() else { continue };
+        let served = serve_connection(stream, certificate.clone(), place, dispatch.clone());
         tokio::spawn(async move {
-            let _place = place;
-            let stream: Box<dyn Stream> = match certificate {
-                None => stream,
-                Some(certificate) => {
-                    let shaken = timeout(HANDSHAKE_WITHIN, certificate.acceptor().accept(stream)).await;
-                    let Ok(Ok(stream)) = shaken else { return };
-                    Box::new(stream)
-                }
-            };
-            // A client that goes away is no fault of ours.
-            let _ = http.serve_connection(TokioIo::new(Patient::new(stream)), service).await;
+            tokio::select! {
+                () = served => {}
+                () = expired => {}
+            }
         });
     }
     let all = api.requests.acquire_many(REQUESTS_MAX as u32);
     let _ = timeout(STOP_WITHIN, all).await;
+}
+
+async fn serve_connection(
+    stream: Box<dyn Stream>,
+    certificate: Option<Arc<Certificate>>,
+    place: Place,
+    dispatch: Dispatch,
+) {
+    let stream: Box<dyn Stream> = match certificate {
+        None => stream,
+        Some(certificate) => {
+            let shaken = timeout(HANDSHAKE_WITHIN, certificate.acceptor().accept(stream)).await;
+            let Ok(Ok(stream)) = shaken else { return };
+            Box::new(stream)
+        }
+    };
+    let stream = TokioIo::new(Patient::new(stream, place.clone()));
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (busy, answer) = (place.busy(), dispatch.clone().answer(request.map(Body::new)));
+        // The body owns the guard, so that a streamed answer keeps its connection busy.
+        let keep_busy = move |error: axum::Error| {
+            let _busy = &busy;
+            error
+        };
+        async move { Ok::<_, Infallible>(answer.await.map(|body| body.map_err(keep_busy))) }
+    });
+    let mut http = http1::Builder::new();
+    // hyper's timeout for a head would count the idle time before it.
+    http.header_read_timeout(None).half_close(true);
+    http.max_header_size(HEAD_BYTES_MAX).max_buf_size(HEAD_BYTES_MAX);
+    // A client that goes away is no fault of ours.
+    let _ = http.serve_connection(stream, service).await;
 }
 
 impl Listener {

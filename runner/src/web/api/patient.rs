@@ -1,6 +1,7 @@
 //! A connection that fails when its client stops reading. Otherwise the unsent answer would stay in memory.
+//! It also reports its traffic to its [`Place`].
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -8,19 +9,22 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use super::places::Place;
+
 /// How long a client may take nothing of an answer.
 const STUCK_FOR: Duration = Duration::from_secs(20);
 
 pub(super) struct Patient<S> {
     stream: S,
+    place: Place,
     stuck_for: Duration,
     /// Runs while the client takes nothing.
     stuck: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Patient<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, stuck_for: STUCK_FOR, stuck: None }
+    pub(super) fn new(stream: S, place: Place) -> Self {
+        Self { stream, place, stuck_for: STUCK_FOR, stuck: None }
     }
 
     fn checked<T>(&mut self, done: Poll<io::Result<T>>, context: &mut Context<'_>) -> Poll<io::Result<T>> {
@@ -40,7 +44,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Patient<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        let before = buffer.filled().len();
+        let done = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.place.received(&buffer.filled()[before..]);
+        done
     }
 }
 
@@ -54,8 +61,25 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Patient<S> {
         self.checked(done, context)
     }
 
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let done = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
+        self.checked(done, context)
+    }
+
+    /// Without this, hyper copies each answer into a buffer that the connection keeps while it is idle.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let done = Pin::new(&mut self.stream).poll_flush(context);
+        if done.is_ready() {
+            self.place.flushed();
+        }
         self.checked(done, context)
     }
 
@@ -69,11 +93,13 @@ mod tests {
     use tokio::io::{AsyncWriteExt, duplex};
 
     use super::*;
+    use crate::web::api::places::Places;
 
     #[tokio::test]
     async fn a_client_that_takes_nothing_is_given_up() {
         let (ours, _theirs) = duplex(4);
-        let mut patient = Patient { stuck_for: Duration::from_millis(20), ..Patient::new(ours) };
+        let (place, _) = Places::new().take().expect("a place");
+        let mut patient = Patient { stuck_for: Duration::from_millis(20), ..Patient::new(ours, place) };
         let error = patient.write_all(b"an answer").await.expect_err("nobody reads");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
     }

@@ -9,12 +9,17 @@ use serde::Serialize;
 use crate::client::EnqueueError;
 use crate::operate::exit::{CliError, ExitCode};
 
+/// Bytes that stay of the start, and of the end, of a long detail. Errors quote their input, which may have megabytes.
+const DETAIL_ENDS: usize = 500;
+
 /// Why a request was not done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub(crate) status: StatusCode,
     /// What was expected, what came, and what to do.
     pub(crate) detail: String,
+    /// Whether the store has failed. The detail can then have its address.
+    is_of_store: bool,
 }
 
 #[derive(Serialize)]
@@ -27,7 +32,13 @@ struct ProblemOut<'a> {
 
 impl Problem {
     pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
-        Self { status, detail: detail.into() }
+        let mut detail: String = detail.into();
+        if detail.len() > 2 * DETAIL_ENDS {
+            let start = (0..=DETAIL_ENDS).rev().find_map(|end| detail.get(..end));
+            let end = (detail.len() - DETAIL_ENDS..).find_map(|start| detail.get(start..));
+            detail = format!("{} … {}", start.unwrap_or_default(), end.unwrap_or_default());
+        }
+        Self { status, detail, is_of_store: false }
     }
 
     /// The request is wrong.
@@ -43,6 +54,18 @@ impl Problem {
     /// The same request may succeed in a moment.
     pub(crate) fn unavailable(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+    }
+
+    /// The problem as a caller may learn of it: a bound one learns nothing about the store.
+    pub(crate) fn told(self, is_bound: bool) -> Self {
+        if !(self.is_of_store && is_bound) {
+            return self;
+        }
+        tracing::debug!(error = self.detail, "the store failed a request of a bound token");
+        Self::new(
+            self.status,
+            "the store is unavailable or has failed: a change may or may not have been made",
+        )
     }
 
     pub(crate) fn response(&self) -> Response<Body> {
@@ -78,7 +101,7 @@ impl From<CliError> for Problem {
             ExitCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             ExitCode::Done | ExitCode::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self::new(status, error.message)
+        Self { is_of_store: status.is_server_error(), ..Self::new(status, error.message) }
     }
 }
 

@@ -7,23 +7,25 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::routing::{get, post};
-use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::JobRef;
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use maud::{Markup, html};
 use tokio::time::timeout;
 use url::form_urlencoded;
 
+use super::form::{Form, Mark};
 use super::pages::{dead, handlers, job, jobs, live, overview, schedules, sign_in};
 use super::parts::frame;
 use super::{Dashboard, assets};
 use crate::web::api::access::sign_in::SignedIn;
 use crate::web::api::access::tokens::{Caller, Role};
-use crate::web::api::call::{Answer, allowed, discard, read};
+use crate::web::api::body::{discard, read};
+use crate::web::api::call::{Answer, allowed};
 use crate::web::api::query::Query;
 use crate::web::api::routes::Needs;
 use crate::web::api::{OpenedStore, Problem, REQUEST_TIMEOUT};
@@ -37,7 +39,7 @@ pub(super) struct Visit {
     pub(super) dashboard: Arc<Dashboard>,
     pub(super) viewer: SignedIn,
     pub(super) query: Query,
-    form: Vec<(String, String)>,
+    form: Form,
     /// Dead letters in the queues of the viewer, if they are known.
     pub(super) dead: Option<u64>,
 }
@@ -122,23 +124,24 @@ pub(super) fn guarded(mut response: Response<Body>) -> Response<Body> {
 
 async fn answer(dashboard: Arc<Dashboard>, page: &'static Page, request: Request<Body>) -> Response<Body> {
     let late = || Err(Problem::unavailable("the request took too long: it may or may not have been done"));
-    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(dashboard, page, request)).await;
+    let (parts, mut body) = request.into_parts();
+    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(dashboard, page, parts, &mut body)).await;
+    discard(body).await;
     guarded(answered.unwrap_or_else(|_| late()).unwrap_or_else(|problem| frame::message(None, &problem)))
 }
 
 async fn answer_in_time(
     dashboard: Arc<Dashboard>,
     page: &'static Page,
-    request: Request<Body>,
+    parts: Parts,
+    body: &mut Body,
 ) -> Result<Response<Body>, Problem> {
     let api = Arc::clone(&dashboard.api);
-    let (parts, mut body) = request.into_parts();
     let acts = parts.method == Method::POST;
     if acts { api.origin.check_form(&parts.headers) } else { api.origin.check_host(&parts.headers) }?;
     let viewer = match api.signed_in(&parts.headers).await {
         Ok(viewer) => viewer,
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
-            discard(body).await;
             let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
             return Ok(sign_in::instead(&parts.headers, path, &problem));
         }
@@ -147,11 +150,10 @@ async fn answer_in_time(
     let needs = Needs::Role(if acts { Role::Admin } else { Role::Read });
     let (caller, place) = allowed(&api, needs, Ok(viewer.caller.clone()))?;
     let (form, _room) = if acts {
-        let (bytes, room) =
-            read(&api, &parts.headers, &mut body, "application/x-www-form-urlencoded").await?;
-        (form_urlencoded::parse(&bytes).into_owned().collect(), room)
+        let (bytes, room) = read(&api, &parts.headers, body, "application/x-www-form-urlencoded").await?;
+        (Form::read(&bytes)?, Some(room))
     } else {
-        (Vec::new(), None)
+        (Form::default(), None)
     };
     let query_text = parts.uri.query().unwrap_or_default().to_owned();
     // A form that is sent with an empty field means all.
@@ -169,7 +171,7 @@ async fn answer_in_time(
     };
     match answered {
         Ok(answer) => answer.response(&api, Some(place)),
-        Err(problem) => Ok(frame::message(Some(&caller), &problem)),
+        Err(problem) => Ok(frame::message(Some(&caller), &problem.told(caller.queues.is_some()))),
     }
 }
 
@@ -200,12 +202,12 @@ impl Visit {
     }
 
     /// A field of the form; the first if there are several.
-    pub(super) fn field(&self, name: &str) -> Option<&str> {
-        self.form.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+    pub(super) fn field(&self, name: &'static str) -> Option<&str> {
+        self.fields(name).next()
     }
 
-    pub(super) fn fields<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.form.iter().filter(move |(given, _)| given == name).map(|(_, value)| value.as_str())
+    pub(super) fn fields(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.form.all(name)
     }
 
     /// # Errors
@@ -225,17 +227,9 @@ impl Visit {
         self.job_of(text("queue"), text("id"))
     }
 
-    /// # Errors
-    /// When the job has changed since the page was made that has this form.
-    pub(super) fn check_seen(&self, view: &JobView) -> Result<(), Problem> {
-        let seen_us = self.field("seen").and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
-        if changed_us(view) <= seen_us {
-            return Ok(());
-        }
-        let (id, state) = (&view.job.id, view.state);
-        let detail =
-            format!("{id} has changed since this page was loaded, and is {state} now: nothing was done");
-        Err(Problem::new(StatusCode::CONFLICT, detail))
+    /// Whether the page of the form showed this job or schedule as it is now.
+    pub(super) fn has_seen(&self, mark: &Mark) -> bool {
+        self.form.has_seen(mark)
     }
 
     /// # Errors
@@ -244,12 +238,6 @@ impl Visit {
         let id = JobId::new(id).map_err(|error| Problem::wrong(error.to_string()))?;
         Ok(JobRef { queue: self.queue(queue)?, id })
     }
-}
-
-/// When a job changed last, in microseconds since 1970. A form has it, and changes nothing that has changed since.
-pub(super) fn changed_us(view: &JobView) -> u64 {
-    let event = view.history.last().map_or(0, |event| event.at_us);
-    event.max(view.started_us.unwrap_or(0))
 }
 
 /// An answer that leads to another page.

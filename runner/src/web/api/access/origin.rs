@@ -51,6 +51,16 @@ impl OriginCheck {
     }
 }
 
+/// Whether a proxy reports that the browser came by HTTPS. The first entry of a header is that of the first proxy.
+/// A client that forges it only makes its own cookie stricter.
+pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> bool {
+    let first = |name| text(headers, name).and_then(|list| list.split(',').next()).unwrap_or_default();
+    let pairs = first("forwarded").split(';').filter_map(|pair| pair.trim().split_once('='));
+    let standard = pairs.filter(|(name, _)| name.eq_ignore_ascii_case("proto")).map(|(_, value)| value);
+    let mut protocols = standard.chain([first("x-forwarded-proto")]);
+    protocols.any(|protocol| protocol.trim().trim_matches('"').eq_ignore_ascii_case("https"))
+}
+
 fn foreign() -> Problem {
     Problem::forbidden("the request comes from a page of another site, which may not use this API")
 }

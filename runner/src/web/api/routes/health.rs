@@ -20,9 +20,9 @@ struct HealthOut<'a> {
     reason: Option<&'a str>,
 }
 
-fn answer(call: &Call, problem: Option<&str>) -> Result<Answer, Problem> {
+async fn answer(call: &Call, problem: Option<&str>) -> Result<Answer, Problem> {
     let status = if problem.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    let reason = problem.filter(|_| call.has_token());
+    let reason = if problem.is_some() && call.has_token().await { problem } else { None };
     Answer::json(status, &HealthOut { ok: problem.is_none(), reason })
 }
 
@@ -32,13 +32,13 @@ pub(crate) async fn live(call: Call) -> Result<Answer, Problem> {
         Some(io) => timeout(TURN_WITHIN, io.spawn(async {})).await.is_ok(),
         None => true,
     };
-    answer(&call, (!turned).then_some("the runner's threads are stuck"))
+    answer(&call, (!turned).then_some("the runner's threads are stuck")).await
 }
 
 pub(crate) async fn ready(call: Call) -> Result<Answer, Problem> {
     if !call.api.status.runs_jobs {
-        return answer(&call, Some("this process runs no jobs"));
+        return answer(&call, Some("this process runs no jobs")).await;
     }
     let problem = call.api.status.claims.ready().err();
-    answer(&call, problem.map(|problem| problem.to_string()).as_deref())
+    answer(&call, problem.map(|problem| problem.to_string()).as_deref()).await
 }

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use hourhand_core::clock::wall_ms;
+use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
-use hourhand_store::{Change, Counted, ListQuery, Operate};
+use hourhand_store::{Change, ListQuery, Operate};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::operate::dead::{Counts, change_all};
-use crate::operate::search::Wanted;
 use crate::web::api::access::tokens::Caller;
 use crate::web::api::{Api, Problem};
 
@@ -58,11 +58,17 @@ impl Bulk {
     }
 
     /// Works through all dead letters of the query, in each queue of a caller that is bound to some.
-    async fn run(&self, store: &dyn Operate, query: ListQuery, wanted: &Wanted) -> Result<(), String> {
+    async fn run(
+        &self,
+        store: &dyn Operate,
+        query: ListQuery,
+        is_wanted: impl Fn(&JobView) -> bool,
+    ) -> Result<(), String> {
         let queues: Vec<Option<Name>> = match (&query.queue, &self.by.queues) {
             (None, Some(own)) => own.iter().cloned().map(Some).collect(),
             (queue, _) => vec![queue.clone()],
         };
+        let is_wanted = |view: &JobView| self.by.reaches(&view.job.queue, &view.job.kind) && is_wanted(view);
         let mut before = Counts::default();
         for queue in queues {
             let query = ListQuery { queue, ..query.clone() };
@@ -70,9 +76,8 @@ impl Bulk {
                 *self.counts.lock() = before.and(counts);
                 !self.was_stopped()
             };
-            let matches = |view: &_| wanted.matches(view);
             let (counts, ended) =
-                change_all(store, self.change, &self.by.source(), query, matches, shown).await;
+                change_all(store, self.change, &self.by.source(), query, &is_wanted, shown).await;
             before = before.and(counts);
             *self.counts.lock() = before;
             ended.map_err(|error| error.message)?;
@@ -82,22 +87,23 @@ impl Bulk {
 }
 
 impl Bulks {
-    /// Starts one. Dead letters that die later are left alone.
+    /// Starts one, for the dead letters of `query` for which `is_wanted` is true.
     ///
     /// # Errors
-    /// When too many run, or the store fails.
-    pub(crate) async fn start(
+    /// When too many run, or the runner has no store yet.
+    pub(crate) fn start(
         &self,
         api: &Arc<Api>,
         by: Caller,
-        to: fn(u64) -> Change,
-        (which, query, wanted): (String, ListQuery, Wanted),
+        change: Change,
+        which: String,
+        query: ListQuery,
+        is_wanted: impl Fn(&JobView) -> bool + Send + Sync + 'static,
     ) -> Result<(), Problem> {
         let (api, store) = (Arc::clone(api), Arc::clone(&api.store()?.store));
-        let until_ms = store.counts_of(Counted::None).await?.now_ms;
         let bulk = Arc::new(Bulk {
             id: self.last.fetch_add(1, SeqCst) + 1,
-            change: to(until_ms),
+            change,
             which,
             by,
             began_ms: wall_ms(),
@@ -121,7 +127,7 @@ impl Bulks {
                 }
             };
             let ended = tokio::select! {
-                ended = bulk.run(&*store, query, &wanted) => ended,
+                ended = bulk.run(&*store, query, is_wanted) => ended,
                 () = revoked => Err("its token was revoked".to_owned()),
             };
             let Counts { done, .. } = bulk.counts();

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::State;
+use hourhand_core::job::{JobView, State};
 use hourhand_core::names::Name;
 use hourhand_store::{Change, JobRef, ListQuery};
+use http::StatusCode;
 use maud::{Markup, html};
 
 use super::bulk::Bulk;
-use crate::operate::dead::{Group, error_group};
-use crate::operate::search::Wanted;
+use crate::operate::dead::{Group, cutoff_ms, error_group};
 use crate::web::api::call::Answer;
 use crate::web::api::{OpenedStore, Problem};
 use crate::web::dashboard::parts::frame::Frame;
@@ -35,6 +35,8 @@ struct Groups {
     /// By kind and error, each with one of its jobs.
     groups: HashMap<(Name, String), (Group, JobRef)>,
     seen: u64,
+    /// The store's clock before the first one was read. The buttons spare jobs that die later.
+    until_ms: u64,
     /// The oldest dead letter that was looked at, if there may be more.
     reached_ms: Option<u64>,
 }
@@ -87,7 +89,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                     }
                     tbody {
                         @for (place, ((kind, error), group)) in sorted.into_iter().take(GROUPS_SHOWN).enumerate() {
-                            (row(&visit, place, (kind, error), group, groups.reached_ms.is_none(), now_ms))
+                            (row(&visit, place, (kind, error), group, &groups, now_ms))
                         }
                     }
                 }
@@ -107,15 +109,19 @@ async fn look(visit: &Visit, opened: &OpenedStore) -> Result<Groups, Problem> {
         (queue, _) => vec![queue.clone()],
     };
     let _turn = visit.dashboard.api.pages.acquire().await;
-    let (began, mut groups) = (monotonic(), Groups::default());
+    let mut groups = Groups { until_ms: cutoff_ms(&*opened.store).await?, ..Groups::default() };
+    let began = monotonic();
     for queue in queues {
         let mut query = ListQuery { queue, limit: STEP, ..filter.clone() };
         loop {
             let page = opened.store.list(&query).await?;
             let mut reached_ms = None;
             for view in page.items {
-                let at_ms = view.ended_us.unwrap_or_default() / 1_000;
+                let at_ms = ended_ms(&view);
                 reached_ms = Some(at_ms);
+                if !visit.caller().reaches(&view.job.queue, &view.job.kind) {
+                    continue;
+                }
                 groups.seen += 1;
                 groups.add((view.job.kind.clone(), error_group(&view)), at_ms, || JobRef {
                     queue: view.job.queue.clone(),
@@ -135,6 +141,11 @@ async fn look(visit: &Visit, opened: &OpenedStore) -> Result<Groups, Problem> {
     Ok(groups)
 }
 
+/// When the last attempt of a dead letter ended. The store records its death a moment later.
+fn ended_ms(view: &JobView) -> u64 {
+    view.ended_us.unwrap_or_default() / 1_000
+}
+
 impl Groups {
     fn add(&mut self, key: (Name, String), at_ms: u64, example: impl Fn() -> JobRef) {
         if self.groups.len() < GROUPS_MAX || self.groups.contains_key(&key) {
@@ -144,8 +155,8 @@ impl Groups {
 }
 
 /// The dead letters that the parameters or the fields of a form select.
-fn query<'a>(visit: &Visit, text: impl Fn(&str) -> Option<&'a str>) -> Result<ListQuery, Problem> {
-    let name = |name: &str| {
+fn query<'a>(visit: &Visit, text: impl Fn(&'static str) -> Option<&'a str>) -> Result<ListQuery, Problem> {
+    let name = |name: &'static str| {
         let given = text(name).filter(|text| !text.is_empty()).map(str::parse::<Name>);
         given.transpose().map_err(|error| Problem::wrong(format!("{name}: {error}")))
     };
@@ -159,12 +170,12 @@ fn row(
     place: usize,
     (kind, error): (&Name, &str),
     (group, example): &(Group, JobRef),
-    is_all: bool,
+    all: &Groups,
     now_ms: u64,
 ) -> Markup {
     let queue = visit.query.text("queue").unwrap_or_default();
     let (count, id) = (number(group.count), format!("ask-{place}"));
-    let how_many = match (group.count, is_all) {
+    let how_many = match (group.count, all.reached_ms.is_none()) {
         (1, true) => "it".to_owned(),
         (_, true) => format!("all {count}"),
         (_, false) => "all".to_owned(),
@@ -187,11 +198,14 @@ fn row(
                         input type="hidden" name="kind" value=(kind);
                         input type="hidden" name="queue" value=(queue);
                         input type="hidden" name="group" value=(error);
+                        input type="hidden" name="until" value=(all.until_ms);
+                        input type="hidden" name="last" value=(group.last_ms);
                         button.small name="action" value="retry" { "Retry " (how_many) } " "
                         button.small.bad type="button" popovertarget=(id) { "Delete " (how_many) "…" }
                         div id=(id) popover role="dialog" aria-labelledby=(format!("{id}-title")) {
                             h2 id=(format!("{id}-title")) { "Delete " (how_many) "?" }
                             p { "Payloads and logs of " b { (kind) } " with this error are deleted. This can’t be undone." }
+                            p.dim { "Jobs that died after this page was loaded stay." }
                             p.row {
                                 button.bad name="action" value="delete" { "Delete " (how_many) } " "
                                 button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { "Keep" }
@@ -256,7 +270,13 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let verb = if matches!(to(0), Change::RequeueDead(_)) { "Retry" } else { "Delete" };
     let kind = query.kind.as_ref().map_or("all kinds", Name::as_str);
     let which = format!("{verb} dead letters of {kind} with “{group}”");
-    let wanted = Wanted { group: Some(group), ..Wanted::default() };
-    bulks.start(&visit.dashboard.api, visit.caller().clone(), to, (which, query, wanted)).await?;
+    let time = |name| visit.field(name).and_then(|text| text.parse::<u64>().ok());
+    let (Some(until_ms), Some(last_ms)) = (time("until"), time("last")) else {
+        return Err(Problem::new(StatusCode::CONFLICT, "this page is too old: load it again"));
+    };
+    // The store checks `until_ms` as it changes a job. `last_ms` also spares a job that the page missed although the store
+    // has an earlier time for it: its write was under way, or the clock of its shard is behind.
+    let is_wanted = move |view: &JobView| ended_ms(view) <= last_ms && error_group(view) == group;
+    bulks.start(&visit.dashboard.api, visit.caller().clone(), to(until_ms), which, query, is_wanted)?;
     Ok(lead_to("/dead"))
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use hourhand_core::job::{
     AGE_MS_MAX, Due, JobView, META_BYTES_MAX, META_LIMIT_KEY, META_ORDERING_KEY, NewJob, OnConflict, State,
+    reserved,
 };
 use hourhand_core::names::JobId;
 use hourhand_store::{Change, Counted, Disposition, JobRef};
@@ -19,38 +20,38 @@ use crate::operate::find::what_waits;
 use crate::operate::{act, find};
 use crate::web::api::access::tokens::secret;
 use crate::web::api::call::Answer;
-use crate::web::api::routes::page::{hide, hide_runners};
+use crate::web::api::routes::page::{check_job, hide, hide_runners};
 use crate::web::api::{OpenedStore, Problem};
+use crate::web::dashboard::form::Mark;
 use crate::web::dashboard::parts::content::{self, plain_text};
 use crate::web::dashboard::parts::frame::{Frame, note};
 use crate::web::dashboard::parts::text::{duration_us, exact_time, from_now, full_time, job_link, link};
 use crate::web::dashboard::parts::{attempts, timeline};
-use crate::web::dashboard::visit::{Visit, changed_us, lead_to};
+use crate::web::dashboard::visit::{Visit, lead_to};
 
 pub(crate) const QUERY: &[&str] = &["queue", "id", "payload", "result"];
 /// Those of the pages with the bytes of a payload or result.
 pub(crate) const BYTES: &[&str] = &["queue", "id", "view"];
 
-/// Metadata that belongs to one job alone.
-const OWN_META: &str = "hourhand.";
-/// Metadata of a job that was made from another one.
-const EDITED_FROM: &str = "hourhand.edited_from";
 /// The longest payload that the page offers to edit, in bytes.
 const EDITED_MAX: usize = 256 << 10;
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     page(&visit, None).await
 }
 
+/// The job that the query names, as it is stored.
 async fn look(visit: &Visit, opened: &OpenedStore) -> Result<(JobRef, JobView), Problem> {
     let place = visit.job()?;
-    let mut view = find::find(&*opened.store, Some(&place.queue), &place.id).await?;
-    hide(&mut view, visit.caller());
+    let view = find::find(&*opened.store, Some(&place.queue), &place.id).await?;
+    check_job(&view, visit.caller())?;
     Ok((place, view))
 }
 
 async fn page(visit: &Visit, said: Option<&str>) -> Result<Answer, Problem> {
     let opened = visit.store()?;
-    let (place, view) = look(visit, &opened).await?;
+    let (place, mut view) = look(visit, &opened).await?;
+    let runner = view.runner.clone();
+    hide(&mut view, visit.caller());
     let (mut waits, now_ms) = what_waits(&*opened.store, &view).await?;
     hide_runners(&mut waits, visit.caller());
     let logs = if visit.caller().payloads { opened.store.marked_logs(&place).await? } else { Vec::new() };
@@ -58,7 +59,7 @@ async fn page(visit: &Visit, said: Option<&str>) -> Result<Answer, Problem> {
     let seen = opened.view.look().await?;
     let is_lost = view.state == State::Running
         && !seen.sessions.iter().any(|session| {
-            let own = session.info.as_ref().is_some_and(|info| Some(&info.name) == view.runner.as_ref());
+            let own = session.info.as_ref().is_some_and(|info| Some(&info.name) == runner.as_ref());
             own && is_live(session, seen.counts.now_ms)
         });
     let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
@@ -146,7 +147,7 @@ fn buttons(visit: &Visit, place: &JobRef, view: &JobView) -> Markup {
     html! {
         form.row method="post" action=(job_link("/job", place)) {
             (visit.form_key())
-            input type="hidden" name="seen" value=(changed_us(view));
+            (Mark::of_job(view).field())
             @if view.state.is_finished() {
                 button.main[view.state == State::Dead] name="action" value="retry" { (again) }
             }
@@ -233,8 +234,15 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     if let Some(made) = made_before(&visit, &opened, &place).await? {
         return Ok(made);
     }
-    let view = find::find(&*opened.store, Some(&place.queue), &place.id).await?;
-    visit.check_seen(&view)?;
+    let (_, view) = look(&visit, &opened).await?;
+    let mut shown = view.clone();
+    hide(&mut shown, visit.caller());
+    if !visit.has_seen(&Mark::of_job(&shown)) {
+        let (id, state) = (&place.id, view.state);
+        let detail =
+            format!("{id} has changed since this page was loaded, and is {state} now: nothing was done");
+        return Err(Problem::new(http::StatusCode::CONFLICT, detail));
+    }
     let (by, retention) = (visit.caller().source(), visit.dashboard.api.retention.finished);
     let change = match visit.field("action").unwrap_or_default() {
         "retry" => Change::Requeue,
@@ -271,6 +279,7 @@ async fn made_before(visit: &Visit, opened: &OpenedStore, place: &JobRef) -> Res
     let id = visit.field("new").filter(|_| visit.field("action") == Some("edit"));
     let Some(id) = id.and_then(|id| JobId::new(id).ok()) else { return Ok(None) };
     let Some(made) = opened.store.find(Some(&place.queue), &id).await?.pop() else { return Ok(None) };
+    check_job(&made, visit.caller())?;
     if typed(visit.field("payload").unwrap_or_default(), &made.job.payload).as_bytes() != made.job.payload {
         let detail = "this page has started a job already: open that one to run it with another payload";
         return Err(Problem::new(http::StatusCode::CONFLICT, detail));
@@ -317,8 +326,8 @@ async fn run_edited(
     let mut new =
         NewJob { id: id.map_err(|error| Problem::wrong(error.to_string()))?, ..edited(visit, view) };
     let is_key = |name: &str| matches!(name, META_ORDERING_KEY | META_LIMIT_KEY);
-    new.meta.retain(|(name, _)| !name.starts_with(OWN_META) || is_key(name));
-    let from = (EDITED_FROM.to_owned(), format!("{}/{}", place.queue, place.id));
+    new.meta.retain(|(name, _)| !name.starts_with(reserved::PREFIX) || is_key(name));
+    let from = (reserved::META_EDITED_FROM.to_owned(), format!("{}/{}", place.queue, place.id));
     let bytes: usize = new.meta.iter().chain([&from]).map(|(key, value)| key.len() + value.len()).sum();
     new.meta.extend((bytes <= META_BYTES_MAX).then_some(from));
     let now_ms = opened.store.counts_of(Counted::None).await?.now_ms;
@@ -376,7 +385,8 @@ async fn bytes(visit: &Visit, what: &str, of: impl Fn(&JobView) -> Option<Bytes>
     if !visit.caller().payloads {
         return Err(Problem::forbidden("this token may not see payloads, results and logs"));
     }
-    let (_, view) = look(visit, &*visit.store()?).await?;
+    let (_, mut view) = look(visit, &*visit.store()?).await?;
+    hide(&mut view, visit.caller());
     let bytes =
         of(&view).ok_or_else(|| Problem::new(http::StatusCode::NOT_FOUND, "the job has no result"))?;
     let picture = content::picture(&bytes).filter(|_| visit.query.text("view") == Some("picture"));

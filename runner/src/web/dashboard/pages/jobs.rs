@@ -14,9 +14,10 @@ use crate::operate::since::Since;
 use crate::web::api::call::Answer;
 use crate::web::api::routes::page::{found, hide};
 use crate::web::api::{OpenedStore, Problem};
+use crate::web::dashboard::form::Mark;
 use crate::web::dashboard::parts::frame::Frame;
 use crate::web::dashboard::parts::text::{from_now, job_link, link, number, time};
-use crate::web::dashboard::visit::{Visit, changed_us};
+use crate::web::dashboard::visit::Visit;
 
 pub(crate) const QUERY: &[&str] = &["kind", "queue", "state", "since", "error", "group", "q", "cursor"];
 
@@ -83,31 +84,34 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     });
     let chosen: Vec<JobRef> = chosen.collect::<Result<_, _>>()?;
     let opened = visit.store()?;
-    let (mut unchanged, mut changed) = (Vec::new(), 0);
+    let (mut unchanged, mut changed, mut gone) = (Vec::new(), 0, 0);
     for job in chosen {
-        match opened.store.find(Some(&job.queue), &job.id).await?.first() {
-            Some(view) if visit.check_seen(view).is_err() => changed += 1,
-            _ => unchanged.push(job),
+        let found = opened.store.find(Some(&job.queue), &job.id).await?;
+        match found.iter().find(|view| visit.caller().reaches(&view.job.queue, &view.job.kind)) {
+            Some(view) if visit.has_seen(&Mark::of_row(view)) => unchanged.push(job),
+            Some(_) => changed += 1,
+            None => gone += 1,
         }
     }
-    if unchanged.is_empty() && changed == 0 {
+    if unchanged.is_empty() && changed + gone == 0 {
         return page(&visit, Some("Nothing was done: no job is selected.".to_owned())).await;
     }
-    let mut said = change_all(&visit, &opened, &unchanged, change).await?;
+    let mut said = change_all(&visit, &opened, &unchanged, change, gone).await?;
     if changed > 0 {
         said += &format!(", {changed} skipped, because they have changed since the page was loaded");
     }
     page(&visit, Some(said)).await
 }
 
-/// Changes jobs, and says what became of them.
+/// Changes jobs, and says what became of them, and of `gone` others that no longer exist.
 async fn change_all(
     visit: &Visit,
     opened: &OpenedStore,
     jobs: &[JobRef],
     change: Change,
+    mut gone: u64,
 ) -> Result<String, Problem> {
-    let (mut done, mut asked, mut gone, mut unfit) = (0, 0, 0, 0);
+    let (mut done, mut asked, mut unfit) = (0, 0, 0);
     for some in jobs.chunks(BATCH_MAX) {
         for verdict in change_released_all(&*opened.store, some, change, &visit.caller().source()).await? {
             *match verdict {
@@ -171,9 +175,6 @@ async fn page(visit: &Visit, said: Option<String>) -> Result<Answer, Problem> {
         sections.insert(0, Section { title: "With this id", states: "", found });
     }
     let now_ms = opened.view.look().await?.counts.now_ms;
-    // The counts can be older than the list.
-    let shown = sections.iter().flat_map(|section| &section.found.items);
-    let seen_us = shown.map(changed_us).fold(now_ms * 1_000, u64::max);
     let is_empty =
         sections.iter().all(|section| section.found.items.is_empty() && section.found.cursor.is_none());
     let content = html! {
@@ -197,7 +198,6 @@ async fn page(visit: &Visit, said: Option<String>) -> Result<Answer, Problem> {
         } @else {
             form method="post" action=(with(visit, &[])) data-pick {
                 (visit.form_key())
-                input type="hidden" name="seen" value=(seen_us);
                 @if visit.may_change() { (actions()) }
                 @for section in &sections {
                     @if !section.title.is_empty() { h2 { (section.title) } }
@@ -220,7 +220,7 @@ async fn with_id(visit: &Visit, opened: &OpenedStore, text: &str) -> Result<Vec<
     let queue: Option<Name> = visit.query.parsed("queue")?;
     let Ok(id) = JobId::new(text) else { return Ok(Vec::new()) };
     let mut items = opened.store.find(queue.as_ref(), &id).await?;
-    items.retain(|view| visit.caller().check_queue(&view.job.queue).is_ok());
+    items.retain(|view| visit.caller().reaches(&view.job.queue, &view.job.kind));
     items.iter_mut().for_each(|view| hide(view, visit.caller()));
     Ok(items)
 }
@@ -340,6 +340,7 @@ fn row(view: &JobView, may_change: bool, now_ms: u64) -> Markup {
             @if may_change {
                 td.pick {
                     input type="checkbox" name="job" value=(format!("{}/{id}", job.queue)) aria-label=(format!("Select {id}"));
+                    (Mark::of_row(view).field())
                 }
             }
             td { (state_of(view)) }

@@ -7,9 +7,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{FutureExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
+use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 
@@ -46,16 +47,21 @@ pub(crate) async fn stream(
         return guarded(Problem::unavailable(many).response());
     };
     let viewer = Viewer { dashboard, headers: parts.headers, is_first: true, _place: place };
-    let messages = stream::unfold(viewer, |mut viewer| async move {
-        if !std::mem::take(&mut viewer.is_first) {
-            sleep(EVERY).await;
-        }
-        let message = message(&viewer).await?;
-        Some((Ok::<_, Infallible>(Bytes::from(message)), viewer))
-    });
+    // The thread of the connections polls the body, and must not render pages.
+    let requests = Handle::current();
+    let messages =
+        stream::unfold(viewer, move |viewer| requests.spawn(next(viewer)).map(|next| next.ok().flatten()));
     let mut response = Response::new(Body::from_stream(messages));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     guarded(response)
+}
+
+/// Waits for the next part of the stream.
+async fn next(mut viewer: Viewer) -> Option<(Result<Bytes, Infallible>, Viewer)> {
+    if !std::mem::take(&mut viewer.is_first) {
+        sleep(EVERY).await;
+    }
+    Some((Ok(message(&viewer).await?.into()), viewer))
 }
 
 async fn signed_in(dashboard: &Dashboard, headers: &HeaderMap) -> Result<SignedIn, Problem> {

@@ -5,9 +5,12 @@ use hourhand_handlers::schedule::{Origin, Record, slot_id};
 use hourhand_store::JobRef;
 use maud::{Markup, html};
 
+use crate::operate::exit::CliError;
 use crate::operate::schedules;
 use crate::web::api::Problem;
 use crate::web::api::call::Answer;
+use crate::web::api::routes::schedules::{own, reaches};
+use crate::web::dashboard::form::Mark;
 use crate::web::dashboard::parts::frame::Frame;
 use crate::web::dashboard::parts::text::{job_link, number, time};
 use crate::web::dashboard::visit::{Visit, lead_to};
@@ -23,8 +26,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         .iter()
         .filter(|(name, record)| {
             let texts = [name.as_str(), record.schedule.kind.as_str()];
-            visit.caller().check_queue(&record.schedule.queue).is_ok()
-                && texts.iter().any(|text| text.to_lowercase().contains(&wanted))
+            reaches(visit.caller(), record) && texts.iter().any(|text| text.to_lowercase().contains(&wanted))
         })
         .collect();
     let content = html! {
@@ -102,12 +104,18 @@ fn last_run(name: &Name, record: &Record, slot_ms: u64, state: &str) -> Markup {
     }
 }
 
+/// The definition of a schedule. Its runs do not change it.
+fn mark(name: &Name, record: &Record) -> Mark {
+    Mark::of(&(name, serde_json::to_string(&record.schedule).unwrap_or_default()))
+}
+
 fn actions(visit: &Visit, name: &Name, record: &Record) -> Markup {
     let id = format!("remove-{name}");
     let is_added = matches!(record.origin, Origin::Added { .. });
     html! {
         form method="post" action="/schedules" {
             (visit.form_key())
+            (mark(name, record).field())
             input type="hidden" name="schedule" value=(name);
             button.small name="action" value="trigger" { "Run now" } " "
             @if record.paused {
@@ -136,16 +144,25 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let name = visit.field("schedule").unwrap_or_default().parse::<Name>();
     let name = name.map_err(|error| Problem::wrong(error.to_string()))?;
     let (record, _) = schedules::find(store, &name).await?;
-    visit.caller().check_queue(&record.schedule.queue)?;
+    let guard = |record: &Record| {
+        own(visit.caller(), &name)(record)?;
+        if visit.has_seen(&mark(&name, record)) {
+            return Ok(());
+        }
+        Err(CliError::conflict(format!(
+            "schedule {name} has changed since this page was loaded: nothing was done"
+        )))
+    };
+    guard(&record)?;
     let action = visit.field("action").unwrap_or_default();
     match action {
         "trigger" => {
-            let enqueued = schedules::trigger(store, &name, &visit.caller().source()).await?;
+            let enqueued = schedules::trigger(store, &name, &visit.caller().source(), &guard).await?;
             let job = JobRef { queue: record.schedule.queue, id: enqueued.id };
             return Ok(lead_to(&job_link("/job", &job)));
         }
-        "pause" | "resume" => schedules::pause(store, &name, action == "pause").await?,
-        "remove" => schedules::remove(store, &name).await?,
+        "pause" | "resume" => schedules::pause(store, &name, action == "pause", &guard).await?,
+        "remove" => schedules::remove(store, &name, &guard).await?,
         other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
     }
     tracing::info!(token = %visit.caller().name, schedule = %name, action, "a schedule was changed over HTTP");

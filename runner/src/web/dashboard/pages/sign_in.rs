@@ -1,27 +1,25 @@
 //! Signing in and out.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
 use http::header::{AUTHORIZATION, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use maud::{DOCTYPE, Markup, html};
-use tokio::time::timeout;
 use url::form_urlencoded;
 
 use crate::web::api::Problem;
+use crate::web::api::access::origin::is_forwarded_https;
 use crate::web::api::access::sign_in::{SIGNED_IN_FOR, cookie_name};
+use crate::web::api::body::{collect, discard};
 use crate::web::dashboard::Dashboard;
 use crate::web::dashboard::assets::address;
 use crate::web::dashboard::parts::frame;
 use crate::web::dashboard::visit::guarded;
 
-/// Largest form with a token, and how long it may take.
+/// Largest form with a token, in bytes.
 const FORM_BYTES_MAX: usize = 4 << 10;
-const FORM_WITHIN: Duration = Duration::from_secs(10);
 
 /// `GET /sign-in`: takes the code of a link, or shows the form for a token.
 pub(crate) async fn show(State(dashboard): State<Arc<Dashboard>>, request: Request<Body>) -> Response<Body> {
@@ -50,7 +48,9 @@ pub(crate) async fn with_token(
     request: Request<Body>,
 ) -> Response<Body> {
     let (parts, mut body) = request.into_parts();
-    guarded(match exchange(&dashboard, &parts.headers, &mut body).await {
+    let exchanged = exchange(&dashboard, &parts.headers, &mut body).await;
+    discard(body).await;
+    guarded(match exchanged {
         Ok(cookie) => signed_in(&dashboard, &parts.headers, &cookie),
         Err(problem) => frame::signed_out(problem.status, Some(&problem.detail)),
     })
@@ -60,10 +60,8 @@ async fn exchange(dashboard: &Dashboard, headers: &HeaderMap, body: &mut Body) -
     let api = &dashboard.api;
     api.origin.check_form(headers)?;
     // The caller is unknown yet, so this uses no room of the API's requests.
-    let read = timeout(FORM_WITHIN, Limited::new(body, FORM_BYTES_MAX).collect()).await;
-    let bytes =
-        read.ok().and_then(Result::ok).ok_or_else(|| Problem::wrong("expected a form with a token"))?;
-    let bytes = bytes.to_bytes();
+    let bytes = collect(headers, body, FORM_BYTES_MAX, |_| Ok(())).await;
+    let bytes = bytes.map_err(|_| Problem::wrong("expected a form with a token"))?;
     let token = form_urlencoded::parse(&bytes).find(|(name, _)| name == "token").map(|(_, token)| token);
     let bearer = format!("Bearer {}", token.unwrap_or_default().trim());
     let bearer = HeaderValue::from_str(&bearer).map_err(|_| Problem::wrong("expected a token, as hh_…"))?;
@@ -98,7 +96,7 @@ fn set_cookie(
     value: &str,
     seconds: u64,
 ) {
-    let secure = if dashboard.api.has_tls { "; Secure" } else { "" };
+    let secure = if dashboard.api.has_tls || is_forwarded_https(headers) { "; Secure" } else { "" };
     let name = cookie_name(headers);
     let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
     response.headers_mut().extend(HeaderValue::from_str(&cookie).ok().map(|cookie| (SET_COOKIE, cookie)));

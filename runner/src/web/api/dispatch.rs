@@ -1,0 +1,86 @@
+//! Chooses the thread of a request. Probes are answered on the thread of the connections, and all other requests on a thread
+//! of their own. So no parser and no page can delay a probe, or an alert on the thread of the connections.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use http::{Request, Response, StatusCode};
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::Problem;
+use super::places::CONNECTIONS_MAX;
+use super::routes::{Needs, ROUTES};
+
+/// Requests that the other thread has, or that wait for it. The remaining connections are for probes and live pages.
+const HANDED_OVER_MAX: usize = CONNECTIONS_MAX * 3 / 4;
+
+/// The routes, and the thread on which they run.
+#[derive(Clone)]
+pub(super) struct Dispatch {
+    routes: TowerToHyperService<Router>,
+    requests: Handle,
+    handed_over: Arc<Semaphore>,
+}
+
+impl Dispatch {
+    pub(super) fn new(router: Router, requests: Handle) -> Self {
+        let handed_over = Arc::new(Semaphore::new(HANDED_OVER_MAX));
+        Self { routes: TowerToHyperService::new(router), requests, handed_over }
+    }
+
+    pub(super) async fn answer(self, request: Request<Body>) -> Response<Body> {
+        let path = request.uri().path();
+        let is_probe = ROUTES.iter().any(|route| route.needs == Needs::Nothing && route.path == path);
+        let answer = async move {
+            let Ok(response) = self.routes.call(request).await;
+            response
+        };
+        if is_probe {
+            return answer.await;
+        }
+        let Ok(place) = self.handed_over.try_acquire_owned() else {
+            return Problem::unavailable("too many requests are being worked on").response();
+        };
+        let answered = self.requests.spawn(async move {
+            let _place = place;
+            answer.await
+        });
+        let failed = "the request failed: it may or may not have been done";
+        answered.await.unwrap_or_else(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, failed).response())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use axum::routing::get;
+    use futures_util::FutureExt;
+    use tokio::runtime::Builder;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn probes_are_answered_while_a_route_blocks_its_thread() {
+        let requests = Builder::new_multi_thread().worker_threads(1).build().expect("a thread");
+        let barrier = Arc::new(Barrier::new(2));
+        let in_route = Arc::clone(&barrier);
+        let blocks = move || async move { (0..2).for_each(|_| _ = in_route.wait()) };
+        let router = Router::new().route("/blocks", get(blocks)).route("/healthz", get(async || ()));
+        let dispatch = Dispatch::new(router, requests.handle().clone());
+        let ask = |path| dispatch.clone().answer(Request::get(path).body(Body::empty()).expect("a request"));
+        let mut blocked = Box::pin(ask("/blocks"));
+        assert!(blocked.as_mut().now_or_never().is_none());
+        barrier.wait();
+        (1..HANDED_OVER_MAX).for_each(|_| assert!(ask("/waits").now_or_never().is_none()));
+        assert_eq!(ask("/waits").await.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(ask("/healthz").await.status(), StatusCode::OK);
+        barrier.wait();
+        assert_eq!(blocked.await.status(), StatusCode::OK);
+        requests.shutdown_background();
+    }
+}
