@@ -10,4 +10,5 @@ pub(crate) mod promotions;
 pub(crate) mod reload;
 pub(crate) mod reload_files;
 pub(crate) mod replays;
+pub(crate) mod scrubbing;
 pub(crate) mod soak_handlers;

@@ -89,7 +89,18 @@ pub(crate) async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError>
 /// When there is none, or the store is unavailable.
 pub(crate) async fn show(store: &dyn Store, kind: &Name) -> Result<CanaryOut, CliError> {
     let found = all(store).await?.into_iter().find(|canary| canary.kind == *kind);
-    found.ok_or_else(|| CliError::not_found(format!("{kind} has had no canary: `--percent 10` begins one")))
+    let none = || CliError::not_found(format!("{kind} has had no canary: `--percent 10` begins one"));
+    let mut canary = found.ok_or_else(none)?;
+    if let Some(shadow) = &mut canary.shadow {
+        // Runners remove expired examples from the store only some seconds later.
+        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        for example in std::mem::take(&mut shadow.examples) {
+            if !example.has_expired(store, now_ms).await? {
+                shadow.examples.push(example);
+            }
+        }
+    }
+    Ok(canary)
 }
 
 /// Makes a decision about the canary of a kind. `by` is who makes it.
@@ -238,7 +249,7 @@ impl CanaryOut {
     /// Jobs that a shadow did differently, a line each.
     pub(crate) fn examples(&self) -> Vec<String> {
         let examples = self.shadow.iter().flat_map(|shadow| &shadow.examples);
-        examples.map(|Example { job, difference }| format!("  {job}: {difference}")).collect()
+        examples.map(|Example { job, difference, .. }| format!("  {job}: {difference}")).collect()
     }
 
     fn new(

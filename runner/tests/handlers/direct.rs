@@ -73,7 +73,7 @@ fn same_both_ways(one: &Module, other: &Module, job: &GuestJob) -> (RunEnd, Stri
     let recorder = Recorder::record("test", job).expect("a recorder");
     let (report, log) = run_recorded(one, job, Some(Arc::clone(&recorder)));
     let journal = recorder.journal(&report, Duration::ZERO).expect("a journal");
-    let (again, log_again) = run_recorded(other, job, Some(Recorder::replay(&journal, Scrub::new(&[], &[]))));
+    let (again, log_again) = run_recorded(other, job, Some(Recorder::replay(&journal, Scrub::default())));
     assert_eq!((&again.end, &log_again), (&report.end, &log));
     (report.end, log)
 }

@@ -111,6 +111,7 @@ impl Outside {
             enqueue: Some(EnqueueGrant { kinds: vec!["*".to_owned()], jobs_max: 9, depth_max: 9 }),
             dirs: vec![DirGrant { host, guest: "/data".to_owned(), writable: true }],
             env: Vec::new(),
+            hidden: Vec::new(),
             secrets: vec![SecretGrant {
                 name: WORD.to_owned(),
                 value: SecretText("hush".to_owned()),

@@ -63,7 +63,8 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
         assert_eq!((code, &answer["same"]), (Some(0), &json!(true)), "{answer}");
         assert_eq!(answer["attempt"], 2, "the last one");
         let recorded = answer["recorded"]["message"].as_str().unwrap();
-        assert_eq!(here.job(&id)["error"]["message"], recorded.replace("(secret key)", SECRET), "{recorded}");
+        assert_eq!(here.job(&id)["error"]["message"], recorded);
+        assert!(recorded.contains("has (secret key)"), "{recorded}");
         let left_out = answer["left_out"].to_string();
         for what in ["header authorization", "header set-cookie", "/card/number of the payload"] {
             assert!(left_out.contains(what), "{left_out}");
@@ -84,7 +85,7 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
     assert!(here.all_jobs(&["--queue", "after"]).is_empty(), "no job comes of it");
     assert_eq!(here.run(&["state", "list", "versioned"]).status.code(), Some(3), "nor state");
     drop(runner);
-    nothing_has_it(&store, &here, &["s3cret-cookie", "of-the-handler"]);
+    nothing_has_it(&store, &here, &["s3cret-cookie", "of-the-handler", SECRET]);
 
     here.ok(&["job", "delete", "j0"]);
     assert_eq!(here.run(&["job", "replay", "j0"]).status.code(), Some(3), "it goes with its job");

@@ -228,16 +228,18 @@ pub struct HistoryEvent {
     pub message: Option<String>,
 }
 
+/// The end of a text that [`capped`] has cut.
+pub const CUT_MARK: &str = "... (cut)";
+
 /// `text` cut to at most `bytes_max` bytes at a character boundary, and marked where it was cut.
 pub fn capped(mut text: String, bytes_max: usize) -> String {
-    const MARK: &str = "... (cut)";
     if text.len() > bytes_max {
-        let mut end = bytes_max.saturating_sub(MARK.len());
+        let mut end = bytes_max.saturating_sub(CUT_MARK.len());
         while !text.is_char_boundary(end) {
             end -= 1;
         }
         text.truncate(end);
-        text.push_str(MARK);
+        text.push_str(CUT_MARK);
     }
     text
 }

@@ -1,4 +1,4 @@
-//! Canaries: a new version of a handler runs a share of the jobs first, and is judged by them. Pure, no IO.
+//! Canaries: a new version of a handler runs a share of the jobs first, and is judged by them. Decisions need no IO.
 //!
 //! The new version is the *candidate*: `order_close.next.wasm` beside `order_close.wasm`, the *stable* version. A store keeps
 //! one record of all canaries ([`Canaries`]), and every runner follows it. One runner judges ([`judge`]).
@@ -13,12 +13,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 mod evidence;
+mod examples;
 mod judge;
 mod shadow;
 mod tally;
 
+pub use examples::Example;
 pub use judge::{GROUNDS, Judged, RUNS_MIN};
-pub use shadow::{Example, Shadow};
+pub use shadow::Shadow;
 pub use tally::{Sides, Tally};
 
 /// Most steps of a ramp.
@@ -329,7 +331,20 @@ impl Canary {
         tally::name(self.count.number(), by_candidate)
     }
 
+    /// Adds the results of shadow runs. They may arrive after the shadow has ended.
+    pub fn add_shadow(&mut self, more: Shadow) {
+        self.shadow.add(more);
+        self.drop_examples_after_shadow();
+    }
+
+    fn drop_examples_after_shadow(&mut self) {
+        if self.state != State::Shadow {
+            self.shadow.examples.clear();
+        }
+    }
+
     fn note(&mut self, what: What, at_ms: u64, why: String) {
+        self.drop_examples_after_shadow();
         if self.events.len() == EVENTS_KEPT {
             self.events.remove(0);
         }
@@ -358,6 +373,28 @@ mod tests {
         let mut aborted = canary(100);
         aborted.decide(State::Aborted, 2_000, "test");
         assert_eq!(of(&aborted), 0);
+    }
+
+    #[test]
+    fn examples_end_with_the_shadow_and_its_counts_stay() {
+        let example = Example { job: "q/1".to_owned(), enqueued_ms: 1, difference: "result".to_owned() };
+        let run = || Shadow::of(Some(example.clone()), [1, 1], [1, 1]);
+        let mut shadow = canary(0).in_state(State::Shadow);
+        shadow.add_shadow(run());
+        assert_eq!(shadow.shadow.examples.len(), 1);
+        for state in [State::Aborted, State::Promoted] {
+            let mut ended = shadow.clone();
+            ended.decide(state, 2_000, "test");
+            assert_eq!(ended.shadow.examples, []);
+            ended.add_shadow(run());
+            assert_eq!((ended.shadow.different, ended.shadow.examples.len()), (2, 0));
+        }
+        let (kind, mut all) = (Name::new("mail").unwrap(), Canaries::default());
+        all.begin(&kind, shadow, "test");
+        all.begin(&kind, canary(10), "test");
+        assert_eq!((all.kinds[&kind].shadow.different, all.kinds[&kind].shadow.examples.len()), (1, 0));
+        let of_0_2 = serde_json::from_str(r#"{"job":"q/1","difference":"result"}"#).unwrap();
+        assert_eq!(Example { enqueued_ms: 0, ..example }, of_0_2);
     }
 
     #[test]

@@ -31,7 +31,7 @@ use crate::canary::Ramp;
 pub use effective::{Effective, effective, effective_of, kinds};
 pub use fleet::Fleet;
 pub use operator::{Operator, OperatorLimits, OperatorSettings, SecretSource};
-pub use rollout::{Record, Recording};
+pub use rollout::Record;
 
 /// The largest manifest, in bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 256 << 10;
@@ -77,8 +77,10 @@ pub struct Manifest {
     pub fleet: Fleet,
     /// The steps by which a candidate is promoted automatically.
     pub ramp: Option<Ramp>,
-    /// Which attempts are recorded for replay, and what is redacted.
-    pub recording: Recording,
+    /// Which attempts are recorded for replay.
+    pub record: Record,
+    /// JSON pointers to the values that journals, messages and logs don't show.
+    pub record_without: Vec<String>,
     /// What the handlers may reach.
     pub allow: Allow,
 }
@@ -190,10 +192,8 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
         retry: keys.take("retry", read_retry).unwrap_or_default(),
         fleet: keys.take("fleet", fleet::read).unwrap_or_default(),
         ramp: keys.take("canary", rollout::read_ramp),
-        recording: Recording {
-            record: keys.take("record", rollout::read_record).unwrap_or_default(),
-            without: keys.take("record_without", rollout::read_without).unwrap_or_default(),
-        },
+        record: keys.take("record", rollout::read_record).unwrap_or_default(),
+        record_without: keys.take("record_without", rollout::read_without).unwrap_or_default(),
         allow: keys.take("allow", allow::read).unwrap_or_default(),
     };
     keys.end();

@@ -12,7 +12,7 @@ use hourhand_sandbox::{Build, Limits, Module};
 use crate::canary::Ramp;
 use crate::schedule::Schedule;
 
-use super::manifest::{Effective, Fleet, Keep, Recording};
+use super::manifest::{Effective, Fleet, Keep, Record};
 
 /// One version of the code for one kind.
 #[derive(Debug, Clone)]
@@ -45,8 +45,8 @@ pub struct Handler {
     pub fleet: Fleet,
     /// The steps by which its candidate is promoted automatically.
     pub ramp: Option<Ramp>,
-    /// Which attempts are recorded for replay, and what is redacted.
-    pub recording: Recording,
+    /// Which attempts are recorded for replay.
+    pub record: Record,
     /// The operator's cap on attempts. It also applies to jobs that set their own number.
     pub attempts_cap: Option<u32>,
     /// The manifest's overrides of the retention of completed and cancelled jobs.
@@ -76,7 +76,7 @@ impl Handler {
             weight: effective.weight,
             fleet: effective.fleet,
             ramp: effective.ramp,
-            recording: effective.recording,
+            record: effective.record,
             attempts_cap: effective.attempts_cap,
             retention_finished: effective.retention_finished,
             retention_dead: effective.retention_dead,

@@ -28,6 +28,8 @@ pub struct Grants {
     pub enqueue: Option<EnqueueGrant>,
     /// Directories that the guest sees.
     pub dirs: Vec<DirGrant>,
+    /// JSON pointers to the values that the handler may read, but not show in its texts: `record_without`.
+    pub hidden: Vec<String>,
 }
 
 /// A text that is never printed.
@@ -35,7 +37,7 @@ pub struct Grants {
 pub struct SecretText(pub String);
 
 impl SecretText {
-    /// The placeholder that replaces the named secret in journals.
+    /// The placeholder that replaces the named secret in messages, logs and journals.
     pub fn stand_in(name: &str) -> Self {
         Self(format!("(secret {name})"))
     }

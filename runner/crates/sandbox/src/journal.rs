@@ -16,14 +16,12 @@ mod clocks;
 mod outputs;
 mod recorder;
 mod scrub;
-mod secret_marks;
 mod seeded_rng;
 
 pub(crate) use blob::Blob;
 pub(super) use clocks::{RecordedMonotonic, RecordedWall};
 pub use outputs::Outputs;
 pub use recorder::Recorder;
-pub use scrub::Scrub;
 pub(super) use seeded_rng::SeededRng;
 
 /// The format of stored journals.

@@ -9,6 +9,7 @@ pub mod grants;
 mod journal;
 mod limits;
 mod module;
+mod scrub;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -37,7 +38,7 @@ pub use capabilities::http::Resolver;
 pub use capabilities::jobs::RunId;
 pub use capabilities::jobs::has_made_id;
 pub use capabilities::outside::{HostAccess, HostServices, HttpAnswers};
-pub use journal::{Journal, Outputs, Recorder, Scrub};
+pub use journal::{Journal, Outputs, Recorder};
 pub use limits::kernel::has_pagemap_scan;
 pub use module::compile::compile_with;
 pub use module::compile_process::{COMMAND as COMPILE_COMMAND, compile_child};
@@ -45,6 +46,7 @@ pub use module::handler_metadata::{Asks, HandlerMetadata};
 pub use module::inspect::{INTERFACE_VERSION, Inspection, check_sections, declared_in, inspect};
 pub use module::load::{Build, LoadError, Module, sha256_of};
 pub use module::module_info::{Form, Role};
+pub use scrub::Scrub;
 
 /// The maximum number of concurrent background runs (replays), in addition to the runs of jobs.
 pub const BACKGROUND_RUNS_MAX: usize = 4;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::{Canaries, Canary, Event, Judged, State, Versions, What};
 use hourhand_store::{StoreError, StoredCanaries};
@@ -24,6 +25,8 @@ use crate::runner::shared::shutdown::Shutdown;
 
 /// How often running canaries are judged.
 const JUDGE_EVERY: Duration = Duration::from_secs(2);
+/// How often the examples of shadows are checked, while there are any.
+const EXAMPLES_EVERY: Duration = Duration::from_secs(10);
 /// How long the first job waits for the modules, if there are canaries.
 const MODULES_WITHIN: Duration = Duration::from_secs(10);
 /// Most tries of a change that conflicts with other writers of the record.
@@ -69,11 +72,12 @@ impl CanaryKeeper {
     pub(crate) async fn run(mut self) {
         // Modules and canaries may have been there before this loop.
         self.generations.mark_changed();
+        let mut examples_due = monotonic();
         while !self.shutdown.is_over() {
             let idle = self.monitored.idle();
             let judges = self.reporter.is_judge() && self.served.canaries.get().canaries.any_running();
             // Starting a ramp needs the store's clock, so keep polling until there is a reading.
-            let goes_on = judges || self.is_behind() || self.link.now_ms().is_none();
+            let goes_on = judges || self.has_examples() || self.is_behind() || self.link.now_ms().is_none();
             // The senders live as long as the runner.
             tokio::select! {
                 changed = self.versions.changed() => if changed.is_err() { return },
@@ -83,7 +87,7 @@ impl CanaryKeeper {
             }
             drop(idle);
             let blocked = self.monitored.blocked_on_os();
-            let looked = self.look().await;
+            let looked = self.look(&mut examples_due).await;
             drop(blocked);
             self.tell_what_is_missing();
             match looked {
@@ -98,7 +102,7 @@ impl CanaryKeeper {
         *self.versions.borrow() != self.served.canaries.get().version
     }
 
-    async fn look(&self) -> Result<(), StoreError> {
+    async fn look(&self, examples_due: &mut Monotonic) -> Result<(), StoreError> {
         if self.is_behind() {
             read(&self.link, &self.served).await?;
         }
@@ -110,7 +114,36 @@ impl CanaryKeeper {
         if self.reporter.is_judge() && self.served.canaries.get().canaries.any_running() {
             self.judge().await?;
         }
+        if self.has_examples() && monotonic() >= *examples_due {
+            *examples_due = monotonic() + EXAMPLES_EVERY;
+            self.remove_expired_examples().await?;
+        }
         Ok(())
+    }
+
+    fn has_examples(&self) -> bool {
+        self.served.canaries.get().canaries.kinds.values().any(|canary| !canary.shadow.examples.is_empty())
+    }
+
+    /// Every runner does this, because there is no judge once the candidate's file is removed.
+    async fn remove_expired_examples(&self) -> Result<(), StoreError> {
+        let Some(now_ms) = self.link.now_ms() else { return Ok(()) };
+        let (known, mut expired) = (self.served.canaries.get(), Vec::new());
+        for example in known.canaries.kinds.values().flat_map(|canary| &canary.shadow.examples) {
+            if example.has_expired(&*self.link.store, now_ms).await? {
+                expired.push(example);
+            }
+        }
+        self.change(|canaries, _, _| {
+            let mut changed = Vec::new();
+            for (kind, canary) in &mut canaries.kinds {
+                if canary.shadow.examples.extract_if(.., |example| expired.contains(&&*example)).count() > 0 {
+                    changed.push(kind.clone());
+                }
+            }
+            changed
+        })
+        .await
     }
 
     /// Starts the manifest's ramp for each candidate that has not been tried yet.
@@ -164,7 +197,7 @@ impl CanaryKeeper {
                 if let Some(canary) =
                     canaries.kinds.get_mut(kind).filter(|canary| canary.versions == *versions)
                 {
-                    canary.shadow.add(shadow.clone());
+                    canary.add_shadow(shadow.clone());
                     changed.push(kind.clone());
                 }
             }

@@ -14,8 +14,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::RunEnd;
 use hourhand_handlers::Handler;
-use hourhand_handlers::canary::{Shadow, Versions};
-use hourhand_sandbox::grants::SecretGrant;
+use hourhand_handlers::canary::{Example, Shadow, Versions};
 use hourhand_sandbox::{
     BACKGROUND_RUNS_MAX, HostAccess, HostServices, JobLog, Journal, Limits, Recorder, Sandbox, Scrub,
     StopSignal,
@@ -27,6 +26,8 @@ use tokio::sync::{Notify, Semaphore};
 /// Limits of the queue of shadow runs: their number, and the size of their journals in bytes.
 const WAITING_MAX: usize = 1_000;
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// Longest text of an example, in bytes.
+const EXAMPLE_BYTES_MAX: usize = 500;
 
 /// The versions that are compared.
 pub(crate) struct ShadowOf {
@@ -153,7 +154,7 @@ impl Worker {
 
 /// Replays a run on the candidate and compares. `None` if there was no room for it, it was stopped, or it left no journal.
 async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Shadow> {
-    let ShadowOf { stable, candidate, .. } = of;
+    let candidate = &of.candidate;
     let (recorder, job) = (Recorder::replay(&run.journal, Scrub::default()), run.journal.guest_job());
     let access = HostAccess {
         grants: Arc::clone(&candidate.grants),
@@ -162,7 +163,6 @@ async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Sh
         recorder: Some(Arc::clone(&recorder)),
     };
     let (log, stop) = (Arc::new(JobLog::new(run.limits.log_bytes)), StopSignal::new());
-    let place = format!("{}/{}", job.queue, job.id);
     let began = monotonic();
     let report = sandbox.run_with(&candidate.module, job, &run.limits, access, stop, log).await;
     let took: Duration = monotonic().saturating_duration_since(began);
@@ -170,20 +170,27 @@ async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Sh
         return None;
     }
     let again = recorder.journal(&report, took).ok()?;
-    // Examples are shown to users, so secrets are scrubbed as in journals.
-    let shown = |_| {
-        let secrets: [&[SecretGrant]; 2] = [&stable.grants.secrets, &candidate.grants.secrets];
-        let without: [&[String]; 2] = [&stable.recording.without, &candidate.recording.without];
-        let scrub = Scrub::new(&secrets, &without);
-        let (before, now) = (scrub.clean(run.journal.clone()), scrub.clean(again.clone()));
-        before.outputs.difference(&now.outputs).unwrap_or_else(|| "a value that is not shown".to_owned())
-    };
-    Some(Shadow::of(
-        place,
-        run.journal.outputs.difference(&again.outputs).map(shown),
-        [run.journal.duration_us, again.duration_us],
-        [run.journal.memory_bytes, again.memory_bytes],
-    ))
+    let (duration_us, memory_bytes) =
+        ([run.journal.duration_us, again.duration_us], [run.journal.memory_bytes, again.memory_bytes]);
+    let example = difference(of, &run.journal, again).map(|difference| Example {
+        job: format!("{}/{}", run.journal.job.queue, run.journal.job.id),
+        enqueued_ms: run.journal.job.enqueued_ms,
+        difference,
+    });
+    Some(Shadow::of(example, duration_us, memory_bytes))
+}
+
+/// The first difference between two runs, without what either version hides.
+fn difference(of: &ShadowOf, before: &Journal, mut again: Journal) -> Option<String> {
+    before.outputs.difference(&again.outputs)?;
+    let scrub = Scrub::new(&[&of.stable.grants, &of.candidate.grants]);
+    let [was, now] = scrub.clean([before.clone(), again.clone()]);
+    if let Some(shown) = was.outputs.difference(&now.outputs) {
+        return Some(scrub.message(shown, EXAMPLE_BYTES_MAX));
+    }
+    // Each version has scrubbed its message by its own manifest, which is no difference between the runs.
+    again.outputs.message.clone_from(&before.outputs.message);
+    before.outputs.difference(&again.outputs).map(|_| "a value that is not shown".to_owned())
 }
 
 /// Lets all other threads go first.

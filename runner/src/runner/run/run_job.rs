@@ -8,10 +8,13 @@ use futures_util::FutureExt;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
+use hourhand_core::job::BatchScope;
 use hourhand_core::outcome::{Outcome, Reason, RunEnd};
 use hourhand_handlers::Handler;
-use hourhand_handlers::manifest::{Record, Recording};
-use hourhand_sandbox::{GuestJob, HostAccess, HostServices, Journal, Limits, Recorder, RunId, Scrub};
+use hourhand_handlers::manifest::Record;
+use hourhand_sandbox::{
+    GuestJob, HostAccess, HostServices, Journal, Limits, Recorder, RunId, RunReport, Scrub,
+};
 use hourhand_store::{ClaimedJob, RunFacts, Settlement};
 
 use super::executor::Executor;
@@ -57,7 +60,7 @@ async fn run_job(executor: &Executor, job: &Arc<ActiveJob>) -> Settlement {
 async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> Settlement {
     let Version { handler, is_trial, counted_as, shadow } = version;
     let (kind, limits, guest_job) = (&job.job.kind, limits(job, &handler), guest_job(job));
-    let is_recorded = shadow.is_some() || handler.recording.record != Record::Off;
+    let is_recorded = shadow.is_some() || handler.record != Record::Off;
     let recorder = is_recorded.then(|| Recorder::record(&handler.sha256, &guest_job)).flatten();
     let (started, began) = (monotonic(), boot_time());
     let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
@@ -93,6 +96,8 @@ async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> 
     }
     let journal =
         recorder.map(|recorder| recorder.journal(&report, Duration::from_micros(facts.duration_us)));
+    // After the journal, which has the names of batches as the handler gave them.
+    let report = in_scope_of(job, report);
     let end = whose_timeout(report.end, job, &handler);
     let (end, attempt) = if is_trial { retried_on_stable(end, attempt) } else { (end, attempt) };
     let outcome = outcome_of(end, attempt, random_unit);
@@ -114,6 +119,18 @@ async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> 
     Settlement { effects: report.effects, ..settlement }
 }
 
+/// Keeps the children of a job of a bound token's batch in the batches of that token.
+fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
+    if let Some(effects) = &mut report.effects
+        && let Some(scope) = BatchScope::of(&parent.job.meta)
+        && let Err(error) = effects.children.iter_mut().try_for_each(|child| scope.add_to(child))
+    {
+        let message = format!("cannot enqueue a job: {error}");
+        (report.end, report.effects) = (RunEnd::Permanent { reason: Reason::Permanent, message }, None);
+    }
+    report
+}
+
 /// Queues a shadow run of the same job. Without a journal, the job is counted as left out.
 fn offer(executor: &Executor, job: &Arc<ActiveJob>, of: ShadowOf, journal: Option<Journal>) {
     let limits = limits(job, &of.candidate);
@@ -131,12 +148,11 @@ fn keep_journal(
     journal: Result<&Journal, &String>,
     has_failed: bool,
 ) -> Result<(), String> {
-    let Recording { record, without } = &handler.recording;
-    if *record == Record::Off || !has_failed && *record == Record::Failures {
+    if handler.record == Record::Off || !has_failed && handler.record == Record::Failures {
         return Ok(());
     }
-    let scrub = Scrub::new(&[&handler.grants.secrets], &[without]);
-    let bytes = scrub.clean(journal.map_err(Clone::clone)?.clone()).bytes();
+    let [cleaned] = Scrub::new(&[&handler.grants]).clean([journal.map_err(Clone::clone)?.clone()]);
+    let bytes = cleaned.bytes();
     if bytes.len() > JOURNAL_BYTES_MAX {
         return Err(format!("it has {} bytes, over the limit of {JOURNAL_BYTES_MAX}", bytes.len()));
     }
@@ -171,6 +187,10 @@ fn attempt(claimed: &ClaimedJob) -> Attempt {
 fn guest_job(claimed: &ClaimedJob) -> GuestJob {
     let job = &claimed.job;
     let facts = job.traceparent.iter().map(|t| ("traceparent".to_owned(), t.clone())).collect();
+    let (mut meta, mut payload) = (job.meta.clone(), job.payload.clone());
+    if let Some(scope) = BatchScope::of(&meta) {
+        scope.remove_from(&mut meta, &mut payload);
+    }
     GuestJob {
         id: job.id.to_string(),
         kind: job.kind.to_string(),
@@ -180,9 +200,9 @@ fn guest_job(claimed: &ClaimedJob) -> GuestJob {
         max_attempts: claimed.max_attempts.max(claimed.attempt),
         enqueued_ms: job.enqueued_ms,
         due_ms: claimed.due_ms,
-        meta: job.meta.clone(),
+        meta,
         facts,
-        payload: job.payload.clone(),
+        payload,
         run_id: RunId {
             record: claimed.lease.record,
             session: Arc::clone(&claimed.lease.session.0),

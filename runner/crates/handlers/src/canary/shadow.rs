@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Example;
+
 /// Most examples of differences.
 const EXAMPLES_MAX: usize = 10;
-/// Longest text of an example, in bytes.
-const TEXT_BYTES_MAX: usize = 500;
 
 /// The runs of a shadow.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,27 +24,10 @@ pub struct Shadow {
     pub examples: Vec<Example>,
 }
 
-/// A job that the candidate did differently.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Example {
-    /// Its queue and id.
-    pub job: String,
-    /// What differed first: what the stable version did, then the candidate.
-    pub difference: String,
-}
-
 impl Shadow {
-    /// One compared run.
-    pub fn of(
-        job: String,
-        difference: Option<String>,
-        duration_us: [u64; 2],
-        memory_bytes: [u64; 2],
-    ) -> Self {
-        let different = u64::from(difference.is_some());
-        let shortened = |text| hourhand_core::outcome::capped(text, TEXT_BYTES_MAX);
-        let example = difference.map(|difference| Example { job, difference: shortened(difference) });
-        let examples = example.into_iter().collect();
+    /// One compared run, with its example if the candidate did something else.
+    pub fn of(example: Option<Example>, duration_us: [u64; 2], memory_bytes: [u64; 2]) -> Self {
+        let (different, examples) = (u64::from(example.is_some()), example.into_iter().collect());
         Self { compared: 1, different, left_out: 0, duration_us, memory_bytes, examples }
     }
 

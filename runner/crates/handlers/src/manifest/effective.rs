@@ -13,7 +13,7 @@ use crate::canary::Ramp;
 use crate::schedule::{Schedule, Wanted};
 
 use super::operator::Operator;
-use super::{Fleet, Keep, Manifest, Recording};
+use super::{Fleet, Keep, Manifest, Record};
 
 /// The effective limits and grants of a handler.
 #[derive(Debug, Clone, PartialEq)]
@@ -38,8 +38,8 @@ pub struct Effective {
     pub fleet: Fleet,
     /// The steps by which a candidate is promoted automatically.
     pub ramp: Option<Ramp>,
-    /// Which attempts are recorded for replay, and what is redacted.
-    pub recording: Recording,
+    /// Which attempts are recorded for replay.
+    pub record: Record,
     /// How long completed and cancelled jobs are kept.
     pub retention_finished: Keep,
     /// How long dead letters are kept.
@@ -152,12 +152,12 @@ pub fn effective(
             jitter: written.retry.jitter.unwrap_or(module.jitter),
         },
         keep_results: written.results.unwrap_or_else(|| declared.is_some_and(|d| d.keep_results)),
-        grants: layers.grants(&written.allow),
+        grants: layers.grants(written),
         concurrency,
         weight: written.weight.unwrap_or(1),
         fleet: written.fleet.clone(),
         ramp: written.ramp.clone(),
-        recording: written.recording.clone(),
+        record: written.record,
         retention_finished: written.retention_finished,
         retention_dead: written.retention_dead,
         schedule,

@@ -5,11 +5,11 @@ use hourhand_sandbox::grants::{
 };
 
 use super::effective::Layers;
-use super::{Allow, EnvValue, SecretAsk};
+use super::{Allow, EnvValue, Manifest, SecretAsk};
 
 impl Layers<'_> {
-    pub(crate) fn grants(&mut self, allow: &Allow) -> Grants {
-        let (limits, asks) = (&self.operator.limits, self.asks);
+    pub(crate) fn grants(&mut self, manifest: &Manifest) -> Grants {
+        let (allow, limits, asks) = (&manifest.allow, &self.operator.limits, self.asks);
         let ceiling = &limits.allow;
         let http =
             allow.http.grant(&ceiling.http, &limits.private, asks.http.as_deref(), &mut self.narrowing);
@@ -19,6 +19,7 @@ impl Layers<'_> {
             state: allow.state.grant(&ceiling.state, asks.state, &mut self.narrowing),
             enqueue: allow.enqueue.grant(&ceiling.enqueue, asks.enqueue.as_deref(), &mut self.narrowing),
             dirs: allow.dirs.iter().filter(|dir| self.dir(dir)).cloned().collect(),
+            hidden: manifest.record_without.clone(),
             http,
         };
         for name in self.asks.secrets.iter().flatten() {

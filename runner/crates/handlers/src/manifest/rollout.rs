@@ -24,15 +24,6 @@ pub enum Record {
     All,
 }
 
-/// The settings for recording attempts.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recording {
-    /// Which attempts are recorded.
-    pub record: Record,
-    /// JSON pointers to the values that are redacted from journals.
-    pub without: Vec<String>,
-}
-
 pub(crate) fn read_ramp(item: Item<'_>) -> Option<Ramp> {
     let keys = item.keys("a table, as in [canary]")?;
     let steps = keys.take("ramp", |item| {

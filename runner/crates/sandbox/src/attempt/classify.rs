@@ -4,7 +4,7 @@
 //! Decisions use the types of errors, not their texts: a backtrace contains names that the module chose.
 
 use bytes::Bytes;
-use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd, capped};
+use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
 use wasmtime::{PoolConcurrencyLimitError, Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
@@ -43,7 +43,9 @@ pub(crate) fn stopped(why: Stop) -> RunEnd {
     }
 }
 
+/// The end of a run whose guest has ended. Its message is scrubbed, and has at most [`MESSAGE_BYTES_MAX`].
 pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunEnd {
+    state.log.end();
     let end = match ended {
         Ended::Called(Ok(Ok(result))) => completed(result, limits),
         Ended::Called(Ok(Err(failure))) => handler_said(failure),
@@ -51,21 +53,24 @@ pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunE
         Ended::TimedOut => timeout(limits),
         Ended::Stopped(why) => stopped(why),
         Ended::HostPanic(text) => {
-            tracing::error!(panic = text, "the sandbox panicked");
+            tracing::error!(panic = state.log.scrub().marked(&text), "the sandbox panicked");
             failed(Reason::Trap, format!("the sandbox itself failed: {text}"))
         }
     };
-    match state.capabilities.denied() {
+    let mut end = match state.capabilities.denied() {
         Some(denial) => after_denial(end, &denial),
         None => end,
+    };
+    if let RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } = &mut end {
+        *message = state.log.scrub().message(std::mem::take(message), MESSAGE_BYTES_MAX);
     }
+    end
 }
 
 /// If a guest was denied something and then fails by itself, the denial is the reason.
 fn after_denial(end: RunEnd, denial: &str) -> RunEnd {
     let explained = |message: String| {
-        let text = if message.contains(denial) { message } else { format!("{message} (after: {denial})") };
-        capped(text, MESSAGE_BYTES_MAX)
+        if message.contains(denial) { message } else { format!("{message} (after: {denial})") }
     };
     match end {
         RunEnd::Failed {
@@ -88,15 +93,12 @@ fn completed(result: Vec<u8>, limits: &Limits) -> RunEnd {
 }
 
 fn handler_said(failure: Failure) -> RunEnd {
-    let message = |text: String| capped(text, MESSAGE_BYTES_MAX);
     match failure {
-        Failure::Retry(retry) => RunEnd::Failed {
-            reason: Reason::Error,
-            message: message(retry.message),
-            after_ms: retry.after_ms,
-        },
-        Failure::Permanent(text) => RunEnd::Permanent { reason: Reason::Permanent, message: message(text) },
-        Failure::Decode(text) => RunEnd::Permanent { reason: Reason::Decode, message: message(text) },
+        Failure::Retry(retry) => {
+            RunEnd::Failed { reason: Reason::Error, message: retry.message, after_ms: retry.after_ms }
+        }
+        Failure::Permanent(message) => RunEnd::Permanent { reason: Reason::Permanent, message },
+        Failure::Decode(message) => RunEnd::Permanent { reason: Reason::Decode, message },
         Failure::Snooze(ms) => RunEnd::Snoozed(ms.max(SNOOZE_MS_MIN)),
     }
 }
@@ -162,7 +164,7 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
 }
 
 fn failed(reason: Reason, message: String) -> RunEnd {
-    RunEnd::Failed { reason, message: capped(message, MESSAGE_BYTES_MAX), after_ms: None }
+    RunEnd::Failed { reason, message, after_ms: None }
 }
 
 fn timeout(limits: &Limits) -> RunEnd {

@@ -1,15 +1,20 @@
 //! The output and log lines of a job, with a size limit.
 //!
 //! Writing never fails. The first half of the limit is kept as it came. The second half is a ring buffer of the newest
-//! bytes. The bytes between are counted. The text is made on request: valid UTF-8, with control characters escaped.
+//! bytes. The bytes between are counted. The text is made on request: scrubbed, valid UTF-8, with control characters escaped.
+
+use std::sync::OnceLock;
 
 use parking_lot::Mutex;
+
+use crate::Scrub;
 
 /// The log of one attempt: stdout, stderr and log lines in their order.
 #[derive(Debug)]
 pub struct JobLog {
     cap: usize,
     kept: Mutex<Kept>,
+    scrub: OnceLock<Scrub>,
 }
 
 #[derive(Debug, Default)]
@@ -22,13 +27,31 @@ struct Kept {
     cut: u64,
     /// Whether the last byte ended a line.
     at_line_start: bool,
+    /// Whether the guest has ended, so that no write completes the last line.
+    has_ended: bool,
     version: u64,
 }
 
 impl JobLog {
     /// An empty log that keeps about `cap` bytes.
     pub fn new(cap: usize) -> Self {
-        Self { cap, kept: Mutex::new(Kept { at_line_start: true, ..Kept::default() }) }
+        let kept = Mutex::new(Kept { at_line_start: true, ..Kept::default() });
+        Self { cap, kept, scrub: OnceLock::new() }
+    }
+
+    /// Sets the scrubber of the attempt, before the guest starts.
+    pub(crate) fn begin(&self, scrub: Scrub) {
+        self.scrub.get_or_init(|| scrub);
+    }
+
+    /// Notes that the guest writes no more.
+    pub(crate) fn end(&self) {
+        self.kept.lock().has_ended = true;
+    }
+
+    /// The scrubber of the attempt. Before the attempt, it changes nothing.
+    pub fn scrub(&self) -> Scrub {
+        self.scrub.get().cloned().unwrap_or_default()
     }
 
     /// Changes with each write; 0 while nothing was written.
@@ -44,7 +67,7 @@ impl JobLog {
 
     /// The log as text of about `cap` bytes: the head, the number of bytes that were cut, the tail.
     pub fn text(&self) -> String {
-        let (head, tail, cut) = self.kept.lock().parts();
+        let (head, tail, cut) = self.scrubbed_parts();
         if cut == 0 {
             return shown(&[head, tail].concat(), self.cap);
         }
@@ -54,6 +77,34 @@ impl JobLog {
         let head_rest = head_rest + torn;
         let (tail_text, tail_rest) = escaped_tail(&tail, half);
         joined(head_text, cut + head_rest as u64 + tail_rest as u64, &tail_text)
+    }
+
+    /// The head, the tail, and the number of bytes between them. Scrubbing them here, and not each write, finds a value
+    /// that came in several writes, and costs a guest nothing for output that is cut anyway.
+    fn scrubbed_parts(&self) -> (Vec<u8>, Vec<u8>, u64) {
+        let kept = self.kept.lock();
+        let ((mut head, mut tail, mut cut), has_ended) = (kept.parts(), kept.has_ended);
+        drop(kept);
+        let Some(scrub) = self.scrub.get().filter(|scrub| scrub.is_active()) else {
+            return (head, tail, cut);
+        };
+        if cut == 0 {
+            tail = [std::mem::take(&mut head), tail].concat();
+        }
+        if !has_ended {
+            // An unfinished line may end with the first bytes of a value.
+            tail.truncate(tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1));
+        }
+        scrub.mark_output(&mut head);
+        scrub.mark_output(&mut tail);
+        if cut > 0 {
+            // Either side of the cut may have a piece of a value, so the cut grows by the size of one.
+            let [of_head, of_tail] = [&head, &tail].map(|side| side.len().min(scrub.value_bytes_max()));
+            head.truncate(head.len() - of_head);
+            tail.drain(..of_tail);
+            cut += (of_head + of_tail) as u64;
+        }
+        (head, tail, cut)
     }
 
     /// Adds output of the guest.
@@ -254,6 +305,25 @@ mod tests {
                 std::str::from_utf8(tail).unwrap()
             );
             assert_eq!(text, wanted, "in pieces of {piece}");
+        }
+    }
+
+    #[test]
+    fn no_piece_of_a_secret_shows_wherever_writes_end_and_the_log_is_cut() {
+        const KEY: &str = "ABCDEFGHIJ\nKLMNOPQRSTUVWXYZ";
+        for (before, after) in (0..130).flat_map(|n| [(n, 0), (n, 200), (200, n)]) {
+            let log = JobLog::new(200);
+            log.begin(Scrub::of(&[("k", KEY)], &[]));
+            log.print(&b".\n".repeat(before)[..before]);
+            for piece in KEY.as_bytes().chunks(3).chain([&b".\n".repeat(after)[..after]]) {
+                log.print(piece);
+                let text = log.text();
+                assert!(!text.contains(char::is_uppercase), "{before}, {after}: {text}");
+            }
+            log.end();
+            let text = log.text();
+            assert!(!text.contains(char::is_uppercase), "{before}, {after}: {text}");
+            assert!(after > 0 || before > 150 || text.ends_with("(secret k)"), "{before}: {text}");
         }
     }
 

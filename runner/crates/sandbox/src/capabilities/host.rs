@@ -55,9 +55,9 @@ fn is_cancelled(guest: &mut GuestState, (): ()) -> Result<(bool,)> {
 }
 
 async fn progress(guest: &mut GuestState, (percent, message): (u8, String)) {
+    let message = guest.log.scrub().message(message, PROGRESS_BYTES_MAX);
     // The text goes to terminals.
-    let message = message.chars().map(|c| if c.is_control() { ' ' } else { c });
-    let message = capped(message.take(PROGRESS_BYTES_MAX + 1).collect(), PROGRESS_BYTES_MAX);
+    let message = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let progress = Progress { percent: percent.min(100), message };
     let Ok(()) = guest.capabilities.outside.call(&mut ReportProgress, progress).await;
 }

@@ -2,7 +2,7 @@
 
 use hourhand_core::effects::{Effects, StateChange};
 use hourhand_core::job::{Due, Priority};
-use hourhand_core::outcome::RunEnd;
+use hourhand_core::outcome::{CUT_MARK, RunEnd};
 use serde::{Deserialize, Serialize};
 
 use super::Blob;
@@ -34,7 +34,7 @@ pub struct Outputs {
 pub struct JobMade {
     kind: String,
     queue: String,
-    id: String,
+    pub(super) id: String,
     pub(super) payload: Blob,
     /// The due time and other non-default options, as name-value pairs.
     pub(super) how: Vec<(String, String)>,
@@ -116,8 +116,8 @@ impl Outputs {
         if let Some(more) = other.requests.get(self.requests.len()) {
             return Some(format!("request {}: none, then {}", self.requests.len() + 1, more.line()));
         }
-        if (&self.end, &self.reason, &self.message, self.after_ms)
-            != (&other.end, &other.reason, &other.message, other.after_ms)
+        if (&self.end, &self.reason, self.after_ms) != (&other.end, &other.reason, other.after_ms)
+            || !is_same_message(self.message.as_deref(), other.message.as_deref())
         {
             return Some(texts("outcome", self.line(), other.line()));
         }
@@ -137,6 +137,16 @@ impl Outputs {
         let place = places.find(|place| self.state.get(*place) != other.state.get(*place))?;
         Some(texts("state", state(&self.state, place), state(&other.state, place)))
     }
+}
+
+/// Marks move the place where a long message is cut. So a cut message is compared up to shortly before its cut.
+fn is_same_message(one: Option<&str>, other: Option<&str>) -> bool {
+    const UNSURE_BYTES: usize = 32;
+    let is_beginning = |cut: Option<&str>, of: Option<&str>| {
+        let kept = cut?.strip_suffix(CUT_MARK)?.as_bytes();
+        Some(of?.as_bytes().starts_with(&kept[..kept.len().checked_sub(UNSURE_BYTES)?]))
+    };
+    one == other || [is_beginning(one, other), is_beginning(other, one)].contains(&Some(true))
 }
 
 impl JobMade {

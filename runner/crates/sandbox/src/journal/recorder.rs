@@ -1,17 +1,17 @@
 //! Records the inputs of a run, or replays them from a journal.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use parking_lot::Mutex;
 
 use super::clocks::Readings;
-use super::{FORMAT, Inputs, Journal, Outputs, RecordedJob, Scrub, SeededRng};
+use super::{FORMAT, Inputs, Journal, Outputs, RecordedJob, SeededRng};
 use crate::capabilities::http::log::HttpLog;
 use crate::capabilities::state::RecordedEntry;
-use crate::{GuestJob, RunReport};
+use crate::{GuestJob, RunReport, Scrub};
 
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
@@ -31,8 +31,8 @@ pub struct Recorder {
     missing: Mutex<Vec<String>>,
     /// Whether this is a replay.
     is_replay: bool,
-    /// The redaction rules of the replayed journal.
-    pub(crate) scrub: Scrub,
+    /// In a replay, the scrubber that has redacted the journal. Otherwise that of the attempt, once it has begun.
+    scrub: OnceLock<Scrub>,
 }
 
 impl Recorder {
@@ -53,7 +53,7 @@ impl Recorder {
             http: Mutex::new(HttpLog::replay(&journal.outputs.requests, answers)),
             state: Mutex::new(state),
             is_replay: true,
-            scrub,
+            scrub: scrub.into(),
             ..Self::new(journal.module.clone(), journal.job.clone(), bytes_of(&seed))
         })
     }
@@ -71,13 +71,22 @@ impl Recorder {
             bytes: AtomicUsize::new(0),
             missing: Mutex::default(),
             is_replay: false,
-            scrub: Scrub::default(),
+            scrub: OnceLock::new(),
         }
     }
 
     /// Whether this is a replay. A replay has no side effects.
     pub(crate) fn is_replay(&self) -> bool {
         self.is_replay
+    }
+
+    /// Lets the scrubber of the attempt learn from the bodies and the state that are recorded. A replay keeps its own.
+    pub(crate) fn share(&self, scrub: &Scrub) {
+        self.scrub.get_or_init(|| scrub.clone());
+    }
+
+    pub(crate) fn scrub(&self) -> &Scrub {
+        self.scrub.get_or_init(Scrub::default)
     }
 
     /// A seeded random generator. Each `name` gives an independent stream.
@@ -95,7 +104,7 @@ impl Recorder {
 
     /// The inputs that the replay needed but the journal lacked.
     pub fn missing(&self) -> Vec<String> {
-        self.missing.lock().clone()
+        self.missing.lock().iter().map(|what| self.scrub().marked(what)).collect()
     }
 
     /// The journal of the run that has ended.

@@ -10,7 +10,7 @@ use hourhand_core::job::{MAX_ATTEMPTS_MAX, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{Outcome, RunEnd};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, StopSignal};
+use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, Scrub, StopSignal};
 
 use super::http_answers::{AnswerTable, Answers};
 use super::state::{self, Entries, LocalServices};
@@ -96,6 +96,8 @@ pub(in crate::cli) struct Trial {
     pub(in crate::cli) requests: Vec<String>,
     /// Progress reports.
     pub(in crate::cli) progress: Vec<Progress>,
+    /// The scrubber that has marked the message, the log, the requests and the progress.
+    pub(in crate::cli) scrub: Scrub,
 }
 
 /// Runs the job. Returns soon after its timeout at the latest.
@@ -147,6 +149,7 @@ pub(in crate::cli) async fn run(
         backoff: handler.backoff,
         keep_results: handler.keep_results,
     };
+    let (scrub, requests) = (log.scrub(), answers.map(|answers| answers.requests()).unwrap_or_default());
     Ok(Trial {
         handler: Arc::clone(handler),
         attempt: (job.attempt, max_attempts),
@@ -158,8 +161,9 @@ pub(in crate::cli) async fn run(
         children,
         state_before: job.state,
         state_after,
-        requests: answers.map(|answers| answers.requests()).unwrap_or_default(),
+        requests: requests.iter().map(|request| scrub.marked(request)).collect(),
         progress: services.progress(),
+        scrub,
     })
 }
 

@@ -95,7 +95,7 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     let kind = Name::new(&journal.job.kind).map_err(|error| CliError::failed(error.to_string()))?;
     let handler = loaded.handler(Some(&kind)).map_err(|message| flag("--handler", &message))?;
 
-    let scrub = Scrub::new(&[&handler.grants.secrets], &[&handler.recording.without]);
+    let scrub = Scrub::new(&[&handler.grants]);
     let given = scrub.restore(journal.clone());
     let (recorder, log) =
         (Recorder::replay(&given, scrub.clone()), Arc::new(JobLog::new(handler.limits.log_bytes)));
@@ -115,7 +115,8 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
         loaded.sandbox.run_with(&handler.module, given.guest_job(), &limits, access, stop, Arc::clone(&log));
     let report = ran.await;
     let took = monotonic().saturating_duration_since(began);
-    let again = scrub.clean(recorder.journal(&report, took).map_err(CliError::failed)?);
+    // The recorded run is scrubbed again: an earlier version or manifest may have marked less.
+    let [journal, again] = scrub.clean([journal, recorder.journal(&report, took).map_err(CliError::failed)?]);
     let replay =
         Replay { journal: &journal, stored: &stored, again: &again, handler, recorder: &recorder, log: &log };
     if context.out.json() {

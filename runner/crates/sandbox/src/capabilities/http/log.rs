@@ -174,6 +174,9 @@ impl Exchange {
         let mut http = self.recorder.http.lock();
         let answer = &mut http.answers[self.place];
         (answer.failure, answer.unfinished) = (failure, false);
+        let (sent, received) = &http.bodies[self.place];
+        self.recorder.scrub().learn(sent);
+        self.recorder.scrub().learn(received);
     }
 
     /// Records that the guest dropped the response before its end, without waiting for more.
@@ -188,10 +191,11 @@ impl Exchange {
     pub(super) fn answer(&self) -> Played {
         let mut http = self.recorder.http.lock();
         let sent = Blob::of(&http.bodies[self.place].0);
-        let now =
-            self.recorder.scrub.request(RecordedRequest { body: sent, ..http.asked[self.place].clone() });
+        let scrub = self.recorder.scrub();
+        let now = scrub.request(RecordedRequest { body: sent, ..http.asked[self.place].clone() });
         let is_like = |known: &Option<(RecordedRequest, RecordedResponse)>| {
-            known.as_ref().is_some_and(|(asked, _)| (&asked.method, &asked.url) == (&now.method, &now.url))
+            // The recorded URL may lack marks: an earlier version wrote it, or the manifest hides more by now.
+            known.as_ref().is_some_and(|(it, _)| it.method == now.method && scrub.marked(&it.url) == now.url)
         };
         let is_same = |known: &Option<(RecordedRequest, RecordedResponse)>| {
             is_like(known) && known.as_ref().is_some_and(|(asked, _)| asked.body == now.body)

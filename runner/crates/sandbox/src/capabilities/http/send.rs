@@ -159,9 +159,12 @@ impl Call for SendRequest<'_> {
         }
     }
 
-    fn record_answer(&mut self, answer: &Answered, _: &Recorder) {
-        if let Answered::Network { response, exchange: Some(exchange), .. } = answer {
-            exchange.responded(response.status(), response.headers());
+    fn record_answer(&mut self, answer: &Answered, recorder: &Recorder) {
+        match answer {
+            Answered::Network { response, exchange, .. } => {
+                exchange.iter().for_each(|it| it.responded(response.status(), response.headers()));
+            }
+            Answered::Instead((response, _)) => recorder.scrub().learn(response.body()),
         }
     }
 

@@ -56,6 +56,7 @@ impl Call for ReadEntry<'_> {
     fn record_answer(&mut self, found: &StateFound, recorder: &Recorder) {
         let value = found.values.first().and_then(Option::as_ref);
         recorder.count(value.map_or(0, |value| value.value.len()));
+        value.inspect(|value| recorder.scrub().learn(&value.value));
         recorder.state.lock().push(RecordedEntry {
             key: self.key[0].clone(),
             value: value.map(|value| Blob::of(&value.value)),

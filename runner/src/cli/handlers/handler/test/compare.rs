@@ -25,6 +25,8 @@ pub(super) struct Difference {
 pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
     let mut found = Vec::new();
     let mut differ = |what, expected: String, got: String| found.push(Difference { what, expected, got });
+    // A fixture may have a secret or a hidden value where the trial has its mark.
+    let marked = |text: &String| trial.scrub.marked(text);
     let outcome = trial.outcome.as_str();
     if let Some(expected) = expect.outcome.as_deref().filter(|expected| *expected != outcome) {
         differ("outcome", expected.to_owned(), outcome_words(&trial.outcome));
@@ -34,7 +36,7 @@ pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
         differ("reason", expected.to_owned(), reason.unwrap_or("none").to_owned());
     }
     if let Some(expected) =
-        expect.message.as_deref().filter(|part| !message.is_some_and(|m| m.contains(part)))
+        expect.message.as_ref().map(marked).filter(|part| !message.is_some_and(|m| m.contains(part)))
     {
         differ(
             "message",
@@ -51,10 +53,11 @@ pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
     if let Some((what, expected)) = other_result(expect, result) {
         differ(what, expected, result.map_or("none".to_owned(), shown));
     }
-    if let Some(expected) = expect.requests.as_ref().filter(|expected| **expected != trial.requests) {
+    let requests = expect.requests.as_ref().map(|requests| requests.iter().map(marked).collect::<Vec<_>>());
+    if let Some(expected) = requests.filter(|expected| *expected != trial.requests) {
         differ("requests", format!("{expected:?}"), format!("{:?}", trial.requests));
     }
-    for line in expect.logs.iter().filter(|part| !trial.log.contains(*part)) {
+    for line in expect.logs.iter().map(marked).filter(|part| !trial.log.contains(part)) {
         differ("logs", format!("contains {line:?}"), format!("{:?}", trial.log));
     }
     if let Some(expected) = &expect.enqueued {

@@ -1,0 +1,172 @@
+//! The scrubber: replaces a handler's secrets, and the values that `record_without` names, with marks.
+//!
+//! Texts of an attempt leave the sandbox in four ways, and each passes a [`Scrub`]: the message of a failure
+//! (`attempt/classify.rs`), the log (`attempt/log.rs`), progress (`capabilities/host.rs`), and the journal
+//! (`journal/scrub.rs`). Records, the runner's log and shadow examples only repeat these. Results, enqueued jobs and state
+//! stay as they are, because programs read them.
+
+mod marks;
+mod readings;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use hourhand_core::outcome::capped;
+use parking_lot::RwLock;
+use serde_json::Value;
+
+use self::marks::{Marks, Parts};
+use crate::grants::{Grants, SecretGrant, SecretText};
+
+/// The mark of a value that `record_without` names. It needs no escaping in JSON or in a URL.
+pub(crate) const HIDDEN: &str = "(hidden)";
+
+/// The scrubber of one attempt. Clones share the values that it has learned. The default changes nothing.
+#[derive(Clone, Default)]
+pub struct Scrub(Option<Arc<Rules>>);
+
+struct Rules {
+    secrets: Vec<SecretGrant>,
+    /// JSON pointers to the hidden values.
+    pointers: Vec<String>,
+    marks: RwLock<Marks>,
+}
+
+impl fmt::Debug for Scrub {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Scrub")
+    }
+}
+
+impl Scrub {
+    /// The scrubber for the secrets and the `record_without` of these handlers. Allocates nothing if they have neither.
+    pub fn new(handlers: &[&Grants]) -> Self {
+        let secrets: Vec<SecretGrant> = handlers.iter().flat_map(|grants| &grants.secrets).cloned().collect();
+        let pointers: Vec<String> = handlers.iter().flat_map(|grants| &grants.hidden).cloned().collect();
+        if secrets.is_empty() && pointers.is_empty() {
+            return Self(None);
+        }
+        let marks = RwLock::new(Marks::new(&secrets, !pointers.is_empty()));
+        Self(Some(Arc::new(Rules { secrets, pointers, marks })))
+    }
+
+    /// `text` with a mark in place of each secret and each hidden value. Marks that it has already stay.
+    pub fn marked(&self, text: &str) -> String {
+        let mut text = text.to_owned();
+        self.mark(&mut text);
+        text
+    }
+
+    /// Whether it can change any text.
+    pub(crate) fn is_active(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(crate) fn secrets(&self) -> &[SecretGrant] {
+        self.0.as_ref().map_or(&[], |rules| &rules.secrets)
+    }
+
+    pub(crate) fn pointers(&self) -> &[String] {
+        self.0.as_ref().map_or(&[], |rules| &rules.pointers)
+    }
+
+    /// `bytes` as JSON; `None` if they are none, or if there are no pointers to look up.
+    pub(crate) fn json(&self, bytes: &[u8]) -> Option<Value> {
+        if self.pointers().is_empty() {
+            return None;
+        }
+        // Some programs put a byte order mark before JSON.
+        serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)).ok()
+    }
+
+    /// Learns the strings and numbers at and below the pointers, if `bytes` are JSON. From now on it hides them in all texts.
+    pub(crate) fn learn(&self, bytes: &[u8]) {
+        let (Some(rules), Some(mut json)) = (&self.0, self.json(bytes)) else { return };
+        let mut open: Vec<Value> =
+            rules.pointers.iter().filter_map(|pointer| json.pointer_mut(pointer).map(Value::take)).collect();
+        let mut values = Vec::new();
+        while let Some(value) = open.pop() {
+            match value {
+                Value::String(text) => values.push(text),
+                Value::Number(number) => values.push(number.to_string()),
+                Value::Array(items) => open.extend(items),
+                Value::Object(fields) => open.extend(fields.into_values()),
+                Value::Null | Value::Bool(_) => {}
+            }
+        }
+        if !values.is_empty() {
+            rules.marks.write().hide(values);
+        }
+    }
+
+    /// Marks whole values only, so that [`Self::unmark`] can restore the text. For data that a replay reads.
+    pub(crate) fn mark(&self, text: &mut String) {
+        self.mark_text(text, Parts::Whole);
+    }
+
+    /// Also marks the beginning of a value whose end was cut off. For texts that people read.
+    pub(crate) fn mark_message(&self, text: &mut String) {
+        self.mark_text(text, Parts::AlsoCut);
+    }
+
+    fn mark_text(&self, text: &mut String, parts: Parts) {
+        if let Some(marked) = self.0.as_ref().and_then(|it| it.marks.read().put(text.as_bytes(), parts)) {
+            *text = String::from_utf8_lossy(&marked).into_owned();
+        }
+    }
+
+    /// A message with its marks, cut to `bytes_max`. The marks come first, so that the cut splits no value.
+    pub fn message(&self, text: String, bytes_max: usize) -> String {
+        // The first cut bounds the work.
+        let mut text = capped(text, 2 * bytes_max);
+        self.mark_message(&mut text);
+        capped(text, bytes_max)
+    }
+
+    /// Like [`Self::mark_message`], for output that may be no UTF-8.
+    pub(crate) fn mark_output(&self, bytes: &mut Vec<u8>) {
+        if let Some(marked) = self.0.as_ref().and_then(|it| it.marks.read().put(bytes, Parts::AlsoCut)) {
+            *bytes = marked;
+        }
+    }
+
+    /// The marks that these bytes would get.
+    pub(crate) fn marks_for(&self, bytes: &[u8]) -> Vec<Arc<str>> {
+        self.0.as_ref().map_or_else(Vec::new, |rules| rules.marks.read().wanted(bytes))
+    }
+
+    /// The most bytes that one value can take up in a text.
+    pub(crate) fn value_bytes_max(&self) -> usize {
+        self.0.as_ref().map_or(0, |rules| rules.marks.read().value_bytes_max())
+    }
+
+    /// Replaces the mark of each secret with the secret.
+    pub(crate) fn unmark(&self, text: &mut String) {
+        for SecretGrant { name, value: SecretText(value), .. } in self.secrets() {
+            let mark = SecretText::stand_in(name).0;
+            if value.len() >= marks::BYTES_MIN && text.contains(&mark) {
+                let json = Value::from(value.as_str()).to_string();
+                let in_json = text.replace(&mark, &json[1..json.len() - 1]);
+                let is_json = serde_json::from_str::<serde::de::IgnoredAny>(&in_json).is_ok();
+                *text = if is_json { in_json } else { text.replace(&mark, value) };
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+impl Scrub {
+    /// A scrubber for these names and values of secrets, and these pointers.
+    pub(crate) fn of(secrets: &[(&str, &str)], pointers: &[&str]) -> Self {
+        let grant = |(name, value): &(&str, &str)| SecretGrant {
+            name: (*name).to_owned(),
+            value: SecretText((*value).to_owned()),
+            readable: true,
+            injections: Vec::new(),
+        };
+        let hidden = pointers.iter().map(|pointer| (*pointer).to_owned()).collect();
+        Self::new(&[&Grants { secrets: secrets.iter().map(grant).collect(), hidden, ..Grants::default() }])
+    }
+}

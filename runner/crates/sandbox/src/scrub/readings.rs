@@ -1,0 +1,83 @@
+//! The ways to read a text: as it is, and with its escapes decoded, as JSON, string literals and URLs have them.
+
+use std::borrow::Cow;
+use std::iter::successors;
+
+/// How deep JSON may be nested in strings of JSON.
+const LAYERS_MAX: usize = 3;
+
+/// A text with some of its escapes decoded.
+pub(super) struct Reading<'a> {
+    pub(super) bytes: Cow<'a, [u8]>,
+    /// The position in the original of each byte, and of the end. Empty if nothing was decoded.
+    places: Vec<usize>,
+}
+
+/// All readings of `text`. A text without escapes has one, which is no copy.
+pub(super) fn readings(text: &[u8]) -> impl Iterator<Item = Reading<'_>> {
+    let plain = Reading { bytes: Cow::Borrowed(text), places: Vec::new() };
+    let layers = successors(Some(plain), |reading| reading.decoded(b'\\', after_backslash));
+    layers.take(1 + LAYERS_MAX).flat_map(|layer| [layer.decoded(b'%', hex_byte), Some(layer)]).flatten()
+}
+
+/// Decodes the escape at the start of a text, without its first byte. Adds its bytes to the list, and returns its length.
+type Decode = fn(&[u8], &mut Vec<u8>) -> Option<usize>;
+
+impl Reading<'_> {
+    /// The position in the original of a position in this reading.
+    pub(super) fn place(&self, at: usize) -> usize {
+        self.places.get(at).copied().unwrap_or(at)
+    }
+
+    /// This reading with the escapes decoded that begin with `sign`; `None` if it has none.
+    fn decoded(&self, sign: u8, decode: Decode) -> Option<Self> {
+        let text = &*self.bytes;
+        if !text.contains(&sign) {
+            return None;
+        }
+        let (mut bytes, mut places) = (Vec::with_capacity(text.len()), Vec::with_capacity(text.len() + 1));
+        let mut at = 0;
+        while at < text.len() {
+            let length = if text[at] == sign { decode(&text[at + 1..], &mut bytes) } else { None };
+            if length.is_none() {
+                bytes.push(text[at]);
+            }
+            places.resize(bytes.len(), self.place(at));
+            at += 1 + length.unwrap_or(0);
+        }
+        places.push(self.place(at));
+        (bytes.len() < text.len()).then_some(Self { bytes: Cow::Owned(bytes), places })
+    }
+}
+
+fn hex_byte(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
+    bytes.push(hex(text.get(..2)?)? as u8);
+    Some(2)
+}
+
+fn after_backslash(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
+    let (character, length) = match text {
+        [b'x', rest @ ..] => return Some(1 + hex_byte(rest, bytes)?),
+        [b'u', b'{', rest @ ..] => {
+            let digits = rest.iter().take(7).position(|byte| *byte == b'}')?;
+            (char::from_u32(hex(&rest[..digits])?)?, 3 + digits)
+        }
+        [b'u', rest @ ..] => {
+            let second = rest.get(4..10).and_then(|next| hex(next.strip_prefix(b"\\u")?));
+            let units = [hex(rest.get(..4)?)?].into_iter().chain(second).map(|unit| unit as u16);
+            let character = char::decode_utf16(units).next()?.ok()?;
+            (character, 6 * character.len_utf16() - 1)
+        }
+        [b'n', ..] => ('\n', 1),
+        [b'r', ..] => ('\r', 1),
+        [b't', ..] => ('\t', 1),
+        [same @ (b'"' | b'\'' | b'/' | b'\\'), ..] => (char::from(*same), 1),
+        _ => return None,
+    };
+    bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+    Some(length)
+}
+
+fn hex(digits: &[u8]) -> Option<u32> {
+    digits.iter().try_fold(0, |sum, digit| Some(sum * 16 + char::from(*digit).to_digit(16)?))
+}

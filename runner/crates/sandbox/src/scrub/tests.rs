@@ -1,0 +1,118 @@
+use serde_json::json;
+
+use super::*;
+
+const KEY: &str = "sk_live_0123456789abcdefghijklmnopqrstuv";
+
+fn message(scrub: &Scrub, text: &str) -> String {
+    scrub.message(text.to_owned(), 1_000)
+}
+
+#[test]
+fn a_secret_is_found_however_it_is_written() {
+    let of = |secret: &str, text: &str| Scrub::of(&[("k", secret)], &[]).marked(text);
+    for text in ["q1+Zx/9w==", r"q1+Zx\/9w==", "q1%2BZx/9w%3D%3D", "q1%2bZx%2f9w==", r"q1\u002BZx/9w\u003d="]
+    {
+        assert_eq!(of("q1+Zx/9w==", &format!("a {text} b")), "a (secret k) b", "{text}");
+    }
+    assert_eq!(of("tok~en va\"l", r#"{"x":"tok~en va\"l"}"#), r#"{"x":"(secret k)"}"#);
+    assert_eq!(of("tok~en val", "?a=tok%7een+val&b=tok~en%20val"), "?a=(secret k)&b=(secret k)");
+    assert_eq!(
+        of("grüße €😀", r"gr\u00fc\u00DFe \u20ac\ud83d\ude00, gr%C3%BC%c3%9fe+€😀, gr\xc3\xbc\u{df}e €😀"),
+        "(secret k), (secret k), (secret k)"
+    );
+    assert_eq!(of("a\\b\\", r"a\\b\\ a\b\"), "(secret k) (secret k)");
+    for text in [r#"{"m":"{\"k\":\"va l\\\"x\\\\y\"}"}"#, r#"{"m":"{\"k\":\"va l\\u0022x\\\\y\"}"}"#] {
+        assert_eq!(of("va l\"x\\y", text), r#"{"m":"{\"k\":\"(secret k)\"}"}"#, "JSON within JSON");
+    }
+    assert_eq!(of("a%41\"b", r#"a%41\"b a%2541%22b"#), "(secret k) (secret k)", "it has an escape itself");
+    assert_eq!(of("+-+-", "a+-+-+-b %2b-%2B%2d"), "a(secret k)+-b (secret k)");
+    let others = r"abc abdc %61%62%63 \u0061 \u{ \ud83d \x4 % \";
+    assert_eq!(of("abcd", others), others);
+    assert_eq!(of("abc", "abc"), "abc", "too short");
+}
+
+#[test]
+fn the_longest_counts_and_marks_are_left_alone() {
+    let all =
+        Scrub::of(&[("short", "topsecret"), ("long", "topsecret-and-more"), ("odd", "secret short")], &[]);
+    let mut marked = all.marked("topsecret-and-more, topsecret");
+    assert_eq!(marked, "(secret long), (secret short)");
+    assert_eq!(message(&all, &marked), marked);
+    all.unmark(&mut marked);
+    assert_eq!(marked, "topsecret-and-more, topsecret");
+    let quoted = Scrub::of(&[("k", "a \"quoted\" one")], &[]);
+    for text in [r#"{"a":"a \"quoted\" one"}"#, "a \"quoted\" one"] {
+        let mut back = quoted.marked(text);
+        assert!(back.contains("(secret k)"), "{back}");
+        quoted.unmark(&mut back);
+        assert_eq!(back, text);
+    }
+}
+
+#[test]
+fn a_secret_that_the_handler_has_cut_is_marked() {
+    let scrub = Scrub::of(&[("k", KEY)], &[]);
+    for bytes in 8..=KEY.len() {
+        for after in ["", "\nmore", "\" }", "... and more"] {
+            let text = format!("status 401: {}{after}", &KEY[..bytes]);
+            assert_eq!(message(&scrub, &text), format!("status 401: (secret k){after}"));
+        }
+    }
+    let other = "sk_live_ begins the keys of that server";
+    assert_eq!(message(&scrub, other), other);
+    assert_eq!(scrub.marked(&KEY[..20]), KEY[..20], "data keeps what a replay could not restore");
+}
+
+#[test]
+fn the_limit_of_a_message_never_splits_a_secret() {
+    let scrub = Scrub::of(&[("k", KEY)], &[]);
+    for before in 50..110 {
+        let cut = scrub.message(format!("{}{KEY}{}", "x".repeat(before), "x".repeat(50)), 100);
+        assert!(cut.len() <= 100 && !cut.contains("sk"), "{cut}");
+    }
+}
+
+#[test]
+fn marks_do_not_reveal_whether_a_guessed_byte_is_right() {
+    let scrub = Scrub::of(&[("k", KEY)], &[]);
+    for known in (0..KEY.len()).filter(|known| known % 8 != 7) {
+        for after in ["", " and much more"] {
+            let shown = |guess: &str| {
+                let shown = message(&scrub, &format!("{}{guess}{after}", &KEY[..known]));
+                (shown.len(), shown.contains("(secret k)"))
+            };
+            assert_eq!(shown(&KEY[known..=known]), shown("#"), "after {known} bytes");
+        }
+    }
+}
+
+#[test]
+fn values_at_and_below_a_pointer_are_hidden_wherever_they_appear() {
+    let scrub = Scrub::of(&[], &["/card", "/none"]);
+    let card =
+        json!({"number": "4111 1111 1111 1111", "zip": 10115, "cvc": 123, "to": ["ada@a.test"], "ok": true});
+    scrub.learn(json!({"card": card, "shop": "corner"}).to_string().as_bytes());
+    scrub.learn(b"no JSON");
+    assert_eq!(
+        scrub.marked("x4111+1111+1111+1111, ?to=ada%40a.test, 10115 at 1710115000, 123 true corner"),
+        "x(hidden), ?to=(hidden), (hidden) at 1710115000, 123 true corner"
+    );
+}
+
+#[test]
+fn many_values_and_repetitive_ones_take_linear_time() {
+    let scrub = Scrub::of(&[], &["/all"]);
+    let mut all: Vec<String> = (0..10_000).map(|n| format!("user-{n}@a.test")).collect();
+    let text = all.join(" ");
+    all.push(format!("{}b", "a".repeat(100_000)));
+    scrub.learn(json!({"all": all}).to_string().as_bytes());
+    assert_eq!(scrub.marked(&text), [HIDDEN; 10_000].join(" "));
+    // Comparing at each position would take 10,000,000,000 steps.
+    assert!(scrub.marked(&"a".repeat(200_000)).contains(HIDDEN));
+}
+
+#[test]
+fn a_handler_without_secrets_and_pointers_has_no_scrubber() {
+    assert!(!Scrub::new(&[&Grants::default()]).is_active());
+}
