@@ -29,7 +29,7 @@ pub(crate) mod schedules;
 pub(crate) enum Needs {
     /// No token.
     Nothing,
-    /// A token with this role. One that is bound to queues sees only those.
+    /// A token with this role. One that is bound to queues and kinds reaches only those.
     Role(Role),
     /// A token that may read, and is bound to no queues.
     AllQueues,
@@ -53,6 +53,7 @@ pub(super) struct Route {
 }
 
 const READ: Needs = Needs::Role(Role::Read);
+const CANCEL: Needs = Needs::Role(Role::Cancel);
 const ADMIN: Needs = Needs::Role(Role::Admin);
 const LIST: &[&str] = &["kind", "queue", "state", "error", "since", "limit", "cursor"];
 const DEAD: &[&str] = &["kind", "queue", "error", "since", "limit", "cursor"];
@@ -80,10 +81,10 @@ routes! {
     GET "/v1/jobs/{id}" READ, "Show a job, with what it waits for", &["queue"], None, &[(200, "Job")], jobs::show;
     DELETE "/v1/jobs/{id}" ADMIN, "Delete a job that is not running", &["queue"], None, &[(200, "Changed")], jobs::delete;
     GET "/v1/jobs/{id}/logs" READ, "The logs of a job's attempts", &["queue"], None, &[(200, "Logs")], jobs::logs;
-    POST "/v1/jobs/{id}/cancel" ADMIN, "Cancel a job, also a running one", &["queue"], None, &[(200, "Changed")], jobs::cancel;
+    POST "/v1/jobs/{id}/cancel" CANCEL, "Cancel a job, also a running one", &["queue"], None, &[(200, "Changed")], jobs::cancel;
     POST "/v1/jobs/{id}/retry" ADMIN, "Run a finished job again as new, or a waiting retry now",
         &["queue"], None, &[(200, "Changed")], jobs::retry;
-    POST "/v1/jobs/{id}/reschedule" ADMIN, "Change the due time of a waiting job",
+    POST "/v1/jobs/{id}/reschedule" CANCEL, "Change the due time of a waiting job",
         &["queue", "delay", "at"], None, &[(200, "Job")], jobs::reschedule;
     GET "/v1/dead" READ, "List dead letters", DEAD, None, &[(200, "Jobs")], dead::list;
     GET "/v1/queues" READ, "Count the jobs of the queues that are in use", &["limit", "cursor"], None, &[(200, "Queues")], queues::list;
