@@ -173,6 +173,11 @@ impl Client {
             let refused = |error| StoreError::Invalid(format!("job {index}: {error}"));
             reserved::check_given(&job.meta, &[]).map_err(refused)?;
         }
+        self.enqueue_checked(jobs).await
+    }
+
+    /// The same for jobs whose metadata was checked before Hourhand added its own.
+    pub(crate) async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
         let spool = self.spool.read().clone();
         let Some(spool) = spool else {
             return Ok(stored(self.store.enqueue(jobs).await?));

@@ -171,6 +171,19 @@ fn batches_of_one_name_stay_apart_and_keep_their_name(on: StoreKind) {
     }
     assert_eq!(last["meta"], json!({"hourhand.after_batch": name}));
     assert_eq!(Browser::sign_in(&mail).submit("/job?queue=mail&id=last", "action=delete").status, 200);
+
+    // A handler opens a batch, although its own job is in none.
+    for (api, queue, delay_ms) in [(&bill, "bill", 3_600_000), (&mail, "mail", 0)] {
+        let open = json!({"do": "enqueue", "kind": "echo", "delay_ms": delay_ms, "meta": [["hourhand.batch", "night"]]});
+        enqueue(api, &json!({"kind": "reach", "queue": queue, "id": queue, "payload": {"steps": [open]}}));
+        here.job_in(queue, "completed", SOON);
+    }
+    enqueue(&mail, &json!({"kind": "echo", "queue": "mail", "id": "morning", "after_batch": "night"}));
+    let morning = here.job_in("morning", "completed", SOON);
+    assert!(
+        morning["result"].as_str().is_some_and(|counts| counts.contains(r#""night","jobs":1,"#)),
+        "{morning}"
+    );
 }
 
 fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {

@@ -89,6 +89,8 @@ impl Scrub {
         let mut values = Vec::new();
         while let Some(value) = open.pop() {
             match value {
+                // Marks for these would make other JSON invalid.
+                Value::String(text) if matches!(&*text, "true" | "false" | "null") => {}
                 Value::String(text) => values.push(text),
                 Value::Number(number) => values.push(number.to_string()),
                 Value::Array(items) => open.extend(items),

@@ -119,7 +119,7 @@ async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> 
     Settlement { effects: report.effects, ..settlement }
 }
 
-/// Keeps the children of a job of a bound token's batch in the batches of that token.
+/// Keeps the children of a bound token's job in the batches of that token.
 fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
     if let Some(effects) = &mut report.effects
         && let Some(scope) = BatchScope::of(&parent.job.meta)

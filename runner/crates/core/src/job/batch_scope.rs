@@ -1,13 +1,14 @@
 //! Keeps the batches of bound tokens apart from all others.
 //!
 //! A store knows a batch by its name alone. So the batch of a bound token gets a suffix there, which stands for the token's
-//! bounds. The token and the handlers see the name without it. Jobs that a job of such a batch enqueues get the same suffix.
+//! bounds. The token and the handlers see the name without it. Each job of the token carries the suffix, and passes it on to the jobs that it
+//! enqueues, because any handler can open a batch.
 
 use bytes::Bytes;
 
 use super::NewJob;
 use super::key::BATCH_BYTES_MAX;
-use super::reserved::{META_AFTER_BATCH, META_BATCH, value};
+use super::reserved::{META_AFTER_BATCH, META_BATCH, META_BATCHES, value};
 
 const MARK: &str = "~of-";
 /// The bytes of a hash that a suffix has, as hex digits.
@@ -29,16 +30,16 @@ impl BatchScope {
         Self(format!("{MARK}{digits}"))
     }
 
-    /// The scope of a stored job with this metadata, if it belongs to or follows a batch of a bound token.
+    /// The scope of a stored job with this metadata, if it stems from a bound token, or an operator has put it into a batch of one.
     pub fn of(meta: &[(String, String)]) -> Option<Self> {
-        meta.iter().filter(|(key, _)| names_batch(key)).find_map(|(_, name)| {
+        meta.iter().filter(|(key, _)| names_batch(key) || key == META_BATCHES).find_map(|(_, name)| {
             let suffix = name.get(name.len().checked_sub(SUFFIX_BYTES)?..)?;
             let digits = suffix.strip_prefix(MARK)?;
             digits.bytes().all(|digit| digit.is_ascii_hexdigit()).then(|| Self(suffix.to_owned()))
         })
     }
 
-    /// Puts the batches that a new job names into this scope.
+    /// Puts a new job, and the batches that it names, into this scope.
     ///
     /// # Errors
     /// When a name or the metadata has no room for the suffix.
@@ -52,11 +53,13 @@ impl BatchScope {
             }
             name.push_str(&self.0);
         }
+        job.meta.push((META_BATCHES.to_owned(), self.0.clone()));
         job.validate()
     }
 
     /// Gives a stored job the names that were asked for: in its metadata, and in the counts that it got as its payload.
-    pub fn remove_from(&self, meta: &mut [(String, String)], payload: &mut Bytes) {
+    pub fn remove_from(&self, meta: &mut Vec<(String, String)>, payload: &mut Bytes) {
+        meta.retain(|(key, _)| key != META_BATCHES);
         if let Some(stored) = value(meta, META_AFTER_BATCH)
             && let Some(name) = stored.strip_suffix(&self.0)
             && let Ok(counts) = std::str::from_utf8(payload)

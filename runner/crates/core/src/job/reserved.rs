@@ -35,6 +35,9 @@ pub const META_PARENT: &str = "hourhand.parent";
 /// Metadata of a job that the dashboard made from another one: `queue/id`.
 pub const META_EDITED_FROM: &str = "hourhand.edited_from";
 
+/// Metadata of the jobs of a bound token, and of all that they lead to: see [`BatchScope`](super::BatchScope).
+pub const META_BATCHES: &str = "hourhand.batches";
+
 /// Who may set a key.
 enum SetBy {
     /// Programs and handlers, to a value that this function accepts.
@@ -42,7 +45,7 @@ enum SetBy {
     Hourhand,
 }
 
-const RESERVED: [(&str, SetBy); 13] = [
+const RESERVED: [(&str, SetBy); 14] = [
     (META_ORDERING_KEY, SetBy::Anyone(key::check)),
     (META_LIMIT_KEY, SetBy::Anyone(key::check)),
     (META_BATCH, SetBy::Anyone(key::check_batch)),
@@ -56,6 +59,7 @@ const RESERVED: [(&str, SetBy); 13] = [
     (META_OVERLAP, SetBy::Hourhand),
     (META_PARENT, SetBy::Hourhand),
     (META_EDITED_FROM, SetBy::Hourhand),
+    (META_BATCHES, SetBy::Hourhand),
 ];
 
 /// Checks the metadata that a program or a handler gives to a new job. A handler may pass on what its own job has:

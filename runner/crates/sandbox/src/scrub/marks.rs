@@ -19,6 +19,9 @@ const AFTER_A_CUT: [&str; 8] = ["\n", "\r", "\"", "'", "\\", "...", "\u{2026}", 
 /// The longest escape of one byte, in bytes, as in `\\\\u0022`.
 const ESCAPE_BYTES_MAX: usize = 9;
 
+/// The most that a hidden value counts in [`Marks::value_bytes_max`]. Otherwise one long text would erase a whole log.
+const HIDDEN_MARGIN_MAX: usize = 4 << 10;
+
 /// Which parts of values get a mark.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Parts {
@@ -101,7 +104,11 @@ impl Marks {
     pub(super) fn value_bytes_max(&self) -> usize {
         let written = |byte: &u8| if byte.is_ascii_alphanumeric() { 1 } else { ESCAPE_BYTES_MAX };
         let values = self.values.iter().filter(|value| value.kind != Kind::Mark);
-        values.map(|value| value.bytes.iter().map(written).sum()).max().unwrap_or(0)
+        let bytes = |value: &Sought| {
+            let bytes: usize = value.bytes.iter().map(written).sum();
+            if value.kind == Kind::Hidden { bytes.min(HIDDEN_MARGIN_MAX) } else { bytes }
+        };
+        values.map(bytes).max().unwrap_or(0)
     }
 
     /// `text` with a mark in place of each value; `None` if it has no value.
@@ -185,7 +192,10 @@ impl Marks {
             if shortest.bytes.len() == agreement.bytes && shortest.counts_at(text, begin) {
                 agreement.whole = Some(shortest);
             }
+            // All URLs have the same first block.
+            let is_scheme = agreement.bytes == BLOCK_BYTES && text[begin..].starts_with(b"http");
             if agreement.bytes % BLOCK_BYTES == 0
+                && !is_scheme
                 && let Some(value) = values.iter().find(|value| value.kind != Kind::Mark)
             {
                 agreement.blocks = Some((agreement.bytes, value));
@@ -203,9 +213,19 @@ impl Sought {
     /// Whether the value, which `text` has at `begin`, gets a mark there.
     fn counts_at(&self, text: &[u8], begin: usize) -> bool {
         let mut neighbours = text[..begin].last().into_iter().chain(text.get(begin + self.bytes.len()));
-        self.kind != Kind::Hidden
-            || self.bytes.len() >= INSIDE_WORDS_BYTES_MIN
-            || !neighbours.any(u8::is_ascii_alphanumeric)
+        let is_word =
+            self.bytes.len() >= INSIDE_WORDS_BYTES_MIN || !neighbours.any(u8::is_ascii_alphanumeric);
+        self.kind != Kind::Hidden || is_word && !self.is_in_field_name(&text[begin + self.bytes.len()..])
+    }
+
+    /// Whether the value is a plain word in the name of a JSON field, given the text after it. A replay needs such names.
+    fn is_in_field_name(&self, after: &[u8]) -> bool {
+        const NAME_BYTES_MAX: usize = 64;
+        let is_plain = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
+        let rest = after.iter().take(NAME_BYTES_MAX).take_while(|byte| is_plain(byte)).count();
+        self.bytes.len() <= NAME_BYTES_MAX
+            && self.bytes.iter().all(is_plain)
+            && after[rest..].starts_with(b"\":")
     }
 }
 

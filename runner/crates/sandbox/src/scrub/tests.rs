@@ -101,6 +101,20 @@ fn values_at_and_below_a_pointer_are_hidden_wherever_they_appear() {
 }
 
 #[test]
+fn a_hidden_value_spares_the_names_and_literals_of_json_and_other_urls() {
+    let scrub = Scrub::of(&[], &["/user"]);
+    let user = json!(["true", "message", "ada@a.test", "https://ann.example/x", "a b ".repeat(5_000)]);
+    scrub.learn(json!({"user": user}).to_string().as_bytes());
+    assert_eq!(
+        scrub.marked(r#"{"strict":true,"message_id":"message","ada@a.test":1}"#),
+        r#"{"strict":true,"message_id":"(hidden)","(hidden)":1}"#
+    );
+    assert_eq!(message(&scrub, "cannot reach https://api.io"), "cannot reach https://api.io");
+    assert_eq!(message(&scrub, "cannot reach https://ann.exampl"), "cannot reach (hidden)");
+    assert_eq!(scrub.value_bytes_max(), 4 << 10);
+}
+
+#[test]
 fn many_values_and_repetitive_ones_take_linear_time() {
     let scrub = Scrub::of(&[], &["/all"]);
     let mut all: Vec<String> = (0..10_000).map(|n| format!("user-{n}@a.test")).collect();

@@ -1,7 +1,7 @@
 //! `POST /v1/jobs`.
 
 use hourhand_core::clock;
-use hourhand_core::job::{Key, NewJob};
+use hourhand_core::job::NewJob;
 use hourhand_store::{BATCH_MAX, Disposition};
 use http::StatusCode;
 use serde::de::IgnoredAny;
@@ -17,15 +17,13 @@ use crate::web::api::call::{Answer, Call};
 pub(crate) async fn enqueue(call: Call) -> Result<Answer, Problem> {
     let caller = call.caller()?;
     let (mut jobs, is_list) = read(&call.body, &caller.source())?;
+    let scope = caller.batches();
     for job in &mut jobs {
         caller.check(&job.queue, &job.kind)?;
-        let has_batch = job.batch().is_some() || matches!(job.key(), Some(Key::AfterBatch(_)));
-        if has_batch && let Some(scope) = caller.batches() {
-            scope.add_to(job).map_err(Problem::wrong)?;
-        }
+        scope.as_ref().map_or(Ok(()), |scope| scope.add_to(job)).map_err(Problem::wrong)?;
     }
     let opened = call.store()?;
-    let answers = match (opened.client.enqueue(&jobs).await, &jobs[..]) {
+    let answers = match (opened.client.enqueue_checked(&jobs).await, &jobs[..]) {
         (Ok(answers), _) => answers,
         (Err(error), [job]) => return Err(unsure(error, job).into()),
         (Err(error), _) => return Err(error.into()),

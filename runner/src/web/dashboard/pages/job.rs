@@ -325,8 +325,8 @@ async fn run_edited(
     let id = visit.field("new").filter(|id| !id.is_empty()).map(JobId::new).transpose();
     let mut new =
         NewJob { id: id.map_err(|error| Problem::wrong(error.to_string()))?, ..edited(visit, view) };
-    let is_key = |name: &str| matches!(name, META_ORDERING_KEY | META_LIMIT_KEY);
-    new.meta.retain(|(name, _)| !name.starts_with(reserved::PREFIX) || is_key(name));
+    let stays = |name: &str| matches!(name, META_ORDERING_KEY | META_LIMIT_KEY | reserved::META_BATCHES);
+    new.meta.retain(|(name, _)| !name.starts_with(reserved::PREFIX) || stays(name));
     let from = (reserved::META_EDITED_FROM.to_owned(), format!("{}/{}", place.queue, place.id));
     let bytes: usize = new.meta.iter().chain([&from]).map(|(key, value)| key.len() + value.len()).sum();
     new.meta.extend((bytes <= META_BYTES_MAX).then_some(from));

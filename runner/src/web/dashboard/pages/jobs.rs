@@ -171,8 +171,13 @@ async fn page(visit: &Visit, said: Option<String>) -> Result<Answer, Problem> {
         sections
             .iter_mut()
             .for_each(|section| section.found.items.retain(|view| !known.contains(&place(view))));
-        let found = FoundJobs { items: with_id, ..FoundJobs::default() };
-        sections.insert(0, Section { title: "With this id", states: "", found });
+        let title = if with_id.len() > PAGE {
+            "With this id, in some queues: choose a queue for the others"
+        } else {
+            "With this id"
+        };
+        let found = FoundJobs { items: with_id.into_iter().take(PAGE).collect(), ..FoundJobs::default() };
+        sections.insert(0, Section { title, states: "", found });
     }
     let now_ms = opened.view.look().await?.counts.now_ms;
     let is_empty =
