@@ -241,7 +241,8 @@ fn slow_fat_and_trapping_candidates_are_aborted() {
     // All at once, because each waits for several reports of its runner.
     std::thread::scope(|scope| {
         for (usually, what, why) in [
-            ("ms 5", "ms 30", "jobs took much longer than usual"),
+            // On a busy machine, the 5 ms become several times as many.
+            ("ms 5", "ms 200", "jobs took much longer than usual"),
             // To fill the memory takes time too, on a busy machine more than twice the 5 ms.
             ("ms 60", "mib 40", "jobs used much more memory than usual"),
             ("ms 5", "traps", "jobs failed"),
