@@ -215,15 +215,20 @@ impl Sought {
         let mut neighbours = text[..begin].last().into_iter().chain(text.get(begin + self.bytes.len()));
         let is_word =
             self.bytes.len() >= INSIDE_WORDS_BYTES_MIN || !neighbours.any(u8::is_ascii_alphanumeric);
-        self.kind != Kind::Hidden || is_word && !self.is_in_field_name(&text[begin + self.bytes.len()..])
+        self.kind != Kind::Hidden
+            || is_word && !self.is_in_field_name(&text[..begin], &text[begin + self.bytes.len()..])
     }
 
-    /// Whether the value is a plain word in the name of a JSON field, given the text after it. A replay needs such names.
-    fn is_in_field_name(&self, after: &[u8]) -> bool {
+    /// Whether the value is a plain word in the name of a JSON field, given the text around it. A replay needs such names.
+    fn is_in_field_name(&self, before: &[u8], after: &[u8]) -> bool {
         const NAME_BYTES_MAX: usize = 64;
         let is_plain = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
+        let mut back = before.iter().rev().take(2 * NAME_BYTES_MAX).skip_while(|byte| is_plain(byte));
+        let opens = back.next() == Some(&b'"')
+            && matches!(back.find(|byte| !byte.is_ascii_whitespace()), Some(b'{' | b','));
         let rest = after.iter().take(NAME_BYTES_MAX).take_while(|byte| is_plain(byte)).count();
-        self.bytes.len() <= NAME_BYTES_MAX
+        opens
+            && self.bytes.len() <= NAME_BYTES_MAX
             && self.bytes.iter().all(is_plain)
             && after[rest..].starts_with(b"\":")
     }

@@ -109,6 +109,7 @@ fn a_hidden_value_spares_the_names_and_literals_of_json_and_other_urls() {
         scrub.marked(r#"{"strict":true,"message_id":"message","ada@a.test":1}"#),
         r#"{"strict":true,"message_id":"(hidden)","(hidden)":1}"#
     );
+    assert_eq!(message(&scrub, r#"no user "message": gone"#), r#"no user "(hidden)": gone"#);
     assert_eq!(message(&scrub, "cannot reach https://api.io"), "cannot reach https://api.io");
     assert_eq!(message(&scrub, "cannot reach https://ann.exampl"), "cannot reach (hidden)");
     assert_eq!(scrub.value_bytes_max(), 4 << 10);
