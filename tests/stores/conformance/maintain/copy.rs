@@ -76,7 +76,10 @@ async fn seen(store: &dyn Store) -> (Vec<JobView>, Vec<Vec<AttemptLog>>, Vec<hou
         let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
         logs.push(store.logs(&job).await.expect("logs"));
     }
-    (jobs, logs, store.counts().await.expect("counts").queues)
+    let mut queues = store.counts().await.expect("counts").queues;
+    // Jobs can become overdue between two looks. Their due times are compared.
+    queues.iter_mut().for_each(|queue| queue.overdue = 0);
+    (jobs, logs, queues)
 }
 
 /// As [`populate`], with jobs of the same millisecond and generated ids, and without runners.
