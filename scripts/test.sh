@@ -65,7 +65,8 @@ scripts/compiled.sh keep
 threads=$(($(nproc) * 3))
 if cargo nextest --version >/dev/null 2>&1; then
     attempt scripts/cargo.sh nextest run --config-file scripts/nextest.toml --no-fail-fast --test-threads "$threads"
-    attempt scripts/cargo.sh test --doc --no-fail-fast
+    # --doc ignores `doctest = false`, and that package repeats the source of `hourhand` under another name.
+    attempt scripts/cargo.sh test --doc --no-fail-fast --exclude hourhand-without-runner
 else
     attempt scripts/cargo.sh test --no-fail-fast -- --test-threads "$threads"
 fi
