@@ -115,7 +115,7 @@ fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
 /// Parses the file; `shown` is its name in messages. Returns its schedules and what is wrong with them.
 ///
 /// # Errors
-/// When it is not TOML, or has so many errors that the rest is not read.
+/// When the text is not TOML, or reaches the limit on errors.
 pub fn parse(shown: &str, text: &str) -> Result<(NamedSchedules, Problems), Problems> {
     let table = Document::table(text, shown)?;
     let document = Document::new(shown, text);

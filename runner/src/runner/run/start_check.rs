@@ -85,7 +85,7 @@ impl Check {
             if self.is_late && self.is_missed(&record, &slot).await? {
                 return not_started(Reason::Expired, "no runner was there at its time".to_owned());
             }
-            // The schedule had another queue, or somebody else has named it in a job.
+            // The schedule had another queue, or the job's metadata is forged.
             if !slot.alone || record.schedule.queue != self.place.queue {
                 return Ok(None);
             }

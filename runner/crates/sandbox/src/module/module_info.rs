@@ -10,7 +10,7 @@ const HANDLERS_SECTION: &str = "hourhand.handlers";
 /// The maximum number of imports and exports of a module, and the maximum total size of their names, in bytes.
 const NAMES_MAX: usize = 100_000;
 const NAME_BYTES_MAX: usize = 16 << 20;
-/// The deepest nesting of components. The validator allows no more than so many in all.
+/// The deepest nesting of components. The validator has the same limit on their total number.
 const DEPTH_MAX: usize = 1_000;
 /// The maximum number of producers (tools) kept for messages, and the maximum length of one, in bytes.
 const PRODUCERS_MAX: usize = 32;

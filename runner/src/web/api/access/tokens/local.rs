@@ -34,7 +34,7 @@ impl LocalToken {
             // Members of its group may write it where they may write the store too.
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         }
-        // Nobody else can read it, at no moment.
+        // Other users can never read the file.
         let staged = self.0.with_file_name(format!(".{LOCAL_FILE}.{}", secret()?));
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&staged)?;
         let text = format!("{START}{LOCAL}_{}\n", secret()?);
