@@ -11,4 +11,5 @@ pub(crate) mod dashboard;
 pub(crate) mod large_requests;
 pub(crate) mod metrics;
 pub(crate) mod tenants;
+pub(crate) mod tenants_later;
 pub(crate) mod tenants_random;

@@ -74,8 +74,16 @@ pub(crate) fn unknown(name: &Name) -> CliError {
     CliError::not_found(format!("there is no schedule {name}"))
 }
 
-/// Adds a schedule, or puts it in the place of the one of this name. Returns what it did (`added`, `changed` or
-/// `unchanged`), and whether the schedule is paused.
+/// What [`add`] did.
+pub(crate) struct Added {
+    /// `added`, `changed` or `unchanged`.
+    pub(crate) result: &'static str,
+    pub(crate) is_paused: bool,
+    /// The warning that a bound token's schedule has lost the name.
+    pub(crate) yielded: Option<String>,
+}
+
+/// Adds a schedule, or puts it in the place of the one of this name.
 ///
 /// # Errors
 /// When it would never fire, when the schedule of this name is in a file, or the store fails.
@@ -85,34 +93,37 @@ pub(crate) async fn add(
     schedule: &Schedule,
     by: &str,
     guard: Guard<'_>,
-) -> Result<(&'static str, bool), CliError> {
+) -> Result<Added, CliError> {
     let times = schedule.times().map_err(CliError::failed)?;
     let origin = || Origin::Added { by: by.to_owned() };
+    let done = |result, is_paused| Added { result, is_paused, yielded: None };
     change(store, name, guard, |known, now_ms| {
         if schedule.slot_after(&times, now_ms).is_none() {
             return Err(CliError::usage(
                 "expected a time in the future, and at most 100 years ahead: this schedule would never fire",
             ));
         }
+        let fresh = || Record::new(schedule.clone(), origin(), now_ms);
         let Some((stored, record)) = known else {
-            let record = Record::new(schedule.clone(), origin(), now_ms);
-            return Ok((("added", false), Some(record.look_after(name, 0, now_ms, None)?)));
+            return Ok((done("added", false), Some(fresh().look_after(name, 0, now_ms, None)?)));
         };
-        if let Origin::Declared(Declared { file, runner, .. }) = &record.origin {
+        if record.schedule.yields_to(schedule) {
+            let added = Added { yielded: Some(record.yielded()), ..done("added", false) };
+            return Ok((added, Some(record.yield_to(fresh(), stored, now_ms)?)));
+        }
+        if let Origin::Declared(Declared { file, .. }) = &record.origin {
             let how = if file == SCHEDULES_FILE {
                 "change it there".to_owned()
             } else {
                 format!("to change it, add a table [{name}] to {SCHEDULES_FILE} beside it")
             };
-            return Err(CliError::conflict(format!(
-                "schedule {name} is in {file} of runner {runner}: {how}"
-            )));
+            return Err(CliError::conflict(format!("schedule {name} is in {file} of a runner: {how}")));
         }
         if record.schedule == *schedule {
-            return Ok((("unchanged", record.paused), None));
+            return Ok((done("unchanged", record.paused), None));
         }
         let new = Record { schedule: schedule.clone(), origin: origin(), ..record.clone() };
-        Ok((("changed", record.paused), Some(record.change_to(new, stored, now_ms, None)?)))
+        Ok((done("changed", record.paused), Some(record.change_to(new, stored, now_ms, None)?)))
     })
     .await
 }
@@ -140,8 +151,8 @@ pub(crate) async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> 
             && declared.upheld.iter().any(|by| is_live(&by.session))
         {
             return Err(CliError::conflict(format!(
-                "schedule {name} is in {} of runner {}: remove it there, or pause it here",
-                declared.file, declared.runner
+                "schedule {name} is in {} of a runner: remove it there, or pause it here",
+                declared.file
             )));
         }
         Ok(((record.lane(), now_ms), Some(record.remove(stored, now_ms))))

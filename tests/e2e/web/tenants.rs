@@ -237,6 +237,7 @@ fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {
 fn a_bound_token_learns_of_its_key_and_of_no_runner(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["echo", "reach"]);
+    std::fs::write(here.handlers().join("schedules.toml"), "[own]\ncron = '@yearly'\n").expect("written");
     let (_runner, local) = runner_with_api(&here, &[]);
     let own = local.with_token(&here, "own", &["--role", "admin", "--queues", "own"]);
     let sleeps = json!({"steps": [{"do": "sleep", "ms": 600_000}]});
@@ -261,6 +262,13 @@ fn a_bound_token_learns_of_its_key_and_of_no_runner(on: StoreKind) {
         for hidden in [&runner, "secret", "Store:", "not been heard of"] {
             assert!(answer.status == 200 && !answer.text.contains(hidden), "{hidden}: {answer:?}");
         }
+    }
+    eventually("the file's schedule is there", SOON, || {
+        (own.get("/v1/schedules/own").status == 200).then_some(())
+    });
+    let changed = own.post("/v1/schedules", r#"{"name":"own","cron":"@daily"}"#);
+    for answer in [changed, own.send("DELETE", "/v1/schedules/own", &[], None)] {
+        assert!(answer.status == 409 && !answer.text.contains(&runner), "{answer:?}");
     }
 }
 

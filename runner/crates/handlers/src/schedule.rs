@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use hourhand_core::job::reserved::{self, META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR};
-use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob};
+use hourhand_core::job::{BatchScope, DELAY_MS_MAX, Due, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::words;
 use hourhand_util::units;
@@ -55,6 +55,9 @@ pub struct Schedule {
     /// There is no slot after this time, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ms: Option<u64>,
+    /// The scope of the bound token that has defined it. Its jobs use that token's batches, and an operator can take its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<BatchScope>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -131,6 +134,11 @@ impl Schedule {
         Times::accepted(&self.cron, &self.tz)
     }
 
+    /// Whether `other` takes its name, as if it were free: a bound token can't keep a name from an operator.
+    pub fn yields_to(&self, other: &Self) -> bool {
+        self.scope.is_some() && other.scope.is_none()
+    }
+
     /// Its first slot after a time, at most 100 years ahead.
     pub fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
         let is_in_reach = |slot: &u64| slot.saturating_sub(ms) < DELAY_MS_MAX;
@@ -149,11 +157,15 @@ impl Schedule {
 
     /// A job outside the regular slots, due now, whose scheduled time is `at_ms`.
     pub fn job_now(&self, name: &Name, times: &Times, at_ms: u64) -> NewJob {
+        let mut meta = vec![
+            (META_SCHEDULE.to_owned(), name.to_string()),
+            (META_SCHEDULED_FOR.to_owned(), times.stamp(at_ms)),
+        ];
+        if let Some(scope) = &self.scope {
+            scope.put(&mut meta);
+        }
         NewJob {
-            meta: vec![
-                (META_SCHEDULE.to_owned(), name.to_string()),
-                (META_SCHEDULED_FOR.to_owned(), times.stamp(at_ms)),
-            ],
+            meta,
             queue: self.queue.clone(),
             payload: Bytes::copy_from_slice(self.payload.as_bytes()),
             source: source_of(name),

@@ -177,9 +177,10 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     wanted.payload = Some(text).filter(|text| !text.is_empty());
     let schedule = read(&wanted)?;
     let store = context.store_or_new()?;
-    let (result, is_paused) =
+    let schedules::Added { result, is_paused, yielded } =
         schedules::add(&*store, &args.name, &schedule, &context.machine.source(), schedules::ANY).await?;
-    let warnings = times.surprises(now_ms, schedule.until_ms);
+    let mut warnings = times.surprises(now_ms, schedule.until_ms);
+    warnings.extend(yielded);
     for surprise in &warnings {
         note(&format!("warning: {surprise}"));
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use hourhand_core::job::{JobView, State};
+use hourhand_core::job::{BatchScope, JobView, State};
 use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_handlers::schedule::{Record, Slot, is_missed, slot_id, slot_text, source_of};
 use hourhand_store::{JobRef, ScheduleChanged, Store, StoreError};
@@ -123,8 +123,11 @@ impl Check {
         };
         let mut found = self.store.find(None, &id).await?;
         // The schedule may have had another queue. But anybody who may use another queue can choose this id there.
-        let source = source_of(&slot.schedule);
-        found.retain(|view| view.job.queue == record.schedule.queue || view.job.source == source);
+        // And a bound token's schedule may have had this name.
+        let (source, schedule) = (source_of(&slot.schedule), &record.schedule);
+        found.retain(|JobView { job, .. }| {
+            job.queue == schedule.queue || job.source == source && BatchScope::of(&job.meta) == schedule.scope
+        });
         let is_open = |job: &JobView| {
             job.state == State::Running
                 || !job.state.is_finished() && job.history.iter().any(|event| event.event == "started")

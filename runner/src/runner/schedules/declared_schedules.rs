@@ -175,10 +175,7 @@ impl DeclaredSchedules {
         let is_settled = monotonic().duration_since(self.started) > SETTLED_AFTER;
         for (name, entry) in &self.told {
             let Some(entry) = entry.clone().filter(|_| !known.contains_key(name)) else { continue };
-            let mine = Upheld { file_ms: entry.file_ms, ..self.me.clone() };
-            let origin = self.origin(&entry, vec![mine]);
-            let record = Record::new(entry.schedule, origin, now_ms);
-            compared.changes.extend(record.look_after(name, 0, now_ms, None));
+            compared.changes.extend(self.new_record(entry, now_ms).look_after(name, 0, now_ms, None));
             compared.added.push(name.clone());
         }
         for (name, stored) in known {
@@ -193,6 +190,13 @@ impl DeclaredSchedules {
                     let file_ms = declared.upheld.iter().map(|by| by.file_ms).max().unwrap_or_default();
                     let upheld = self.upheld(declared, live, Some(file_ms));
                     compared.changes.extend(with_upheld(&record, declared, upheld, stored));
+                }
+                (_, Some(Some(entry))) if record.schedule.yields_to(&entry.schedule) => {
+                    if self.warned.insert(name.clone()) {
+                        tracing::warn!(schedule = %name, file = entry.file, "{}", record.yielded());
+                    }
+                    compared.changes.extend(record.yield_to(self.new_record(entry, now_ms), stored, now_ms));
+                    compared.added.push(name.clone());
                 }
                 (_, Some(Some(entry))) => self.compare_one(&mut compared, stored, &record, entry, live, seen),
                 // Only a runner whose files declared the schedule may remove it at once.
@@ -301,6 +305,13 @@ impl DeclaredSchedules {
             let upheld = self.upheld(declared, live, Some(entry.file_ms));
             compared.changes.extend(with_upheld(record, declared, upheld, stored));
         }
+    }
+
+    /// The record of a schedule that only this runner has declared so far.
+    fn new_record(&self, entry: Entry, now_ms: u64) -> Record {
+        let mine = Upheld { file_ms: entry.file_ms, ..self.me.clone() };
+        let origin = self.origin(&entry, vec![mine]);
+        Record::new(entry.schedule, origin, now_ms)
     }
 
     fn origin(&self, entry: &Entry, upheld: Vec<Upheld>) -> Origin {

@@ -5,6 +5,7 @@
 //! enqueues, because any handler can open a batch.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::NewJob;
 use super::key::BATCH_BYTES_MAX;
@@ -16,7 +17,7 @@ const HASH_BYTES: usize = 8;
 const SUFFIX_BYTES: usize = MARK.len() + 2 * HASH_BYTES;
 
 /// The suffix that the batches of some tokens have in the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchScope(String);
 
 fn names_batch(key: &str) -> bool {
@@ -53,8 +54,14 @@ impl BatchScope {
             }
             name.push_str(&self.0);
         }
-        job.meta.push((META_BATCHES.to_owned(), self.0.clone()));
+        self.put(&mut job.meta);
         job.validate()
+    }
+
+    /// Puts the children of a job with this metadata into this scope. The batches that the job names stay as they are.
+    pub fn put(&self, meta: &mut Vec<(String, String)>) {
+        meta.retain(|(key, _)| key != META_BATCHES);
+        meta.push((META_BATCHES.to_owned(), self.0.clone()));
     }
 
     /// Gives a stored job the names that were asked for: in its metadata, and in the counts that it got as its payload.

@@ -206,6 +206,27 @@ impl Record {
         Ok(ScheduleChange { before_ms, ..change })
     }
 
+    /// The change that deletes it, and adds `new` under its name. Nothing of its state passes to `new`.
+    ///
+    /// # Errors
+    /// When this version does not know the expression.
+    pub fn yield_to(
+        &self,
+        new: Self,
+        stored: &StoredSchedule,
+        now_ms: u64,
+    ) -> Result<ScheduleChange, StoreError> {
+        let mut change = new.look_after(&stored.name, stored.version, now_ms, None)?;
+        change.withdrawn.extend(self.remove(stored, now_ms).withdrawn);
+        Ok(change)
+    }
+
+    /// The warning for an operator whose schedule has taken the name of this one.
+    pub fn yielded(&self) -> String {
+        let Lane { queue, kind } = self.lane();
+        format!("a schedule of a bound token had this name, and is removed (kind {kind}, queue {queue})")
+    }
+
     /// The change that deletes it with the jobs that have not started.
     pub fn remove(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
         ScheduleChange {

@@ -118,6 +118,7 @@ impl Wanted {
                 .map(|text| times.moment_ms(text))
                 .transpose()
                 .map_err(wrong("until"))?,
+            scope: None,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_handlers::schedule::{Origin, Record};
+use hourhand_handlers::schedule::{Origin, Record, Schedule};
 use http::StatusCode;
 
 use super::page::A_RUNNER;
@@ -42,12 +42,15 @@ pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
     let (name, wanted) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
     let schedule = wanted.read(&name).map_err(|wrong| Problem::wrong(wrong.to_string()))?;
     let (caller, opened) = (call.caller()?, call.store()?);
+    let schedule = Schedule { scope: caller.batches(), ..schedule };
     caller.check(&schedule.queue, &schedule.kind)?;
     let taken = |_| CliError::conflict(format!("the name {name} is taken: choose another one"));
     let guard = |known: &Record| own(caller, &name)(known).map_err(taken);
-    let (result, _) = schedules::add(&*opened.store, &name, &schedule, &caller.source(), &guard).await?;
+    let added = schedules::add(&*opened.store, &name, &schedule, &caller.source(), &guard).await?;
     let times = schedule.times().map_err(Problem::wrong)?;
-    answer(&call, &name, result, times.surprises(clock::wall_ms(), schedule.until_ms))
+    let mut warnings = times.surprises(clock::wall_ms(), schedule.until_ms);
+    warnings.extend(added.yielded);
+    answer(&call, &name, added.result, warnings)
 }
 
 pub(crate) async fn remove(call: Call) -> Result<Answer, Problem> {

@@ -346,13 +346,18 @@ async fn run_edited(
 /// A job like this one with the payload of the form, due now.
 fn edited(visit: &Visit, view: &JobView) -> NewJob {
     let job = &view.job;
+    let mut meta = job.meta.clone();
+    // A bound token has chosen the payload, so the handler opens that token's batches.
+    if let Some(scope) = visit.caller().batches() {
+        scope.put(&mut meta);
+    }
     NewJob {
         queue: job.queue.clone(),
         priority: job.priority,
         payload: Bytes::from(typed(visit.field("payload").unwrap_or_default(), &job.payload)),
         max_attempts: job.max_attempts,
         timeout_ms: job.timeout_ms,
-        meta: job.meta.clone(),
+        meta,
         traceparent: job.traceparent.clone(),
         source: visit.caller().source(),
         ..NewJob::new(job.kind.clone())

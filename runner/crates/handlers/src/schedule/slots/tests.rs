@@ -22,6 +22,7 @@ fn schedule(cron: &str, missed: Missed) -> Schedule {
         overlap: Overlap::Allow,
         jitter_ms: 0,
         until_ms: None,
+        scope: None,
     }
 }
 
