@@ -109,9 +109,10 @@ bench: setup guests ## measure both stores beside what must be reached: make ben
 ROUNDS ?= 5
 PEERS ?=
 QUICK ?=
-bench-peers: setup guests ## Hourhand beside bee-queue, BullMQ, Celery and apalis-redis, in turns: make bench-peers ROUNDS=5 PEERS=bullmq (some 20 minutes for all)
+bench-peers: setup guests ## jobs that POST and no-op jobs, beside bee-queue, BullMQ, Celery and apalis-redis: make bench-peers PART="https http" PEERS=bullmq (half an hour for all)
+	@scripts/setup.sh peers
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
-	@scripts/peers/bench.py $(if $(QUICK),--quick,--rounds $(ROUNDS) --jobs $(JOBS)) $(if $(PART),--part $(PART)) $(PEERS)
+	@scripts/peers/bench.py $(PEERS) $(if $(QUICK),--quick,--rounds $(ROUNDS) --jobs $(JOBS)) $(addprefix --part ,$(PART)) $(BENCH)
 
 BEFORE ?=
 bench-check: setup guests ## whether this build is slower than an earlier one: make bench-check BEFORE=path/to/a/copy/of/hourhand (a minute and a half for each of 5 rounds)

@@ -2,6 +2,7 @@
 # Installs what is missing on a Debian or Ubuntu machine with rustup. Does nothing when all is there.
 #   setup.sh build   what the build needs
 #   setup.sh tests   that, and what the tests need: servers, tools and Node.js from Debian's packages
+#   setup.sh peers   that, and the web server of make bench-peers
 set -eu
 
 need() { # command, what to do
@@ -15,7 +16,7 @@ if [ ! -d "$(rustc --print sysroot)/lib/rustlib/$target" ]; then
     need rustup "the Rust target $target comes with it"
     rustup target add "$target"
 fi
-[ "${1:-tests}" = tests ] || exit 0
+[ "${1:-tests}" != build ] || exit 0
 
 # A toolchain of the minimal profile has neither.
 for component in rustfmt clippy; do
@@ -44,6 +45,9 @@ if ! command -v chromedriver >/dev/null 2>&1; then
     else
         missing="$missing chromium chromium-driver"
     fi
+fi
+if [ "${1:-}" = peers ]; then
+    command -v nginx >/dev/null 2>&1 || [ -x /usr/sbin/nginx ] || missing="$missing nginx-light"
 fi
 if [ -n "$missing" ]; then
     need apt-get "install$missing"

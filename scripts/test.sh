@@ -17,14 +17,14 @@ finish() {
 
 # What make bench-peers makes of its figures; the queues themselves are measured by hand.
 check_peers() (
-    cd scripts/peers && python3 -m doctest report.py compare_builds.py && python3 -m py_compile ./*.py celery/app.py &&
+    cd scripts/peers && python3 -m doctest report.py nginx.py compare_builds.py && python3 -m py_compile ./*.py celery/app.py &&
         node --check node/bee.js && node --check node/bullmq.js && node --check node/common.js
 )
 
 # The work beside the build. It runs at a low priority, and takes the time that the build leaves over.
 if [ "${1:-}" = beside ]; then
     # Downloads. The tests that need them try again, and report a failure.
-    { scripts/schemathesis.sh --version || :; scripts/promtool.sh || :; scripts/photographs.sh || :; } >/dev/null 2>&1 &
+    { scripts/schemathesis.sh --version || :; scripts/promtool.sh || :; scripts/standardwebhooks.sh -V || :; scripts/photographs.sh || :; } >/dev/null 2>&1 &
     attempt scripts/guests.sh
     attempt scripts/languages.sh deliver python c go plain-rust
     attempt cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native

@@ -9,18 +9,31 @@ import fcntl
 import json
 import os
 import platform
+import resource
 import signal
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
+import nginx
+import posts
 import queues
+from posts import Post
 from processes import REDIS_SETTINGS, Failure, Redis, run
 from report import Measurement, percentile, summary, table
 
-FULL = {"rounds": 5, "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000}
-PARTS = ["runs", "singles", "lateness", "memory"]
-QUICK = {"rounds": 1, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000}
+FULL = {"rounds": 5, "posts": 20_000, "distant": 100, "waiting": 2_000,
+        "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000}
+QUICK = {"rounds": 1, "posts": 1_000, "distant": 20, "waiting": 200,
+         "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000}
+RATES = ["https", "released", "http"]
+POSTING = [*RATES, "distant", "waiting"]
+NO_OP = ["runs", "singles", "lateness", "memory"]
+PARTS = POSTING + NO_OP
+GUESTS = queues.ROOT / "target/guests"
+VERSIONED = queues.ROOT / "tests/released/6014989/handlers/versioned.wasm"
 
 
 def options() -> argparse.Namespace:
@@ -29,7 +42,16 @@ def options() -> argparse.Namespace:
     parser.add_argument("peers", nargs="*", metavar="PEER", help=f"of {', '.join(names)} [default: all]")
     parser.add_argument("--rounds", type=number, help=f"how often each is measured [default: {FULL['rounds']}]")
     parser.add_argument("--jobs", type=number,
-                        help=f"jobs of a run; slower peers get a part of them [default: {FULL['jobs']}]")
+                        help=f"no-op jobs of a run; slower peers get a part of them [default: {FULL['jobs']}]")
+    parser.add_argument("--posts", type=number, help=f"jobs of a run that POST [default: {FULL['posts']}]")
+    parser.add_argument("--binary", type=Path, default=os.environ.get("HOURHAND_BIN", queues.ROOT / "target/release/hourhand"),
+                        help="the build to measure [default: HOURHAND_BIN, else target/release/hourhand]")
+    parser.add_argument("--fetch", type=Path, default=GUESTS / "fetch.wasm", metavar="MODULE",
+                        help="its module of the example fetch [default: target/guests/fetch.wasm]")
+    parser.add_argument("--released-fetch", type=Path, metavar="MODULE",
+                        help="a fetch.wasm of release 0.2 for the part released [default: that release's versioned.wasm, with a GET before each POST]")
+    parser.add_argument("--before", type=Path, nargs=2, metavar=("BINARY", "MODULE"),
+                        help="another build and its fetch.wasm, which take turns in the parts https, http, distant and waiting")
     parser.add_argument("--part", action="append", choices=PARTS, help="measure this part alone; may be repeated [default: all]")
     parser.add_argument("--quick", action="store_true", help="small sizes, to see that everything works: no figures to quote")
     parser.add_argument("--out", type=Path, default=queues.HOME / "results.json", help="where everything goes that was seen")
@@ -38,8 +60,10 @@ def options() -> argparse.Namespace:
     if unknown:
         parser.error(f"expected peers of {', '.join(names)}, got {', '.join(unknown)}")
     given.sizes = dict(QUICK if given.quick else FULL)
-    given.sizes.update({name: value for name in ("rounds", "jobs") if (value := getattr(given, name))})
-    given.peers = [peer for peer in queues.PEERS if not given.peers or peer.name in given.peers]
+    given.sizes.update({name: value for name in ("rounds", "jobs", "posts") if (value := getattr(given, name))})
+    given.part = given.part or PARTS
+    given.peers = [peer for peer in queues.PEERS if (not given.peers or peer.name in given.peers)
+                   and any(part in NO_OP or (part in RATES and peer.posting) for part in given.part)]
     return given
 
 
@@ -64,17 +88,22 @@ class Bench:
         self.failed[queue] = f"{what}: {why}"
         print(f"{queue}: {self.failed[queue]}", flush=True)
 
-    def turn(self, queue, part: str, turn: int, beside: str | None = None) -> None:
-        """One part of one queue, on a server of its own."""
+    def turn(self, queue, part: str, turn: int, beside: str | None = None, measure: Callable[..., dict] | None = None) -> dict:
+        """One part of one queue, on a server of its own. Returns its figures."""
         if part not in self.parts or queue.name in self.failed:
-            return
+            return {}
         try:
             with Redis(queues.HOME / "redis") as redis:
-                seen = getattr(self, part)(queue, redis)
+                seen = (measure or getattr(self, part))(queue, redis)
         except Failure as why:
             self.failure(queue.name, part, why)
-            return
-        seen = {figure: value for figure, value in seen.items() if value is not None}
+            return {}
+        self.record(queue, part, turn, beside, seen)
+        return seen
+
+    def record(self, queue, part: str, turn: int, beside: str | None, seen: dict) -> None:
+        prefix = f"{part}_" if part in POSTING else ""
+        seen = {prefix + figure: value for figure, value in seen.items() if value is not None}
         self.measured += [Measurement(figure, queue.name, turn, value, beside) for figure, value in seen.items()]
         told = ", ".join(f"{figure} {value:,.2f}" for figure, value in seen.items())
         print(f"  round {turn}  {queue.name:<14}{told or part + ': not measured'}", flush=True)
@@ -105,7 +134,30 @@ class Bench:
         time.sleep(1)
         return {"scheduled_bytes": (redis.memory_bytes() - empty) / count}
 
-    def all(self, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
+    def posting(self, turn: int, builds: list[queues.Hourhand], released: queues.Hourhand, peers: list[queues.Peer], https: Post) -> None:
+        """One round of the jobs that POST. Hourhand runs between the peers, so one run of it is right beside two of them."""
+        def rates(part: str, ours: list[queues.Hourhand], post: Post, count: int, known: dict[str, dict]) -> dict[str, dict]:
+            seen = {}
+            for queue in (*peers[:1], *ours, *peers[1:]):
+                if part in self.parts and queue in peers and known.get(queue.name):
+                    self.record(queue, part, turn, None, known[queue.name])
+                else:
+                    seen[queue.name] = self.turn(queue, part, turn, measure=partial(posts.rate, post=post, count=count))
+            return seen
+
+        count = self.sizes["posts"]
+        over_https = rates("https", builds, https, count, {})
+        if released.module == VERSIONED:
+            rates("released", [released], Post("https", https.authority, "versioned"), max(1, count // 2), {})
+        else:
+            # The peers have just run this job.
+            rates("released", [released], https, count, over_https)
+        rates("http", builds, Post("http", https.authority), count, {})
+        for part, measure in (("distant", posts.distant), ("waiting", posts.waiting)):
+            for build in builds:
+                self.turn(build, part, turn, measure=partial(measure, post=https, count=self.sizes[part]))
+
+    def no_op(self, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
         for turn in range(1, self.sizes["rounds"] + 1):
             for peer in peers:
                 for part in ("runs", "singles"):
@@ -128,15 +180,17 @@ def machine() -> dict:
 def explain(sizes: dict, here: dict, hourhand: queues.Hourhand, peers: list[queues.Peer]) -> None:
     print(f"""Machine: {here['cores']} cores, {here['cpu']}, Linux {here['kernel']}; Redis {here['redis']} on the same cores, a new server for
 every measurement: {', '.join(f'{name} {value or "off"}' for name, value in REDIS_SETTINGS.items())}. Payload: {len(queues.PAYLOAD)} bytes of JSON.
-Run: jobs wait, workers start; from the beginning of the first job until the queue's own keys (Hourhand: its counters) say that all
+POST: {sizes['posts']:,} jobs send the payload to nginx on the same cores, whose log counts and times them; Hourhand runs between the peers.
+Distant: {sizes['distant']} jobs one after another, with a round trip of {posts.ROUND_TRIP_MS} ms. Waiting: {sizes['waiting']:,} requests are open at once.
+No-op run: jobs wait, workers start; from the beginning of the first job until the queue's own keys (Hourhand: its counters) say that all
 are settled. For Hourhand the time begins before its paused queue is told to resume, with the runner up. Jobs do nothing; a peer's counts itself.
 One at a time: one connection, each job answered before the next. Hourhand: its own bench{'' if hourhand.has_bench else ', which this build does not have'}.
 Bulk: the fastest call of a peer's client, 1,000 jobs a call, without its start; Hourhand: hourhand enqueue --ndjson FILE, with it.
 Lateness: {sizes['late']:,} jobs due evenly over {sizes['spread_ms'] / 1000:g} s, workers idle; a peer's is taken in the job, Hourhand's is what its runner recorded
 when it began the sandbox. Memory: of jobs due in five days, payload and all; the servers' data without buffers.
-{sizes['rounds']} rounds of: for each peer, the peer and then Hourhand; ratios are medians over pairs measured one after the other.""")
+{sizes['rounds']} rounds; of the no-op: for each peer, the peer and then Hourhand; ratios are medians over pairs measured one after the other.""")
     for queue in (hourhand, *peers):
-        print(f"  {queue.name} {queue.version}: {queue.setting}; {round(sizes['jobs'] * queue.share):,} jobs a run")
+        print(f"  {queue.name} {queue.version}: {queue.setting}; {round(sizes['jobs'] * queue.share):,} no-op jobs a run")
 
 
 def install(bench: Bench, peers: list[queues.Peer]) -> list[queues.Peer]:
@@ -157,6 +211,9 @@ def main() -> int:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for ending in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(ending, lambda *_: sys.exit(1))
+    # Each waiting job holds a socket here, and two in nginx.
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     queues.HOME.mkdir(parents=True, exist_ok=True)
     alone = (queues.HOME / ".lock").open("w")
     try:
@@ -165,23 +222,30 @@ def main() -> int:
         print("bench-peers: it runs in this folder already, and two would measure each other", file=sys.stderr)
         return 1
     try:
-        binary = Path(os.environ.get("HOURHAND_BIN", queues.ROOT / "target/release/hourhand")).resolve()
-        hourhand = queues.Hourhand(binary, queues.ROOT / "target/guests")
+        hourhand = queues.Hourhand(given.binary, GUESTS / "noop.wasm")
+        builds = [queues.Hourhand(given.binary, given.fetch)]
+        if given.before:
+            builds.append(queues.Hourhand(given.before[0], given.before[1], "before"))
+        released = queues.Hourhand(given.binary, given.released_fetch or VERSIONED)
+        https = Post("https", nginx.make_certificates(queues.HOME / "certificates"))
         here = machine()
     except (Failure, OSError) as why:
         print(f"bench-peers: {why}", file=sys.stderr)
         return 1
-    bench = Bench(given.sizes, given.part or PARTS)
+    bench = Bench(given.sizes, given.part)
     try:
         peers = install(bench, given.peers)
         explain(given.sizes, here, hourhand, peers)
-        bench.all(hourhand, peers)
+        for turn in range(1, given.sizes["rounds"] + 1):
+            bench.posting(turn, builds, released, [peer for peer in peers if peer.posting], https)
+        bench.no_op(hourhand, peers)
     except KeyboardInterrupt:
         bench.failure("all", "interrupted", "not everything was measured")
-    names = [peer.name for peer in given.peers]
+    names = [queue.name for queue in (*given.peers, *builds[1:])]
     print(table(bench.measured, names))
     given.out.write_text(json.dumps({
         "machine": here, "redis_settings": REDIS_SETTINGS, "sizes": given.sizes, "quick": given.quick, "failed": bench.failed,
+        "modules": {"fetch": str(given.fetch), "released": str(released.module)},
         "queues": {queue.name: {"version": queue.version, "setting": queue.setting} for queue in (hourhand, *given.peers)},
         "summary": summary(bench.measured, names), "measurements": [vars(one) for one in bench.measured]}, indent=1) + "\n")
     print(f"\nEverything that was seen: {given.out}")

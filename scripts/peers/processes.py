@@ -8,6 +8,7 @@ import socket
 import subprocess
 import time
 from pathlib import Path
+from typing import Self
 
 # The same for everybody. A rewrite of the log would fall into one run and not into the other.
 REDIS_SETTINGS = {"save": "", "appendonly": "yes", "appendfsync": "everysec", "auto-aof-rewrite-percentage": "0"}
@@ -33,7 +34,7 @@ class Process:
             self.child = subprocess.Popen(command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, stdout=out, stderr=out,
                                           start_new_session=True, preexec_fn=end_with_parent)
 
-    def __enter__(self) -> "Process":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -45,6 +46,19 @@ class Process:
         if self.child.poll() is not None:
             raise Failure(f"a process ended with code {self.child.returncode}; its log ends:\n{tail(self.log)}")
 
+    def wait_for(self, text: str, patience_s: float = 60) -> None:
+        """Waits until its log has this text. Ends the process if that fails."""
+        give_up = time.monotonic() + patience_s
+        try:
+            while text not in self.log.read_text(errors="replace"):
+                self.check()
+                if time.monotonic() > give_up:
+                    raise Failure(f"a process did not log {text!r} within {patience_s:.0f} s; its log ends:\n{tail(self.log)}")
+                time.sleep(0.01)
+        except BaseException:
+            self.__exit__()
+            raise
+
     def end(self, patience_s: float = 30) -> None:
         """Asks it to end, and waits until it has."""
         self.child.terminate()
@@ -55,7 +69,16 @@ class Process:
 
     def peak_bytes(self) -> int:
         """The most resident memory that it and its children had, each by itself."""
-        return sum(peak_bytes(pid) for pid in session(self.child.pid))
+        return sum(memory_bytes(pid, "status", "VmHWM:") for pid in session(self.child.pid))
+
+    def proportional_bytes(self) -> int:
+        """Its resident memory now, with each shared page counted in proportion (PSS)."""
+        return memory_bytes(self.child.pid, "smaps_rollup", "Pss:")
+
+    def core_s(self) -> float:
+        """The core time of all its threads so far, in user code and in the kernel."""
+        fields = Path(f"/proc/{self.child.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def signal_session(child: subprocess.Popen, number: int) -> None:
@@ -78,12 +101,12 @@ def session(leader: int) -> list[int]:
     return found
 
 
-def peak_bytes(pid: int) -> int:
+def memory_bytes(pid: int, file: str, name: str) -> int:
     try:
-        status = Path(f"/proc/{pid}/status").read_text()
+        status = Path(f"/proc/{pid}/{file}").read_text()
     except OSError:
         return 0
-    lines = [line for line in status.splitlines() if line.startswith("VmHWM:")]
+    lines = [line for line in status.splitlines() if line.startswith(name)]
     return int(lines[0].split()[1]) * 1024 if lines else 0
 
 

@@ -8,13 +8,16 @@ Every peer has a program of its own in node, celery or apalis, which takes a mod
   delayed   jobs due evenly over that time, from three seconds on
 """
 
+import copy
 import json
 import os
 import time
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Self
 
-from processes import Failure, Process, Redis, run
+from processes import Failure, Process, Redis, free_port, run
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 HOME = ROOT / "target" / "peers"
@@ -32,12 +35,28 @@ def payload() -> str:
 PAYLOAD = payload()
 
 
+@dataclass(frozen=True)
+class Job:
+    """What all jobs of a measurement are."""
+
+    kind: str
+    payload: str
+    # Hourhand's manifest. With one, the handler may reach loopback.
+    manifest: str = ""
+    # Variables of the workers.
+    env: dict[str, str] = field(default_factory=dict)
+
+
+NOOP = Job("noop", PAYLOAD)
+
+
 @dataclass
 class Run:
     """A run of waiting jobs."""
 
     per_second: float
     memory_bytes: int
+    core_s: float
 
 
 @dataclass
@@ -56,6 +75,12 @@ class Peer:
     # The keys that hold jobs which are not settled, and the command that counts them.
     unsettled: list[tuple[str, str]]
     has_bulk: bool = True
+    # Its workers for jobs that POST. Without them, it runs only the no-op.
+    posting: list[list[str]] = field(default_factory=list)
+    job: Job = NOOP
+
+    def doing(self, job: Job) -> Self:
+        return replace(self, job=job, workers=self.posting)
 
     def install(self) -> None:
         run([str(ROOT / "scripts/peers/install.sh"), self.part], ROOT, patience_s=1800)
@@ -63,7 +88,7 @@ class Peer:
     def env(self, redis: Redis) -> dict:
         out = redis.folder / "out"
         out.mkdir(exist_ok=True)
-        return dict(os.environ, BENCH_PORT=str(redis.port), BENCH_PAYLOAD=PAYLOAD, BENCH_OUT=str(out))
+        return dict(os.environ | self.job.env, BENCH_PORT=str(redis.port), BENCH_PAYLOAD=self.job.payload, BENCH_OUT=str(out))
 
     def enqueue(self, redis: Redis, mode: str, count: int, *more: str) -> float:
         """Enqueues jobs; seconds."""
@@ -82,7 +107,7 @@ class Peer:
         self.enqueue(redis, "far", count)
 
     def left(self, redis: Redis) -> int:
-        return sum(redis.ask(command, key) for command, key in self.unsettled)
+        return sum(int(redis.ask(command, key)) for command, key in self.unsettled)
 
     def start(self, redis: Redis) -> list[Process]:
         env = self.env(redis)
@@ -110,17 +135,18 @@ class Peer:
             raise Failure(f"{ran} jobs ran of {count}")
         return [one for one in told if one["count"]]
 
-    def work(self, redis: Redis, count: int) -> Run:
+    def work(self, redis: Redis, count: int, every_s: float = 0.01) -> Run:
         """From the beginning of the first job until all are settled."""
         workers = self.start(redis)
         try:
-            settled = self.until_settled(redis, workers, 180, 0.01)
+            settled = self.until_settled(redis, workers, 180, every_s)
+            core_s = sum(worker.core_s() for worker in workers)
             memory = sum(worker.peak_bytes() for worker in workers)
             told = self.ended(redis, workers, count)
         finally:
             stop(workers)
         first, last = min(one["first"] for one in told), max(one["last"] for one in told)
-        return Run(count * 1000 / (max(settled, last) - first), memory)
+        return Run(count * 1000 / (max(settled, last) - first), memory, core_s)
 
     def lateness(self, redis: Redis, count: int, spread_ms: int) -> list[float]:
         """How long after their due times jobs began on idle workers, in milliseconds."""
@@ -137,44 +163,56 @@ class Peer:
 
 
 class Hourhand:
-    """The runner of this tree, driven by its own command line."""
+    """A build of Hourhand with one module, driven by its own command line."""
 
-    name = "hourhand"
     share = 1.0
+    job = NOOP
 
-    def __init__(self, binary: Path, guests: Path):
-        self.binary = binary
-        self.module = guests / "noop.wasm"
-        if not self.module.exists() or not binary.exists():
-            raise Failure(f"expected {binary} and {self.module}: make bench-peers builds them")
-        self.kind = self.module.stem
-        self.has_bench = "\n  bench " in run([str(binary), "--help"], ROOT)
-        self.version = run([str(binary), "--version"], ROOT).split()[-1]
-        self.setting = f"1 process, concurrency 128, handler {self.kind}, default retention; a fresh sandbox for each job"
+    def __init__(self, binary: Path, module: Path, name: str = "hourhand"):
+        self.binary = binary.resolve()
+        self.module = module
+        self.name = name
+        if not module.exists() or not binary.exists():
+            raise Failure(f"expected the files {binary} and {module}: make bench-peers builds those of this tree")
+        self.has_bench = "\n  bench " in run([str(self.binary), "--help"], ROOT)
+        self.version = run([str(self.binary), "--version"], ROOT).split()[-1]
+        self.setting = "1 process, concurrency 128, default retention; a fresh sandbox for each job"
+
+    @property
+    def kind(self) -> str:
+        return self.job.kind
+
+    def doing(self, job: Job) -> Self:
+        other = copy.copy(self)
+        other.job = job
+        return other
 
     def home(self, redis: Redis) -> Path:
         home = redis.folder / "hourhand"
         if not home.exists():
             (home / "handlers").mkdir(parents=True)
-            (home / "handlers" / self.module.name).write_bytes(self.module.read_bytes())
+            (home / "handlers" / f"{self.kind}.wasm").write_bytes(self.module.read_bytes())
+            if self.job.manifest:
+                (home / "handlers" / f"{self.kind}.toml").write_text(self.job.manifest)
+                (home / "hourhand.toml").write_text('[ceiling]\nprivate = ["127.0.0.1/32"]\n')
         return home
 
     def env(self, redis: Redis) -> dict:
         ours = {name: value for name, value in os.environ.items()
-                if not name.startswith("HOURHAND_") and name != "REDIS_URL"}
+                if not name.startswith("HOURHAND_") and name != "REDIS_URL" and not name.lower().endswith("_proxy")}
         home = self.home(redis)
-        return dict(ours, HOURHAND_STORE=f"redis://127.0.0.1:{redis.port}", HOURHAND_STATE_DIR=str(home / "state"),
+        return dict(ours | self.job.env, HOURHAND_STORE=f"redis://127.0.0.1:{redis.port}", HOURHAND_STATE_DIR=str(home / "state"),
                     HOURHAND_CACHE_DIR=str(HOME / "cache"))
 
     def ask(self, redis: Redis, *words: str) -> str:
         return run([str(self.binary), *words], self.home(redis), self.env(redis))
 
-    def enqueue(self, redis: Redis, count: int, delay_ms: callable) -> float:
+    def enqueue(self, redis: Redis, count: int, delay_ms: Callable[[int], int]) -> float:
         """Enqueues jobs from a file; a second, the program's start and the reading of the file included."""
         lines = self.home(redis) / "jobs.ndjson"
         with lines.open("w") as out:
             for n in range(count):
-                out.write(f'{{"kind":"{self.kind}","delay":"{delay_ms(n)}ms","payload":{PAYLOAD}}}\n')
+                out.write(f'{{"kind":"{self.kind}","delay":"{delay_ms(n)}ms","payload":{self.job.payload}}}\n')
         begun = time.monotonic()
         self.ask(redis, "enqueue", "--ndjson", str(lines))
         return count / (time.monotonic() - begun)
@@ -194,18 +232,14 @@ class Hourhand:
     def fill_far(self, redis: Redis, count: int) -> None:
         self.enqueue(redis, count, lambda n: 5 * 86_400_000 + n)
 
-    def start(self, redis: Redis) -> Process:
-        runner = Process([str(self.binary), "run"], redis.folder / "runner.log", self.home(redis), self.env(redis))
-        give_up = time.monotonic() + 60
-        while "the runner serves" not in runner.log.read_text():
-            runner.check()
-            if time.monotonic() > give_up:
-                raise Failure(f"the runner does not start:\n{runner.log.read_text()}")
-            time.sleep(0.05)
+    def start(self, redis: Redis, *flags: str) -> Process:
+        command = [str(self.binary), "run", "--http", f"127.0.0.1:{free_port()}", *flags]
+        runner = Process(command, redis.folder / "runner.log", self.home(redis), self.env(redis))
+        runner.wait_for("the runner serves")
         return runner
 
-    def until_settled(self, redis: Redis, runner: Process, count: int, patience_s: float) -> None:
-        """Reads the counters in Redis every 10 ms, as for the peers."""
+    def until_settled(self, redis: Redis, runner: Process, count: int, patience_s: float, every_s: float = 0.01) -> None:
+        """Reads the counters in Redis, as often as for the peers."""
         def total(name: str) -> int:
             return int(redis.ask("HGET", "hourhand:{0}:totals", f"{self.kind}:{name}") or 0)
 
@@ -216,23 +250,25 @@ class Hourhand:
                 raise Failure(f"jobs failed: {self.ask(redis, 'job', 'list', '--limit', '1')}")
             if time.monotonic() > give_up:
                 raise Failure(f"{count - done} jobs were left after {patience_s:.0f} s")
-            time.sleep(0.01)
+            time.sleep(every_s)
         if done != count or total("running"):
             raise Failure(f"expected {count} completed jobs and nothing else, got {self.ask(redis, 'queue', 'list')}")
 
-    def work(self, redis: Redis, count: int) -> Run:
+    def work(self, redis: Redis, count: int, every_s: float = 0.01) -> Run:
         """From before the paused queue is told to resume, which is before the first job, until all are settled."""
         runner = self.start(redis)
         try:
+            started_s = runner.core_s()
             begun = time.monotonic()
             self.ask(redis, "queue", "resume", self.kind)
-            self.until_settled(redis, runner, count, 180)
+            self.until_settled(redis, runner, count, 180, every_s)
             took = time.monotonic() - begun
+            core_s = runner.core_s() - started_s
             memory = runner.peak_bytes()
             runner.end()
         finally:
             stop([runner])
-        return Run(count / took, memory)
+        return Run(count / took, memory, core_s)
 
     def lateness(self, redis: Redis, count: int, spread_ms: int) -> list[float]:
         """As the runner has recorded it for each job: from its due time until its sandbox was begun."""
@@ -242,15 +278,19 @@ class Hourhand:
             self.enqueue(redis, count, lambda n: LEAD_S * 1000 + round(spread_ms * n / count))
             time.sleep(LEAD_S + spread_ms / 1000)
             self.until_settled(redis, runner, count, 60)
-            jobs, more = [], []
-            while more is not None:
-                page = json.loads(self.ask(redis, "job", "list", "--json", "--limit", "1000", *more))
-                jobs += page["items"]
-                more = ["--cursor", page["cursor"]] if page["cursor"] else None
             runner.end()
         finally:
             stop([runner])
-        return [job["lateness_ms"] for job in jobs]
+        return self.recorded(redis, "lateness_ms")
+
+    def recorded(self, redis: Redis, key: str) -> list[float]:
+        """One number from the record of each job."""
+        jobs, more = [], []
+        while more is not None:
+            page = json.loads(self.ask(redis, "job", "list", "--json", "--limit", "1000", *more))
+            jobs += page["items"]
+            more = ["--cursor", page["cursor"]] if page["cursor"] else None
+        return [job[key] for job in jobs]
 
 
 def stop(processes: list[Process]) -> None:
@@ -269,10 +309,12 @@ APALIS = str(HOME / "apalis/release/apalis-peer")
 PEERS = [
     Peer("bee-queue", "2.0.0", "2 processes, concurrency 50, events off, delayedDebounce 1 ms", 0.8, "node",
          ["node", "bee.js"], [["node", "bee.js", "worker", "50"]] * 2,
-         [("LLEN", "bq:bench:waiting"), ("LLEN", "bq:bench:active"), ("ZCARD", "bq:bench:delayed")]),
-    Peer("bullmq", "6.7.0", "1 process, concurrency 100, removeOnComplete", 0.5, "node",
+         [("LLEN", "bq:bench:waiting"), ("LLEN", "bq:bench:active"), ("ZCARD", "bq:bench:delayed")],
+         posting=[["node", "bee.js", "worker", "50"]] * 2),
+    Peer("bullmq", "6.7.0", "1 process, concurrency 100 (POST: 40), removeOnComplete", 0.5, "node",
          ["node", "bullmq.js"], [["node", "bullmq.js", "worker", "100"]],
-         [("LLEN", "bull:bench:wait"), ("LLEN", "bull:bench:active"), ("ZCARD", "bull:bench:delayed")]),
+         [("LLEN", "bull:bench:wait"), ("LLEN", "bull:bench:active"), ("ZCARD", "bull:bench:delayed")],
+         posting=[["node", "bullmq.js", "worker", "40"]]),
     Peer("celery", "5.7.0", "2 processes, 8 threads each, prefetch 64, results ignored", 0.05, "celery",
          [str(HOME / "celery/venv/bin/python"), "app.py"], [celery_worker(1), celery_worker(2)],
          [("LLEN", "celery"), ("HLEN", "unacked")], has_bulk=False),

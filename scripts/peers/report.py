@@ -13,10 +13,9 @@
 [0.01]
 >>> print(table(seen, ["a", "b"]))
 <BLANKLINE>
-jobs a second, from the first one's beginning until all are settled
+no-op jobs a second, from the first one's beginning until all are settled
   hourhand                   30  (7 to 99)
   a                           8  (5 to 10)                 hourhand is at 5.00 times that
-  b                           -
 """
 
 import math
@@ -27,7 +26,18 @@ OURS = "hourhand"
 
 # Name in JSON, what it is, and how a value is written.
 FIGURES = [
-    ("run_per_second", "jobs a second, from the first one's beginning until all are settled", "{:,.0f}"),
+    ("https_per_second", "jobs a second that each POST over HTTPS, by the server's log", "{:,.0f}"),
+    ("http_per_second", "jobs a second that each POST over HTTP, by the server's log", "{:,.0f}"),
+    ("run_per_second", "no-op jobs a second, from the first one's beginning until all are settled", "{:,.0f}"),
+    ("released_per_second", "jobs a second over HTTPS, with a module of release 0.2", "{:,.0f}"),
+    ("https_connections", "connections of the run over HTTPS", "{:,.0f}"),
+    ("http_connections", "connections of the run over HTTP", "{:,.0f}"),
+    ("released_connections", "connections of the run with a module of release 0.2", "{:,.0f}"),
+    ("distant_job_ms", "duration of one HTTPS job with a distant server, p50, ms (less is better)", "{:,.2f}"),
+    ("distant_round_trip_ms", "round trip to that server, p50, ms", "{:,.2f}"),
+    ("distant_extra_ms", "duration of that job beyond one round trip, ms (less is better)", "{:,.2f}"),
+    ("waiting_peak_mib", "resident memory at its peak, with jobs that wait for a slow HTTPS server, MiB (less is better)", "{:,.0f}"),
+    ("waiting_pss_mib", "proportional memory (PSS) while all of those jobs wait, MiB (less is better)", "{:,.0f}"),
     ("single_per_second", "enqueued a second, one at a time, each awaited", "{:,.0f}"),
     ("bulk_per_second", "enqueued a second in bulk", "{:,.0f}"),
     ("late_p50_ms", "lateness on idle workers, p50, ms (less is better)", "{:,.2f}"),
@@ -78,18 +88,14 @@ def summary(measured: list[Measurement], peers: list[str]) -> list[dict]:
 
 
 def table(measured: list[Measurement], peers: list[str]) -> str:
-    """The figures of which there is anything, each with a line a queue."""
+    """The figures of which there is anything, each with a line for each queue that was measured."""
     lines = []
     rows = summary(measured, peers)
     for figure, title, form in FIGURES:
-        ours = [row for row in rows if row["figure"] == figure]
-        if not any(row["measurements"] for row in ours):
-            continue
-        lines += ["", title]
+        ours = [row for row in rows if row["figure"] == figure and row["measurements"]]
+        if ours:
+            lines += ["", title]
         for row in ours:
-            if not row["measurements"]:
-                lines.append(f"  {row['queue']:<14}{'-':>15}")
-                continue
             spread = f"({form.format(row['lowest'])} to {form.format(row['highest'])})" if row["measurements"] > 1 else ""
             beside = row["hourhand_to_this"]
             told = f"hourhand is at {beside:.{2 if beside >= 0.1 else 4}f} times that" if beside is not None else ""

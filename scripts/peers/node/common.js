@@ -2,6 +2,8 @@
 // A program is called with MODE COUNT [SPREAD_MS]; the modes are those of ../queues.py.
 'use strict';
 const fs = require('fs');
+const http = require('http');
+const https = require('https');
 
 const [mode, count, spread] = [process.argv[2], Number(process.argv[3]), Number(process.argv[4])];
 const connection = { host: '127.0.0.1', port: Number(process.env.BENCH_PORT) };
@@ -27,14 +29,37 @@ function* jobs(size) {
   }
 }
 
+const agents = { http: new http.Agent({ keepAlive: true }), https: new https.Agent({ keepAlive: true }) };
+
+/** Sends a request, checks the status, and reads the body of the answer. */
+function send({ url, method = 'GET', headers = [], body }) {
+  const [client, agent] = url.startsWith('https:') ? [https, agents.https] : [http, agents.http];
+  return new Promise((resolve, reject) => {
+    const request = client.request(url, { method, headers: Object.fromEntries(headers), agent }, (response) => {
+      let text = '';
+      response.setEncoding('utf8').on('data', (more) => (text += more));
+      response.on('error', reject);
+      response.on('end', () => (response.statusCode === 200 ? resolve(text) : reject(new Error(`status ${response.statusCode}`))));
+    });
+    request.on('error', reject).end(body);
+  });
+}
+
+/** What the handlers `fetch` and `versioned` do with the same payload. It returns nothing, so the queue stores no result. */
+async function post(data) {
+  await send(Array.isArray(data) ? data[0] : { url: data.url, method: 'POST', body: await send(data) });
+}
+
+const posts = Array.isArray(payload) || 'url' in payload;
 const seen = { count: 0, first: 0, last: 0, late: [] };
 
-/** The job: it is counted, and when it began is noted. */
+/** The job: it is counted, and when it began is noted. Then it sends its requests, if it has any. */
 function job(data) {
   const at = now();
   if (seen.count++ === 0) seen.first = at;
   seen.last = at;
   if (data.due !== payload.due) seen.late.push(at - data.due);
+  return posts ? post(data) : undefined;
 }
 
 /** A worker tells what it has run when it is asked to end. */
