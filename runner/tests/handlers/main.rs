@@ -35,5 +35,6 @@ mod own_process;
 mod random;
 mod reach;
 mod registry;
+mod returns;
 #[path = "../../../tests/harness/size.rs"]
 mod size;

@@ -10,6 +10,7 @@ pub(crate) mod handler_metadata;
 pub(crate) mod inspect;
 pub(crate) mod load;
 pub(crate) mod module_info;
+pub(crate) mod return_checks;
 pub(crate) mod sections;
 pub(crate) mod size_limits;
 pub(crate) mod world;

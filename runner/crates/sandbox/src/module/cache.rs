@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use wasmtime::Engine;
 
 use super::code::Code;
+use super::return_checks;
 use super::world::JOB_WIT;
 use super::wrap::WRAPPER;
 
@@ -102,11 +103,11 @@ impl CodeCache {
     }
 }
 
-/// A hash of everything that compiled code depends on: engine version and settings, the interface, and the code that wraps modules.
+/// A hash of everything that compiled code depends on: engine version and settings, the interface, and the code that rewrites modules.
 pub(crate) fn engine_compatibility(engine: &Engine) -> u64 {
     let mut hasher = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut hasher);
-    (WRAPPER, JOB_WIT).hash(&mut hasher);
+    (WRAPPER, JOB_WIT, return_checks::RULE).hash(&mut hasher);
     hasher.finish()
 }
 

@@ -4,7 +4,7 @@ use wasmtime::component::Component;
 use wasmtime::{Engine, Module, Precompiled, ResourcesRequired};
 
 use super::module_info::{Form, ModuleInfo};
-use super::{check, wrap};
+use super::{check, return_checks, wrap};
 use crate::attempt::direct;
 use crate::{LoadError, Role};
 
@@ -33,8 +33,8 @@ impl Source {
     /// Compiles it, in the form that [`Code::deserialize`] reads.
     pub(crate) fn compile(&self, engine: &Engine) -> wasmtime::Result<Vec<u8>> {
         match self {
-            Self::Component(bytes) => engine.precompile_component(bytes),
-            Self::Core(bytes) => engine.precompile_module(bytes),
+            Self::Component(bytes) => return_checks::compiled(bytes, |all| engine.precompile_component(all)),
+            Self::Core(bytes) => return_checks::compiled(bytes, |all| engine.precompile_module(all)),
         }
     }
 }

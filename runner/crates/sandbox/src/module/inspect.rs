@@ -2,7 +2,7 @@
 
 use super::load::{Build, Loader, Module, sha256_of};
 use super::module_info::{self, Form, Role};
-use super::{check, file_type, sections, size_limits};
+use super::{check, file_type, return_checks, sections, size_limits};
 use crate::limits::engine;
 use crate::{HandlerMetadata, LoadError, SandboxConfig};
 
@@ -48,7 +48,7 @@ pub fn declared_in(bytes: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
         .map_err(LoadError::tidied)
 }
 
-/// Runs the checks that come before the compiler, and rewrites the sections of a core module. For the fuzzer.
+/// Runs the checks that come before the compiler, and rewrites the module. For the fuzzer.
 ///
 /// # Errors
 /// When a runner would refuse it.
@@ -62,6 +62,7 @@ pub fn check_sections(bytes: &[u8]) -> Result<(), LoadError> {
         if info.form == Form::Core {
             sections::prepared(bytes, role)?;
         }
+        return_checks::inserted(bytes).map_err(|error| LoadError::Compile(error.to_string()))?;
         info.declared.map(drop)
     };
     checked().map_err(LoadError::tidied)
