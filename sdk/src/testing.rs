@@ -32,6 +32,7 @@
 mod http;
 pub(crate) mod jobs;
 pub(crate) mod recorder;
+mod reserved;
 mod run;
 pub(crate) mod state;
 

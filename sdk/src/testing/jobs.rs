@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
+use super::reserved::{self, META_DEPTH, META_PARENT};
 use super::{EnqueuedJob, recorder};
 use crate::enqueue::NewJob;
 use crate::spans::whole_milliseconds;
-use crate::{Due, Refused, host};
+use crate::{Context, Due, Refused, host};
 
 const JOBS_MAX: usize = 2_000;
 const LANES_MAX: usize = 64;
@@ -18,11 +19,8 @@ const ID_BYTES_MAX: usize = 200;
 const ATTEMPTS_MAX: u32 = 1_000;
 const TIMEOUT_MS_MAX: u64 = 86_400_000;
 /// 100 years.
-const DELAY_MS_MAX: u64 = 3_155_760_000_000;
+pub(super) const DELAY_MS_MAX: u64 = 3_155_760_000_000;
 const DAY_MS: u64 = 86_400_000;
-/// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
-const META_DEPTH: &str = "hourhand.depth";
-const META_PARENT: &str = "hourhand.parent";
 
 pub(crate) fn enqueue(job: NewJob) -> Result<String, Refused> {
     recorder::required()?.jobs.borrow_mut().add(job, host::now())
@@ -32,14 +30,17 @@ pub(crate) fn enqueue(job: NewJob) -> Result<String, Refused> {
 pub(super) struct Jobs {
     /// Queue and id of the job that enqueues them.
     parent: String,
+    /// Its metadata, which the handler may pass on.
+    inherited: Vec<(String, String)>,
     enqueued: Vec<EnqueuedJob>,
     payload_bytes: usize,
 }
 
 impl Jobs {
-    /// Those of `queue/id`; none yet.
-    pub(super) fn of(parent: String) -> Self {
-        Self { parent, enqueued: Vec::new(), payload_bytes: 0 }
+    /// Those of this job; none yet.
+    pub(super) fn of(job: &Context) -> Self {
+        let parent = format!("{}/{}", job.queue, job.id);
+        Self { parent, inherited: job.meta.clone(), enqueued: Vec::new(), payload_bytes: 0 }
     }
 
     /// Takes a job, and returns its id.
@@ -52,6 +53,7 @@ impl Jobs {
         check_name(&queue)?;
         check_numbers(&job, now)?;
         self.check_meta(&job.meta)?;
+        reserved::check(&job, &self.inherited).map_err(invalid)?;
         self.check_lane(&queue, &job.kind)?;
         self.payload_bytes += job.payload.len();
         self.enqueued.push(EnqueuedJob {

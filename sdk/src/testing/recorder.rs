@@ -12,7 +12,7 @@ use super::jobs::Jobs;
 use super::state::State;
 use super::{LogLine, Progress, SentRequest};
 use crate::http::{HttpError, Response, Sent};
-use crate::{Level, Refused};
+use crate::{Context, Level, Refused};
 
 const NO_HOST: &str = "no runner is here, and no TestHost::enter around the call";
 
@@ -34,9 +34,9 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    /// For a run of the job `queue/id`.
+    /// For a run of this job.
     pub(super) fn new(
-        job: String,
+        job: &Context,
         now: Option<SystemTime>,
         state: BTreeMap<String, Vec<u8>>,
         secrets: BTreeMap<String, String>,

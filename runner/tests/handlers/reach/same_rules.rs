@@ -3,7 +3,7 @@
 
 use hourhand::clock::wall_ms;
 use hourhand::grants::{EnqueueGrant, Grants, StateGrant};
-use hourhand::job::DELAY_MS_MAX;
+use hourhand::job::{DELAY_MS_MAX, reserved};
 use hourhand::names::Name;
 use hourhand_sdk::testing::TestHost;
 use serde_json::{Value, json};
@@ -24,6 +24,9 @@ const FOUND: [(&str, &str); 9] = [
     ("minus", "-"),
     ("empty", ""),
 ];
+
+/// The metadata of the running job.
+const INHERITED: (&str, &str) = (reserved::META_SCHEDULE, "nightly");
 
 /// Steps, and what both say to the last of them: a part of the refusal, which begins with its kind; `None` when it is
 /// taken.
@@ -47,9 +50,9 @@ fn all_granted() -> Grants {
 fn both_say_the_same(cases: Vec<Case>) {
     let mut fixture = super::fixture(&FOUND);
     fixture.grants = all_granted();
-    let found = FOUND.iter().fold(TestHost::new().id("j1").queue("q1"), |host, (key, value)| {
-        host.state_bytes(*key, value.as_bytes())
-    });
+    fixture.meta = vec![(INHERITED.0.to_owned(), INHERITED.1.to_owned())];
+    let host = TestHost::new().id("j1").queue("q1").meta(INHERITED.0, INHERITED.1);
+    let found = FOUND.iter().fold(host, |host, (key, value)| host.state_bytes(*key, value.as_bytes()));
     for (steps, refusal) in cases {
         let script = json!({"steps": steps});
         let in_sandbox = super::completed(fixture.run(&script)).0;
@@ -105,6 +108,7 @@ fn names_and_ids_are_refused_alike() {
         one(job(json!({"kind": "a b"})), NAME),
         one(job(json!({"kind": "-a"})), NAME),
         one(job(json!({"kind": "\u{e9}"})), NAME),
+        one(job(json!({"kind": "a.-"})), Some("Invalid: no kind ends with .-")),
         one(job(json!({"queue": "_a.b-c"})), None),
         one(job(json!({"queue": ""})), NAME),
         one(job(json!({"queue": ".a"})), NAME),
@@ -160,6 +164,55 @@ fn sizes_and_numbers_of_jobs_are_refused_alike() {
             with(&lanes, job(json!({"kind": "k0", "queue": "other"}))),
             Some("Limit: at most 64 queues and kinds"),
         ),
+    ]);
+}
+
+/// Every key of the runner's table meets every value, so a new key fails here until the test host has it.
+#[test]
+fn reserved_metadata_is_refused_alike() {
+    let long = [194, 195, 200, 201].map(|bytes| "x".repeat(bytes));
+    let numbers = [DELAY_MS_MAX, DELAY_MS_MAX + 1, u64::MAX].map(|number| number.to_string());
+    let words = ["", "0", "-1", "10m", "started", "ended", " a", "a\"b", "a\\b", "a\nb", "\u{e9}"];
+    let times = [
+        "2026-12-25T02:00:00+01:00",
+        "2028-02-29 23:59:60.5z",
+        "20261225T0200-0330",
+        "2026-12-25T02:00:00+01:00[Europe/Berlin]",
+        "2026-12-25",
+        "2026-12-25T02:00:00",
+        "2100-02-29T00:00:00Z",
+        "2026-13-01T00:00:00Z",
+        "2026-1-1T00:00:00Z",
+        "2026-12-25T24:00:00Z",
+    ];
+    let values: Vec<&str> =
+        long.iter().chain(&numbers).map(String::as_str).chain(words).chain(times).collect();
+    let cases = reserved::keys().chain(["hourhand.batsh", "hourhand"]).map(|key| {
+        let steps = values.iter().map(|value| job(json!({"text": "", "meta": [[key, value]]})));
+        (steps.chain([job(json!({}))]).collect(), None)
+    });
+    both_say_the_same(cases.collect());
+}
+
+#[test]
+fn keys_and_batches_of_jobs_are_refused_alike() {
+    let (ordering, after) = ([reserved::META_ORDERING_KEY, "a"], [reserved::META_AFTER_BATCH, "a"]);
+    let meta = |meta: Value| job(json!({"text": "", "meta": meta}));
+    both_say_the_same(vec![
+        one(meta(json!([INHERITED])), None),
+        one(meta(json!([[INHERITED.0, "other"]])), Some("Invalid: hourhand.schedule: only Hourhand sets")),
+        one(meta(json!([["hourhand.batsh", "a"]])), Some("Invalid: are reserved")),
+        one(
+            meta(json!([[reserved::META_EXPIRES, "10m"]])),
+            Some("Invalid: expires_in: expected milliseconds"),
+        ),
+        one(meta(json!([ordering, [reserved::META_LIMIT_KEY, "a"]])), Some("Invalid: one of them")),
+        one(meta(json!([ordering, ordering])), Some("Invalid: one of them")),
+        one(meta(json!([after, [reserved::META_BATCH, "b"]])), None),
+        one(meta(json!([after, [reserved::META_BATCH, "a"]])), Some("Invalid: after its own batch")),
+        one(job(json!({"text": "x", "meta": [after]})), Some("Invalid: comes after a batch")),
+        one(job(json!({"kind": "k".repeat(126), "meta": [ordering]})), None),
+        one(job(json!({"kind": "k".repeat(127), "meta": [ordering]})), Some("Invalid: kind of 127 bytes")),
     ]);
 }
 

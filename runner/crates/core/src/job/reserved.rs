@@ -62,6 +62,11 @@ const RESERVED: [(&str, SetBy); 14] = [
     (META_BATCHES, SetBy::Hourhand),
 ];
 
+/// All reserved keys.
+pub fn keys() -> impl Iterator<Item = &'static str> {
+    RESERVED.iter().map(|(name, _)| *name)
+}
+
 /// Checks the metadata that a program or a handler gives to a new job. A handler may pass on what its own job has:
 /// that is `inherited`.
 ///

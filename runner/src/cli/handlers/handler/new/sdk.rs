@@ -21,7 +21,7 @@ const MANIFESTS: [(&str, &str); 2] = [
     ("macros/Cargo.toml", include_str!("../../../../../templates/sdk/macros/Cargo.toml.txt")),
 ];
 
-const SOURCES: [(&str, &str); 35] = sources![
+const SOURCES: [(&str, &str); 36] = sources![
     "macros/src/expand.rs",
     "macros/src/lib.rs",
     "macros/src/settings.rs",
@@ -55,6 +55,7 @@ const SOURCES: [(&str, &str); 35] = sources![
     "src/testing/http.rs",
     "src/testing/jobs.rs",
     "src/testing/recorder.rs",
+    "src/testing/reserved.rs",
     "src/testing/run.rs",
     "src/testing/state.rs",
 ];

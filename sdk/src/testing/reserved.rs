@@ -1,0 +1,115 @@
+//! Reserved metadata of new jobs, by a runner's rules (`runner/crates/core/src/job/reserved.rs` and `key.rs`). A test of the runner
+//! compares the two.
+
+use crate::enqueue::NewJob;
+
+/// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
+pub(super) const META_DEPTH: &str = "hourhand.depth";
+pub(super) const META_PARENT: &str = "hourhand.parent";
+const META_BATCH: &str = "hourhand.batch";
+const META_AFTER_BATCH: &str = "hourhand.after_batch";
+/// A job has one of these at most.
+const KEYS: [&str; 3] = ["hourhand.ordering_key", "hourhand.limit_key", META_AFTER_BATCH];
+
+const KEY_BYTES_MAX: usize = 200;
+const BATCH_BYTES_MAX: usize = 194;
+const KEYED_KIND_BYTES_MAX: usize = 126;
+
+/// Checks the reserved metadata of a job. `inherited` is the metadata of the running job.
+pub(super) fn check(job: &NewJob, inherited: &[(String, String)]) -> Result<(), String> {
+    for (name, value) in job.meta.iter().filter(|pair| !inherited.contains(pair)) {
+        check_value(name, value).map_err(|error| format!("{name}: {error}"))?;
+    }
+    if job.kind.ends_with(".-") {
+        return Err(format!("invalid kind {}: no kind ends with .-", job.kind));
+    }
+    check_key(job)
+}
+
+fn check_value(name: &str, value: &str) -> Result<(), String> {
+    let Some(name) = name.strip_prefix("hourhand.") else { return Ok(()) };
+    let is_text = |bytes_max| (1..=bytes_max).contains(&value.len()) && !value.contains(char::is_control);
+    let ms = value.parse::<u64>().ok();
+    let (is_valid, expected) = match name {
+        "depth" | "parent" => return Ok(()),
+        "ordering_key" | "limit_key" => (is_text(KEY_BYTES_MAX), "1 to 200 bytes without control characters"),
+        "batch" | "after_batch" => (
+            is_text(BATCH_BYTES_MAX) && !value.contains(['"', '\\']) && value.trim() == value,
+            "1 to 194 bytes without control characters, quotes and backslashes, and no white space at either end",
+        ),
+        "expires_in" => {
+            (ms.is_some_and(|ms| ms <= super::jobs::DELAY_MS_MAX), "milliseconds, at most 100 years")
+        }
+        "id_until" => {
+            (ms.is_some() || matches!(value, "started" | "ended"), "started, ended or milliseconds")
+        }
+        "at_latest" => (ms.is_some(), "milliseconds"),
+        "scheduled_for" => (is_instant(value), "an instant such as 2026-12-01T09:00:00Z"),
+        "schedule" | "overlap" | "edited_from" | "batches" => {
+            return Err("only Hourhand sets this key: leave it out".to_owned());
+        }
+        _ => return Err("keys that begin with \"hourhand.\" are reserved: choose another key".to_owned()),
+    };
+    if is_valid { Ok(()) } else { Err(format!("expected {expected}, got {value:?}")) }
+}
+
+fn check_key(job: &NewJob) -> Result<(), String> {
+    let mut keys = job.meta.iter().filter(|(name, _)| KEYS.contains(&name.as_str()));
+    let Some((name, key)) = keys.next() else { return Ok(()) };
+    if keys.next().is_some() {
+        return Err("ordering key, limit key and after_batch: expected one of them, got more".to_owned());
+    }
+    if name == META_AFTER_BATCH {
+        if job.meta.iter().find(|(name, _)| name == META_BATCH).is_some_and(|(_, batch)| batch == key) {
+            return Err("a job cannot come after its own batch".to_owned());
+        }
+        if !job.payload.is_empty() {
+            return Err("payload of a job that comes after a batch: expected none, because it gets the numbers of the batch".to_owned());
+        }
+    }
+    let bytes = job.kind.len();
+    if bytes > KEYED_KIND_BYTES_MAX {
+        return Err(format!(
+            "kind of {bytes} bytes: expected at most {KEYED_KIND_BYTES_MAX} for a job with a key"
+        ));
+    }
+    Ok(())
+}
+
+/// Whether a text is a date, a time and an offset in the form of ISO 8601. A zone in brackets may follow.
+fn is_instant(text: &str) -> bool {
+    let text = text.split_once('[').filter(|_| text.ends_with(']')).map_or(text, |(text, _)| text);
+    let Some((date, rest)) = text.split_once(['T', 't', ' ']) else { return false };
+    let is_zoned = match rest.split_once(['+', '-']) {
+        Some((time, offset)) => is_clock(time, 23) && is_clock(offset, 25),
+        None => rest.strip_suffix(['Z', 'z']).is_some_and(|time| is_clock(time, 23)),
+    };
+    let Some(&[century, year, month, day]) = pairs(date, '-').as_deref() else { return false };
+    let is_leap = if year == 0 { century % 4 == 0 } else { year % 4 == 0 };
+    let days = match month {
+        2 => 28 + u8::from(is_leap),
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    };
+    is_zoned && (1..=12).contains(&month) && (1..=days).contains(&day)
+}
+
+/// Whether a text has hours, and maybe minutes, seconds and a fraction.
+fn is_clock(text: &str, hours_max: u8) -> bool {
+    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
+    let is_fraction = (1..=9).contains(&fraction.len()) && fraction.bytes().all(|byte| byte.is_ascii_digit());
+    let is_in_range = |parts: Vec<u8>| {
+        (1..=3).contains(&parts.len())
+            && parts.iter().zip([hours_max, 59, 60]).all(|(part, max)| *part <= max)
+    };
+    is_fraction && pairs(whole, ':').is_some_and(is_in_range)
+}
+
+/// The two-digit numbers of a text, with or without separators between them.
+fn pairs(text: &str, separator: char) -> Option<Vec<u8>> {
+    let number = |pair: &[u8]| match *pair {
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
+        _ => None,
+    };
+    text.split(separator).flat_map(|part| part.as_bytes().chunks(2)).map(number).collect()
+}
