@@ -305,7 +305,7 @@ fn bounds_are_told_and_are_the_reason_of_a_failure() {
     let report = fixture.run(&json!({"strict": true, "steps": [{"do": "enqueue", "kind": "part"}]}));
     let (reason, message) = failed(&report);
     assert_eq!(reason, Reason::Denied);
-    assert!(message.contains("3 jobs away"), "{message}");
+    assert!(message.contains("to depth 3, and the new job would have depth 4"), "{message}");
     // An invalid argument is not a denial.
     let steps = json!([{"do": "enqueue", "kind": "mail.x", "id": " "}]);
     assert_eq!(

@@ -125,6 +125,7 @@ fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
         && let Some(scope) = BatchScope::of(&parent.job.meta)
         && let Err(error) = effects.children.iter_mut().try_for_each(|child| scope.add_to(child))
     {
+        // Needs no scrubber: the sandbox has validated the job, so the error has only sizes, and no text of the handler.
         let message = format!("cannot enqueue a job: {error}");
         (report.end, report.effects) = (RunEnd::Permanent { reason: Reason::Permanent, message }, None);
     }

@@ -234,6 +234,14 @@ mod tests {
         assert_eq!(payload, json!({"card": null, "again": [null, "is (hidden)"], "other": 7}));
     }
 
+    #[test]
+    fn a_number_of_under_four_bytes_is_left_out_only_at_its_pointer() {
+        let payload = json!({"pins": [1, 999, 1000], "again": [1, 999, 1000, 21_000], "text": "1 999 1000"});
+        let [cleaned] = Scrub::of(&[], &["/pins"]).clean([journal(&payload, "", "")]);
+        let payload: Value = serde_json::from_slice(&cleaned.job.payload.bytes()).unwrap();
+        assert_eq!(payload, json!({"pins": null, "again": [1, 999, null, 21_000], "text": "1 999 (hidden)"}));
+    }
+
     /// Version 0.2 cut a message before it marked whole secrets, and left ids alone.
     #[test]
     fn a_journal_of_an_earlier_version_equals_its_replay() {

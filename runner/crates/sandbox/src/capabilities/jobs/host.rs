@@ -178,10 +178,9 @@ impl EnqueuedJobs {
     ) -> Result<(), Refusal> {
         if depth > grant.depth_max {
             return Err(Refusal::Limit(format!(
-                "this job is {} jobs away from the one that somebody else enqueued, and {manifest} lets it be at most {} \
-                 before it enqueues more",
-                self.parent.depth,
-                grant.depth_max.saturating_sub(1)
+                "{manifest} limits a chain of jobs that enqueue jobs to depth {}, and the new job would have depth {depth}: \
+                 end the chain earlier, or raise depth in [allow.enqueue]",
+                grant.depth_max
             )));
         }
         let jobs_max = CHILDREN_MAX.min(grant.jobs_max as usize);
