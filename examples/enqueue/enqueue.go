@@ -21,7 +21,11 @@ const giveUpAfter = 30 * time.Second
 
 var (
 	url    = strings.TrimRight(cmp.Or(os.Getenv("HOURHAND_URL"), "http://127.0.0.1:7676"), "/") + "/v1/jobs"
-	client = http.Client{Timeout: 5 * time.Second}
+	client = http.Client{
+		Timeout: 5 * time.Second,
+		// Following a redirect could turn the POST into a GET, whose answer would look like a success.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
 )
 
 // A job as Hourhand has it. Result is created, or kept if there was one with this id.

@@ -29,12 +29,14 @@ async function enqueue(kind, payload, { delay = "0", id = randomUUID() } = {}) {
     const call = new AbortController();
     const timer = setTimeout(() => call.abort(new Error("timeout")), ANSWER_WITHIN_MS);
     try {
-      const response = await fetch(`${url}/v1/jobs`, { method: "POST", headers, body, signal: call.signal });
+      // Following a redirect could turn the POST into a GET, whose answer would look like a success.
+      const request = { method: "POST", headers, body, redirect: "manual", signal: call.signal };
+      const response = await fetch(`${url}/v1/jobs`, request);
       const answer = await response.json();
       if (response.ok) return answer;
       why = answer.detail;
       repeat = response.status === 429 || response.status >= 500;
-      waitMs = Number(response.headers.get("Retry-After")) * 1_000 || waitMs;
+      waitMs = Math.max(waitMs, Number(response.headers.get("Retry-After")) * 1_000 || 0);
     } catch (error) {
       why = `no answer from Hourhand: ${error.cause ?? error}`;
     } finally {

@@ -37,7 +37,7 @@ def enqueue(kind: str, payload: object, delay: str = "0", id: str | None = None)
                 return answer
             why = answer["detail"]
             repeat = response.status == 429 or response.status >= 500
-            wait_s = int(response.headers.get("Retry-After", wait_s))
+            wait_s = max(wait_s, int(response.headers.get("Retry-After", 0)))
         except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
             why = f"no answer from Hourhand: {error!r}"
         finally:

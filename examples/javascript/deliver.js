@@ -4,7 +4,7 @@
 //   http = ["https://api.example.com"]
 //   state = true
 //   enqueue = ["delivered"]
-import { handle, Permanent, RetryAfter } from "./hourhand.js";
+import { handle, Permanent, RetryAfter, retryDelay } from "./hourhand.js";
 import { progress } from "hourhand:job/host@0.1.0";
 import { enqueue } from "hourhand:job/jobs@0.1.0";
 import { increment } from "hourhand:job/state@0.1.0";
@@ -18,7 +18,7 @@ export const handler = handle(async ({ url, event, then }, job) => {
     headers: { "content-type": "application/json", "idempotency-key": job.id },
     body: JSON.stringify(event),
   });
-  if (answer.status === 429) throw new RetryAfter(60_000, "too many requests");
+  if (answer.status === 429) throw new RetryAfter(retryDelay(job, answer.headers.get("retry-after")), "too many requests");
   if (answer.status >= 400 && answer.status < 500) throw new Permanent(`${origin} says ${answer.status}`);
   if (!answer.ok) throw new Error(`${origin} says ${answer.status}`);
   // Both become true together with this job's completion, or not at all.

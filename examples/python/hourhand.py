@@ -30,6 +30,13 @@ class Snooze(Exception):
         self.ms = whole_ms(ms)
 
 
+def retry_delay(job, asked_ms):
+    """The milliseconds for RetryAfter when another system has asked for a delay: at least the job's backoff, and at most two hours
+    more. `asked_ms` may be None."""
+    backoff = int(dict(job.facts).get("backoff_ms", 15_000))
+    return min(max(backoff, asked_ms or 0), backoff + 2 * 3_600_000)
+
+
 def whole_ms(ms):
     """What the runner takes: a whole number, and none for a time that is past. What is no number raises here, where the handler's own
     mistakes become a retry."""

@@ -40,7 +40,7 @@ pub(crate) use canaries::versions::versions_here;
 pub use process::handle::{Parts, RunnerHandle};
 pub use process::reload::Reread;
 pub use run::events::RunnerEvents;
-pub(crate) use run::retry_policy::{Attempt, outcome_of};
+pub(crate) use run::retry_policy::{Attempt, backoff_fact, outcome_of};
 
 /// How a runner ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

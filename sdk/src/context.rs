@@ -6,6 +6,13 @@ use std::time::{Duration, SystemTime};
 use crate::log::{self, Level};
 use crate::{Refused, host};
 
+/// The fact in which the runner tells the backoff after this attempt.
+pub(crate) const BACKOFF_FACT: &str = "backoff_ms";
+/// The backoff if the runner tells none.
+const BACKOFF_DEFAULT: Duration = Duration::from_secs(15);
+/// The most that a server can add to the backoff.
+const BEYOND_BACKOFF_MAX: Duration = Duration::from_secs(2 * 3600);
+
 /// The job that is running, and what it can do through its runner.
 #[derive(Debug, Clone)]
 pub struct Context {
@@ -51,6 +58,25 @@ impl Context {
     /// Whether a retry would be refused: the last chance to leave things tidy.
     pub fn is_last_attempt(&self) -> bool {
         self.attempt >= self.max_attempts
+    }
+
+    /// The delay before a retry when a server has `asked` for one: at least the backoff after this attempt, and at most
+    /// two hours more. So a server can neither use up the attempts at once, nor put the job off for years.
+    ///
+    /// ```
+    /// use hourhand_sdk::prelude::*;
+    ///
+    /// TestHost::new().backoff(seconds(30)).enter(|ctx| {
+    ///     assert_eq!(ctx.retry_delay(None), seconds(30));
+    ///     assert_eq!(ctx.retry_delay(Some(seconds(0))), seconds(30));
+    ///     assert_eq!(ctx.retry_delay(Some(minutes(5))), minutes(5));
+    ///     assert_eq!(ctx.retry_delay(Some(hours(9_000))), hours(2) + seconds(30));
+    /// });
+    /// ```
+    pub fn retry_delay(&self, asked: Option<Duration>) -> Duration {
+        let told = self.fact(BACKOFF_FACT).and_then(|ms| ms.parse().ok());
+        let backoff = told.map_or(BACKOFF_DEFAULT, Duration::from_millis);
+        asked.unwrap_or_default().clamp(backoff, backoff + BEYOND_BACKOFF_MAX)
     }
 
     /// When the job was enqueued, by the store's clock.

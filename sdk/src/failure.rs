@@ -69,6 +69,8 @@ impl Failure {
     /// Sets how long the job waits: a retry instead of what the backoff says, a snooze instead of its
     /// own span. A job on its way to the dead letters waits for nothing, so there it changes nothing.
     ///
+    /// Pass a span that a server names through [`Context::retry_delay`](crate::Context::retry_delay) first.
+    ///
     /// ```
     /// use hourhand_sdk::prelude::*;
     ///

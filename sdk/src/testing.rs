@@ -139,6 +139,13 @@ impl TestHost {
         self
     }
 
+    /// Sets the backoff after this attempt, for [`Context::retry_delay`]; by default 15 s.
+    #[must_use]
+    pub fn backoff(mut self, backoff: Duration) -> Self {
+        self.ctx.facts.push((crate::context::BACKOFF_FACT.to_owned(), backoff.as_millis().to_string()));
+        self
+    }
+
     /// Attaches a piece of meta data.
     #[must_use]
     pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
@@ -206,7 +213,7 @@ impl TestHost {
     ///
     /// #[handler]
     /// fn notify(ctx: &Context, url: String) -> Result<u16, Failure> {
-    ///     Ok(ctx.http().post(&url).json("hello").send()?.error_for_status()?.status())
+    ///     Ok(ctx.http().post(&url).json("hello").send()?.error_unless_success()?.status())
     /// }
     ///
     /// let up = TestHost::new().http(|request| match request.method.as_str() {
@@ -266,7 +273,7 @@ impl TestHost {
 
     fn recorder(&self, ctx: &Context) -> Rc<Recorder> {
         Rc::new(Recorder::new(
-            format!("{}/{}", ctx.queue, ctx.id),
+            ctx,
             self.now,
             self.state.clone(),
             self.secrets.clone(),

@@ -378,6 +378,28 @@ mod reach {
     }
 
     #[test]
+    fn a_post_that_is_redirected_keeps_its_body_or_is_no_success() {
+        for status in [301, 302, 303, 307, 308] {
+            let host = TestHost::new().http(move |request| match request.url.as_str() {
+                "https://a.example/s3cret" => Answer::new(status).header("Location", "/s3cret/"),
+                _ => Answer::new(200).body(request.body.clone()),
+            });
+            let post = |ctx: &Context| ctx.http().post("https://a.example/s3cret").body("event");
+            let response = host.enter(|ctx| post(ctx).follow_preserving_redirects(1).send()).unwrap();
+            if status >= 307 {
+                assert_eq!(response.error_unless_success().unwrap().bytes(), b"event");
+                continue;
+            }
+            let error = response.error_for_status().unwrap().error_unless_success().unwrap_err().to_string();
+            assert!(
+                error.starts_with(&format!("POST https://a.example: status {status}, a redirect")),
+                "{error}"
+            );
+            assert!(!error.contains("s3cret"), "{error}");
+        }
+    }
+
+    #[test]
     fn a_password_in_a_url_is_in_no_error() {
         let host = TestHost::new().http(|_| Answer::new(302).header("Location", "user:hunter2@host/x"));
         host.enter(|ctx| {

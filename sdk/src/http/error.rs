@@ -20,7 +20,7 @@ pub enum HttpError {
     Connection(String),
     /// The response is none: not HTTP, cut in the middle, or too many redirects.
     Response(String),
-    /// The response's status says that it failed: [`Response::error_for_status`](super::Response::error_for_status).
+    /// The response's status says that it failed: [`Response::error_unless_success`](super::Response::error_unless_success).
     Status {
         /// The status.
         status: u16,

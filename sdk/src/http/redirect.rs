@@ -8,13 +8,24 @@ const PRIVATE: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
 /// Fields that tell of a body.
 const OF_BODY: &str = "content-";
 
-pub(super) fn send(mut sent: Sent, redirects_max: u32) -> Result<Response, HttpError> {
-    // One for all of them: a redirect gets no time of its own.
-    let timer = host::Timer::new(sent.timeout);
+/// The statuses of redirects.
+pub(super) const ALL: &[u16] = &[301, 302, 303, 307, 308];
+/// Those that preserve method and body.
+pub(super) const PRESERVING: &[u16] = &[307, 308];
+
+/// The redirects that a request follows; by default none.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Redirects {
+    pub(super) max: u32,
+    pub(super) statuses: &'static [u16],
+}
+
+pub(super) fn send(mut sent: Sent, followed: Redirects) -> Result<Response, HttpError> {
+    let Redirects { max: redirects_max, statuses } = followed;
     let mut redirects = 0;
     loop {
-        let response = host::http(&sent, &timer)?;
-        let is_redirect = matches!(response.status(), 301 | 302 | 303 | 307 | 308);
+        let response = host::http(&sent, redirects > 0)?;
+        let is_redirect = statuses.contains(&response.status());
         let location = response.header("location").filter(|_| is_redirect && redirects_max > 0);
         let Some(location) = location else { return Ok(response) };
         if redirects == redirects_max {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{HttpError, Response, Url, redirect};
+use super::redirect::{self, Redirects};
+use super::{HttpError, Response, Url};
 
 /// What a runner takes of header fields, with what each costs it beside its text.
 const FIELDS_BYTES_MAX: usize = 32 << 10;
@@ -15,7 +16,7 @@ const FIELD_COSTS_BYTES: usize = 72;
 #[must_use = "nothing is sent until `.send()`"]
 pub struct Request {
     sent: Result<Sent, HttpError>,
-    redirects_max: u32,
+    redirects: Redirects,
 }
 
 /// One request as it goes out.
@@ -53,7 +54,7 @@ impl Request {
             }
             Ok(Sent { method, url, headers: Vec::new(), body: None, timeout: None })
         });
-        Self { sent, redirects_max: 0 }
+        Self { sent, redirects: Redirects::default() }
     }
 
     fn with(mut self, change: impl FnOnce(&mut Sent)) -> Self {
@@ -107,8 +108,18 @@ impl Request {
 
     /// Follows so many redirects at most; none unless somebody says. Each must be allowed like the first. Where one leads to another
     /// scheme, host or port, `Authorization` and `Cookie` are not sent along.
+    ///
+    /// As in a browser, 301, 302 and 303 turn a POST into a GET without the body. To deliver something, use
+    /// [`follow_preserving_redirects`](Self::follow_preserving_redirects).
     pub fn follow_redirects(mut self, max: u32) -> Self {
-        self.redirects_max = max;
+        self.redirects = Redirects { max, statuses: redirect::ALL };
+        self
+    }
+
+    /// Like [`follow_redirects`](Self::follow_redirects), but only for 307 and 308, which preserve method and body. Any other
+    /// redirect is the response.
+    pub fn follow_preserving_redirects(mut self, max: u32) -> Self {
+        self.redirects = Redirects { max, statuses: redirect::PRESERVING };
         self
     }
 
@@ -121,7 +132,7 @@ impl Request {
         if let Some(fault) = sent.fault_of_fields() {
             return Err(HttpError::Invalid(format!("{} {}: {fault}", sent.method, sent.url.origin())));
         }
-        redirect::send(sent, self.redirects_max)
+        redirect::send(sent, self.redirects)
     }
 }
 

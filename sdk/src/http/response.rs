@@ -76,6 +76,7 @@ impl Response {
     }
 
     /// How long the server asks to wait (`Retry-After`, seconds or a date); `None` when it does not say.
+    /// It can be zero, or decades: [`Context::retry_delay`](crate::Context::retry_delay) bounds it.
     pub fn retry_after(&self) -> Option<Duration> {
         let value = self.header("retry-after")?.trim();
         if let Ok(seconds) = value.parse::<u32>() {
@@ -85,7 +86,26 @@ impl Response {
         Some(date::parse(value, now)?.duration_since(now).unwrap_or(Duration::ZERO))
     }
 
-    /// Itself, unless its status is 400 or above.
+    /// Itself, if its status is 200 to 299.
+    ///
+    /// # Errors
+    /// [`HttpError::Status`] for any other status. That includes a redirect: the server has not done what was asked.
+    pub fn error_unless_success(self) -> Result<Self, HttpError> {
+        let response = self.error_for_status()?;
+        if response.is_success() {
+            return Ok(response);
+        }
+        let Self { status, asked, .. } = &response;
+        // Without the new URL, whose path or query may be a secret.
+        let why = match response.header("location") {
+            Some(_) => "a redirect that is not followed: use the URL in its Location header",
+            None => "expected 200 to 299",
+        };
+        Err(HttpError::Status { status: *status, message: format!("{asked}: status {status}, {why}") })
+    }
+
+    /// Itself, unless its status is 400 or above. A redirect passes, unlike with
+    /// [`error_unless_success`](Self::error_unless_success).
     ///
     /// # Errors
     /// [`HttpError::Status`], with the beginning of what the server said.

@@ -117,6 +117,21 @@ fn programs_repeat_a_call_with_the_same_job_until_it_is_answered() {
 }
 
 #[test]
+fn programs_take_no_redirect_for_a_success() {
+    let web = Web::start(|asked| match asked.method.as_str() {
+        "POST" => {
+            Reply::Plain(301, vec![("Location", "/v1/jobs/".to_owned())], br#"{"detail":"moved"}"#.to_vec())
+        }
+        _ => Reply::text(r#"{"items":[]}"#),
+    });
+    for (order, end) in run_all(&web.url("/"), "secret") {
+        let said = text(&end.stderr);
+        assert!(!end.status.success() && said.contains(&format!("job order-{order}: moved")), "{said}");
+    }
+    assert_eq!(web.seen().len(), PROGRAMS.len());
+}
+
+#[test]
 fn programs_enqueue_once_even_if_they_start_before_the_runner() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &["order_close"]);

@@ -47,6 +47,12 @@ pub(crate) fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f
     }
 }
 
+/// The fact that tells a handler the backoff after this attempt, without jitter. With it, the handler can bound a delay
+/// that a server asks for. A WASI program gets it as `HOURHAND_BACKOFF_MS`.
+pub(crate) fn backoff_fact(backoff: &Backoff, attempt: u32) -> (String, String) {
+    ("backoff_ms".to_owned(), backoff.nominal_ms(attempt).to_string())
+}
+
 /// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a permanent failure or the last attempt.
 pub(crate) fn retried_on_stable(end: RunEnd, attempt: Attempt) -> (RunEnd, Attempt) {
     let (reason, message, after_ms) = match end {

@@ -19,7 +19,7 @@ use hourhand_store::{ClaimedJob, RunFacts, Settlement};
 
 use super::executor::Executor;
 use super::executor::Slot;
-use super::retry_policy::{Attempt, outcome_of, retried_on_stable, unkept};
+use super::retry_policy::{Attempt, backoff_fact, outcome_of, retried_on_stable, unkept};
 use crate::runner::canaries::shadows::{ShadowOf, ShadowRun};
 use crate::runner::canaries::versions::{CanaryRun, Version};
 use crate::runner::random_unit;
@@ -59,7 +59,7 @@ async fn run_job(executor: &Executor, job: &Arc<ActiveJob>) -> Settlement {
 
 async fn run_on(executor: &Executor, job: &Arc<ActiveJob>, version: Version) -> Settlement {
     let Version { handler, is_trial, counted_as, shadow } = version;
-    let (kind, limits, guest_job) = (&job.job.kind, limits(job, &handler), guest_job(job));
+    let (kind, limits, guest_job) = (&job.job.kind, limits(job, &handler), guest_job(job, &handler));
     let is_recorded = shadow.is_some() || handler.record != Record::Off;
     let recorder = is_recorded.then(|| Recorder::record(&handler.sha256, &guest_job)).flatten();
     let (started, began) = (monotonic(), boot_time());
@@ -185,9 +185,10 @@ fn attempt(claimed: &ClaimedJob) -> Attempt {
 }
 
 /// What the guest sees of its job.
-fn guest_job(claimed: &ClaimedJob) -> GuestJob {
+fn guest_job(claimed: &ClaimedJob, handler: &Handler) -> GuestJob {
     let job = &claimed.job;
-    let facts = job.traceparent.iter().map(|t| ("traceparent".to_owned(), t.clone())).collect();
+    let traceparent = job.traceparent.iter().map(|t| ("traceparent".to_owned(), t.clone()));
+    let facts = traceparent.chain([backoff_fact(&handler.backoff, claimed.attempt)]).collect();
     let (mut meta, mut payload) = (job.meta.clone(), job.payload.clone());
     if let Some(scope) = BatchScope::of(&meta) {
         scope.remove_from(&mut meta, &mut payload);

@@ -14,7 +14,7 @@ use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, Scrub, Stop
 
 use super::http_answers::{AnswerTable, Answers};
 use super::state::{self, Entries, LocalServices};
-use crate::runner::{Attempt, outcome_of};
+use crate::runner::{Attempt, backoff_fact, outcome_of};
 
 /// The random value at which jitter is zero, so that the printed backoff has none.
 const NO_JITTER: f64 = 0.5;
@@ -119,7 +119,7 @@ pub(in crate::cli) async fn run(
     let services = Arc::new(LocalServices::new(job.state.clone()));
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let offer = offer(handler, &services, answers.as_ref());
-    let guest_job = guest_job(&handler.kind, &job, max_attempts);
+    let guest_job = guest_job(handler, &job, max_attempts);
     let started = clock::monotonic();
     let report = sandbox
         .run_with(&handler.module, guest_job, &limits, offer, StopSignal::new(), Arc::clone(&log))
@@ -176,7 +176,8 @@ fn offer(handler: &Handler, services: &Arc<LocalServices>, answers: Option<&Arc<
     }
 }
 
-fn guest_job(kind: &Name, job: &TrialJob, max_attempts: u32) -> GuestJob {
+fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32) -> GuestJob {
+    let kind = &handler.kind;
     let now_ms = clock::wall_ms();
     let due_ms = job.due_ms.unwrap_or(now_ms);
     GuestJob {
@@ -190,7 +191,7 @@ fn guest_job(kind: &Name, job: &TrialJob, max_attempts: u32) -> GuestJob {
         enqueued_ms: due_ms.min(now_ms),
         due_ms,
         meta: job.meta.clone(),
-        facts: Vec::new(),
+        facts: vec![backoff_fact(&handler.backoff, job.attempt)],
         payload: job.payload.clone(),
     }
 }
