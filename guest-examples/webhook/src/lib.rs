@@ -4,16 +4,16 @@
 //! {"url": "https://shop.example.com/hooks", "event": {"order": 17, "state": "paid"}}
 //! ```
 //!
-//! The receiver can tell who has sent it: `Webhook-Signature` is the HMAC-SHA256, in hex digits, of the timestamp in
-//! `Webhook-Timestamp`, a dot, and the body's bytes, under the secret `webhook_key` that both know. And it can tell a repetition from a
-//! new event: `Idempotency-Key` is the job's id, the same in each attempt.
+//! The calls follow [Standard Webhooks](https://www.standardwebhooks.com), so a receiver verifies them with a library of that
+//! standard and the secret `webhook_key`. `Webhook-Id` is the same in each attempt, so the receiver can recognize a repeat.
 
 use std::time::SystemTime;
 
-use hmac::{Hmac, Mac};
 use hourhand_sdk::prelude::*;
 use serde_json::value::RawValue;
-use sha2::Sha256;
+
+mod base64;
+mod signing;
 
 /// Where an event is to go. Its JSON is sent as it came, byte for byte.
 #[derive(Deserialize)]
@@ -32,42 +32,31 @@ struct Delivered {
 /// Receivers that are down for a day get their events all the same: 12 attempts are about 20 hours.
 #[handler(timeout = "30s", max_attempts = 12, backoff = "exp(15s, 4h)")]
 fn webhook(ctx: &Context, delivery: Delivery) -> Result<Delivered, Failure> {
-    let key = ctx.secret("webhook_key")?;
-    let body = delivery.event.get();
+    let key = signing::key(&ctx.secret("webhook_key")?)?;
+    let (id, body) = (signing::message_id(ctx.id()), delivery.event.get());
     let timestamp = ctx.now().duration_since(SystemTime::UNIX_EPOCH)?.as_secs().to_string();
     let response = ctx
         .http()
         .post(&delivery.url)
         .header("content-type", "application/json")
-        .header("idempotency-key", ctx.id())
+        .header("idempotency-key", &id)
+        .header("webhook-id", &id)
         .header("webhook-timestamp", &timestamp)
-        .header("webhook-signature", signature(&key, &timestamp, body)?)
+        .header("webhook-signature", signing::signature(&key, &id, &timestamp, body)?)
         .body(body)
         .timeout(seconds(10))
-        .follow_redirects(3)
+        // The other redirects would lead to a GET without the event.
+        .follow_preserving_redirects(3)
         .send()?;
-    match response.status() {
-        // The receiver says that it wants no more.
-        410 => Err(Failure::permanent("the receiver is gone (410)")),
-        429 | 503 if response.retry_after().is_some() => {
-            let wait = response.retry_after().unwrap_or_default();
-            Err(Failure::retry(format_args!("the receiver asks to wait ({})", response.status())).after(wait))
+    match (response.status(), response.retry_after()) {
+        // The receiver wants no more events.
+        (410, _) => Err(Failure::permanent("the receiver is gone (410)")),
+        (status @ (429 | 503), asked @ Some(_)) => {
+            let failure = Failure::retry(format_args!("the receiver asks to wait ({status})"));
+            Err(failure.after(ctx.retry_delay(asked)))
         }
-        200..=299 => Ok(Delivered { status: response.status(), attempt: ctx.attempt() }),
-        _ => {
-            response.error_for_status()?;
-            Err(Failure::retry("the receiver has answered with a redirect that leads nowhere"))
-        }
+        _ => Ok(Delivered { status: response.error_unless_success()?.status(), attempt: ctx.attempt() }),
     }
-}
-
-/// What proves to the receiver that the body is ours, and when it was sent.
-fn signature(key: &str, timestamp: &str, body: &str) -> Result<String, Failure> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key.as_bytes())?;
-    for part in [timestamp, ".", body] {
-        mac.update(part.as_bytes());
-    }
-    Ok(mac.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 #[cfg(test)]
@@ -78,7 +67,12 @@ mod tests {
 
     fn host() -> TestHost {
         let now = SystemTime::UNIX_EPOCH + seconds(1_800_000_000);
-        TestHost::new().id("job-1").attempt(2).now(now).secret("webhook_key", "hush")
+        TestHost::new()
+            .id("job-1")
+            .attempt(2)
+            .now(now)
+            .backoff(seconds(30))
+            .secret("webhook_key", "whsec_aHVzaA==")
     }
 
     #[test]
@@ -92,11 +86,12 @@ mod tests {
         );
         assert_eq!(request.body, br#"{"order": 17,  "paid": true}"#);
         assert_eq!(request.header("Idempotency-Key"), Some("job-1"));
+        assert_eq!(request.header("Webhook-Id"), Some("job-1"));
         assert_eq!(request.header("Webhook-Timestamp"), Some("1800000000"));
-        // As `printf '1800000000.{"order": 17,  "paid": true}' | openssl dgst -sha256 -hmac hush` says.
+        // As the Python package `standardwebhooks` signs it.
         assert_eq!(
             request.header("Webhook-Signature"),
-            Some("870625e32a153a19089408e16297714d2d367077ff182f446b67e5b0df7faefa")
+            Some("v1,22a4KOCgWYqwoczXuM1anWd5oz4WOeRozh18MSOxQBs=")
         );
     }
 
@@ -110,14 +105,19 @@ mod tests {
             host.run::<webhook>(EVENT).outcome
         };
         assert!(matches!(ends(410, None), Outcome::Failed(Failure::Permanent(_))));
-        assert!(matches!(
-            ends(429, Some("90")),
-            Outcome::Failed(Failure::Retry { after: Some(wait), .. }) if wait == seconds(90)
-        ));
-        assert!(matches!(
-            ends(503, Some("Fri, 15 Jan 2027 08:01:00 GMT")),
-            Outcome::Failed(Failure::Retry { after: Some(wait), .. }) if wait == seconds(60)
-        ));
+        for (status, asked, wait) in [
+            (429, "90", seconds(90)),
+            (503, "Fri, 15 Jan 2027 08:01:00 GMT", seconds(60)),
+            // At least the backoff, and at most two hours more.
+            (429, "0", seconds(30)),
+            (503, "Fri, 15 Jan 2027 07:59:55 GMT", seconds(30)),
+            (429, "1800000060", hours(2) + seconds(30)),
+        ] {
+            let Outcome::Failed(Failure::Retry { after, .. }) = ends(status, Some(asked)) else {
+                panic!("{asked} is no retry")
+            };
+            assert_eq!(after, Some(wait), "{asked}");
+        }
         for status in [400, 404, 500, 503] {
             let Outcome::Failed(Failure::Retry { message, after: None }) = ends(status, None) else {
                 panic!("{status} is no plain retry")

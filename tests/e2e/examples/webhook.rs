@@ -2,26 +2,28 @@
 //! nowhere else.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::fs;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::commands::cli::text;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::signing::hmac_sha256;
 use crate::harness::servers::web::{Reply, Seen, Web};
 use crate::harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(120);
-const KEY: &str = "a key that both know";
+const KEY: &str = "whsec_+/8gYSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3cgISE=";
 const EVENTS: usize = 12;
 
 on_both_stores! {
     webhooks_are_delivered_once_and_never_where_they_may_not_go
+    a_receiver_sets_the_delay_only_within_bounds
+    only_a_redirect_that_keeps_the_event_delivers_it
 }
 
 /// A receiver that takes each event once, and makes trouble first: a different kind for each.
@@ -34,7 +36,7 @@ struct Receiver {
 
 impl Receiver {
     fn answer(&self, seen: &Seen, elsewhere: &str) -> Reply {
-        let key = seen.header("idempotency-key").expect("a key").to_owned();
+        let key = seen.header("webhook-id").expect("a key").to_owned();
         let mut asked = self.asked.lock().expect("no thread has panicked");
         let (times, taken) = asked.entry(key.clone()).or_default();
         *times += 1;
@@ -59,14 +61,112 @@ impl Receiver {
     }
 }
 
-fn assert_signed(seen: &Seen) {
-    let timestamp = seen.header("webhook-timestamp").expect("a timestamp");
-    let signed = [timestamp.as_bytes(), b".", &seen.body].concat();
-    let mut hex = String::new();
-    for byte in hmac_sha256(KEY.as_bytes(), &signed) {
-        write!(hex, "{byte:02x}").expect("a text grows");
+/// Verifies each call, and makes sure that the library rejects a changed body.
+const VERIFY: &str = r#"
+import json, sys
+from standardwebhooks import Webhook, WebhookVerificationError
+
+secret = open("key").read().strip()
+for call in json.load(open("calls.json")):
+    Webhook(secret).verify(call["body"], dict(call["headers"]))
+    try:
+        Webhook(secret).verify(call["body"] + " ", dict(call["headers"]))
+        sys.exit("a changed body was accepted")
+    except WebhookVerificationError:
+        pass
+"#;
+
+/// Fails unless a library of Standard Webhooks accepts all these calls.
+fn assert_verified(here: &Hourhand, calls: &[Seen]) {
+    assert!(!calls.is_empty());
+    let calls = calls.iter().map(|seen| json!({"body": text(&seen.body), "headers": seen.headers}));
+    fs::write(here.dir.path().join("calls.json"), Value::from_iter(calls).to_string()).expect("a file");
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/standardwebhooks.sh"))
+        .args(["-c", VERIFY])
+        .current_dir(here.dir.path())
+        .output()
+        .expect("run scripts/standardwebhooks.sh");
+    assert!(output.status.success(), "{}", text(&output.stderr));
+}
+
+/// Lets `webhook` reach this server and sign with this key. `more` is the rest of its manifest.
+fn grant(here: &Hourhand, server: &Web, key: &str, more: &str) {
+    let origin = server.url("");
+    here.manifest("webhook", &format!("[allow]\nhttp = ['{origin}']\nsecrets = ['webhook_key']\n\n{more}"));
+    let file = here.dir.path().join("key");
+    fs::write(&file, format!("{key}\n")).expect("a file");
+    let settings = format!(
+        "[ceiling]\nprivate = ['127.0.0.0/8']\n\n[secrets]\nwebhook_key = {{ file = '{}' }}\n",
+        file.display()
+    );
+    fs::write(here.dir.path().join("hourhand.toml"), settings).expect("a file");
+}
+
+fn hook(here: &Hourhand, id: &str, url: &str) {
+    here.ok(&["enqueue", "webhook", &json!({"url": url, "event": {"paid": "€7"}}).to_string(), "--id", id]);
+}
+
+/// Waits until the first attempt has failed. Returns its message, and the stored delay of the retry in seconds.
+pub(crate) fn first_retry(here: &Hourhand, id: &str) -> (String, i64) {
+    let job = eventually("the first attempt has ended", LONG, || {
+        Some(here.job(id)).filter(|job| job["error"].is_object())
+    });
+    assert_eq!((&job["state"], &job["attempt"]), (&json!("scheduled"), &json!(1)), "{job:#}");
+    let ms = |time: &Value| {
+        time.as_str().expect("a time").parse::<jiff::Timestamp>().expect("RFC 3339").as_millisecond()
+    };
+    let delay_ms = ms(&job["due_at"]) - ms(&job["error"]["at"]);
+    (job["error"]["message"].as_str().expect("a message").to_owned(), (delay_ms + 500) / 1_000)
+}
+
+fn a_receiver_sets_the_delay_only_within_bounds(on: StoreKind) {
+    const CASES: [(&str, i64); 4] =
+        [("0", 10), ("Sun, 06 Nov 1994 08:00:00 GMT", 10), ("1800", 30), ("1800000000", 130)];
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["webhook"]);
+    let server = Web::start(|seen| {
+        let n: usize = seen.target[1..].parse().expect("a number");
+        Reply::Plain(429, vec![("Retry-After", CASES[n].0.to_owned())], Vec::new())
+    });
+    grant(&here, &server, KEY, "[retry]\nbase = '10m'\n");
+    let _runner = here.runner(&[]);
+    for (n, (asked, minutes)) in CASES.into_iter().enumerate() {
+        hook(&here, asked, &server.url(&format!("/{n}")));
+        assert_eq!(
+            first_retry(&here, asked),
+            ("the receiver asks to wait (429)".to_owned(), minutes * 60),
+            "{asked}"
+        );
     }
-    assert_eq!(seen.header("webhook-signature"), Some(hex.as_str()));
+    assert_eq!(server.seen().len(), CASES.len());
+}
+
+fn only_a_redirect_that_keeps_the_event_delivers_it(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["webhook"]);
+    let server = Web::start(|seen| match seen.target[1..].parse() {
+        Ok(status) => Reply::Plain(status, vec![("Location", "/new".to_owned())], Vec::new()),
+        Err(_) => Reply::status(200),
+    });
+    // The library also agrees about a secret without its prefix, and about ids with any characters.
+    grant(&here, &server, KEY.trim_start_matches("whsec_"), "[retry]\nbase = '10m'\n");
+    let _runner = here.runner(&[]);
+    for status in [301, 302, 303, 307, 308] {
+        let id = format!("été.{status}");
+        hook(&here, &id, &server.url(&format!("/{status}")));
+        if status >= 307 {
+            here.job_in(&id, "completed", LONG);
+        } else {
+            let (message, _) = first_retry(&here, &id);
+            assert!(
+                message.contains(&format!("status {status}, a redirect that is not followed")),
+                "{message}"
+            );
+        }
+    }
+    let arrived: Vec<Seen> = server.seen().into_iter().filter(|seen| seen.target == "/new").collect();
+    assert_eq!(arrived.iter().map(|seen| seen.method.as_str()).collect::<Vec<_>>(), ["POST"; 2]);
+    assert_verified(&here, &arrived);
 }
 
 fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
@@ -78,22 +178,9 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
     let (answering, elsewhere) = (Arc::clone(&receiver), inside.url("/latest/meta-data/"));
     let server = Web::start(move |seen| answering.answer(seen, &elsewhere));
     let origin = server.url("");
-    here.manifest(
-        "webhook",
-        &format!(
-            "[retry]\nattempts = 50\nbase = '300ms'\nmax = '1s'\n\n[allow]\nhttp = ['{origin}']\nsecrets = ['webhook_key']\n\n\
-             [allow.http_limits]\ntimeout = '500ms'\n"
-        ),
-    );
-    fs::write(here.dir.path().join("key"), KEY).unwrap();
-    fs::write(
-        here.dir.path().join("hourhand.toml"),
-        format!(
-            "[ceiling]\nprivate = ['127.0.0.0/8']\n\n[secrets]\nwebhook_key = {{ file = '{}' }}\n",
-            here.dir.path().join("key").display()
-        ),
-    )
-    .unwrap();
+    let limits =
+        "[allow.http_limits]\ntimeout = '500ms'\n\n[retry]\nattempts = 50\nbase = '300ms'\nmax = '1s'\n";
+    grant(&here, &server, KEY, limits);
     let runner = here.runner(&[]);
     for n in 0..EVENTS {
         let payload = json!({"url": format!("{origin}/hooks"), "event": {"n": n}}).to_string();
@@ -123,9 +210,7 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
             assert!(failed[0]["message"].as_str().unwrap().contains(&line), "{line}: {:#}", failed[0]);
         }
     }
-    for seen in server.seen() {
-        assert_signed(&seen);
-    }
+    assert_verified(&here, &server.seen());
     assert_eq!(inside.connections(), 0, "nobody came where nobody may go");
     let log = runner.log();
     assert!(!log.contains(KEY) && !here.ok(&["job", "logs", "event-4"]).contains(KEY));

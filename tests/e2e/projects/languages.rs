@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::examples::webhook::first_retry;
 use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::inputs::languages::language;
@@ -119,17 +120,15 @@ fn a_javascript_handler_sends_requests_enqueues_and_remembers() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::new(&store.url(), &["echo"]);
     install(&here, &language("deliver"), "deliver");
-    let web = Web::start(|asked| {
-        Reply::status(match asked.target.as_str() {
-            "/full" => 503,
-            "/busy" => 429,
-            _ => 201,
-        })
+    let web = Web::start(|asked| match (asked.target.as_str(), asked.target.strip_prefix("/busy/")) {
+        (_, Some(wait)) => Reply::Plain(429, vec![("Retry-After", wait.replace('_', " "))], Vec::new()),
+        ("/full", _) => Reply::status(503),
+        _ => Reply::status(201),
     });
     let (allowed, other) = (web.url("").trim_end_matches('/').to_owned(), Web::start(|_| Reply::status(200)));
     here.manifest(
         "deliver",
-        &format!("[retry]\nattempts = 1\n[allow]\nhttp = ['{allowed}']\nstate = true\nenqueue = ['echo']\n"),
+        &format!("[retry]\nattempts = 1\nbase = '10m'\n[allow]\nhttp = ['{allowed}']\nstate = true\nenqueue = ['echo']\n"),
     );
     fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']\n")
         .expect("a file");
@@ -152,7 +151,7 @@ fn a_javascript_handler_sends_requests_enqueues_and_remembers() {
     // What fails leaves no trace: neither a count nor a job.
     deliver("unwell", &web.url("/full"));
     assert_eq!(here.job_in("unwell", "dead", SOON)["error"]["reason"], "error");
-    a_busy_server_is_left_alone_for_a_minute(&here, &web.url("/busy"));
+    a_busy_server_sets_the_delay_within_bounds(&here, &web);
     deliver("astray", &other.url("/hooks"));
     let astray = here.job_in("astray", "dead", SOON);
     assert_eq!(astray["error"]["reason"], "denied", "{astray:#}");
@@ -162,25 +161,23 @@ fn a_javascript_handler_sends_requests_enqueues_and_remembers() {
     let seen = web.seen();
     assert_eq!(
         seen.iter().filter_map(|asked| asked.header("idempotency-key")).collect::<Vec<_>>(),
-        ["first", "second", "refused", "unwell", "busy"]
+        ["first", "second", "refused", "unwell", "busy-0", "busy-1", "busy-2", "busy-3"]
     );
     assert_eq!(seen[0].body, br#"{"paid":true}"#);
     assert!(other.seen().is_empty());
 }
 
-/// Has `deliver` meet a 429: the wait is the handler's own, and no backoff.
-fn a_busy_server_is_left_alone_for_a_minute(here: &Hourhand, url: &str) {
-    let payload = json!({"url": url, "event": {}, "then": "echo"}).to_string();
-    here.ok(&["enqueue", "deliver", &payload, "--id", "busy", "--max-attempts", "2"]);
-    let job = eventually("the first attempt has ended", SOON, || {
-        let job = here.job("busy");
-        job["error"].is_object().then_some(job)
-    });
-    assert_eq!((&job["state"], &job["attempt"]), (&json!("scheduled"), &json!(1)), "{job:#}");
-    assert_eq!(job["error"]["message"], "too many requests", "{job:#}");
-    let time = |text: &Value| text.as_str().expect("a time").parse::<jiff::Timestamp>().expect("RFC 3339");
-    let wait_ms = time(&job["due_at"]).as_millisecond() - time(&job["error"]["at"]).as_millisecond();
-    assert!((59_000..=61_000).contains(&wait_ms), "{wait_ms} ms: {job:#}");
+/// Has `deliver` meet a 429: the delay is at least the backoff of 10 min, and at most two hours more.
+fn a_busy_server_sets_the_delay_within_bounds(here: &Hourhand, web: &Web) {
+    let cases = [("0", 10), ("1800", 30), ("1800000000", 130), ("Fri,_01_Jan_2100_00:00:00_GMT", 130)];
+    for (n, (asked, minutes)) in cases.into_iter().enumerate() {
+        let payload =
+            json!({"url": web.url(&format!("/busy/{asked}")), "event": {}, "then": "echo"}).to_string();
+        let id = format!("busy-{n}");
+        here.ok(&["enqueue", "deliver", &payload, "--id", &id, "--max-attempts", "2"]);
+        let (message, delay) = first_retry(here, &id);
+        assert_eq!((message.as_str(), delay), ("too many requests", minutes * 60), "{asked}");
+    }
 }
 
 /// On one store: it is the compiler that takes the time.
