@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use hourhand_sandbox::OwnClient;
 use hourhand_store::store_view::StoreView;
 
 use crate::config::AlertSettings;
@@ -29,13 +30,14 @@ use watcher::Watcher;
 
 /// Watches a store, and the runner of this process if there is one, until it is dropped.
 pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option<RunnerStatus>) {
-    let AlertSettings { name, after, webhook } = settings;
+    let AlertSettings { name, after, webhook, proxy } = settings;
     let Some(after) = after else { return std::future::pending().await };
     if let Some(runner) = &runner {
         runner.reporter.offer(webhook.is_some());
     }
     let board = Board::new(webhook.is_some());
     let watcher = Watcher::new(name, after, view, runner);
+    let client = OwnClient::new(proxy);
     // A slow webhook delays no look.
-    tokio::join!(watcher.run(&board), board.post(webhook));
+    tokio::join!(watcher.run(&board), board.post(&client, webhook));
 }

@@ -6,12 +6,13 @@
 //! The number of series has a limit, whatever comes in. Labels are names of kinds and queues, of which the first few
 //! dozen have series of their own, and words from fixed lists. docs/monitoring.md explains each metric.
 
-use std::sync::OnceLock;
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::{Canaries, What};
+use hourhand_sandbox::{HttpConnections, Sandbox};
 use hourhand_store::records::minutes::OTHERS;
 use hourhand_store::{ClaimedJob, Reclaimed, Settled, Settlement};
 use http::StatusCode;
@@ -40,6 +41,8 @@ pub struct Metrics {
     /// One lock for all: the loops that take it do so once a call of the store.
     recorded: Mutex<Recorded>,
     slots: OnceLock<Box<dyn Fn() -> Slots + Send + Sync>>,
+    /// It counts the connections of handlers. Weak, so that it ends with the runner.
+    sandbox: OnceLock<Weak<Sandbox>>,
 }
 
 /// The slots of a runner, and its jobs.
@@ -73,6 +76,17 @@ impl Metrics {
     pub(crate) fn watch_slots(&self, slots: impl Fn() -> Slots + Send + Sync + 'static) {
         // A runner starts once.
         let _ = self.slots.set(Box::new(slots));
+    }
+
+    /// Handlers run in this sandbox.
+    pub(crate) fn watch_sandbox(&self, sandbox: Weak<Sandbox>) {
+        // A runner starts once.
+        let _ = self.sandbox.set(sandbox);
+    }
+
+    /// The HTTP connections of handlers; `None` while the runner has no sandbox.
+    fn http_connections(&self) -> Option<HttpConnections> {
+        Some(self.sandbox.get()?.upgrade()?.http_connections())
     }
 
     /// The store has answered a claim after this time.

@@ -92,6 +92,7 @@ impl Core {
         let in_flight = Arc::new(InFlight::new(settings.concurrency as usize));
         let counted = in_flight.clone();
         status.metrics.watch_slots(move || counted.use_of_slots());
+        status.metrics.watch_sandbox(Arc::downgrade(&sandbox));
         let next_due = Arc::new(NextDue::new(served.clone()));
         let shutdown = Arc::new(Shutdown::new());
         let (of_link, of_next_due) = ((link.clone(), identity), next_due.clone());

@@ -235,6 +235,20 @@ fn a_call_is_signed_tried_again_and_never_redirected() {
     assert_eq!(elsewhere.connections(), 0);
 }
 
+#[test]
+fn a_call_that_fails_is_logged_without_its_url() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    here.ok(&["enqueue", "k"]);
+    let web = Web::start(|_| Reply::Close);
+    let url = format!("http://localhost:{}{SECRET}", web.port());
+    let watch = here.watch(&[&SOON[..], &["--alert-webhook", &url]].concat());
+    let log = eventually("it gives up", LONG, || {
+        Some(watch.log()).filter(|log| log.contains("did not reach the webhook"))
+    });
+    assert!(!log.contains("localhost") && !log.contains(SECRET), "{log}");
+}
+
 /// Waits until a runner is ready.
 #[track_caller]
 fn turns_green(api: &Api) {

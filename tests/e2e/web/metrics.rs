@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -22,6 +24,7 @@ on_both_stores! {
     a_page_shows_what_a_runner_did_and_what_waits
     two_thousand_invented_kinds_and_queues_add_few_series
     jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them
+    jobs_one_after_another_share_a_connection
 }
 
 /// The page, once it has all these lines.
@@ -120,6 +123,38 @@ fn jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them(on: StoreKind)
         &[
             r#"hourhand_reclaimed_jobs_total{outcome="ready"} 1"#,
             r#"hourhand_outcomes_total{kind="nap",outcome="completed"} 1"#,
+        ],
+    );
+}
+
+fn jobs_one_after_another_share_a_connection(on: StoreKind) {
+    // It accepts one connection, and answers each GET on it.
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+    let origin = format!("http://{}", listener.local_addr().expect("its address"));
+    thread::spawn(move || {
+        let (stream, _) = listener.accept().expect("a connection");
+        drop(listener);
+        for _ in BufReader::new(&stream).lines().map_while(Result::ok).filter(String::is_empty) {
+            (&stream).write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").expect("an answer");
+        }
+    });
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["fetch"]);
+    here.manifest("fetch", &format!("[allow]\nhttp = ['{origin}']\n"));
+    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']\n")
+        .expect("a file");
+    let (_runner, api) = runner_with_api(&here, &[]);
+    let payload = json!([{"url": origin, "must": true}]).to_string();
+    for _ in 0..5 {
+        here.ok(&["enqueue", "fetch", &payload, "--max-attempts", "1", "--wait"]);
+    }
+    page_with(
+        &api,
+        &[
+            "hourhand_http_connections_opened_total 1",
+            "hourhand_http_connections_reused_total 4",
+            "hourhand_http_connections_resumed_total 0",
+            "hourhand_http_connections_idle 1",
         ],
     );
 }

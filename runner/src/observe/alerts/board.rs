@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_sandbox::OwnClient;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -125,7 +126,7 @@ impl Board {
     }
 
     /// Sends messages to the webhook until it is dropped.
-    pub(super) async fn post(&self, webhook: Option<Webhook>) {
+    pub(super) async fn post(&self, client: &OwnClient, webhook: Option<Webhook>) {
         let Some(webhook) = webhook else { return std::future::pending().await };
         loop {
             let Some((at, message)) = self.next() else {
@@ -139,7 +140,7 @@ impl Board {
                 }
                 continue;
             }
-            match post::deliver(&webhook, &message).await {
+            match post::deliver(client, &webhook, &message).await {
                 Ok(()) => self.delivered(&message),
                 Err(error) => {
                     tracing::warn!(

@@ -2,21 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use hourhand_core::clock::wall_ms;
-use hourhand_core::tls;
-use http::header::{CONNECTION, CONTENT_TYPE, HOST, USER_AGENT};
-use http::{Request, StatusCode};
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hourhand_sandbox::OwnClient;
+use http::Request;
+use http::header::CONTENT_TYPE;
 use ring::hmac;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
-use url::Url;
+use url::{Position, Url};
 
 use super::message::Message;
 use crate::config::alerts::Webhook;
@@ -30,15 +22,11 @@ const PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 ///
 /// # Errors
 /// Why the last one failed.
-pub(super) async fn deliver(webhook: &Webhook, message: &Message) -> Result<(), String> {
+pub(super) async fn deliver(client: &OwnClient, webhook: &Webhook, message: &Message) -> Result<(), String> {
     let body = Bytes::from(message.body());
     let mut pauses = PAUSES.into_iter();
     loop {
-        let sent = tokio::time::timeout(WITHIN, post(webhook, body.clone())).await;
-        let Err(error) = sent.unwrap_or_else(|_| Err(format!("no answer within {} s", WITHIN.as_secs())))
-        else {
-            return Ok(());
-        };
+        let Err(error) = post(client, webhook, body.clone()).await else { return Ok(()) };
         match pauses.next() {
             Some(pause) => tokio::time::sleep(pause).await,
             None => return Err(without_host(&error, &webhook.url)),
@@ -46,26 +34,15 @@ pub(super) async fn deliver(webhook: &Webhook, message: &Message) -> Result<(), 
     }
 }
 
-/// Errors of TLS have the host's name, which may be a secret too.
+/// Errors of TLS and of a proxy have the host's name, which may be a secret too.
 fn without_host(error: &str, url: &Url) -> String {
-    error.replace(url.host_str().unwrap_or_default(), "***")
+    // The address of an IPv6 host stands in brackets.
+    error.replace(url.host_str().unwrap_or_default().trim_matches(['[', ']']), "***")
 }
 
-async fn post(webhook: &Webhook, body: Bytes) -> Result<(), String> {
-    let url = &webhook.url;
-    // The address of an IPv6 host stands in brackets.
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let port = url.port_or_known_default().unwrap_or_default();
-    let stream = TcpStream::connect((host, port)).await.map_err(|error| error.to_string())?;
-    let request = request(webhook, body).map_err(|error| error.to_string())?;
-    let status = if url.scheme() == "https" {
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-        let tls = TlsConnector::from(tls::config().await?).connect(name, stream).await;
-        exchange(tls.map_err(|error| format!("TLS: {error}"))?, request).await
-    } else {
-        exchange(stream, request).await
-    };
-    match status.map_err(|error| error.to_string())? {
+async fn post(client: &OwnClient, webhook: &Webhook, body: Bytes) -> Result<(), String> {
+    let request = request(webhook, body, wall_ms() / 1_000).map_err(|error| error.to_string())?;
+    match client.send(request, WITHIN).await?.status() {
         status if status.is_success() => Ok(()),
         status if status.is_redirection() => Err(format!(
             "it answered {status}, and redirects are not followed: set alert_webhook to the new URL"
@@ -74,40 +51,43 @@ async fn post(webhook: &Webhook, body: Bytes) -> Result<(), String> {
     }
 }
 
-fn request(webhook: &Webhook, body: Bytes) -> http::Result<Request<Full<Bytes>>> {
-    let url = &webhook.url;
-    let host = url.host_str().unwrap_or_default();
-    let host = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
-    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let mut request = Request::post(format!("{}{query}", url.path()))
-        .header(HOST, host)
-        .header(CONNECTION, "close")
-        .header(USER_AGENT, concat!("hourhand/", env!("CARGO_PKG_VERSION")))
-        .header(CONTENT_TYPE, "application/json");
+/// The call at this time, in seconds since 1970.
+fn request(webhook: &Webhook, body: Bytes, time: u64) -> http::Result<Request<Bytes>> {
+    let url = &webhook.url[..Position::AfterQuery];
+    let mut request = Request::post(url).header(CONTENT_TYPE, "application/json");
     if let Some(secret) = &webhook.secret {
-        let time = (wall_ms() / 1_000).to_string();
         request = request
-            .header("webhook-signature", signature(&secret.0, &time, &body))
+            .header("webhook-signature", signature(&secret.0, time, &body))
             .header("webhook-timestamp", time);
     }
-    request.body(Full::new(body))
+    request.body(body)
 }
 
-/// HMAC-SHA256 of the time, a dot and the body, in hex digits, as the example handler `webhook` signs.
-fn signature(secret: &str, time: &str, body: &[u8]) -> String {
+/// HMAC-SHA256 of the time, a dot and the body, in hex digits. Receivers depend on this form, which is not that of Standard Webhooks.
+fn signature(secret: &str, time: u64, body: &[u8]) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-    let tag = hmac::sign(&key, &[time.as_bytes(), b".", body].concat());
+    let tag = hmac::sign(&key, &[time.to_string().as_bytes(), b".", body].concat());
     tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The status of the answer. Its body is not read.
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
-) -> hyper::Result<StatusCode> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The connection ends with this call.
-    let mut driver = JoinSet::new();
-    driver.spawn(connection);
-    Ok(sender.send_request(request).await?.status())
+#[cfg(test)]
+mod tests {
+    use hourhand_sandbox::grants::SecretText;
+
+    use super::*;
+
+    #[test]
+    fn the_signature_is_the_released_one() {
+        let url = Url::parse("https://hooks.example.com/T0?a=1#part").expect("a URL");
+        let webhook = Webhook { url, secret: Some(SecretText("hush".to_owned())) };
+        let body = Bytes::from_static(br#"{"order": 17,  "paid": true}"#);
+        let request = request(&webhook, body, 1_800_000_000).expect("a request");
+        assert_eq!(request.uri(), "https://hooks.example.com/T0?a=1");
+        assert_eq!(request.headers()["webhook-timestamp"], "1800000000");
+        // printf '1800000000.{"order": 17,  "paid": true}' | openssl dgst -sha256 -hmac hush
+        assert_eq!(
+            request.headers()["webhook-signature"],
+            "870625e32a153a19089408e16297714d2d367077ff182f446b67e5b0df7faefa"
+        );
+    }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_handlers::canary::What;
+use hourhand_sandbox::HttpConnections;
 use hourhand_store::StoreError;
 use hourhand_store::records::minutes::OUTCOMES;
 use hourhand_store::store_view::{Seen, StoreView};
@@ -84,6 +85,7 @@ impl MetricsPage {
         let page = Page {
             recorded: self.status.metrics.recorded.lock().clone(),
             slots: self.status.metrics.slots(),
+            connections: self.status.metrics.http_connections(),
             since_claim: self.status.claims.since_good(),
             store,
         };
@@ -114,6 +116,7 @@ impl MetricsPage {
 struct Page {
     recorded: Recorded,
     slots: Option<Slots>,
+    connections: Option<HttpConnections>,
     since_claim: Duration,
     store: Option<Arc<StoreSample>>,
 }
@@ -124,6 +127,7 @@ impl Collector for Page {
         self.encode_claims(&mut metrics)?;
         self.encode_jobs(&mut metrics)?;
         self.encode_pool(&mut metrics)?;
+        self.encode_connections(&mut metrics)?;
         let is_up = u64::from(self.store.is_some());
         metrics.gauge("hourhand_store_up", "Whether the store has answered for this page", is_up)?;
         match &self.store {
@@ -194,6 +198,19 @@ impl Page {
             "Requests to enqueue that this runner has rejected, and jobs from the spool that the store has refused",
             self.recorded.rejected().map(|(reason, times)| ([("reason", reason)], times)),
         )
+    }
+
+    /// The HTTP connections of handlers.
+    fn encode_connections(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Some(HttpConnections { opened, reused, resumed, idle }) = self.connections else { return Ok(()) };
+        for (name, help, count) in [
+            ("hourhand_http_connections_opened", "Connections opened for requests of handlers", opened),
+            ("hourhand_http_connections_reused", "Requests of handlers sent on a pooled connection", reused),
+            ("hourhand_http_connections_resumed", "Connections opened with a resumed TLS session", resumed),
+        ] {
+            metrics.counters(name, help, [([], count)])?;
+        }
+        metrics.gauge("hourhand_http_connections_idle", "Connections of handlers that wait in the pool", idle)
     }
 
     /// What this runner runs with.
