@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::OperatorSettings;
+use hourhand_sandbox::Proxy;
 use hourhand_store::{LEASE_MIN, Retention};
 use hourhand_util::units::{self, limit, whole};
 
@@ -21,6 +22,7 @@ pub mod alerts;
 pub mod http;
 pub mod layers;
 pub mod machine;
+pub mod proxy;
 mod reader;
 pub mod settings;
 pub mod spool;
@@ -115,6 +117,8 @@ pub struct RunSettings {
     pub spool: SpoolSettings,
     /// The HTTP API.
     pub http: HttpSettings,
+    /// The proxy for the requests of handlers.
+    pub proxy: Option<Proxy>,
     /// What it watches for, and where it reports.
     pub alerts: AlertSettings,
     /// Operator limits and secrets for all handlers.
@@ -132,13 +136,15 @@ impl RunSettings {
         let lease = r.value("lease", |text| seconds(text, LEASE_MIN.as_secs()..=3_600));
         let state_dir = read_state_dir(r, machine);
         let name = r.given("name", runner_name).unwrap_or_else(|| machine.runner_name());
+        let proxy = proxy::read(r);
         let settings = Self {
             store: StoreSettings { lease: Some(lease), ..store::read(r) },
             handlers: r.value("handlers", dir),
             handlers_scan: r.value("handlers_scan", |text| seconds(text, 1..=3_600)),
             handlers_events: r.value("handlers_events", on_or_off),
             handlers_follow: None,
-            alerts: alerts::read(r, &name),
+            alerts: alerts::read(r, &name, proxy.clone()),
+            proxy,
             name,
             host: machine.host.clone(),
             concurrency: r.value("concurrency", concurrency),

@@ -11,4 +11,5 @@ pub mod proxy;
 pub mod redis_server;
 pub mod sentinel;
 pub mod stand_in;
+pub mod tunnel;
 pub mod web;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hourhand_core::words;
+use hourhand_sandbox::Proxy;
 use hourhand_sandbox::grants::SecretText;
 use hourhand_util::{file, text};
 use url::Url;
@@ -26,6 +27,8 @@ pub struct AlertSettings {
     pub after: Option<Duration>,
     /// Where alerts are sent. Without it they are only logged.
     pub webhook: Option<Webhook>,
+    /// The proxy on the way there.
+    pub proxy: Option<Proxy>,
 }
 
 /// Where alerts are sent. It is never printed.
@@ -51,12 +54,13 @@ impl AlertSettings {
     pub fn resolve(layers: &Layers, machine: &Machine) -> Result<Self, Problems> {
         let mut reader = Reader::new(layers);
         let name = reader.given("name", runner_name).unwrap_or_else(|| machine.runner_name());
-        let settings = read(&mut reader, &name);
+        let proxy = super::proxy::read(&mut reader);
+        let settings = read(&mut reader, &name, proxy);
         reader.problems.or(settings)
     }
 }
 
-pub(super) fn read(reader: &mut Reader<'_>, name: &str) -> AlertSettings {
+pub(super) fn read(reader: &mut Reader<'_>, name: &str, proxy: Option<Proxy>) -> AlertSettings {
     let url = reader.given("alert_webhook", |text| webhook_url(&secret(text)?));
     let secret = reader.given("alert_secret", secret);
     if let (Some(origin), None) = (reader.origin("alert_secret"), reader.origin("alert_webhook")) {
@@ -66,6 +70,7 @@ pub(super) fn read(reader: &mut Reader<'_>, name: &str) -> AlertSettings {
         name: name.to_owned(),
         after: reader.value("alert_after", duration_or_off),
         webhook: url.map(|url| Webhook { url, secret: secret.map(SecretText) }),
+        proxy,
     }
 }
 
@@ -77,7 +82,7 @@ fn duration_or_off(text: &str) -> Result<Option<Duration>, String> {
 }
 
 /// The text itself, or with `@FILE` that of a file, without white space around it. No message has it.
-fn secret(text: &str) -> Result<String, String> {
+pub(super) fn secret(text: &str) -> Result<String, String> {
     let Some(path) = text.strip_prefix('@') else {
         return if text.is_empty() {
             Err("expected a text, got nothing".to_owned())

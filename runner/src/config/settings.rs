@@ -49,7 +49,7 @@ const LIST: &str = "A,B";
 
 /// All settings: key, value, default, commands and help of each.
 #[rustfmt::skip]
-pub static SECTIONS: [Section; 6] = [
+pub static SECTIONS: [Section; 7] = [
     Section {
         heading: None,
         settings: &[
@@ -113,6 +113,17 @@ pub static SECTIONS: [Section; 6] = [
                 "Where alerts are posted as JSON; @FILE reads the URL from a file"),
             row("alert_secret", "TEXT", "none", WATCHERS,
                 "Signs what is posted there (HMAC-SHA256); @FILE reads it from a file"),
+        ],
+    },
+    Section {
+        heading: Some("Proxy"),
+        settings: &[
+            row("proxy", "URL", "none", WATCHERS,
+                "HTTP proxy for handlers and alerts: http://[USER:PASSWORD@]HOST:PORT; @FILE reads it from a file"),
+            row("no_proxy", LIST, "loopback only", WATCHERS,
+                "Names (with those below them) and networks that are reached without the proxy"),
+            row("proxy_resolves", "SWITCH", "off", WATCHERS,
+                "Send names to the proxy instead of checked addresses: on or off"),
         ],
     },
     Section {

@@ -151,6 +151,7 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
         let base = match setting.key {
             "wait_replicas" => &redis[..],
             "alert_secret" => &webhook,
+            "no_proxy" | "proxy_resolves" => &[("HOURHAND_PROXY", "http://h")],
             _ => &[],
         };
         let read = |more: &[(&str, &str)], file: &str| {

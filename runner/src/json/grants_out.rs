@@ -4,7 +4,9 @@ use std::fmt;
 
 use hourhand_handlers::manifest::Fleet;
 use hourhand_sandbox::Limits;
-use hourhand_sandbox::grants::{DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant};
+use hourhand_sandbox::grants::{
+    CertificateGrant, DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant,
+};
 use hourhand_store::{self as queue, FleetLimits};
 use serde::Serialize;
 
@@ -112,6 +114,7 @@ pub(crate) struct GrantsOut<'a> {
     /// Names of environment variables.
     env: Vec<&'a str>,
     secrets: Vec<SecretOut<'a>>,
+    certificates: Vec<CertificateOut<'a>>,
     state: Option<&'a StateGrant>,
     enqueue: Option<&'a EnqueueGrant>,
     dirs: Vec<DirOut<'a>>,
@@ -131,6 +134,12 @@ struct InjectionOut<'a> {
 }
 
 #[derive(Debug, Serialize)]
+struct CertificateOut<'a> {
+    secret: &'a str,
+    to: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
 struct DirOut<'a> {
     host: String,
     guest: &'a str,
@@ -143,6 +152,7 @@ impl<'a> From<&'a Grants> for GrantsOut<'a> {
             http: Some(&grants.http).filter(|http| !http.allow.is_empty()),
             env: grants.env.iter().map(|(name, _)| name.as_str()).collect(),
             secrets: grants.secrets.iter().map(secret).collect(),
+            certificates: grants.certificates.iter().map(certificate).collect(),
             state: grants.state.as_ref(),
             enqueue: grants.enqueue.as_ref(),
             dirs: grants.dirs.iter().map(dir).collect(),
@@ -153,6 +163,10 @@ impl<'a> From<&'a Grants> for GrantsOut<'a> {
 fn secret(grant: &SecretGrant) -> SecretOut<'_> {
     let injected = grant.injections.iter().map(|i| InjectionOut { to: i.to.to_string(), header: &i.header });
     SecretOut { name: &grant.name, readable: grant.readable, injected: injected.collect() }
+}
+
+fn certificate(grant: &CertificateGrant) -> CertificateOut<'_> {
+    CertificateOut { secret: &grant.name, to: grant.to.iter().map(ToString::to_string).collect() }
 }
 
 fn dir(grant: &DirGrant) -> DirOut<'_> {
@@ -168,9 +182,14 @@ pub(crate) fn in_short(grants: &Grants) -> String {
             parts.push(format!("{key} {}", of.join(", ")));
         }
     };
-    part("http", grants.http.allow.iter().map(ToString::to_string).collect());
+    let target = |entry| match grants.http.reaches_private(entry) {
+        true => format!("{entry}"),
+        false => format!("{entry} (public addresses only)"),
+    };
+    part("http", grants.http.allow.iter().map(target).collect());
     part("env", out.env.iter().map(ToString::to_string).collect());
     part("secrets", out.secrets.iter().map(|secret| secret.name.to_owned()).collect());
+    part("certificates", out.certificates.iter().map(|granted| granted.secret.to_owned()).collect());
     part("state", out.state.iter().map(|state| state.bucket.to_string()).collect());
     part("enqueue", out.enqueue.map(|enqueue| enqueue.kinds.clone()).unwrap_or_default());
     part("dirs", out.dirs.iter().map(|dir| dir.guest.to_owned()).collect());

@@ -37,7 +37,7 @@ fn fetched(here: &Hourhand, id: &str, asks: &Value) -> Value {
     serde_json::from_str(job["result"].as_str().unwrap()).unwrap()
 }
 
-fn openssl(dir: &Path, args: &str) {
+pub(crate) fn openssl(dir: &Path, args: &str) {
     let output = Command::new("openssl")
         .args(args.split(' '))
         .current_dir(dir)

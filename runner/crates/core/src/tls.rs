@@ -1,68 +1,118 @@
 //! TLS configuration that trusts this machine's certificate authorities, for the store and for the requests of handlers. It
 //! honours `SSL_CERT_FILE` and `SSL_CERT_DIR`, so that a company can add its own authority.
 
+mod verifier;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustls::client::Resumption;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::pki_types::CertificateDer;
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio::task::spawn_blocking;
 
+use self::verifier::Verifier;
 use crate::clock::{Monotonic, monotonic};
 
 /// How long the CA certificates are cached. A runner outlives certificates, so it rereads them, which takes some milliseconds.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
 
-static KNOWN: Mutex<Option<(Arc<ClientConfig>, Monotonic)>> = Mutex::new(None);
+static KNOWN: Mutex<Option<(Trust, Monotonic)>> = Mutex::new(None);
 /// Held while the CA certificates are read.
 static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// The settings of a new connection.
+/// The trusted certificates, and the settings that follow from them.
+#[derive(Clone)]
+struct Trust {
+    listed: Arc<[CertificateDer<'static>]>,
+    config: Arc<ClientConfig>,
+}
+
+/// The settings of a new connection, without session resumption. The `Arc` stays the same while the trusted
+/// certificates do, because rustls resumes a session only with the verifier that began it.
 ///
 /// # Errors
 /// When this machine has no CA certificates. The message has the remedy.
 pub async fn config() -> Result<Arc<ClientConfig>, String> {
     let known = || KNOWN.lock().clone();
     let last = match known() {
-        Some((config, read)) if read.elapsed() < KNOWN_FOR => return Ok(config),
-        last => last.map(|(config, _)| config),
+        Some((trust, read)) if read.elapsed() < KNOWN_FOR => return Ok(trust.config),
+        last => last.map(|(trust, _)| trust),
     };
     // One task rereads the certificates, while the others keep using the cached ones.
     let _reading = match (READING.try_lock(), last.clone()) {
         (Ok(reading), _) => reading,
-        (Err(_), Some(last)) => return Ok(last),
+        (Err(_), Some(last)) => return Ok(last.config),
         (Err(_), None) => {
             let reading = READING.lock().await;
-            if let Some((config, _)) = known() {
-                return Ok(config);
+            if let Some((trust, _)) = known() {
+                return Ok(trust.config);
             }
             reading
         }
     };
-    let found = spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
+    let before = known().map(|(trust, _)| trust);
+    let found = spawn_blocking(|| read(before)).await.unwrap_or_else(|error| Err(error.to_string()));
     // Keep the cached certificates after an error: the files may be missing briefly while they are replaced.
-    let config = found.or_else(|error| last.ok_or(error))?;
-    *KNOWN.lock() = Some((Arc::clone(&config), monotonic()));
-    Ok(config)
+    let trust = found.or_else(|error| last.ok_or(error))?;
+    *KNOWN.lock() = Some((trust.clone(), monotonic()));
+    Ok(trust.config)
 }
 
-fn read() -> Result<Arc<ClientConfig>, String> {
+/// What to do about a server's certificate that was refused.
+pub fn remedy(why: &CertificateError) -> &'static str {
+    match why {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "add its authority to those that this machine trusts, or name a file with it in SSL_CERT_FILE"
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "name the server as its certificate does"
+        }
+        _ => "renew it, and look at this machine's clock",
+    }
+}
+
+/// Reads the trusted certificates. Returns `last` if they are unchanged.
+fn read(last: Option<Trust>) -> Result<Trust, String> {
+    let mut found = rustls_native_certs::load_native_certs();
+    found.certs.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
+    if let Some(last) = last.filter(|last| *last.listed == *found.certs) {
+        return Ok(last);
+    }
     let mut roots = RootCertStore::empty();
-    let found = rustls_native_certs::load_native_certs();
-    if roots.add_parsable_certificates(found.certs).0 == 0 {
+    if roots.add_parsable_certificates(found.certs.iter().cloned()).0 == 0 {
         let errors: String = found.errors.iter().map(|error| format!(" ({error})")).collect();
         return Err(format!(
             "this machine has no CA certificates{errors}: install ca-certificates, or name a file of them in SSL_CERT_FILE"
         ));
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+    let web = web.build().map_err(|error| error.to_string())?;
+    let listed: Arc<[_]> = found.certs.into();
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
-        .with_root_certificates(roots)
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Verifier { web, listed: Arc::clone(&listed) }))
         .with_no_client_auth();
-    // Jobs must not share TLS sessions.
+    // Its users must not share sessions. Each of them that resumes has a copy with a session store of its own.
     config.resumption = Resumption::disabled();
-    Ok(Arc::new(config))
+    Ok(Trust { listed, config: Arc::new(config) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_settings_stay_the_same_until_the_certificates_change() {
+        // A machine without authorities has no settings.
+        let Ok(first) = read(None) else { return };
+        let again = read(Some(first.clone())).unwrap();
+        assert!(Arc::ptr_eq(&first.config, &again.config));
+        let fewer = Trust { listed: first.listed[1..].into(), ..first.clone() };
+        assert!(!Arc::ptr_eq(&first.config, &read(Some(fewer)).unwrap().config));
+    }
 }

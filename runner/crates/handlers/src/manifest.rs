@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, TIMEOUT_MS_MAX};
 use hourhand_core::names::Name;
 use hourhand_sandbox::MEMORY_BYTES;
-use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, Injection, StateRule};
+use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, Injection, Origin, StateRule};
 use hourhand_store::Retention;
 use hourhand_util::document;
 use hourhand_util::document::{Document, Item, Keys};
@@ -164,6 +164,8 @@ pub struct SecretAsk {
     pub readable: bool,
     /// Headers in which the runner sends it.
     pub injections: Vec<Injection>,
+    /// Targets to which the runner presents it as a client certificate.
+    pub certificate_to: Vec<Origin>,
     /// The location of the key (file and line), for messages.
     pub origin: String,
 }

@@ -7,6 +7,7 @@ mod narrowing;
 use std::fmt;
 use std::path::PathBuf;
 
+pub use crate::capabilities::http::connect::certificate::ClientCertificate;
 pub use crate::capabilities::http::grant::{HttpGrant, HttpRule, private_networks};
 pub use crate::capabilities::http::origin::{Origin, Scheme};
 pub use crate::capabilities::jobs::grant::{EnqueueGrant, EnqueueRule};
@@ -22,6 +23,8 @@ pub struct Grants {
     pub env: Vec<(String, String)>,
     /// Secrets that the handler may use.
     pub secrets: Vec<SecretGrant>,
+    /// Client certificates that the runner presents for the handler.
+    pub certificates: Vec<CertificateGrant>,
     /// State that outlives its jobs; `None` without a grant.
     pub state: Option<StateGrant>,
     /// Jobs that the handler may enqueue; `None` without a grant.
@@ -71,6 +74,17 @@ pub struct Injection {
     pub header: String,
     /// The value of the header, with `{}` for the secret.
     pub format: String,
+}
+
+/// A secret that the runner presents as a client certificate. The guest does not see it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CertificateGrant {
+    /// The secret's name in the operator's settings.
+    pub name: String,
+    /// The `https` targets.
+    pub to: Vec<Origin>,
+    /// `None` for commands that send no requests.
+    pub certificate: Option<ClientCertificate>,
 }
 
 /// A directory that a handler sees.

@@ -1,4 +1,4 @@
-//! Hides passwords of stores, and the webhook of alerts, from the list of processes.
+//! Hides passwords of stores and of the proxy, and the webhook of alerts, from the list of processes.
 //!
 //! Every user of the machine can read the arguments of a process, but only its own user can read its environment. So a
 //! process with a secret in its arguments calls `exec`: the same command restarts with the secret in an environment variable.
@@ -33,12 +33,14 @@ fn replacement(args: &[OsString]) -> Option<(OsString, Vec<OsString>, Variables)
     let has_password: IsSecret = |url| StoreUrl::new(url).is_ok_and(|url| url.has_secret());
     // `@FILE` is only a file name, not a secret.
     let is_text: IsSecret = |text| !text.trim().is_empty() && !text.trim_start().starts_with('@');
+    let has_login: IsSecret = |url| url.rfind('@').is_some_and(|at| at > 0);
     let flags = [
         ("--store", "HOURHAND_STORE", has_password),
         ("--from", COPY_FROM, has_password),
         ("--to", COPY_TO, has_password),
         ("--alert-webhook", "HOURHAND_ALERT_WEBHOOK", is_text),
         ("--alert-secret", "HOURHAND_ALERT_SECRET", is_text),
+        ("--proxy", "HOURHAND_PROXY", has_login),
     ];
     for (flag, variable, is_secret) in flags {
         let (rest, value) = without(flag, &kept);

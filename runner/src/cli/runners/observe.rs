@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
         operator,
         ..RegistryConfig::new(settings.handlers.clone())
     };
-    let (registry, _sandbox) = load(config, settings.cache_dir.clone(), &settings.operator).await?;
+    let (registry, _sandbox) = load(config, settings.cache_dir.clone(), &settings.operator, None).await?;
     let mut observer = Observer { settings, registry, view: StoreView::new(store), seen: BTreeMap::new() };
     let kinds: Vec<Name> = observer.kinds().into_iter().collect();
     let kinds: Vec<&str> = kinds.iter().map(Name::as_str).collect();

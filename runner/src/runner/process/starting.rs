@@ -66,6 +66,7 @@ fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig 
         compile_memory_bytes_max: settings.memory_bytes_total.clamp(COMPILE_BYTES.0, COMPILE_BYTES.1),
         io: Some(tokio::runtime::Handle::current()),
         resolver: None,
+        proxy: settings.proxy.clone(),
         loops: loops.clone(),
         ..SandboxConfig::default()
     }

@@ -1,7 +1,8 @@
 //! Computes a handler's grants: its manifest's `[allow]`, narrowed by the operator's limits and by what the module requests.
 
 use hourhand_sandbox::grants::{
-    DirGrant, Grants, HttpGrant, Injection, Origin, SecretGrant, SecretText, common,
+    CertificateGrant, ClientCertificate, DirGrant, Grants, HttpGrant, Injection, Origin, SecretGrant,
+    SecretText, common,
 };
 
 use super::effective::Layers;
@@ -13,9 +14,17 @@ impl Layers<'_> {
         let ceiling = &limits.allow;
         let http =
             allow.http.grant(&ceiling.http, &limits.private, asks.http.as_deref(), &mut self.narrowing);
+        let env = self.env(allow);
+        let (mut secrets, mut certificates) = (Vec::new(), Vec::new());
+        for ask in &allow.secrets {
+            let Some(value) = self.value_of(ask) else { continue };
+            certificates.extend(self.certificate(ask, value.as_ref(), &http));
+            secrets.extend(self.secret(ask, value, &http));
+        }
         let grants = Grants {
-            env: self.env(allow),
-            secrets: allow.secrets.iter().filter_map(|ask| self.secret(ask, &http)).collect(),
+            env,
+            secrets,
+            certificates,
             state: allow.state.grant(&ceiling.state, asks.state, &mut self.narrowing),
             enqueue: allow.enqueue.grant(&ceiling.enqueue, asks.enqueue.as_deref(), &mut self.narrowing),
             dirs: allow.dirs.iter().filter(|dir| self.dir(dir)).cloned().collect(),
@@ -60,7 +69,8 @@ impl Layers<'_> {
         env
     }
 
-    fn secret(&mut self, ask: &SecretAsk, http: &HttpGrant) -> Option<SecretGrant> {
+    /// `None` if the secret is not granted. Its value is `None` for commands that run no jobs.
+    fn value_of(&mut self, ask: &SecretAsk) -> Option<Option<SecretText>> {
         let name = &ask.name;
         let stand_in = self.operator.stands_in.then(|| SecretText::stand_in(name));
         let value = self.operator.secrets.get(name).map(|value| value.clone().or_else(|| stand_in.clone()));
@@ -81,6 +91,38 @@ impl Layers<'_> {
         if self.asks.secrets.as_ref().is_some_and(|asked| !asked.contains(name)) {
             return None;
         }
+        Some(value)
+    }
+
+    fn certificate(
+        &mut self,
+        ask: &SecretAsk,
+        value: Option<&SecretText>,
+        http: &HttpGrant,
+    ) -> Option<CertificateGrant> {
+        let to = common(&ask.certificate_to, &http.allow, Origin::covers);
+        if to.is_empty() {
+            return None;
+        }
+        // A replay opens no connection, and may have only a placeholder.
+        match value.filter(|_| !self.operator.stands_in).map(ClientCertificate::parse).transpose() {
+            Ok(certificate) => Some(CertificateGrant { name: ask.name.clone(), to, certificate }),
+            Err(got) => {
+                self.problems.push(format!(
+                    "{}: expected a secret in PEM with a certificate and its private key, got {got}",
+                    ask.origin
+                ));
+                None
+            }
+        }
+    }
+
+    fn secret(
+        &mut self,
+        ask: &SecretAsk,
+        value: Option<SecretText>,
+        http: &HttpGrant,
+    ) -> Option<SecretGrant> {
         if let Some(SecretText(text)) = &value
             && !ask.injections.is_empty()
             && !text.bytes().all(|b| b == b'\t' || (b' '..=b'~').contains(&b))
@@ -100,7 +142,7 @@ impl Layers<'_> {
         }
         let value = value.unwrap_or_else(|| SecretText(String::new()));
         let useful = ask.readable || !injections.is_empty();
-        useful.then(|| SecretGrant { name: name.clone(), value, readable: ask.readable, injections })
+        useful.then(|| SecretGrant { name: ask.name.clone(), value, readable: ask.readable, injections })
     }
 
     /// Whether the directory is one that the operator lists, or below one.

@@ -1,5 +1,7 @@
 //! Tests of manifests and operator limits: the meaning of each key, the error messages, and which layer wins.
 
+mod targets;
+
 use std::path::Path;
 
 use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
@@ -132,6 +134,7 @@ fn every_key_is_read() {
         sent_bytes: Some(1 << 10),
         received_bytes: Some(2 << 10),
         timeout_ms: Some(4_000),
+        keep_alive_ms: None,
     };
     assert_eq!(HttpRule { targets: None, ..http }, limits);
     let ask = |name: &str, value| EnvAsk { name: name.to_owned(), value };
@@ -638,7 +641,8 @@ fn the_examples_of_the_page_are_what_they_say() {
     let manifests = examples("order_close.toml");
     assert!(manifests.len() >= 6, "{manifests:?}");
     let [ceiling] = examples("hourhand.toml")[..] else { panic!("one example of a ceiling") };
-    let operator = operator(&ceiling.replace("SIGNING_KEY", "SECRET"));
+    // As for a replay, because the test's secrets are no certificates.
+    let operator = Operator { stands_in: true, ..operator(&ceiling.replace("SIGNING_KEY", "SECRET")) };
     for text in manifests {
         let effective = effective(&name("order_close"), None, Some(&read(text)), &operator);
         let effective = effective.unwrap_or_else(|problems| panic!("{text}\n{problems}"));

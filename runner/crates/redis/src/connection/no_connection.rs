@@ -87,7 +87,7 @@ fn tls_failed(place: &str, why: &str) -> String {
 }
 
 fn tls(error: &io::Error, place: &str) -> StoreError {
-    use rustls::{AlertDescription, CertificateError, Error};
+    use rustls::{AlertDescription, Error};
     let refused = |why: String| StoreError::Refused(tls_failed(place, &why));
     let locked_out =
         |why: String| StoreError::caused_by(Cause::Login, StoreError::Refused, &tls_failed(place, &why));
@@ -98,16 +98,7 @@ fn tls(error: &io::Error, place: &str) -> StoreError {
                 .to_owned(),
         ),
         Some(cause @ Error::InvalidCertificate(why)) => {
-            let fix = match why {
-                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                    "add its authority to those that this machine trusts, or name a file with it in SSL_CERT_FILE"
-                }
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                    "name the server as its certificate does"
-                }
-                _ => "renew it, and look at this machine's clock",
-            };
-            locked_out(format!("{cause}: {fix}"))
+            locked_out(format!("{cause}: {}", hourhand_core::tls::remedy(why)))
         }
         Some(cause @ (Error::NoCertificatesPresented | Error::InvalidCertRevocationList(_))) => locked_out(cause.to_string()),
         Some(cause) => refused(cause.to_string()),

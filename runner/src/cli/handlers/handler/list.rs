@@ -24,7 +24,7 @@ pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     let settings = context.layers.operator();
     let operator = Arc::new(crate::setup::operator_without_secrets(settings));
     let config = RegistryConfig { operator, versions, ..RegistryConfig::new(dir) };
-    let (registry, _sandbox) = load(config, cache_dir, settings).await?;
+    let (registry, _sandbox) = load(config, cache_dir, settings, None).await?;
     let snapshot = registry.snapshot();
     if context.out.json() {
         listing::whole(context, snapshot.files.iter().map(HandlerOut::from).collect());

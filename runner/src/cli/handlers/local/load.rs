@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status};
-use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Sandbox, SandboxConfig};
+use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Proxy, Sandbox, SandboxConfig};
 use tempfile::TempDir;
 
 use crate::cli::context::Context;
@@ -96,10 +96,10 @@ impl LoadedHandlers {
         for artifact in artifacts {
             place(artifact, dir.path())?;
         }
-        let settings = context.layers.operator();
+        let (settings, proxy) = (context.layers.operator(), config::proxy::resolve(&context.layers)?);
         let config =
             RegistryConfig { operator: Arc::new(operator), ..RegistryConfig::new(dir.path().to_owned()) };
-        let (registry, sandbox) = load(config, cache_dir, settings).await?;
+        let (registry, sandbox) = load(config, cache_dir, settings, proxy).await?;
         let snapshot = registry.snapshot();
         let broken = snapshot.files.iter().filter(|file| file.status == Status::Broken);
         let problems: Vec<String> = broken
@@ -143,6 +143,7 @@ pub(in crate::cli) async fn load(
     config: RegistryConfig,
     cache_dir: Option<PathBuf>,
     settings: &OperatorSettings,
+    proxy: Option<Proxy>,
 ) -> Result<(Registry, Arc<Sandbox>), CliError> {
     let memory_bytes_max = setup::memory_bytes_max(settings);
     // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
@@ -153,6 +154,7 @@ pub(in crate::cli) async fn load(
         memory_bytes_max,
         memory_bytes_total,
         cache_dir,
+        proxy,
         ..SandboxConfig::default()
     };
     let sandbox = Sandbox::new(sandbox).map_err(|error| CliError::failed(error.to_string()))?;

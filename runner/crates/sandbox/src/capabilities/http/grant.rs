@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde::{Serialize, Serializer};
 
 use super::origin::Origin;
-use crate::grants::Narrowing;
+use crate::grants::{Narrowing, common};
 
 /// The largest values that a manifest or the operator may set.
 const REQUESTS_MAX: u32 = 100_000;
@@ -20,6 +20,10 @@ pub struct HttpGrant {
     /// Allowed targets.
     #[serde(serialize_with = "as_texts")]
     pub allow: Vec<Origin>,
+    /// The entries of `allow` that reach no private network: `https://*`, and targets that the manifest, the operator or
+    /// the module allows only through such an entry.
+    #[serde(serialize_with = "as_texts")]
+    pub public_only: Vec<Origin>,
     /// Private networks that may be reached. Only the operator can list them.
     #[serde(serialize_with = "as_texts")]
     pub private: Vec<IpNet>,
@@ -34,19 +38,30 @@ pub struct HttpGrant {
     /// The longest wait for a connection, for the first byte, and between two bytes, in milliseconds. The job's timeout
     /// applies too.
     pub timeout_ms: u64,
+    /// How long after its opening a connection may take further requests, in milliseconds. 0 gives each request its own.
+    pub keep_alive_ms: u64,
 }
 
 impl Default for HttpGrant {
     fn default() -> Self {
         Self {
             allow: Vec::new(),
+            public_only: Vec::new(),
             private: Vec::new(),
             requests_max: 100,
             connections_max: 4,
             sent_bytes_max: 16 << 20,
             received_bytes_max: 16 << 20,
             timeout_ms: 30_000,
+            keep_alive_ms: 60_000,
         }
+    }
+}
+
+impl HttpGrant {
+    /// Whether requests that this entry of `allow` matches may reach the networks in `private`.
+    pub fn reaches_private(&self, entry: &Origin) -> bool {
+        !entry.is_any_host() && !self.public_only.contains(entry)
     }
 }
 
@@ -69,6 +84,8 @@ pub struct HttpRule {
     pub received_bytes: Option<u64>,
     /// The longest single wait, in milliseconds.
     pub timeout_ms: Option<u64>,
+    /// The longest age at which a connection takes a request, in milliseconds.
+    pub keep_alive_ms: Option<u64>,
 }
 
 impl HttpRule {
@@ -83,7 +100,7 @@ impl HttpRule {
     }
 
     fn read_limits(item: Item<'_>) -> Option<Self> {
-        let keys = item.keys("a table with requests, connections, sent, received and timeout")?;
+        let keys = item.keys("a table with requests, connections, sent, received, timeout and keep_alive")?;
         let limits = Self {
             targets: None,
             requests: keys.take("requests", |item| item.whole_u32(1..=REQUESTS_MAX)),
@@ -91,6 +108,7 @@ impl HttpRule {
             sent_bytes: keys.take("sent", |item| item.size_bytes(0..=BODY_BYTES_MAX)),
             received_bytes: keys.take("received", |item| item.size_bytes(0..=BODY_BYTES_MAX)),
             timeout_ms: keys.take("timeout", |item| item.duration_ms(1..=WAIT_MS_MAX)),
+            keep_alive_ms: keys.take("keep_alive", |item| item.duration_ms(0..=WAIT_MS_MAX)),
         };
         keys.end();
         Some(limits)
@@ -112,15 +130,20 @@ impl HttpRule {
     ) -> HttpGrant {
         let (default, allowed) = (HttpGrant::default(), ceiling.targets.as_deref());
         let key = |key| format!("allow.http_limits.{key}");
+        let mut allow =
+            narrowing.entries("http", self.targets(), allowed, asked, Origin::covers, Origin::to_string);
+        let named = named_by_all(self.targets(), [allowed, asked]);
+        let is_in = |list: &[Origin], entry: &Origin| list.iter().any(|other| other.covers(entry));
+        let public_only: Vec<Origin> = allow.iter().filter(|entry| !is_in(&named, entry)).cloned().collect();
+        // A named target keeps its private networks, even if a wider entry for public hosts has absorbed it.
+        for entry in named {
+            if !allow.iter().any(|other| other.covers(&entry) && !public_only.contains(other)) {
+                allow.push(entry);
+            }
+        }
         HttpGrant {
-            allow: narrowing.entries(
-                "http",
-                self.targets(),
-                allowed,
-                asked,
-                Origin::covers,
-                Origin::to_string,
-            ),
+            allow,
+            public_only,
             private: private.to_vec(),
             requests_max: narrowing.count(
                 &key("requests"),
@@ -155,8 +178,24 @@ impl HttpRule {
                 ceiling.timeout_ms,
                 units_of_ms,
             ),
+            keep_alive_ms: narrowing.limit(
+                &key("keep_alive"),
+                self.keep_alive_ms,
+                default.keep_alive_ms,
+                ceiling.keep_alive_ms,
+                units_of_ms,
+            ),
         }
     }
+}
+
+/// The targets that all lists allow without the help of `https://*`. Otherwise a module could turn its manifest's
+/// `https://*` into a grant for a private server, by asking for that server.
+fn named_by_all(granted: &[Origin], limits: [Option<&[Origin]>; 2]) -> Vec<Origin> {
+    let named =
+        |list: &[Origin]| list.iter().filter(|entry| !entry.is_any_host()).cloned().collect::<Vec<_>>();
+    let narrowed = |left: Vec<Origin>, limit| common(&left, &named(limit), Origin::covers);
+    limits.into_iter().flatten().fold(named(granted), narrowed)
 }
 
 /// Reads `[ceiling] private`.

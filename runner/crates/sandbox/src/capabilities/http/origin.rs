@@ -5,6 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 const EXPECTED: &str = "expected scheme, host and port, as in \"https://api.example.com\", \"http://127.0.0.1:8080\" or \
                         \"https://*.example.com\"";
+/// The host that stands for every public host.
+const ANY_HOST: &str = "*";
+/// The port that stands for every port. No request has it.
+const ANY_PORT: u16 = 0;
 
 /// `http` or `https`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,9 +43,9 @@ pub struct Origin {
     /// The scheme.
     pub scheme: Scheme,
     /// A host name or address in lower case, without brackets. `*.example.com` stands for every name below
-    /// `example.com`, but not for itself.
+    /// `example.com`, but not for itself. `*` stands for every public host, by name or address.
     pub host: String,
-    /// The port.
+    /// The port. With the host `*`, 0 stands for every port.
     pub port: u16,
 }
 
@@ -66,18 +70,31 @@ impl Origin {
             let short = &rest[..at];
             return Err(wrong(&format!("no path and no query: write {}://{short}", scheme.as_str())));
         }
+        if let Some(host) = rest.strip_suffix(":*") {
+            return match host {
+                ANY_HOST => Ok(Self { scheme, host: host.to_owned(), port: ANY_PORT }),
+                _ => Err(wrong("the port is a number, except in https://*:* and http://*:*")),
+            };
+        }
         let (host, port) = split_port(rest).ok_or_else(|| wrong("the port is a number from 1 to 65535"))?;
         let host = host_of(host).map_err(|why| wrong(&why))?;
         Ok(Self { scheme, host, port: port.unwrap_or(scheme.port()) })
     }
 
-    /// Whether this origin allows every request that `other` allows.
+    /// Whether it stands for every public host.
+    pub fn is_any_host(&self) -> bool {
+        self.host == ANY_HOST
+    }
+
+    /// Whether this origin matches every scheme, host and port that `other` matches. Which of them may have a private
+    /// address is up to [`HttpGrant`](super::grant::HttpGrant).
     pub fn covers(&self, other: &Self) -> bool {
         let below = |suffix: &str| {
             let other = other.host.strip_prefix('*').unwrap_or(&other.host);
             other.len() > suffix.len() && other.ends_with(suffix)
         };
-        (self.scheme, self.port) == (other.scheme, other.port)
+        self.scheme == other.scheme
+            && self.has_port(other.port)
             && (self.host == other.host || self.host.strip_prefix('*').is_some_and(below))
     }
 
@@ -86,11 +103,16 @@ impl Origin {
     pub fn allows(&self, scheme: Scheme, host: &str, port: u16) -> bool {
         let address = host.parse::<IpAddr>().ok();
         let named = match self.host.strip_prefix('*') {
+            Some("") => true,
             Some(suffix) => address.is_none() && host.len() > suffix.len() && host.ends_with(suffix),
             // An IPv6 address has several notations.
             None => self.host == host || (address.is_some() && self.host.parse().ok() == address),
         };
-        named && self.scheme == scheme && self.port == port
+        named && self.scheme == scheme && self.has_port(port)
+    }
+
+    fn has_port(&self, port: u16) -> bool {
+        self.port == port || self.port == ANY_PORT
     }
 }
 
@@ -102,7 +124,11 @@ impl fmt::Display for Origin {
         } else {
             write!(f, "{scheme}://{host}")?
         }
-        if self.port == self.scheme.port() { Ok(()) } else { write!(f, ":{}", self.port) }
+        match self.port {
+            ANY_PORT => f.write_str(":*"),
+            port if port == self.scheme.port() => Ok(()),
+            port => write!(f, ":{port}"),
+        }
     }
 }
 
@@ -134,6 +160,9 @@ fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
 fn host_of(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("it has no host".to_owned());
+    }
+    if text == ANY_HOST {
+        return Ok(text.to_owned());
     }
     if let Some(inner) = text.strip_prefix('[') {
         let address = inner.strip_suffix(']').and_then(|inner| inner.parse::<Ipv6Addr>().ok());
@@ -193,6 +222,9 @@ mod tests {
             ("http://localhost:443", "http://localhost:443"),
             ("https://xn--bcher-kva.example", "https://xn--bcher-kva.example"),
             ("http://my_host", "http://my_host"),
+            ("https://*:443", "https://*"),
+            ("http://*:8080", "http://*:8080"),
+            ("https://*:*", "https://*:*"),
         ] {
             assert_eq!(Origin::parse(text).map(|origin| origin.to_string()), Ok(said.to_owned()), "{text}");
         }
@@ -221,7 +253,10 @@ mod tests {
             ("https://[::1%eth0]", "no address"),
             ("https://bücher.example", "xn--"),
             ("https://a.*.example.com", "the first part alone"),
-            ("https://*", "the first part alone"),
+            ("https://**", "the first part alone"),
+            ("https://*:0", "port is a number"),
+            ("https://a.b:*", "except in https://*:*"),
+            ("https://*.a.b:*", "except in https://*:*"),
             ("https://*.", "no host name"),
             ("https://example.com.", "no dot at the end"),
             ("https://a..b", "no host name"),
@@ -252,6 +287,13 @@ mod tests {
             ("https://*.b.c", "https://b.c", None),
             ("https://*.b.c", "https://ab.c", None),
             ("https://*.b.c", "https://xb.c", None),
+            ("https://*", "https://*.b.c", Some("https://*.b.c")),
+            ("https://*", "https://[::1]", Some("https://[::1]")),
+            ("https://*", "https://a", Some("https://a")),
+            ("https://*", "https://a.b:444", None),
+            ("https://*", "http://*", None),
+            ("https://*:*", "https://*:444", Some("https://*:444")),
+            ("https://*:*", "https://a.b:444", Some("https://a.b:444")),
             ("https://a.b", "http://a.b", None),
             ("https://a.b", "https://a.b:444", None),
         ] {

@@ -4,6 +4,7 @@
 //! hexadecimal addresses. So one text is compared with the grants, resolved, connected to, and named in TLS and in the
 //! Host header.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use http::Uri;
@@ -31,6 +32,17 @@ pub(super) enum Host {
     /// In lower case and ASCII, without a final dot.
     Name(String),
     Address(IpAddr),
+}
+
+/// As in a URL: an IPv6 address has brackets.
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(name) => f.write_str(name),
+            Self::Address(IpAddr::V6(v6)) => write!(f, "[{v6}]"),
+            Self::Address(address) => write!(f, "{address}"),
+        }
+    }
 }
 
 impl Target {
@@ -80,11 +92,7 @@ impl Target {
 
     /// The value of the Host header.
     pub(super) fn host_header(&self) -> String {
-        let host = match &self.host {
-            Host::Name(name) => name.clone(),
-            Host::Address(IpAddr::V6(v6)) => format!("[{v6}]"),
-            Host::Address(address) => address.to_string(),
-        };
+        let host = self.host.to_string();
         if self.port == self.scheme.port() { host } else { format!("{host}:{}", self.port) }
     }
 

@@ -1,0 +1,284 @@
+//! Opens a connection: resolves the name once, checks the address, connects to that address, and starts TLS.
+//!
+//! A proxy gets the checked address, so the check holds through it. Only a proxy that resolves names gets the name.
+
+pub(crate) mod certificate;
+pub(super) mod proxy;
+pub(super) mod resolve;
+pub(super) mod tls;
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use hourhand_core::clock::{self, Monotonic};
+use ipnet::IpNet;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
+use wasmtime_wasi_http::Error;
+
+use self::certificate::ClientCertificate;
+use self::proxy::Proxy;
+use self::resolve::{Resolver, SystemResolver};
+use super::address;
+use super::job_requests::JobRequests;
+use super::network::stream::{Socket, Stream};
+use super::origin::Scheme;
+use super::request_error::RequestError;
+use super::target::{Host, Target};
+
+/// The maximum number of addresses tried per name.
+const ADDRESSES_MAX: usize = 8;
+/// The maximum number of concurrent DNS lookups per handler. The global limit is far higher, so a handler whose names
+/// never resolve delays only its own jobs.
+pub(super) const LOOKUPS_OF_HANDLER_MAX: usize = 8;
+/// How long the runner waits for its own lookup of a name that the proxy resolves.
+const SIDE_LOOKUP: Duration = Duration::from_secs(1);
+
+/// All that a connection depends on. Only requests with equal routes share one, so a changed manifest applies at once.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Route {
+    pub(super) target: Target,
+    handler: String,
+    /// The private networks that it may lead to; `None` if the target is allowed only as a public host.
+    private: Option<Vec<IpNet>>,
+    certificate: Option<ClientCertificate>,
+    /// How long after its opening it may take requests.
+    pub(super) keep_alive: Duration,
+}
+
+impl Route {
+    /// The route of a job's request to an allowed target.
+    ///
+    /// # Errors
+    /// A denial for an address that the job may not reach. It comes before any wait.
+    pub(super) fn of(job: &JobRequests, target: &Target) -> Result<Self, RequestError> {
+        let (grant, certificates) = (job.grant(), &job.outside.grants.certificates);
+        let is_named = grant.allow.iter().any(|entry| grant.reaches_private(entry) && target.is(entry));
+        let granted = certificates.iter().find(|granted| granted.to.iter().any(|to| target.is(to)));
+        let route = Self {
+            target: target.clone(),
+            handler: job.manifest.clone(),
+            private: is_named.then(|| grant.private.clone()),
+            certificate: granted.and_then(|granted| granted.certificate.clone()),
+            keep_alive: Duration::from_millis(grant.keep_alive_ms),
+        };
+        if let Host::Address(address) = target.host {
+            reachable(&route, &[address])?;
+        }
+        Ok(route)
+    }
+
+    /// The denial for an address that it may not lead to.
+    fn refused(&self, address: IpAddr) -> Option<RequestError> {
+        let what = address::refused(address, self.private.as_deref().unwrap_or_default())?;
+        let network = format!("[ceiling] private = [\"{}\"]", IpNet::from(address));
+        let remedy = match self.private {
+            Some(_) => format!("an operator can allow it in hourhand.toml: {network}"),
+            None => format!(
+                "a grant with {}://* allows only public addresses. A private one needs \"{}\" in each list of \
+                 targets (manifest, module, [ceiling.allow] http), and in hourhand.toml: {network}",
+                self.target.scheme.as_str(),
+                self.target.origin()
+            ),
+        };
+        Some(RequestError::denied(format!("its address {address} is not public ({what}); {remedy}")))
+    }
+}
+
+/// What all jobs share to open connections.
+pub(super) struct Connector {
+    resolver: Arc<dyn Resolver>,
+    /// The lookup semaphore of each handler that has lookups in progress.
+    lookups: Mutex<HashMap<String, Weak<Semaphore>>>,
+    tls: tls::Configs,
+    proxy: Option<Proxy>,
+    /// Resolves the name of the proxy, which must not wait behind the lookups of handlers.
+    proxy_resolver: SystemResolver,
+}
+
+impl Connector {
+    /// `None` uses the resolver of this machine.
+    pub(super) fn new(resolver: Option<Arc<dyn Resolver>>, proxy: Option<Proxy>) -> Self {
+        let resolver = resolver.unwrap_or_else(|| Arc::new(SystemResolver::new()));
+        let (lookups, tls) = Default::default();
+        Self { resolver, lookups, tls, proxy, proxy_resolver: SystemResolver::new() }
+    }
+
+    /// Opens a connection. The lookup, the connect and the TLS handshake share `within`.
+    pub(super) async fn open(&self, route: &Route, within: Duration) -> Result<Stream, RequestError> {
+        let until = clock::monotonic() + within;
+        let opened = async {
+            let config = match route.target.scheme {
+                Scheme::Https => Some(self.tls.of(route).await?),
+                Scheme::Http => None,
+            };
+            let socket = Socket::new(self.connect(route, until, within).await?);
+            Ok(match config {
+                Some(config) => Stream::Tls(Box::new(tls::handshake(config, &route.target, socket).await?)),
+                None => Stream::Plain(socket),
+            })
+        };
+        tokio::time::timeout_at(until.into(), opened).await.unwrap_or_else(|_| Err(no_connection(within)))
+    }
+
+    /// Connects to a checked address, or through a proxy that resolves the name.
+    async fn connect(
+        &self,
+        route: &Route,
+        until: Monotonic,
+        within: Duration,
+    ) -> Result<TcpStream, RequestError> {
+        let mut proxy = self.proxy.as_ref();
+        let addresses = match &route.target.host {
+            Host::Address(address) => vec![*address],
+            Host::Name(name) => {
+                proxy = proxy.filter(|proxy| !proxy.except.has_name(name));
+                match proxy.filter(|proxy| proxy.resolves) {
+                    None => {
+                        self.resolve(&route.handler, name).await.map_err(|error| unresolved(&error, proxy))?
+                    }
+                    Some(proxy) => {
+                        let seen = self.side_lookup(route, name, within).await?;
+                        if !seen.iter().any(|address| proxy.except.has_address(*address)) {
+                            return self.tunnel(proxy, &format!("{name}:{}", route.target.port), until).await;
+                        }
+                        seen
+                    }
+                }
+            }
+        };
+        first_that_connects(&reachable(route, &addresses)?, until, |address, until| async move {
+            match proxy.filter(|proxy| !proxy.except.has_address(address.ip())) {
+                Some(proxy) => self.tunnel(proxy, &address.to_string(), until).await,
+                None => direct(address, until, within).await,
+            }
+        })
+        .await
+    }
+
+    /// The addresses that this machine finds for a name that the proxy resolves. It may have no DNS for the outside, so a
+    /// failed lookup finds none.
+    ///
+    /// # Errors
+    /// A denial if any of them is refused, because the proxy may choose any.
+    async fn side_lookup(
+        &self,
+        route: &Route,
+        name: &str,
+        within: Duration,
+    ) -> Result<Vec<IpAddr>, RequestError> {
+        let seen =
+            tokio::time::timeout(SIDE_LOOKUP.min(within / 2), self.resolve(&route.handler, name)).await;
+        let seen = seen.ok().and_then(Result::ok).unwrap_or_default();
+        let seen: Vec<IpAddr> = seen.into_iter().map(address::plain).collect();
+        seen.iter().find_map(|address| route.refused(*address)).map_or(Ok(seen), Err)
+    }
+
+    /// Connects through the proxy. The operator has chosen the proxy's own address, so that needs no grant.
+    async fn tunnel(&self, proxy: &Proxy, to: &str, until: Monotonic) -> Result<TcpStream, RequestError> {
+        let within = until.saturating_duration_since(clock::monotonic());
+        let unreachable = |why: &str| proxy.failed(&format!("is not reachable: {why}"));
+        let opened = async {
+            let addresses = match &proxy.host {
+                Host::Address(address) => vec![*address],
+                Host::Name(name) => self
+                    .proxy_resolver
+                    .resolve(name)
+                    .await
+                    .map_err(|error| unreachable(&error.to_string()))?,
+            };
+            let addresses: Vec<_> = addresses.into_iter().map(|ip| SocketAddr::new(ip, proxy.port)).collect();
+            let stream =
+                first_that_connects(&addresses, until, |address, until| direct(address, until, within));
+            let mut stream = stream.await.map_err(|error| unreachable(&error.why))?;
+            proxy.tunnel(&mut stream, to).await?;
+            Ok(stream)
+        };
+        tokio::time::timeout_at(until.into(), opened).await.unwrap_or_else(|_| {
+            let why = format!("the proxy {proxy} made no connection to {to} in time");
+            Err(RequestError::new(Error::ConnectionTimeout, &why))
+        })
+    }
+
+    /// Resolves a name.
+    ///
+    /// # Errors
+    /// Why it has no addresses.
+    async fn resolve(&self, handler: &str, name: &str) -> io::Result<Vec<IpAddr>> {
+        let turn = self.lookups_of(handler).acquire_owned().await.map_err(io::Error::other)?;
+        let (resolver, name) = (Arc::clone(&self.resolver), name.to_owned());
+        // A lookup can't be cancelled. It outlives its request and holds its permit until it ends.
+        let looked_up = tokio::spawn(async move {
+            let found = resolver.resolve(&name).await;
+            drop(turn);
+            found
+        });
+        looked_up.await.map_err(io::Error::other)?
+    }
+
+    fn lookups_of(&self, handler: &str) -> Arc<Semaphore> {
+        let mut all = self.lookups.lock();
+        if let Some(turns) = all.get(handler).and_then(Weak::upgrade) {
+            return turns;
+        }
+        all.retain(|_, turns| turns.strong_count() > 0);
+        let turns = Arc::new(Semaphore::new(LOOKUPS_OF_HANDLER_MAX));
+        all.insert(handler.to_owned(), Arc::downgrade(&turns));
+        turns
+    }
+}
+
+/// Tries the addresses in order. Each gets a share of the remaining time, so that a silent one leaves time for the others.
+async fn first_that_connects<F: Future<Output = Result<TcpStream, RequestError>>>(
+    addresses: &[SocketAddr],
+    until: Monotonic,
+    connect: impl Fn(SocketAddr, Monotonic) -> F,
+) -> Result<TcpStream, RequestError> {
+    let mut last = RequestError::new(Error::DestinationNotFound, "the name has no address");
+    for (n, address) in addresses.iter().enumerate() {
+        let now = clock::monotonic();
+        match connect(*address, now + until.saturating_duration_since(now) / (addresses.len() - n) as u32)
+            .await
+        {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// Connects without a proxy. `within` is the time that a timeout names.
+async fn direct(address: SocketAddr, until: Monotonic, within: Duration) -> Result<TcpStream, RequestError> {
+    let connected = tokio::time::timeout_at(until.into(), TcpStream::connect(address)).await;
+    connected.map_err(|_| no_connection(within))?.map_err(|error| RequestError::connect(&error))
+}
+
+/// The addresses that the route may lead to.
+///
+/// # Errors
+/// A denial if all are refused.
+fn reachable(route: &Route, addresses: &[IpAddr]) -> Result<Vec<SocketAddr>, RequestError> {
+    let mut refused = None;
+    let mut allowed = Vec::new();
+    for address in addresses.iter().copied().map(address::plain).take(ADDRESSES_MAX) {
+        match route.refused(address) {
+            None => allowed.push(SocketAddr::new(address, route.target.port)),
+            denial => refused = refused.or(denial),
+        }
+    }
+    refused.filter(|_| allowed.is_empty()).map_or(Ok(allowed), Err)
+}
+
+fn unresolved(error: &io::Error, proxy: Option<&Proxy>) -> RequestError {
+    let code = Error::DnsError { rcode: Some("name not resolved".to_owned()), info_code: None };
+    let remedy = proxy.map_or("", |_| "; if only the proxy can resolve it, set proxy_resolves = \"on\"");
+    RequestError::new(code, &format!("the name does not resolve: {error}{remedy}"))
+}
+
+fn no_connection(within: Duration) -> RequestError {
+    RequestError::new(Error::ConnectionTimeout, &format!("no connection within {} ms", within.as_millis()))
+}

@@ -1,0 +1,206 @@
+//! The operator's proxy: its address, the targets that bypass it, and the tunnel (`CONNECT`) through it.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ipnet::IpNet;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use url::Url;
+use wasmtime_wasi_http::Error;
+
+use crate::capabilities::http::origin::Origin;
+use crate::capabilities::http::request_error::RequestError;
+use crate::capabilities::http::target::Host;
+use crate::grants::SecretText;
+
+/// The maximum size of the head of a proxy's answer, in bytes.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// An HTTP proxy for outgoing requests. It is printed without its user and password.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Proxy {
+    pub(super) host: Host,
+    pub(super) port: u16,
+    /// The value of `Proxy-Authorization`.
+    authorization: Option<SecretText>,
+    /// The targets that are reached without it.
+    pub except: NoProxy,
+    /// Whether it gets the name of a target. Otherwise it gets the address that the runner has checked.
+    pub resolves: bool,
+}
+
+/// Names and networks that are reached without the proxy.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NoProxy {
+    /// Each stands for itself and for the names below it.
+    names: Vec<String>,
+    networks: Vec<IpNet>,
+}
+
+impl Proxy {
+    /// Parses `http://[USER:PASSWORD@]HOST[:PORT]`.
+    ///
+    /// # Errors
+    /// What is wrong with it. The message has no part of the text, which may hold a password.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let wrong =
+            |got: &str| format!("expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, got {got}");
+        const ESCAPE: &str = "in a password, write # / ? as %23 %2F %3F";
+        if !text.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://")) {
+            return Err(wrong("a text that doesn't begin with http://"));
+        }
+        let url = Url::parse(text).map_err(|error| wrong(&format!("another text ({error}); {ESCAPE}")))?;
+        if url.path() != "/" || url.query().is_some() || url.fragment().is_some() {
+            return Err(wrong(&format!("a URL with a path or a query; {ESCAPE}")));
+        }
+        let host = match url.host().ok_or_else(|| wrong("no host"))? {
+            url::Host::Domain(name) => Host::Name(name.to_owned()),
+            url::Host::Ipv4(address) => Host::Address(address.into()),
+            url::Host::Ipv6(address) => Host::Address(address.into()),
+        };
+        let port = url.port_or_known_default().filter(|port| *port > 0).ok_or_else(|| wrong("port 0"))?;
+        let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let authorization =
+            (login != ":").then(|| SecretText(format!("Basic {}", STANDARD.encode(unescaped(&login)))));
+        Ok(Self { host, port, authorization, except: NoProxy::default(), resolves: false })
+    }
+
+    /// Asks the proxy on `stream` for a tunnel to this host and port.
+    pub(super) async fn tunnel(&self, stream: &mut TcpStream, to: &str) -> Result<(), RequestError> {
+        let mut request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n");
+        if let Some(SecretText(authorization)) = &self.authorization {
+            request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
+        }
+        request.push_str("\r\n");
+        stream
+            .write_all(request.as_bytes())
+            .await
+            .map_err(|error| self.failed(&format!("failed: {error}")))?;
+        let why = match read_status(stream).await.map_err(|why| self.failed(&why))? {
+            200..=299 => return Ok(()),
+            407 if self.authorization.is_some() => {
+                "rejects the user and password (407): correct them in the setting proxy".to_owned()
+            }
+            407 => "requires a login (407): add USER:PASSWORD@ to the setting proxy".to_owned(),
+            403 if !self.resolves => format!(
+                "forbids {to} (403): allow it there, or set proxy_resolves = \"on\" if the proxy allows only names"
+            ),
+            403 => format!("forbids {to} (403): allow it there"),
+            status => format!("answered {status} when asked for a connection to {to}"),
+        };
+        Err(self.failed(&why))
+    }
+
+    /// A failure that names the proxy.
+    pub(super) fn failed(&self, why: &str) -> RequestError {
+        RequestError::new(Error::DestinationUnavailable, &format!("the proxy {self} {why}"))
+    }
+}
+
+impl fmt::Display for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "http://{}:{}", self.host, self.port)
+    }
+}
+
+impl NoProxy {
+    /// Parses names, addresses and networks with commas between them.
+    ///
+    /// # Errors
+    /// The first entry that is none of these.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut all = Self::default();
+        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+            if let Ok(network) = entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)) {
+                all.networks.push(network);
+                continue;
+            }
+            let name = entry.strip_prefix("*.").or_else(|| entry.strip_prefix('.')).unwrap_or(entry);
+            match Origin::parse(&format!("http://{name}")) {
+                Ok(origin) if !name.contains([':', '*']) => all.names.push(origin.host),
+                _ => {
+                    return Err(format!(
+                        "expected names and networks without ports, such as example.com,10.0.0.0/8, got {entry:?}"
+                    ));
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        let above = |listed: &String| name.strip_suffix(listed.as_str());
+        self.names.iter().filter_map(above).any(|rest| rest.is_empty() || rest.ends_with('.'))
+    }
+
+    /// Loopback is always among them: through the proxy it would lead to the proxy's machine, which no grant means.
+    pub(super) fn has_address(&self, address: IpAddr) -> bool {
+        address.is_loopback() || self.networks.iter().any(|network| network.contains(&address))
+    }
+}
+
+/// Reads the head of the proxy's answer, and returns its status.
+async fn read_status(stream: &mut TcpStream) -> Result<u16, String> {
+    const NO_HTTP: &str = "doesn't answer like an HTTP proxy: check host and port in the setting proxy";
+    let mut head = Vec::new();
+    let mut piece = [0; 1024];
+    loop {
+        let read = stream.read(&mut piece).await.map_err(|error| format!("failed: {error}"))?;
+        if read == 0 {
+            return Err("closed the connection without an answer".to_owned());
+        }
+        head.extend_from_slice(&piece[..read]);
+        // The status is whole once 12 bytes are there, as in "HTTP/1.1 200".
+        if let Some(line) = head.get(..12) {
+            let digits = line.strip_prefix(b"HTTP/1.").and_then(|rest| str::from_utf8(&rest[2..]).ok());
+            let status = digits.and_then(|digits| digits.parse().ok()).ok_or(NO_HTTP)?;
+            // The server behind a tunnel sends nothing first, so the head is all that has come.
+            if !(200..300).contains(&status) || head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n") {
+                return Ok(status);
+            }
+        }
+        if head.len() > HEAD_BYTES_MAX {
+            return Err(format!("sent an answer whose head has more than {HEAD_BYTES_MAX} bytes"));
+        }
+    }
+}
+
+/// Decodes `%XX`.
+fn unescaped(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let digits = part.get(..2).filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
+        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        bytes.push(byte.unwrap_or(b'%'));
+        bytes.extend(part.bytes().skip(if byte.is_some() { 2 } else { 0 }));
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_proxy_has_names_with_those_below_them_and_networks() {
+        let except = NoProxy::parse("A.test, .b.test,*.c.test,192.0.2.0/25,2001:db8::1").unwrap();
+        assert!(["a.test", "x.y.a.test", "b.test", "x.c.test"].iter().all(|name| except.has_name(name)));
+        assert!(!["xa.test", "test", "a.test.org"].iter().any(|name| except.has_name(name)));
+        let has = |address: &&str| except.has_address(address.parse().unwrap());
+        assert!(["192.0.2.127", "2001:db8::1", "127.0.0.1", "::1"].iter().all(has));
+        assert!(!["192.0.2.128", "2001:db8::2"].iter().any(has));
+        assert!(["*", "a.test:80", "192.0.2.0/33", "a b"].iter().all(|text| NoProxy::parse(text).is_err()));
+    }
+
+    #[test]
+    fn a_proxy_is_printed_without_its_login() {
+        let proxy = Proxy::parse("http://me:hunter2@[::1]").unwrap();
+        assert_eq!(proxy.to_string(), "http://[::1]:80");
+        assert!(format!("{proxy:?}").contains("authorization: Some(***)"));
+        assert_eq!(unescaped("a%2fb%+1%zz%"), b"a/b%+1%zz%");
+    }
+}

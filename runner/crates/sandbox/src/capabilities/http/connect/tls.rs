@@ -1,0 +1,142 @@
+//! TLS for requests: the settings and sessions of each handler, the handshake, and what its errors mean.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use rustls::{AlertDescription, ClientConfig, Error};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use wasmtime_wasi_http::Error as HttpError;
+
+use super::Route;
+use super::certificate::ClientCertificate;
+use crate::capabilities::http::network::stream::Socket;
+use crate::capabilities::http::request_error::RequestError;
+use crate::capabilities::http::target::{Host, Target};
+
+/// The maximum number of session stores. The one that was unused for longest is dropped.
+const STORES_MAX: usize = 256;
+/// The maximum number of sessions in one store. rustls keeps up to 8 for each server.
+const SESSIONS_MAX: usize = 256;
+
+/// The TLS settings of each handler and client certificate, with a session store of their own. A resumed session keeps
+/// the client's identity, so no two of them may share a store.
+#[derive(Default)]
+pub(super) struct Configs(Mutex<VecDeque<Entry>>);
+
+struct Entry {
+    handler: String,
+    certificate: Option<ClientCertificate>,
+    /// The settings of this machine that `config` is a copy of.
+    base: Arc<ClientConfig>,
+    config: Arc<ClientConfig>,
+}
+
+impl Configs {
+    /// The TLS settings of a route.
+    ///
+    /// # Errors
+    /// Why TLS is not possible.
+    pub(super) async fn of(&self, route: &Route) -> Result<Arc<ClientConfig>, RequestError> {
+        let base = hourhand_core::tls::config().await;
+        let base = base.map_err(|why| RequestError::new(HttpError::TlsCertificateError, &why))?;
+        let mut all = self.0.lock();
+        let is_its = |entry: &Entry| entry.handler == route.handler && entry.certificate == route.certificate;
+        let known = all.iter().position(is_its).and_then(|at| all.remove(at));
+        // Sessions end when the trusted authorities change.
+        let entry = known.filter(|entry| Arc::ptr_eq(&entry.base, &base));
+        let entry = entry.unwrap_or_else(|| Entry::new(route, base));
+        let config = Arc::clone(&entry.config);
+        all.push_front(entry);
+        all.truncate(STORES_MAX);
+        Ok(config)
+    }
+}
+
+impl Entry {
+    fn new(route: &Route, base: Arc<ClientConfig>) -> Self {
+        let mut config = ClientConfig::clone(&base);
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        config.resumption = Resumption::in_memory_sessions(SESSIONS_MAX);
+        if let Some(certificate) = &route.certificate {
+            config.client_auth_cert_resolver = certificate.resolver();
+        }
+        let (handler, certificate) = (route.handler.clone(), route.certificate.clone());
+        Self { handler, certificate, base, config: Arc::new(config) }
+    }
+}
+
+/// Starts TLS over `stream`, and checks the certificate for the target.
+pub(super) async fn handshake(
+    config: Arc<ClientConfig>,
+    target: &Target,
+    stream: Socket,
+) -> Result<TlsStream<Socket>, RequestError> {
+    let name = match &target.host {
+        Host::Address(address) => ServerName::from(*address),
+        Host::Name(name) => ServerName::try_from(name.clone()).map_err(|_| {
+            RequestError::new(HttpError::HttpRequestUriInvalid, "no certificate can be valid for this name")
+        })?,
+    };
+    TlsConnector::from(config).connect(name, stream).await.map_err(|error| {
+        let ended = || RequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}"));
+        explained(&error).unwrap_or_else(ended)
+    })
+}
+
+/// The failure with its remedy, if TLS has caused `error`. With TLS 1.3, a server rejects the client only after the
+/// handshake, so the error of the first exchange can be one.
+pub(in crate::capabilities::http) fn explained(
+    error: &(dyn std::error::Error + 'static),
+) -> Option<RequestError> {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    let tls: &Error =
+        causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())?;
+    let (code, remedy) = match tls {
+        Error::InvalidCertificate(why) => {
+            (HttpError::TlsCertificateError, Some(hourhand_core::tls::remedy(why)))
+        }
+        Error::AlertReceived(alert) => {
+            let (alert_id, alert_message) = (Some(u8::from(*alert)), Some(format!("{alert:?}")));
+            (HttpError::TlsAlertReceived { alert_id, alert_message }, remedy(*alert))
+        }
+        Error::InvalidMessage(_) => (
+            HttpError::TlsProtocolError,
+            Some("the server may have no TLS on this port: check scheme and port"),
+        ),
+        _ => (HttpError::TlsProtocolError, None),
+    };
+    let remedy = remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default();
+    Some(RequestError::new(code, &format!("TLS: {tls}{remedy}")))
+}
+
+fn remedy(alert: AlertDescription) -> Option<&'static str> {
+    use AlertDescription as Alert;
+    Some(match alert {
+        Alert::CertificateRequired => {
+            "the server requires a client certificate: grant one in the manifest, as in \
+             secrets.NAME = { to = \"https://HOST\", certificate = true }"
+        }
+        // TLS 1.2 has no alert of its own for a missing certificate.
+        Alert::HandshakeFailure => {
+            "the server requires a client certificate (allow.secrets with certificate = true), or has only \
+             outdated ciphers"
+        }
+        Alert::BadCertificate
+        | Alert::UnsupportedCertificate
+        | Alert::CertificateRevoked
+        | Alert::CertificateExpired
+        | Alert::CertificateUnknown
+        | Alert::UnknownCA
+        | Alert::AccessDenied => {
+            "the server rejects the client certificate, or its absence: grant a valid one with its chain \
+             (allow.secrets with certificate = true)"
+        }
+        Alert::ProtocolVersion => "the server needs TLS 1.2 or 1.3",
+        _ => return None,
+    })
+}
