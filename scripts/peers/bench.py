@@ -33,7 +33,7 @@ POSTING = [*RATES, "distant", "waiting"]
 NO_OP = ["runs", "singles", "lateness", "memory"]
 PARTS = POSTING + NO_OP
 GUESTS = queues.ROOT / "target/guests"
-VERSIONED = queues.ROOT / "tests/released/6014989/handlers/versioned.wasm"
+RELEASED = queues.ROOT / "tests/released/6014989/fetch.wasm"
 
 
 def options() -> argparse.Namespace:
@@ -48,8 +48,6 @@ def options() -> argparse.Namespace:
                         help="the build to measure [default: HOURHAND_BIN, else target/release/hourhand]")
     parser.add_argument("--fetch", type=Path, default=GUESTS / "fetch.wasm", metavar="MODULE",
                         help="its module of the example fetch [default: target/guests/fetch.wasm]")
-    parser.add_argument("--released-fetch", type=Path, metavar="MODULE",
-                        help="a fetch.wasm of release 0.2 for the part released [default: that release's versioned.wasm, with a GET before each POST]")
     parser.add_argument("--before", type=Path, nargs=2, metavar=("BINARY", "MODULE"),
                         help="another build and its fetch.wasm, which take turns in the parts https, http, distant and waiting")
     parser.add_argument("--part", action="append", choices=PARTS, help="measure this part alone; may be repeated [default: all]")
@@ -147,11 +145,8 @@ class Bench:
 
         count = self.sizes["posts"]
         over_https = rates("https", builds, https, count, {})
-        if released.module == VERSIONED:
-            rates("released", [released], Post("https", https.authority, "versioned"), max(1, count // 2), {})
-        else:
-            # The peers have just run this job.
-            rates("released", [released], https, count, over_https)
+        # The peers have just run this job.
+        rates("released", [released], https, count, over_https)
         rates("http", builds, Post("http", https.authority), count, {})
         for part, measure in (("distant", posts.distant), ("waiting", posts.waiting)):
             for build in builds:
@@ -226,7 +221,7 @@ def main() -> int:
         builds = [queues.Hourhand(given.binary, given.fetch)]
         if given.before:
             builds.append(queues.Hourhand(given.before[0], given.before[1], "before"))
-        released = queues.Hourhand(given.binary, given.released_fetch or VERSIONED)
+        released = queues.Hourhand(given.binary, RELEASED)
         https = Post("https", nginx.make_certificates(queues.HOME / "certificates"))
         here = machine()
     except (Failure, OSError) as why:

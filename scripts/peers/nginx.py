@@ -57,7 +57,7 @@ class Served:
 def served(log: list[str], jobs: int, body_bytes: int) -> Served:
     """Checks that each job has posted once, with success. The rate is that between the first POST and the last.
 
-    >>> log = ["1.000 7 200 GET -", "1.000 7 200 POST 150", "1.250 8 200 POST 150", "1.500 7 200 POST 150"]
+    >>> log = ["1.000 7 200 POST 150", "1.250 8 200 POST 150", "1.500 7 200 POST 150"]
     >>> served(log, 3, 150)
     Served(per_second=4.0, connections=2)
     >>> served(log, 2, 150)
@@ -71,11 +71,10 @@ def served(log: list[str], jobs: int, body_bytes: int) -> Served:
     connections: set[str] = set()
     for line in log:
         at, connection, status, method, length = line.split()
-        if status != "200" or (method == "POST" and length != str(body_bytes)):
+        if status != "200" or method != "POST" or length != str(body_bytes):
             raise Failure(f"expected status 200 and POSTs of {body_bytes} bytes in the log of nginx, got: {line}")
         connections.add(connection)
-        if method == "POST":
-            posts.append(float(at))
+        posts.append(float(at))
     if len(posts) != jobs:
         raise Failure(f"expected {jobs} POSTs in the log of nginx, got {len(posts)}")
     # The log has whole milliseconds.
@@ -83,12 +82,12 @@ def served(log: list[str], jobs: int, body_bytes: int) -> Served:
 
 
 class Nginx(Process):
-    """A server on a free port. It answers a POST with two bytes and a GET with `page`, or passes both on to the port `upstream`."""
+    """A server on a free port. It answers with two bytes, or passes requests on to the port `upstream`."""
 
-    def __init__(self, folder: Path, scheme: str, authority: Path, page: str, upstream: int | None = None):
+    def __init__(self, folder: Path, scheme: str, authority: Path, upstream: int | None = None):
         self.folder = folder
         self.port = free_port()
-        answer = f"if ($request_method = GET) {{ return 200 '{page}'; }} return 200 '{{}}';"
+        answer = "return 200 '{}';"
         if upstream:
             answer = f"proxy_pass http://127.0.0.1:{upstream}; proxy_read_timeout 10m;"
         folder.mkdir()

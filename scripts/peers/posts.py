@@ -30,17 +30,14 @@ class Post:
 
     scheme: str
     authority: Path
-    # `fetch` has the body in its payload. `versioned` first GETs it from the server.
-    kind: str = "fetch"
 
     def server(self, redis: Redis, upstream: int | None = None) -> Nginx:
-        return Nginx(redis.folder / "nginx", self.scheme, self.authority, PAYLOAD, upstream)
+        return Nginx(redis.folder / "nginx", self.scheme, self.authority, upstream)
 
     def to(self, port: int) -> Job:
         origin = f"{self.scheme}://127.0.0.1:{port}"
-        url = {"url": f"{origin}/hook"}
-        post = {**url, "method": "POST", "headers": [["content-type", "application/json"]], "body": PAYLOAD, "must": True}
-        return Job(self.kind, json.dumps([post] if self.kind == "fetch" else url, separators=(",", ":")), MANIFEST % origin,
+        post = {"url": f"{origin}/hook", "method": "POST", "headers": [["content-type", "application/json"]], "body": PAYLOAD, "must": True}
+        return Job("fetch", json.dumps([post], separators=(",", ":")), MANIFEST % origin,
                    {"SSL_CERT_FILE": str(self.authority), "NODE_EXTRA_CA_CERTS": str(self.authority)})
 
 

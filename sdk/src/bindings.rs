@@ -1049,6 +1049,534 @@ pub mod hourhand {
 
     }
 
+    /// HTTP requests to the targets that the manifest allows, one at a time. A small request takes one call, which is much
+    /// cheaper than `wasi:http`. The rules are the same.
+    #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
+    pub mod http {
+      #[used]
+      #[doc(hidden)]
+      static __FORCE_SECTION_REF: fn() =
+      super::super::super::__link_custom_section_describing_imports;
+      
+      use super::super::super::_rt;
+      #[derive(Clone)]
+      pub struct Request {
+        pub method: _rt::String,
+        pub https: bool,
+        /// Host and port.
+        pub authority: _rt::String,
+        /// With the query.
+        pub path: _rt::String,
+        pub headers: _rt::Vec::<(_rt::String,_rt::String,)>,
+        /// The length of the whole body; none without a body.
+        pub body_length: ::core::option::Option<u64>,
+        /// The first piece of the body. A piece has at most 64 KiB.
+        pub body: _rt::Vec::<u8>,
+        /// The time for the request and all of its response, in nanoseconds.
+        pub timeout_ns: ::core::option::Option<u64>,
+        /// It follows a redirect, and has only the time that the last request has left.
+        pub is_redirect: bool,
+      }
+      impl ::core::fmt::Debug for Request {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          f.debug_struct("Request").field("method", &self.method).field("https", &self.https).field("authority", &self.authority).field("path", &self.path).field("headers", &self.headers).field("body-length", &self.body_length).field("body", &self.body).field("timeout-ns", &self.timeout_ns).field("is-redirect", &self.is_redirect).finish()
+        }
+      }
+      #[derive(Clone)]
+      pub struct Response {
+        pub status: u16,
+        /// A line `name:value` for each field, with the name in lower case. One text passes faster than many.
+        pub headers: _rt::String,
+        /// The first piece of the body.
+        pub body: _rt::Vec::<u8>,
+        /// `read` has further pieces.
+        pub has_more: bool,
+      }
+      impl ::core::fmt::Debug for Response {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          f.debug_struct("Response").field("status", &self.status).field("headers", &self.headers).field("body", &self.body).field("has-more", &self.has_more).finish()
+        }
+      }
+      /// Why a request has no response. It ends the request.
+      #[derive(Clone)]
+      pub enum Fault {
+        Denied(_rt::String),
+        Invalid(_rt::String),
+        Limit(_rt::String),
+        TimedOut(_rt::String),
+        Connection(_rt::String),
+        /// The response is no HTTP, or is cut.
+        Response(_rt::String),
+      }
+      impl ::core::fmt::Debug for Fault {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          match self {
+            Fault::Denied(e) => {
+              f.debug_tuple("Fault::Denied").field(e).finish()
+            }
+            Fault::Invalid(e) => {
+              f.debug_tuple("Fault::Invalid").field(e).finish()
+            }
+            Fault::Limit(e) => {
+              f.debug_tuple("Fault::Limit").field(e).finish()
+            }
+            Fault::TimedOut(e) => {
+              f.debug_tuple("Fault::TimedOut").field(e).finish()
+            }
+            Fault::Connection(e) => {
+              f.debug_tuple("Fault::Connection").field(e).finish()
+            }
+            Fault::Response(e) => {
+              f.debug_tuple("Fault::Response").field(e).finish()
+            }
+          }
+        }
+      }
+      impl ::core::fmt::Display for Fault {
+        fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+          write!(f, "{:?}", self)
+        }
+      }
+
+      impl ::core::error::Error for Fault {}
+      #[allow(unused_unsafe, clippy::all)]
+      /// Begins a request, and ends an earlier one. Returns none if it waits for the next piece of the body.
+      #[allow(async_fn_in_trait)]
+      pub fn send(request: &Request,) -> ::core::result::Result<::core::option::Option<Response>,Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 8*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8*::core::mem::size_of::<*const u8>()]);
+          let Request{ method:method0, https:https0, authority:authority0, path:path0, headers:headers0, body_length:body_length0, body:body0, timeout_ns:timeout_ns0, is_redirect:is_redirect0, } = request;
+          let vec1 = method0;
+          let ptr1 = vec1.as_ptr().cast::<u8>();
+          let len1 = vec1.len();
+          let vec2 = authority0;
+          let ptr2 = vec2.as_ptr().cast::<u8>();
+          let len2 = vec2.len();
+          let vec3 = path0;
+          let ptr3 = vec3.as_ptr().cast::<u8>();
+          let len3 = vec3.len();
+          let vec7 = headers0;
+          let len7 = vec7.len();
+          let layout7 = _rt::alloc::Layout::from_size_align(vec7.len() * (4*::core::mem::size_of::<*const u8>()), ::core::mem::size_of::<*const u8>()).unwrap();
+          let (result7, _cleanup7) = crate::rt::Cleanup::new(layout7);for (i, e) in vec7.into_iter().enumerate() {
+            let base = result7.add(i * (4*::core::mem::size_of::<*const u8>()));
+            {
+              let (t4_0, t4_1, ) = e;
+              let vec5 = t4_0;
+              let ptr5 = vec5.as_ptr().cast::<u8>();
+              let len5 = vec5.len();
+              *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len5;
+              *base.add(0).cast::<*mut u8>() = ptr5.cast_mut();
+              let vec6 = t4_1;
+              let ptr6 = vec6.as_ptr().cast::<u8>();
+              let len6 = vec6.len();
+              *base.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>() = len6;
+              *base.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>() = ptr6.cast_mut();
+            }
+          }
+          let (result8_0,result8_1,) = match body_length0 {
+            Some(e) => (1i32, _rt::as_i64(e)),
+            None => {
+              (0i32, 0i64)
+            },
+          };let vec9 = body0;
+          let ptr9 = vec9.as_ptr().cast::<u8>();
+          let len9 = vec9.len();
+          let (result10_0,result10_1,) = match timeout_ns0 {
+            Some(e) => (1i32, _rt::as_i64(e)),
+            None => {
+              (0i32, 0i64)
+            },
+          };let ptr11 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "send"]
+            fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import12(_: *mut u8, _: usize, _: i32, _: *mut u8, _: usize, _: *mut u8, _: usize, _: *mut u8, _: usize, _: i32, _: i64, _: *mut u8, _: usize, _: i32, _: i64, _: i32, _: *mut u8, ) { unreachable!() }
+          wit_import12(ptr1.cast_mut(), len1, match https0 { true => 1, false => 0 }, ptr2.cast_mut(), len2, ptr3.cast_mut(), len3, result7, len7, result8_0, result8_1, ptr9.cast_mut(), len9, result10_0, result10_1, match is_redirect0 { true => 1, false => 0 }, ptr11);
+          let l13 = i32::from(*ptr11.add(0).cast::<u8>());
+          let result43 = match l13 {
+            0 => {
+              let e = {
+                let l14 = i32::from(*ptr11.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                match l14 {
+                  0 => None,
+                  1 => {
+                    let e = {
+                      let l15 = i32::from(*ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<u16>());
+                      let l16 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l17 = *ptr11.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len18 = l17;
+                      let bytes18 = _rt::Vec::from_raw_parts(l16.cast(), len18, len18);
+                      let l19 = *ptr11.add(5*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l20 = *ptr11.add(6*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len21 = l20;
+                      let l22 = i32::from(*ptr11.add(7*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                      Response{
+                        status: l15 as u16,
+                        headers: _rt::string_lift(bytes18),
+                        body: <_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l19.cast(), len21, len21)),
+                        has_more: _rt::bool_lift(l22 as u8),
+                      }
+                    };
+                    Some(e)
+                  }
+                  _ => _rt::invalid_enum_discriminant(),
+                }
+              };
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l23 = i32::from(*ptr11.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                let v42 = match l23 {
+                  0 => {
+                    let e42 = {
+                      let l24 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l25 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len26 = l25;
+                      let bytes26 = _rt::Vec::from_raw_parts(l24.cast(), len26, len26);
+
+                      _rt::string_lift(bytes26)
+                    };
+                    Fault::Denied(e42)
+                  }
+                  1 => {
+                    let e42 = {
+                      let l27 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l28 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len29 = l28;
+                      let bytes29 = _rt::Vec::from_raw_parts(l27.cast(), len29, len29);
+
+                      _rt::string_lift(bytes29)
+                    };
+                    Fault::Invalid(e42)
+                  }
+                  2 => {
+                    let e42 = {
+                      let l30 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l31 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len32 = l31;
+                      let bytes32 = _rt::Vec::from_raw_parts(l30.cast(), len32, len32);
+
+                      _rt::string_lift(bytes32)
+                    };
+                    Fault::Limit(e42)
+                  }
+                  3 => {
+                    let e42 = {
+                      let l33 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l34 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len35 = l34;
+                      let bytes35 = _rt::Vec::from_raw_parts(l33.cast(), len35, len35);
+
+                      _rt::string_lift(bytes35)
+                    };
+                    Fault::TimedOut(e42)
+                  }
+                  4 => {
+                    let e42 = {
+                      let l36 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l37 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len38 = l37;
+                      let bytes38 = _rt::Vec::from_raw_parts(l36.cast(), len38, len38);
+
+                      _rt::string_lift(bytes38)
+                    };
+                    Fault::Connection(e42)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e42 = {
+                      let l39 = *ptr11.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l40 = *ptr11.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len41 = l40;
+                      let bytes41 = _rt::Vec::from_raw_parts(l39.cast(), len41, len41);
+
+                      _rt::string_lift(bytes41)
+                    };
+                    Fault::Response(e42)
+                  }
+                };
+
+                v42
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result43
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// Adds the next piece of the request's body. Returns as `send` does.
+      #[allow(async_fn_in_trait)]
+      pub fn write(piece: &[u8],) -> ::core::result::Result<::core::option::Option<Response>,Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 8*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 8*::core::mem::size_of::<*const u8>()]);
+          let vec0 = piece;
+          let ptr0 = vec0.as_ptr().cast::<u8>();
+          let len0 = vec0.len();
+          let ptr1 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "write"]
+            fn wit_import2(_: *mut u8, _: usize, _: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import2(_: *mut u8, _: usize, _: *mut u8, ) { unreachable!() }
+          wit_import2(ptr0.cast_mut(), len0, ptr1);
+          let l3 = i32::from(*ptr1.add(0).cast::<u8>());
+          let result33 = match l3 {
+            0 => {
+              let e = {
+                let l4 = i32::from(*ptr1.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                match l4 {
+                  0 => None,
+                  1 => {
+                    let e = {
+                      let l5 = i32::from(*ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<u16>());
+                      let l6 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l7 = *ptr1.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len8 = l7;
+                      let bytes8 = _rt::Vec::from_raw_parts(l6.cast(), len8, len8);
+                      let l9 = *ptr1.add(5*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l10 = *ptr1.add(6*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len11 = l10;
+                      let l12 = i32::from(*ptr1.add(7*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                      Response{
+                        status: l5 as u16,
+                        headers: _rt::string_lift(bytes8),
+                        body: <_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l9.cast(), len11, len11)),
+                        has_more: _rt::bool_lift(l12 as u8),
+                      }
+                    };
+                    Some(e)
+                  }
+                  _ => _rt::invalid_enum_discriminant(),
+                }
+              };
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l13 = i32::from(*ptr1.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                let v32 = match l13 {
+                  0 => {
+                    let e32 = {
+                      let l14 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l15 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len16 = l15;
+                      let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
+
+                      _rt::string_lift(bytes16)
+                    };
+                    Fault::Denied(e32)
+                  }
+                  1 => {
+                    let e32 = {
+                      let l17 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l18 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len19 = l18;
+                      let bytes19 = _rt::Vec::from_raw_parts(l17.cast(), len19, len19);
+
+                      _rt::string_lift(bytes19)
+                    };
+                    Fault::Invalid(e32)
+                  }
+                  2 => {
+                    let e32 = {
+                      let l20 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l21 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len22 = l21;
+                      let bytes22 = _rt::Vec::from_raw_parts(l20.cast(), len22, len22);
+
+                      _rt::string_lift(bytes22)
+                    };
+                    Fault::Limit(e32)
+                  }
+                  3 => {
+                    let e32 = {
+                      let l23 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l24 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len25 = l24;
+                      let bytes25 = _rt::Vec::from_raw_parts(l23.cast(), len25, len25);
+
+                      _rt::string_lift(bytes25)
+                    };
+                    Fault::TimedOut(e32)
+                  }
+                  4 => {
+                    let e32 = {
+                      let l26 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l27 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len28 = l27;
+                      let bytes28 = _rt::Vec::from_raw_parts(l26.cast(), len28, len28);
+
+                      _rt::string_lift(bytes28)
+                    };
+                    Fault::Connection(e32)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e32 = {
+                      let l29 = *ptr1.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l30 = *ptr1.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len31 = l30;
+                      let bytes31 = _rt::Vec::from_raw_parts(l29.cast(), len31, len31);
+
+                      _rt::string_lift(bytes31)
+                    };
+                    Fault::Response(e32)
+                  }
+                };
+
+                v32
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result33
+        }
+      }
+      #[allow(unused_unsafe, clippy::all)]
+      /// The next piece of the response's body, and whether there are more.
+      #[allow(async_fn_in_trait)]
+      pub fn read() -> ::core::result::Result<(_rt::Vec::<u8>,bool,),Fault>{
+        unsafe {
+
+          #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+          #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+          struct RetArea([::core::mem::MaybeUninit::<u8>; 4*::core::mem::size_of::<*const u8>()]);
+          let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 4*::core::mem::size_of::<*const u8>()]);
+          let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
+          #[cfg(target_arch = "wasm32")]
+          #[link(wasm_import_module = "hourhand:job/http@0.1.0")]
+          unsafe extern "C" {
+            #[link_name = "read"]
+            fn wit_import1(_: *mut u8, );
+          }
+
+          #[cfg(not(target_arch = "wasm32"))]
+          unsafe extern "C" fn wit_import1(_: *mut u8, ) { unreachable!() }
+          wit_import1(ptr0);
+          let l2 = i32::from(*ptr0.add(0).cast::<u8>());
+          let result27 = match l2 {
+            0 => {
+              let e = {
+                let l3 = *ptr0.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                let l4 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                let len5 = l4;
+                let l6 = i32::from(*ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<u8>());
+
+                (<_ as From<_rt::Vec<_>>>::from(_rt::Vec::from_raw_parts(l3.cast(), len5, len5)), _rt::bool_lift(l6 as u8))
+              };
+              Ok(e)
+            }
+            1 => {
+              let e = {
+                let l7 = i32::from(*ptr0.add(::core::mem::size_of::<*const u8>()).cast::<u8>());
+                let v26 = match l7 {
+                  0 => {
+                    let e26 = {
+                      let l8 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l9 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len10 = l9;
+                      let bytes10 = _rt::Vec::from_raw_parts(l8.cast(), len10, len10);
+
+                      _rt::string_lift(bytes10)
+                    };
+                    Fault::Denied(e26)
+                  }
+                  1 => {
+                    let e26 = {
+                      let l11 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l12 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len13 = l12;
+                      let bytes13 = _rt::Vec::from_raw_parts(l11.cast(), len13, len13);
+
+                      _rt::string_lift(bytes13)
+                    };
+                    Fault::Invalid(e26)
+                  }
+                  2 => {
+                    let e26 = {
+                      let l14 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l15 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len16 = l15;
+                      let bytes16 = _rt::Vec::from_raw_parts(l14.cast(), len16, len16);
+
+                      _rt::string_lift(bytes16)
+                    };
+                    Fault::Limit(e26)
+                  }
+                  3 => {
+                    let e26 = {
+                      let l17 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l18 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len19 = l18;
+                      let bytes19 = _rt::Vec::from_raw_parts(l17.cast(), len19, len19);
+
+                      _rt::string_lift(bytes19)
+                    };
+                    Fault::TimedOut(e26)
+                  }
+                  4 => {
+                    let e26 = {
+                      let l20 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l21 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len22 = l21;
+                      let bytes22 = _rt::Vec::from_raw_parts(l20.cast(), len22, len22);
+
+                      _rt::string_lift(bytes22)
+                    };
+                    Fault::Connection(e26)
+                  }
+                  n => {
+                    debug_assert_eq!(n, 5, "invalid enum discriminant");
+                    let e26 = {
+                      let l23 = *ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                      let l24 = *ptr0.add(3*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                      let len25 = l24;
+                      let bytes25 = _rt::Vec::from_raw_parts(l23.cast(), len25, len25);
+
+                      _rt::string_lift(bytes25)
+                    };
+                    Fault::Response(e26)
+                  }
+                };
+
+                v26
+              };
+              Err(e)
+            }
+            _ => _rt::invalid_enum_discriminant(),
+          };
+          result27
+        }
+      }
+
+    }
+
   }
 }
 #[allow(dead_code, clippy::all)]
@@ -1454,9 +1982,9 @@ pub(crate) use __export_job_handler_impl as export;
 #[unsafe(link_section = "component-type:wit-bindgen:0.61.1:hourhand:job@0.1.0:job-handler:encoded world")]
 #[doc(hidden)]
 #[allow(clippy::octal_escapes)]
-pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 1259] = *b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xe9\x08\x01A\x02\x01\
-A\x0d\x01B\x0c\x01o\x02ss\x01p\0\x01p}\x01r\x0b\x02ids\x04kinds\x05queues\x07att\
+pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 1617] = *b"\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xcf\x0b\x01A\x02\x01\
+A\x0f\x01B\x0c\x01o\x02ss\x01p\0\x01p}\x01r\x0b\x02ids\x04kinds\x05queues\x07att\
 empty\x0cmax-attemptsy\x0benqueued-atw\x06due-atw\x08deadlinew\x04meta\x01\x05fa\
 cts\x01\x07payload\x02\x04\0\x03job\x03\0\x03\x01kw\x01r\x02\x07messages\x08afte\
 r-ms\x05\x04\0\x05retry\x03\0\x06\x01q\x04\x05retry\x01\x07\0\x09permanent\x01s\0\
@@ -1479,12 +2007,21 @@ payload\x0b\x04\0\x07new-job\x03\0\x0c\x01j\x01s\x01\x01\x01@\x01\x03job\x0d\0\x
 \x03keys\0\x04\x04\0\x03get\x01\x05\x01j\0\x01\x01\x01@\x02\x03keys\x05value\x02\
 \0\x06\x04\0\x03set\x01\x07\x01@\x01\x03keys\0\x06\x04\0\x06delete\x01\x08\x01j\x01\
 x\x01\x01\x01@\x02\x03keys\x02byx\0\x09\x04\0\x09increment\x01\x0a\x03\0\x18hour\
-hand:job/state@0.1.0\x05\x04\x02\x03\0\0\x03job\x02\x03\0\0\x07failure\x01B\x08\x02\
-\x03\x02\x01\x05\x04\0\x03job\x03\0\0\x02\x03\x02\x01\x06\x04\0\x07failure\x03\0\
-\x02\x01p}\x01j\x01\x04\x01\x03\x01@\x01\x03job\x01\0\x05\x04\0\x06handle\x01\x06\
-\x04\0\x1ahourhand:job/handler@0.1.0\x05\x07\x04\0\x1ehourhand:job/job-handler@0\
-.1.0\x04\0\x0b\x11\x01\0\x0bjob-handler\x03\0\0\0G\x09producers\x01\x0cprocessed\
--by\x02\x0dwit-component\x070.258.3\x10wit-bindgen-rust\x060.61.1";
+hand:job/state@0.1.0\x05\x04\x01B\x14\x01o\x02ss\x01p\0\x01kw\x01p}\x01r\x09\x06\
+methods\x05https\x7f\x09authoritys\x04paths\x07headers\x01\x0bbody-length\x02\x04\
+body\x03\x0atimeout-ns\x02\x0bis-redirect\x7f\x04\0\x07request\x03\0\x04\x01r\x04\
+\x06status{\x07headerss\x04body\x03\x08has-more\x7f\x04\0\x08response\x03\0\x06\x01\
+q\x06\x06denied\x01s\0\x07invalid\x01s\0\x05limit\x01s\0\x09timed-out\x01s\0\x0a\
+connection\x01s\0\x08response\x01s\0\x04\0\x05fault\x03\0\x08\x01k\x07\x01j\x01\x0a\
+\x01\x09\x01@\x01\x07request\x05\0\x0b\x04\0\x04send\x01\x0c\x01@\x01\x05piece\x03\
+\0\x0b\x04\0\x05write\x01\x0d\x01o\x02\x03\x7f\x01j\x01\x0e\x01\x09\x01@\0\0\x0f\
+\x04\0\x04read\x01\x10\x03\0\x17hourhand:job/http@0.1.0\x05\x05\x02\x03\0\0\x03j\
+ob\x02\x03\0\0\x07failure\x01B\x08\x02\x03\x02\x01\x06\x04\0\x03job\x03\0\0\x02\x03\
+\x02\x01\x07\x04\0\x07failure\x03\0\x02\x01p}\x01j\x01\x04\x01\x03\x01@\x01\x03j\
+ob\x01\0\x05\x04\0\x06handle\x01\x06\x04\0\x1ahourhand:job/handler@0.1.0\x05\x08\
+\x04\0\x1ehourhand:job/job-handler@0.1.0\x04\0\x0b\x11\x01\0\x0bjob-handler\x03\0\
+\0\0G\x09producers\x01\x0cprocessed-by\x02\x0dwit-component\x070.258.3\x10wit-bi\
+ndgen-rust\x060.61.1";
 
 #[inline(never)]
 #[doc(hidden)]

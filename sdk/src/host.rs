@@ -10,7 +10,7 @@ pub(crate) use crate::testing::{jobs, recorder::*, state};
 pub(crate) use crate::{
     bindings::hourhand::job::{jobs, state},
     guest::*,
-    http::{Timer, exchange as http},
+    http::exchange as http,
 };
 
 /// What time it is, for the handler.

@@ -1,36 +1,25 @@
 //! HTTP requests of a handler.
 //!
-//! They go through `wasi:http`, to where the manifest allows (`[allow] http`) and nowhere else. A module that sends none does not
-//! import it.
+//! The runner sends them, to where the manifest allows (`[allow] http`) and nowhere else.
 
-#[cfg(target_family = "wasm")]
-#[rustfmt::skip]
-#[allow(
-    unreachable_pub,
-    dead_code,
-    clippy::all,
-    clippy::allow_attributes_without_reason,
-    reason = "generated from wit/wasi; a test compares it with what the generator gives"
-)]
-mod bindings;
 mod date;
 mod error;
+#[cfg(target_family = "wasm")]
+mod exchange;
 mod redirect;
 mod request;
 mod response;
 mod url;
-#[cfg(target_family = "wasm")]
-mod wasi;
 
 pub use error::HttpError;
+#[cfg(target_family = "wasm")]
+pub(crate) use exchange::exchange;
 pub use request::Request;
 pub(crate) use request::Sent;
 #[cfg(not(target_family = "wasm"))]
 pub(crate) use request::is_token;
 pub use response::Response;
 pub(crate) use url::Url;
-#[cfg(target_family = "wasm")]
-pub(crate) use wasi::{Timer, exchange};
 
 use crate::Context;
 
@@ -54,8 +43,8 @@ use crate::Context;
 ///         .send()?;
 ///     match response.status() {
 ///         404 => Err(Failure::permanent("no such order")),
-///         429 => Err(Failure::snooze(response.retry_after().unwrap_or(minutes(1)))),
-///         _ => Ok(response.error_for_status()?.json::<Order>()?.state),
+///         429 => Err(Failure::retry("the shop is busy").after(ctx.retry_delay(response.retry_after()))),
+///         _ => Ok(response.error_unless_success()?.json::<Order>()?.state),
 ///     }
 /// }
 ///

@@ -1,4 +1,4 @@
-//! `src/bindings.rs` and `src/http/bindings.rs` are what the generator makes of `wit/`.
+//! `src/bindings.rs` is what the generator makes of `wit/`.
 //!
 //! After a change of `wit/`: `UPDATE_BINDINGS=1 scripts/cargo.sh test --test bindings`.
 
@@ -8,15 +8,7 @@ use std::process::Command;
 
 #[test]
 fn the_bindings_are_those_of_the_interface() {
-    assert_generated("wit", "job-handler", "src/bindings.rs");
-}
-
-#[test]
-fn the_bindings_of_the_http_client_are_those_of_wasi() {
-    assert_generated("wit/wasi", "http-client", "src/http/bindings.rs");
-}
-
-fn assert_generated(wit: &str, world: &str, file: &str) {
+    let (wit, world, file) = ("wit", "job-handler", "src/bindings.rs");
     let sdk = Path::new(env!("CARGO_MANIFEST_DIR"));
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["run", "--quiet", "--locked", "--manifest-path"])

@@ -151,3 +151,8 @@ pub fn bomb() -> Vec<u8> {
     body.extend(ok(0, 0));
     guest(body).locals(&vec![ValType::I32; LOCALS as usize]).build()
 }
+
+/// The example `fetch` of version 0.2, which sends its requests through `wasi:http`.
+pub fn released_fetch() -> Vec<u8> {
+    include_bytes!("../../../tests/released/6014989/fetch.wasm").to_vec()
+}

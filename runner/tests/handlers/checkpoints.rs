@@ -1,7 +1,7 @@
 //! No import lets a guest outlive its timeout or a stop, or keep its thread: run directly, wrapped, or as a plain program.
 //!
-//! Compiled code checks for a tick only at loops, function entries and bulk instructions. So these guests recurse first,
-//! and make their calls on the way back, where only the host can stop them.
+//! Compiled code checks for a tick only at loops, function entries, bulk instructions and some returns. These guests make
+//! their calls in straight code. In those that don't recurse, only the host can stop them.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -26,9 +26,9 @@ fn run_recorded(module: &Module, job: &GuestJob, recorder: Option<Arc<Recorder>>
 }
 
 #[test]
-fn handlers_of_the_sdk_are_wrapped_only_for_http_or_files() {
+fn handlers_of_the_sdk_are_wrapped_only_for_files() {
     // The wrapper has a table of its own.
-    for (name, tables) in [("noop", 1), ("reach", 1), ("nonce", 1), ("files", 2), ("fetch", 2)] {
+    for (name, tables) in [("noop", 1), ("reach", 1), ("nonce", 1), ("files", 2), ("fetch", 1)] {
         assert_eq!(
             sandbox_of_examples().load(name, &example(name)).expect("loads").build().tables,
             tables,

@@ -6,6 +6,8 @@
 mod built;
 #[path = "../../../tests/harness/not_tried.rs"]
 mod not_tried;
+#[path = "../../../tests/harness/servers/tunnel.rs"]
+mod tunnel;
 #[path = "../../../tests/harness/waiting.rs"]
 mod waiting;
 #[allow(dead_code, reason = "the end-to-end tests use the rest")]

@@ -41,7 +41,7 @@ enum Reached {
 const WORD: &str = "word";
 const LENGTH: i32 = WORD.len() as i32;
 
-/// Every function of `wit/job.wit`: valid core arguments, and what it reaches in a real run.
+/// Functions of `wit/job.wit`: valid core arguments, and what it reaches in a real run.
 const HOST_FUNCTIONS: &[(&str, &[i32], &[Reached])] = &[
     ("host.log", &[0, TEXT, LENGTH], &[]),
     ("host.report-panic", &[TEXT, LENGTH, TEXT, LENGTH, 1], &[]),
@@ -55,6 +55,9 @@ const HOST_FUNCTIONS: &[(&str, &[i32], &[Reached])] = &[
     ("state.delete", &[TEXT, LENGTH, ANSWER], &[Reached::Store]),
     ("state.increment", &[TEXT, LENGTH, 1, ANSWER], &[Reached::Store]),
 ];
+
+/// The other functions: `a_replay_sends_no_request` calls them.
+const OF_REQUESTS: [&str; 3] = ["http.send", "http.write", "http.read"];
 
 /// Every package of WASI with the number of its stable functions, and why a replay reaches nothing through it.
 const WASI: &[(&str, usize, &str)] = &[
@@ -92,7 +95,7 @@ impl HostServices for Calls {
 impl Outside {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        Self { calls: Arc::default(), web: Web::start(|_| Reply::text("hello")), dir }
+        Self { calls: Arc::default(), web: Web::start(|_| Reply::text("hello".repeat(20_000))), dir }
     }
 
     fn grants(&self) -> Grants {
@@ -112,6 +115,7 @@ impl Outside {
             dirs: vec![DirGrant { host, guest: "/data".to_owned(), writable: true }],
             env: Vec::new(),
             hidden: Vec::new(),
+            certificates: Vec::new(),
             secrets: vec![SecretGrant {
                 name: WORD.to_owned(),
                 value: SecretText("hush".to_owned()),
@@ -178,6 +182,9 @@ fn no_host_function_reaches_the_outside_from_a_replay() {
     for (interface, function) in &functions {
         let short = interface.trim_start_matches("hourhand:job/").trim_end_matches("@0.1.0");
         let name = format!("{short}.{}", function.name);
+        if OF_REQUESTS.contains(&name.as_str()) {
+            continue;
+        }
         let Some((_, arguments, reaches)) = HOST_FUNCTIONS.iter().find(|(known, ..)| *known == name) else {
             panic!("add {name} to HOST_FUNCTIONS");
         };
@@ -194,7 +201,7 @@ fn no_host_function_reaches_the_outside_from_a_replay() {
             assert_eq!(journal.outputs.result.bytes(), [0][..], "{name} was refused");
         }
     }
-    assert_eq!(functions.len(), HOST_FUNCTIONS.len());
+    assert_eq!(functions.len(), HOST_FUNCTIONS.len() + OF_REQUESTS.len());
 }
 
 #[test]
@@ -212,9 +219,11 @@ fn every_package_of_wasi_is_known() {
 #[test]
 fn a_replay_sends_no_request() {
     let outside = Outside::new();
-    let job =
-        GuestJob { kind: "fetch".to_owned(), ..job(json!([{"url": outside.web.url("/")}]).to_string()) };
-    outside.check(&example("fetch"), &job, &[Reached::Server]);
+    let asks = json!([{"url": outside.web.url("/"), "method": "POST", "body_bytes": 70_000}]);
+    let job = GuestJob { kind: "fetch".to_owned(), ..job(asks.to_string()) };
+    for module in [example("fetch"), sandbox().load("released", &released_fetch()).expect("loads")] {
+        outside.check(&module, &job, &[Reached::Server]);
+    }
 }
 
 #[test]

@@ -45,12 +45,12 @@ function send({ url, method = 'GET', headers = [], body }) {
   });
 }
 
-/** What the handlers `fetch` and `versioned` do with the same payload. It returns nothing, so the queue stores no result. */
+/** What the handler `fetch` does with the same payload. It returns nothing, so the queue stores no result. */
 async function post(data) {
-  await send(Array.isArray(data) ? data[0] : { url: data.url, method: 'POST', body: await send(data) });
+  await send(data[0]);
 }
 
-const posts = Array.isArray(payload) || 'url' in payload;
+const posts = Array.isArray(payload);
 const seen = { count: 0, first: 0, last: 0, late: [] };
 
 /** The job: it is counted, and when it began is noted. Then it sends its requests, if it has any. */

@@ -5,7 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use super::http::{self, Answers};
 use super::jobs::Jobs;
@@ -120,16 +120,7 @@ pub(crate) fn secret(name: &str) -> Result<String, Refused> {
     required()?.secrets.get(name).cloned().ok_or_else(denied)
 }
 
-/// Stands in for a module's timer: a test host stops no request.
-pub(crate) struct Timer;
-
-impl Timer {
-    pub(crate) fn new(_timeout: Option<Duration>) -> Self {
-        Self
-    }
-}
-
-pub(crate) fn http(sent: &Sent, _timer: &Timer) -> Result<Response, HttpError> {
+pub(crate) fn http(sent: &Sent, _is_redirected: bool) -> Result<Response, HttpError> {
     let host = current().ok_or_else(|| HttpError::Connection(NO_HOST.to_owned()))?;
     http::check(sent)?;
     let request = SentRequest::of(sent);

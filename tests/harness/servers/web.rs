@@ -237,7 +237,7 @@ fn until_left(wire: &mut dyn Read) -> std::io::Result<()> {
 }
 
 /// `None` when the client has left without asking anything.
-fn read_request(wire: &mut dyn Read) -> std::io::Result<Option<Seen>> {
+pub fn read_request(wire: &mut dyn Read) -> std::io::Result<Option<Seen>> {
     let mut reader = BufReader::new(wire);
     let mut line = String::new();
     if reader.read_line(&mut line)? == 0 {

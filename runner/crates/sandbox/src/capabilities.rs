@@ -68,7 +68,10 @@ impl Capabilities {
     /// Whether a grant lets the host hold much for the attempt. Objects of `wasi:http` need no grant.
     pub(crate) fn may_hold_much(&self) -> bool {
         let grants = self.grants();
-        !grants.dirs.is_empty() || grants.enqueue.is_some() || grants.state.is_some()
+        !grants.dirs.is_empty()
+            || !grants.http.allow.is_empty()
+            || grants.enqueue.is_some()
+            || grants.state.is_some()
     }
 
     pub(crate) fn held(&self) -> Held {

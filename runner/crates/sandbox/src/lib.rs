@@ -34,7 +34,7 @@ pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, RunReport};
 pub use attempt::stop::{Stop, StopSignal};
 pub use capabilities::HOST_CALLS_MAX;
-pub use capabilities::http::Resolver;
+pub use capabilities::http::{HttpConnections, NoProxy, OwnClient, Proxy, Resolver};
 pub use capabilities::jobs::RunId;
 pub use capabilities::jobs::has_made_id;
 pub use capabilities::outside::{HostAccess, HostServices, HttpAnswers};
@@ -76,6 +76,8 @@ pub struct SandboxConfig {
     pub io: Option<tokio::runtime::Handle>,
     /// Resolves the names in HTTP requests; `None` for the resolver of this machine.
     pub resolver: Option<Arc<dyn Resolver>>,
+    /// The proxy for HTTP requests.
+    pub proxy: Option<Proxy>,
     /// The monitor to which the epoch thread reports that it is alive.
     pub loops: LoopMonitor,
 }
@@ -116,6 +118,7 @@ impl Default for SandboxConfig {
             compile_memory_bytes_max: 4 << 30,
             io: None,
             resolver: None,
+            proxy: None,
             loops: LoopMonitor::default(),
         }
     }
@@ -186,7 +189,7 @@ impl Sandbox {
                 )),
                 ticker,
                 http,
-                network: http::Network::new(config.resolver.clone()),
+                network: http::Network::new(config.resolver.clone(), config.proxy.clone()),
             },
             loader,
             pooled,
@@ -218,6 +221,11 @@ impl Sandbox {
     /// is in boot time because this machine may be suspended when it passes.
     pub fn allow_calls_until(&self, until: BootTime) {
         self.shared.http.allow_until(until);
+    }
+
+    /// The connections of handlers' HTTP requests.
+    pub fn http_connections(&self) -> HttpConnections {
+        self.shared.network.connections()
     }
 
     /// Memory that running jobs use, in bytes.

@@ -2,8 +2,12 @@
 //! notation.
 
 mod caps;
+mod defaults;
 mod denied;
 mod ends;
+mod pooling;
+mod proxy;
 mod reached;
 mod same_rules;
+mod script;
 mod support;

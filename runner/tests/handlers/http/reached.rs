@@ -43,7 +43,7 @@ async fn a_request_arrives_as_it_was_meant_and_its_response_comes_back() {
     assert_eq!(seen.header("host"), Some(format!("api.test:{}", server.port()).as_str()));
     assert_eq!(seen.header("x-one"), Some("1"));
     assert_eq!(seen.header("content-length"), Some("3"));
-    assert_eq!(seen.header("connection"), Some("close"));
+    assert_eq!(seen.header("connection"), None);
     assert_eq!(seen.headers.iter().filter(|(key, _)| key == "host").count(), 1);
     assert_eq!(ran.log, "");
 }
@@ -148,12 +148,15 @@ async fn a_secret_goes_into_its_header_for_its_target_and_nowhere_else() {
 
 #[test]
 fn a_module_that_sends_no_requests_imports_nothing_for_it() {
-    const HTTP: &[u8] = b"wasi:http";
-    let names = |example: &str| {
+    let imports_http = |example: &str| {
         let module = std::fs::read(crate::built::guest(example)).unwrap();
-        module.windows(HTTP.len()).any(|window| window == HTTP)
+        let mut imports = wasmparser::Parser::new(0).parse_all(&module).filter_map(|payload| match payload {
+            Ok(wasmparser::Payload::ImportSection(imports)) => Some(imports.into_imports()),
+            _ => None,
+        });
+        imports.next().unwrap().any(|import| import.unwrap().module.contains("http"))
     };
-    assert!(names("fetch") && !names("echo"));
+    assert!(imports_http("fetch") && !imports_http("echo"));
 }
 
 /// Answers instead of the network, and keeps the requests.

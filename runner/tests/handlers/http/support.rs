@@ -48,16 +48,19 @@ impl Resolver for Names {
     }
 }
 
+pub(crate) fn resolver() -> Arc<dyn Resolver> {
+    NAMES.clone()
+}
+
 /// One pool for all tests of this file, with threads of its own for input and output.
 pub(crate) fn sandbox() -> Arc<Sandbox> {
     static IO: LazyLock<tokio::runtime::Runtime> = LazyLock::new(|| {
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
     });
     static SANDBOX: OnceLock<Arc<Sandbox>> = OnceLock::new();
-    let resolver: Arc<dyn Resolver> = NAMES.clone();
     let config = SandboxConfig {
         io: Some(IO.handle().clone()),
-        resolver: Some(resolver),
+        resolver: Some(resolver()),
         ..crate::guests::with_shared_cache(8)
     };
     Arc::clone(SANDBOX.get_or_init(|| Sandbox::new(config).expect("a sandbox")))

@@ -1,7 +1,7 @@
 //! Runs handlers directly as core modules, without wrapping them as components.
 //!
 //! A wrapped module is four instances, and the adapter to WASI 0.2 grows its memory at the first call. That is a third of
-//! the cost of a short job. SDK handlers without HTTP and files need neither, so the runner passes their values itself, by
+//! the cost of a short job. SDK handlers without files need neither, so the runner passes their values itself, by
 //! the canonical ABI of the component model. Such a module is still wrapped once, to check it. Tests compare both ways.
 
 use std::sync::Arc;

@@ -73,7 +73,7 @@ async fn call<A, R: Reply>(
     arguments: A,
 ) -> Result<R::Results> {
     guest.capabilities.count_call()?;
-    Ok(function(guest, arguments).await.finish(guest))
+    function(guest, arguments).await.finish(guest)
 }
 
 /// An `async fn` whose future borrows the guest and is `Send`, which `AsyncFn` cannot express.
@@ -106,25 +106,37 @@ pub(super) trait Reply: 'static {
     type Results: Results;
 
     /// Keeps what the attempt needs of the reply, and returns the results for the guest.
-    fn finish(self, guest: &mut GuestState) -> Self::Results;
+    fn finish(self, guest: &mut GuestState) -> Result<Self::Results>;
 }
 
 impl Reply for () {
     type Results = ();
 
-    fn finish(self, _: &mut GuestState) {}
+    fn finish(self, _: &mut GuestState) -> Result<()> {
+        Ok(())
+    }
 }
 
 impl<T: Lower + ToGuest + 'static> Reply for Result<T, Refusal> {
     type Results = (Self,);
 
-    fn finish(self, guest: &mut GuestState) -> (Self,) {
+    fn finish(self, guest: &mut GuestState) -> Result<(Self,)> {
         // The host may hold the arguments now.
         guest.usage.count_soon();
         // It explains why the attempt fails, if it does.
         if let Err(Refusal::Denied(text) | Refusal::Limit(text)) = &self {
             guest.capabilities.denial = Some(text.clone());
         }
-        (self,)
+        Ok((self,))
+    }
+}
+
+/// The reply of a function that can end the attempt, and has an error type of its own.
+impl<T: Lower + ToGuest + 'static> Reply for Result<T> {
+    type Results = (T,);
+
+    fn finish(self, guest: &mut GuestState) -> Result<(T,)> {
+        guest.usage.count_soon();
+        Ok((self?,))
     }
 }

@@ -126,6 +126,7 @@ macro_rules! numbers {
 
 numbers! {
     bool: u64::from, |bits| bits as u32 != 0;
+    u16: u64::from, |bits| bits as u16;
     u32: u64::from, |bits| bits as u32;
     u64: u64::from, u64::from;
     i64: i64::cast_unsigned, u64::cast_signed;

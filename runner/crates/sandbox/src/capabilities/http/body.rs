@@ -1,25 +1,21 @@
-//! Streams request and response bodies between the guest and the network.
+//! Bodies that pass between a guest and its request in chunks.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use hourhand_core::clock::{self, Monotonic};
 use http_body_util::BodyExt;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use wasmtime_wasi_http::{Error, WasiBody};
 
 use super::job_requests::JobRequests;
-use super::log::{BodyEnd, Exchange};
 use super::request_error::RequestError;
 
-/// How many chunks of a response are buffered for the guest.
+/// How many chunks of a body are buffered for its reader.
 const PIECES: usize = 2;
 
 /// The body of a guest's request. If it is dropped before its end, the rest is still read: a guest that is writing
@@ -119,100 +115,6 @@ impl Drop for Outgoing {
     }
 }
 
-/// The progress of sending a body, for the task that waits for the response.
-pub(super) struct Sending {
-    began: Monotonic,
-    /// When the last chunk was read, in milliseconds after `began`.
-    last_ms: AtomicU64,
-    /// Whether the upload is waiting for the guest's next chunk.
-    guest_owes: AtomicBool,
-    too_much: AtomicBool,
-}
-
-impl Sending {
-    fn took(&self) {
-        self.last_ms.store(clock::monotonic().duration_since(self.began).as_millis() as u64, Relaxed);
-    }
-
-    /// Whether the body was cut because the job has sent too much.
-    pub(super) fn too_much(&self) -> bool {
-        self.too_much.load(Relaxed)
-    }
-
-    /// Resolves when `within` has passed since the last chunk was sent. Time spent waiting for the guest's next chunk doesn't count.
-    pub(super) async fn stalled(&self, within: Duration) {
-        loop {
-            let last = self.began + Duration::from_millis(self.last_ms.load(Relaxed));
-            let until = if self.guest_owes.load(Relaxed) { clock::monotonic() } else { last } + within;
-            if until <= clock::monotonic() {
-                return;
-            }
-            tokio::time::sleep_until(until.into()).await;
-        }
-    }
-}
-
-/// A request body whose bytes count against the job's send limit.
-pub(super) struct Counted {
-    body: Outgoing,
-    job: Arc<JobRequests>,
-    sending: Arc<Sending>,
-    /// Records the sent bytes for the journal.
-    exchange: Option<Exchange>,
-}
-
-impl Counted {
-    pub(super) fn new(
-        body: Outgoing,
-        job: Arc<JobRequests>,
-        exchange: Option<Exchange>,
-    ) -> (Self, Arc<Sending>) {
-        let sending = Arc::new(Sending {
-            began: clock::monotonic(),
-            last_ms: AtomicU64::new(0),
-            guest_owes: AtomicBool::new(false),
-            too_much: AtomicBool::new(false),
-        });
-        (Self { body, job, sending: Arc::clone(&sending), exchange }, sending)
-    }
-}
-
-impl Body for Counted {
-    type Data = Bytes;
-    type Error = Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
-        self.sending.guest_owes.store(polled.is_pending(), Relaxed);
-        if polled.is_ready() {
-            self.sending.took();
-        }
-        if let Poll::Ready(Some(Ok(frame))) = &polled
-            && let Some(data) = frame.data_ref()
-        {
-            if !self.job.count_sent(data.len()) {
-                self.sending.too_much.store(true, Relaxed);
-                return Poll::Ready(Some(Err(Error::HttpRequestBodySize(None))));
-            }
-            if let Some(exchange) = &self.exchange {
-                exchange.sent(data);
-            }
-        }
-        polled
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
 /// Reads the whole body of a request that is answered without the network.
 pub(super) async fn collected(mut body: Outgoing, job: &JobRequests) -> Result<Bytes, RequestError> {
     let mut all = BytesMut::new();
@@ -229,17 +131,17 @@ pub(super) async fn collected(mut body: Outgoing, job: &JobRequests) -> Result<B
     Ok(all.freeze())
 }
 
-/// A chunk of a response body; `None` marks the end. Without that marker, a body whose sender was dropped would look complete.
-type Piece = Option<Result<Frame<Bytes>, Error>>;
+/// A chunk of a body; `None` marks the end. Without that marker, a body whose sender was dropped would look complete.
+pub(super) type Piece = Option<Result<Frame<Bytes>, Error>>;
 
-/// Sends a response body to the guest, chunk by chunk.
+/// The writing end of a body.
 pub(super) struct Pieces {
     pieces: mpsc::Sender<Piece>,
-    /// Whether the guest is waiting for the next chunk.
+    /// Whether the reader is waiting for the next chunk.
     awaited: Arc<AtomicBool>,
 }
 
-/// The guest's end of a response's body.
+/// The reading end of a body.
 struct Received {
     pieces: mpsc::Receiver<Piece>,
     awaited: Arc<AtomicBool>,
@@ -248,8 +150,8 @@ struct Received {
     turn: Option<Arc<OwnedSemaphorePermit>>,
 }
 
-/// Creates a response body whose chunks arrive later. It holds the permit `turn` until it is fully read or dropped.
-pub(super) fn received(turn: Option<Arc<OwnedSemaphorePermit>>) -> (Pieces, WasiBody) {
+/// Creates a body whose chunks arrive later. It holds the permit `turn` until it is fully read or dropped.
+pub(super) fn in_pieces(turn: Option<Arc<OwnedSemaphorePermit>>) -> (Pieces, WasiBody) {
     let (pieces, receiver) = mpsc::channel(PIECES);
     let awaited = Arc::new(AtomicBool::new(false));
     let body = Received { pieces: receiver, awaited: Arc::clone(&awaited), ended: false, turn };
@@ -280,77 +182,14 @@ impl Body for Received {
 }
 
 impl Pieces {
-    /// Forwards `incoming` until it ends or fails, or the guest drops it. `note` is called with a failure before the guest sees it.
-    pub(super) async fn pass_on(
-        self,
-        job: &JobRequests,
-        mut incoming: Incoming,
-        (between, exchange): (Duration, Option<Exchange>),
-        stopped: impl Future<Output = RequestError>,
-        note: impl FnOnce(&RequestError),
-    ) {
-        let passed = async {
-            loop {
-                let waited = tokio::time::timeout(between.min(job.remaining()), incoming.frame()).await;
-                let frame = match waited {
-                    Ok(None) => return Ok(()),
-                    Ok(Some(Ok(frame))) => frame,
-                    Ok(Some(Err(error))) => return Err(RequestError::body(&error)),
-                    Err(_) => return Err(silent(between)),
-                };
-                let data_fits = frame.data_ref().is_none_or(|data| job.count_received(data.len()));
-                let trailers_fit = frame.trailers_ref().is_none_or(|fields| job.count_fields(fields));
-                if !(data_fits && trailers_fit) {
-                    return Err(job.received_too_much());
-                }
-                if let (Some(exchange), Some(data)) = (&exchange, frame.data_ref()) {
-                    exchange.received(data);
-                }
-                if self.pieces.send(Some(Ok(frame))).await.is_err() {
-                    return Ok(());
-                }
-            }
-        };
-        let passed = tokio::select! {
-            biased;
-            () = self.pieces.closed() => {
-                if let Some(exchange) = exchange.filter(|_| !self.awaited.load(Relaxed)) {
-                    exchange.left();
-                }
-                return;
-            }
-            fault = stopped => Err(fault),
-            passed = passed => passed,
-        };
-        // If the job timed out while waiting for the body, the journal records the response as unfinished.
-        if let Some(exchange) = &exchange
-            && !(passed.is_err() && job.remaining().is_zero())
-        {
-            exchange.ended(passed.as_ref().err().map(RequestError::noted));
-        }
-        let last = passed.err().map(|fault| {
-            note(&fault);
-            Err(fault.code)
-        });
-        // The guest may have dropped the body.
-        let _ = self.pieces.send(last).await;
+    /// Adds a chunk, a failure or the end, when there is room. Returns false if the body was dropped.
+    pub(super) async fn send(&self, piece: Piece) -> bool {
+        self.pieces.send(piece).await.is_ok()
     }
 
-    /// Forwards a body that is already in memory.
-    pub(super) async fn pass_whole(self, body: Bytes, end: BodyEnd<RequestError>) {
-        // The guest may have dropped the body.
-        let _ = self.pieces.send(Some(Ok(Frame::data(body)))).await;
-        let last = match end {
-            BodyEnd::Whole => None,
-            BodyEnd::Failed(failure) => Some(Err(failure.code)),
-            BodyEnd::Never => return self.pieces.closed().await,
-        };
-        let _ = self.pieces.send(last).await;
+    /// Resolves when the body is dropped. Returns whether its reader was waiting for the next chunk.
+    pub(super) async fn dropped(&self) -> bool {
+        self.pieces.closed().await;
+        self.awaited.load(Relaxed)
     }
-}
-
-/// The error for a server that has stopped sending.
-fn silent(within: Duration) -> RequestError {
-    let why = format!("the server has sent nothing more for {} ms", within.as_millis());
-    RequestError::new(Error::ConnectionReadTimeout, &why)
 }

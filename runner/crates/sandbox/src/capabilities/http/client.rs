@@ -1,5 +1,9 @@
 //! The state shared by the HTTP requests of all jobs: the I/O runtime, and whether requests are allowed at all.
 
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Poll, ready};
+
 use hourhand_core::clock::{BootTime, boot_time};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -23,7 +27,7 @@ impl Client {
         Self { io, allowed: watch::Sender::new(Allowed { open: true, until: BootTime::NEVER }) }
     }
 
-    /// The runtime for requests. It is separate from the guests' runtime, where guests would delay them.
+    /// The runtime for requests of `wasi:http`. It is separate from the guests' runtime, where guests would delay them.
     pub(super) fn io(&self) -> Handle {
         self.io.clone().unwrap_or_else(Handle::current)
     }
@@ -44,12 +48,25 @@ impl Client {
         });
     }
 
-    /// Resolves when requests are stopped.
-    pub(super) async fn stopped(&self) -> RequestError {
-        // The machine may just have resumed from suspend.
-        self.check_time();
-        // The sender lives as long as `self`, so that there is always a result.
-        let _ = self.allowed.subscribe().wait_for(|allowed| !allowed.open).await;
-        RequestError::out_of_touch()
+    /// Does a step of a request, unless requests are stopped before or meanwhile.
+    pub(super) async fn unless_stopped<F: Future>(
+        &self,
+        mut step: Pin<&mut F>,
+    ) -> Result<F::Output, RequestError> {
+        let mut stopped = pin!(async {
+            // The sender lives as long as `self`, so that there is always a result.
+            let _ = self.allowed.subscribe().wait_for(|allowed| !allowed.open).await;
+        });
+        poll_fn(|cx| {
+            // By the clock, because the machine may just have resumed from suspend.
+            if boot_time() < self.allowed.borrow().until {
+                if let Poll::Ready(output) = step.as_mut().poll(cx) {
+                    return Poll::Ready(Ok(output));
+                }
+                ready!(stopped.as_mut().poll(cx));
+            }
+            Poll::Ready(Err(RequestError::out_of_touch()))
+        })
+        .await
     }
 }

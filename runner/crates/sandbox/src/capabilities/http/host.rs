@@ -1,91 +1,301 @@
-//! Lets modules import `wasi:http`.
+//! The host functions of `hourhand:job/http`, which the SDK calls. A small request takes one call.
+//!
+//! The guest's own thread does the work, one request at a time. Bodies pass in pieces, so the host never holds a large one.
 
-use wasmtime::StoreContextMut;
-use wasmtime::component::{Linker, Resource};
-use wasmtime_wasi_http::p2::bindings::http::types::{self, ErrorCode, HostOutgoingRequest as _, Method};
-use wasmtime_wasi_http::{Error, WasiHttpCtxView, WasiHttpView};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hourhand_core::clock::{self, Monotonic};
+use http::header::CONTENT_LENGTH;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Frame;
+use tokio::runtime::Handle;
+use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error, RequestOptions};
+
+use super::body::{self, Outgoing, Pieces};
+use super::job_requests::HeldBytes;
+use super::network::length;
+use super::request_error::RequestError;
+use super::send::{self, ResponseBody};
+use super::target::AUTHORITY_BYTES_MAX;
+use super::{FIELDS_BYTES_MAX, METHOD_BYTES_MAX, PATH_BYTES_MAX};
+use crate::attempt::bindings::hourhand::job::http::{self as wit, Fault};
+use crate::attempt::direct::{record, variant};
 use crate::attempt::guest::GuestState;
 use crate::capabilities::Linkers;
+use crate::limits::host_usage;
 
-use super::target::AUTHORITY_BYTES_MAX;
+record!(wit::Request { method, https, authority, path, headers, body_length, body, timeout_ns, is_redirect });
+record!(wit::Response { status, headers, body, has_more });
+variant!(wit::Fault { Denied(why), Invalid(why), Limit(why), TimedOut(why), Connection(why), Response(why) });
 
-const TYPES: &str = "wasi:http/types@0.2.12";
-/// The longest method of a request, and its longest path with query, in bytes.
-const METHOD_BYTES_MAX: usize = 64;
-const PATH_BYTES_MAX: usize = 16 << 10;
+/// The longest piece of a request's body, in bytes. A piece of a response ends with the chunk that reaches this size.
+const PIECE_BYTES: usize = 64 << 10;
+/// What a header field counts in addition to its name and value, in bytes. The SDK checks with the same number.
+const FIELD_BYTES: usize = 72;
 
-/// Adds `wasi:http`, which only components can import.
-pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
-    let linker = &mut linkers.component;
-    wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
-    linker.allow_shadowing(true);
-    let shadowed = shadow(linker);
-    linker.allow_shadowing(false);
-    shadowed
+pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+    linkers.add("http", "send", send)?;
+    linkers.add("http", "write", write)?;
+    linkers.add("http", "read", read)
 }
 
-/// Replaces some functions of wasmtime-wasi-http.
-fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
-    let mut types = linker.instance(TYPES)?;
-    // The library's version downcasts to a type that our bodies don't fail with, so it never finds a code. A guest
-    // couldn't distinguish an oversized response from a truncated one.
-    types.func_wrap("http-error-code", error_code)?;
-    // The library keeps texts of any length for as long as the request lives. That memory counts against no limit, and
-    // a request needs no grant until it is sent. Schemes have at most 64 bytes in any case.
-    types.func_wrap("[method]outgoing-request.set-method", set_method)?;
-    let texts: [(_, _, Setter); 2] = [
-        ("set-authority", AUTHORITY_BYTES_MAX, |view, request, text| view.set_authority(request, text)),
-        ("set-path-with-query", PATH_BYTES_MAX, |view, request, text| {
-            view.set_path_with_query(request, text)
-        }),
-    ];
-    for (name, bytes_max, set) in texts {
-        let set = move |mut store: StoreContextMut<'_, GuestState>,
-                        (request, text): (Request, Option<String>)| {
-            if text.as_ref().is_some_and(|text| text.len() > bytes_max) {
-                return Ok((Err(()),));
-            }
-            Ok((set(&mut store.data_mut().http(), request, text)?,))
+/// The request that a guest has under way.
+#[derive(Default)]
+pub(super) struct Current {
+    step: Option<Step>,
+    /// When its timeout ends, and how long that is.
+    timeout: Option<(Monotonic, Duration)>,
+}
+
+enum Step {
+    Sending(Sending),
+    Receiving(Box<ResponseBody>),
+}
+
+struct Sending {
+    response: BoxFuture<'static, Result<Response<ResponseBody>, RequestError>>,
+    /// Takes the body's pieces, and how many bytes are still to come; `None` if the request has all of it.
+    rest: Option<(Pieces, u64)>,
+    _held: HeldBytes,
+}
+
+impl Current {
+    pub(super) fn is_under_way(&self) -> bool {
+        self.step.is_some()
+    }
+}
+
+type Answer = Result<Option<wit::Response>, Fault>;
+
+async fn send(guest: &mut GuestState, (request,): (wit::Request,)) -> wasmtime::Result<Answer> {
+    let first = match begin(guest, request) {
+        Ok(first) => first,
+        Err(fault) => return Ok(Err(fault)),
+    };
+    // Counts the connection now, because the call may take long.
+    guest.usage.count_soon();
+    host_usage::after_call(guest)?;
+    write(guest, (first,)).await
+}
+
+/// Makes the request the current one. Returns the piece of its body that is still to be written.
+fn begin(guest: &mut GuestState, mut request: wit::Request) -> Result<Vec<u8>, Fault> {
+    let http = &mut guest.capabilities.http;
+    http.current.step = None;
+    let timeout = request.timeout_ns.map(Duration::from_nanos);
+    if !request.is_redirect {
+        http.current.timeout = timeout.map(|span| (clock::monotonic() + span, span));
+    }
+    let (head, mut first) = (head(&request)?, std::mem::take(&mut request.body));
+    let job = Arc::clone(&http.hooks.calls().0);
+    if let Some(code) = job.refused_unseen(head.method(), 0) {
+        return Err(fault(&RequestError::new(code, "")));
+    }
+    let bytes = request.body_length.unwrap_or(0);
+    check_piece(&first, bytes)?;
+    let (rest, body) = if first.len() as u64 == bytes {
+        let whole = Full::new(Bytes::from(std::mem::take(&mut first)));
+        (None, whole.map_err(|never| match never {}).boxed_unsync())
+    } else {
+        let (pieces, body) = body::in_pieces(None);
+        (Some((pieces, bytes)), body)
+    };
+    let options = RequestOptions {
+        connect_timeout: timeout,
+        first_byte_timeout: timeout,
+        between_bytes_timeout: timeout,
+    };
+    let _held = job.hold(&head);
+    let request = head.map(|()| Outgoing::new(body, http.hooks.io()));
+    let response = Box::pin(send::send(job, request, Some(options)));
+    http.current.step = Some(Step::Sending(Sending { response, rest, _held }));
+    Ok(first)
+}
+
+async fn write(guest: &mut GuestState, (piece,): (Vec<u8>,)) -> wasmtime::Result<Answer> {
+    let http = &mut guest.capabilities.http;
+    let Current { step, timeout } = &mut http.current;
+    let Some(Step::Sending(mut sending)) = step.take() else {
+        return Ok(Err(Fault::Invalid("no request waits for its body".to_owned())));
+    };
+    let answer = pin!(async {
+        let Some(response) = sending.write(piece).await? else {
+            *step = Some(Step::Sending(sending));
+            return Ok(None);
         };
-        types.func_wrap(&format!("[method]outgoing-request.{name}"), set)?;
-    }
-    Ok(())
+        let (head, mut body) = response.into_parts();
+        let (piece, has_more) = next_piece(&mut body).await?;
+        *step = has_more.then(|| Step::Receiving(Box::new(body)));
+        let (status, headers) = (head.status.as_u16(), lines(&head.headers));
+        Ok(Some(wit::Response { status, headers, body: piece, has_more }))
+    });
+    Ok(wait(http.hooks.io.as_ref(), *timeout, answer).await)
 }
 
-type Request = Resource<types::OutgoingRequest>;
-/// Sets a string field of a request. Returns whether the value was accepted.
-type Setter = fn(&mut WasiHttpCtxView<'_>, Request, Option<String>) -> wasmtime::Result<Result<(), ()>>;
-
-fn set_method(
-    mut store: StoreContextMut<'_, GuestState>,
-    (request, method): (Request, Method),
-) -> wasmtime::Result<(Result<(), ()>,)> {
-    if matches!(&method, Method::Other(name) if name.len() > METHOD_BYTES_MAX) {
-        return Ok((Err(()),));
-    }
-    Ok((store.data_mut().http().set_method(request, method)?,))
+async fn read(guest: &mut GuestState, (): ()) -> wasmtime::Result<Result<(Vec<u8>, bool), Fault>> {
+    let http = &mut guest.capabilities.http;
+    let Some(Step::Receiving(mut body)) = http.current.step.take() else {
+        return Ok(Err(Fault::Invalid("no response has more to read".to_owned())));
+    };
+    let piece = wait(http.hooks.io.as_ref(), http.current.timeout, pin!(next_piece(&mut body))).await;
+    http.current.step = matches!(piece, Ok((_, true))).then(|| Step::Receiving(body));
+    Ok(piece)
 }
 
-/// The HTTP error code of a failed stream.
-fn error_code(
-    mut store: StoreContextMut<'_, GuestState>,
-    (error,): (Resource<wasmtime::Error>,),
-) -> wasmtime::Result<(Option<ErrorCode>,)> {
-    let view = store.data_mut().http();
-    let error = view.table.get(&error)?;
-    let code = error.downcast_ref::<ErrorCode>().cloned();
-    Ok((code.or_else(|| error.downcast_ref::<Error>().and_then(named)),))
+impl Sending {
+    /// Adds a piece to the body. Returns the response, or `None` when the request can take the next piece.
+    async fn write(&mut self, piece: Vec<u8>) -> Result<Option<Response<ResponseBody>>, Fault> {
+        let Some((pieces, left)) = &mut self.rest else {
+            return (&mut self.response).await.map(Some).map_err(|error| fault(&error));
+        };
+        check_piece(&piece, *left)?;
+        *left -= piece.len() as u64;
+        let written = async {
+            let is_wanted = pieces.send(Some(Ok(Frame::data(piece.into())))).await;
+            if is_wanted && *left > 0 {
+                return;
+            }
+            pieces.send(None).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            response = &mut self.response => response.map(Some).map_err(|error| fault(&error)),
+            () = written => Ok(None),
+        }
+    }
 }
 
-/// The code for a failure of a body; `None` for failures that only requests have.
-fn named(error: &Error) -> Option<ErrorCode> {
-    match error {
-        Error::ConnectionReadTimeout => Some(ErrorCode::ConnectionReadTimeout),
-        Error::DestinationUnavailable => Some(ErrorCode::DestinationUnavailable),
-        Error::HttpResponseIncomplete => Some(ErrorCode::HttpResponseIncomplete),
-        Error::HttpResponseBodySize(size) => Some(ErrorCode::HttpResponseBodySize(*size)),
-        Error::HttpProtocolError => Some(ErrorCode::HttpProtocolError),
-        _ => None,
+fn check_piece(piece: &[u8], left: u64) -> Result<(), Fault> {
+    let (bytes, max) = (piece.len(), left.min(PIECE_BYTES as u64));
+    if bytes as u64 <= max {
+        return Ok(());
     }
+    Err(Fault::Invalid(format!("a piece of its body has {bytes} bytes, expected at most {max}")))
+}
+
+/// The next piece of a response's body, and whether more may follow.
+async fn next_piece(body: &mut ResponseBody) -> Result<(Vec<u8>, bool), Fault> {
+    let mut piece = Vec::new();
+    while piece.len() < PIECE_BYTES {
+        let Some(frame) = body.frame().await.map_err(|error| fault(&error))? else {
+            return Ok((piece, false));
+        };
+        piece.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+    }
+    Ok((piece, true))
+}
+
+/// Waits for a step until the request's timeout. `io` replaces a runtime that has no sockets.
+async fn wait<T>(
+    io: Option<&Handle>,
+    timeout: Option<(Monotonic, Duration)>,
+    step: Pin<&mut impl Future<Output = Result<T, Fault>>>,
+) -> Result<T, Fault> {
+    let mut in_time = pin!(async {
+        let Some((end, span)) = timeout else { return step.await };
+        let late = || Fault::TimedOut(format!("not done within {} ms", span.as_millis()));
+        tokio::time::timeout_at(end.into(), step).await.unwrap_or_else(|_| Err(late()))
+    });
+    poll_fn(|cx| {
+        let _entered = io.map(Handle::enter);
+        in_time.as_mut().poll(cx)
+    })
+    .await
+}
+
+/// Checks the head of a request by the rules of `wasi:http`.
+fn head(request: &wit::Request) -> Result<Request<()>, Fault> {
+    fn parsed<'a, T: TryFrom<&'a str>>(text: &'a str, bytes_max: usize, what: &str) -> Result<T, Fault> {
+        let parsed = (text.len() <= bytes_max).then(|| T::try_from(text).ok()).flatten();
+        parsed.ok_or_else(|| Fault::Invalid(format!("{what} cannot be sent")))
+    }
+    let mut head = Request::new(());
+    *head.headers_mut() = fields(&request.headers)?;
+    match request.body_length {
+        Some(bytes) => drop(head.headers_mut().insert(CONTENT_LENGTH, bytes.into())),
+        None if length(head.headers()).is_none_or(|bytes| bytes == 0) => {}
+        None => return Err(Fault::Invalid("there is no body of the Content-Length that it says".to_owned())),
+    }
+    *head.method_mut() = parsed::<Method>(&request.method, METHOD_BYTES_MAX, "its method")?;
+    *head.uri_mut() = Uri::builder()
+        .scheme(if request.https { Scheme::HTTPS } else { Scheme::HTTP })
+        .authority(parsed::<Authority>(&request.authority, AUTHORITY_BYTES_MAX, "its host and port")?)
+        .path_and_query(parsed::<PathAndQuery>(&request.path, PATH_BYTES_MAX, "its path and query")?)
+        .build()
+        .map_err(|_| Fault::Invalid("the URL is not valid".to_owned()))?;
+    Ok(head)
+}
+
+fn fields(headers: &[(String, String)]) -> Result<HeaderMap, Fault> {
+    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len() + FIELD_BYTES).sum();
+    if bytes > FIELDS_BYTES_MAX {
+        let why = format!("its header fields count {bytes} bytes, expected at most {FIELDS_BYTES_MAX}");
+        return Err(Fault::Invalid(why));
+    }
+    // With room for the runner's own.
+    let mut fields = HeaderMap::with_capacity(headers.len() + 4);
+    for (name, value) in headers {
+        let invalid = || Fault::Invalid(format!("{name:?} and its value are no header field"));
+        let (Ok(field), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+            return Err(invalid());
+        };
+        if DEFAULT_FORBIDDEN_HEADERS.contains(&field) {
+            return Err(Fault::Invalid(format!("the header {name} is the runner's to say")));
+        }
+        let is_length = field == CONTENT_LENGTH;
+        let is_repeated = fields.append(field, value);
+        if is_length && (is_repeated || length(&fields).is_none()) {
+            return Err(invalid());
+        }
+    }
+    Ok(fields)
+}
+
+/// The fields of a response, without those that are about the connection.
+fn lines(headers: &HeaderMap) -> String {
+    let mut lines = String::with_capacity(256);
+    for (name, value) in headers.iter().filter(|(name, _)| !DEFAULT_FORBIDDEN_HEADERS.contains(name)) {
+        lines.extend([name.as_str(), ":", &String::from_utf8_lossy(value.as_bytes()), "\n"]);
+    }
+    lines
+}
+
+/// A failure in the words that the guest gets. The job's log has the details.
+fn fault(error: &RequestError) -> Fault {
+    let (kind, words): (fn(String) -> Fault, &str) = match &error.code {
+        Error::HttpRequestDenied => (Fault::Denied, "denied: the job's log says what its manifest lacks"),
+        Error::InternalError(Some(why)) => (Fault::Limit, why),
+        Error::ConnectionLimitReached => (Fault::Limit, "no connection was free in time"),
+        Error::HttpRequestBodySize(_) => (Fault::Limit, "too many bytes sent"),
+        Error::HttpResponseBodySize(_) => (Fault::Limit, "too many bytes received"),
+        Error::ConnectionTimeout => (Fault::TimedOut, "no connection in time"),
+        Error::ConnectionReadTimeout => (Fault::TimedOut, "the server does not answer in time"),
+        Error::DnsError { .. } | Error::DestinationNotFound => {
+            (Fault::Connection, "the name does not resolve")
+        }
+        Error::DestinationUnavailable | Error::DestinationIpUnroutable => (Fault::Connection, "out of reach"),
+        Error::ConnectionRefused => (Fault::Connection, "connection refused"),
+        Error::ConnectionTerminated => (Fault::Connection, "the connection broke"),
+        Error::TlsCertificateError => {
+            (Fault::Connection, "its certificate is not one to be trusted for this name")
+        }
+        Error::HttpRequestUriInvalid => (Fault::Invalid, "the URL is not valid"),
+        Error::HttpRequestMethodInvalid => (Fault::Invalid, "the method is not allowed"),
+        Error::ConfigurationError => (Fault::Invalid, "it cannot be sent as it is: the job's log says why"),
+        Error::HttpResponseIncomplete => (Fault::Response, "the response ends in the middle"),
+        Error::HttpResponseHeaderSectionSize(_) => {
+            (Fault::Response, "the response's header fields are too many")
+        }
+        Error::HttpProtocolError => (Fault::Response, "what came is no HTTP"),
+        _ => (Fault::Connection, &error.why),
+    };
+    kind(words.to_owned())
 }

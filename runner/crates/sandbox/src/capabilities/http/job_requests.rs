@@ -31,7 +31,7 @@ const SHOWN_MAX: usize = 10;
 /// The overhead of a header field in addition to its name and value, in bytes.
 const FIELD_BYTES: usize = 64;
 
-pub(super) struct JobRequests {
+pub(crate) struct JobRequests {
     pub(super) client: Arc<Client>,
     pub(super) outside: Arc<Outside>,
     /// The file name of the handler's manifest.
@@ -118,15 +118,22 @@ impl JobRequests {
     }
 
     /// Counts the memory of a request until the result is dropped.
-    pub(super) fn hold<T>(self: &Arc<Self>, request: &Request<T>) -> HeldRequest {
-        let bytes = fields_bytes(request.headers()) + request.uri().path().len() + BODY_BYTES;
-        self.held.fetch_add(bytes, Relaxed);
-        HeldRequest { job: Arc::clone(self), bytes }
+    pub(super) fn hold<T>(self: &Arc<Self>, request: &Request<T>) -> HeldBytes {
+        self.hold_bytes(fields_bytes(request.headers()) + request.uri().path().len() + BODY_BYTES)
     }
 
-    pub(super) fn held(&self) -> Held {
+    /// Counts memory until the result is dropped.
+    pub(super) fn hold_bytes(self: &Arc<Self>, bytes: usize) -> HeldBytes {
+        let mut held = HeldBytes { job: Arc::clone(self), bytes: 0 };
+        held.add(bytes);
+        held
+    }
+
+    /// `connections_min` counts a connection that is about to be used.
+    pub(super) fn held(&self, connections_min: usize) -> Held {
         let connections_max = self.grant().connections_max.max(1) as usize;
-        let connections = connections_max.saturating_sub(self.connections.available_permits());
+        let connections =
+            connections_max.saturating_sub(self.connections.available_permits()).max(connections_min);
         Held { bytes: self.held.load(Relaxed) + connections * CONNECTION_BYTES, connections }
     }
 
@@ -251,12 +258,24 @@ impl JobRequests {
     }
 }
 
-pub(super) struct HeldRequest {
+/// Host memory that counts as the job's until this is dropped.
+pub(super) struct HeldBytes {
     job: Arc<JobRequests>,
     bytes: usize,
 }
 
-impl Drop for HeldRequest {
+impl HeldBytes {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn add(&mut self, bytes: usize) {
+        self.job.held.fetch_add(bytes, Relaxed);
+        self.bytes += bytes;
+    }
+}
+
+impl Drop for HeldBytes {
     fn drop(&mut self) {
         self.job.held.fetch_sub(self.bytes, Relaxed);
     }

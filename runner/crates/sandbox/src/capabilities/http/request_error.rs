@@ -6,7 +6,7 @@ use std::io;
 use wasmtime_wasi_http::Error;
 
 /// The failure of a request or a response.
-pub(super) struct RequestError {
+pub(crate) struct RequestError {
     pub(super) code: Error,
     pub(super) why: String,
     /// The request is not allowed.
@@ -66,7 +66,7 @@ impl RequestError {
         } else {
             Error::ConnectionTerminated
         };
-        Self::new(code, &text(error))
+        super::connect::tls::explained(error).unwrap_or_else(|| Self::new(code, &text(error)))
     }
 
     /// A failure within the response's body.
@@ -89,6 +89,7 @@ fn code_of(name: &str, why: &str) -> Error {
         "ConnectionLimitReached" => Error::ConnectionLimitReached,
         "TlsProtocolError" => Error::TlsProtocolError,
         "TlsCertificateError" => Error::TlsCertificateError,
+        "TlsAlertReceived" => Error::TlsAlertReceived { alert_id: None, alert_message: None },
         "HttpRequestDenied" => Error::HttpRequestDenied,
         "HttpRequestUriInvalid" => Error::HttpRequestUriInvalid,
         "HttpRequestBodySize" => Error::HttpRequestBodySize(None),

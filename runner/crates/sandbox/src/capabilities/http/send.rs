@@ -1,96 +1,119 @@
-//! Handles one request of a guest: checks it, gets its response, and passes that on.
+//! Handles one request of a guest: checks it, and gets its response. Both interfaces of HTTP end here.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{Method, Request, Response};
-use hyper::body::{Body as _, Incoming};
-use tokio::sync::oneshot;
-use wasmtime_wasi_http::{Error, RequestOptions, WasiBody};
+use hyper::body::Frame;
+use tokio::sync::OwnedSemaphorePermit;
+use wasmtime_wasi_http::{Error, RequestOptions};
 
 use super::answers;
-use super::body::{self, Outgoing};
+use super::body::Outgoing;
 use super::job_requests::JobRequests;
 use super::log::{BodyEnd, Exchange};
-use super::network::{self, Connection};
+use super::network::Download;
 use super::request_error::RequestError;
 use super::target::Target;
 use crate::capabilities::outside::{Call, HttpPeer, Live, Replay};
 use crate::journal::Recorder;
 
-/// A response whose body is still arriving.
-type Answer = Result<Response<WasiBody>, Error>;
-
-/// Sends `request` and passes the response to the guest. Everything ends when the guest drops `answered`.
+/// Sends a request, and waits for the head of its response. A failure is logged and recorded.
 pub(super) async fn send(
     job: Arc<JobRequests>,
     request: Request<Outgoing>,
     options: Option<RequestOptions>,
-    mut answered: oneshot::Sender<Answer>,
-) {
-    let method = request.method().clone();
-    let (mut target, mut exchange) = (None, None);
-    let answer = tokio::select! {
-        biased;
-        () = answered.closed() => return,
-        fault = job.client.stopped() => Err(fault),
-        answer = answer(&job, request, options, &mut target, &mut exchange) => answer,
-    };
-    if let (Err(fault), Some(exchange)) = (&answer, &exchange)
-        && !job.remaining().is_zero()
-    {
-        exchange.ended(Some(fault.noted()));
-    }
-    match answer {
-        Ok(answer) => {
-            answer.pass_on(&job, answered, |fault| job.note(&method, target.as_ref(), fault)).await;
+) -> Result<Response<ResponseBody>, RequestError> {
+    let mut notes = Notes { job, method: request.method().clone(), target: None, exchange: None };
+    let Notes { job, target, exchange, .. } = &mut notes;
+    let answer =
+        job.client.unless_stopped(pin!(answer(job, request, options, target, exchange))).await.flatten();
+    let response = answer.inspect_err(|fault| notes.failed(fault))?;
+    // Only a response from the network is recorded as it arrives.
+    notes.exchange.take_if(|_| matches!(response.body(), Source::Memory(..)));
+    Ok(response.map(|source| ResponseBody { source, notes }))
+}
+
+/// Where the end of a request is noted: the job's log, and its journal.
+struct Notes {
+    job: Arc<JobRequests>,
+    method: Method,
+    target: Option<Target>,
+    exchange: Option<Exchange>,
+}
+
+impl Notes {
+    fn failed(&mut self, fault: &RequestError) {
+        // If the job timed out while it waited, the journal records the response as unfinished.
+        if let Some(exchange) = self.exchange.take().filter(|_| !self.job.remaining().is_zero()) {
+            exchange.ended(Some(fault.noted()));
         }
-        Err(fault) => {
-            job.note(&method, target.as_ref(), &fault);
-            // The guest may have dropped the receiver.
-            let _ = answered.send(Err(fault.code));
-        }
+        self.job.note(&self.method, self.target.as_ref(), fault);
     }
 }
 
-/// The head of a response, and the source of its body.
-enum Answered {
-    Network {
-        response: Response<Incoming>,
-        between: Duration,
-        connection: Connection,
-        exchange: Option<Exchange>,
-    },
-    Instead(answers::Whole),
+/// The body of a response. Dropping it before its end closes the connection.
+pub(super) struct ResponseBody {
+    source: Source,
+    notes: Notes,
 }
 
-impl Answered {
-    async fn pass_on(
-        self,
-        job: &JobRequests,
-        answered: oneshot::Sender<Answer>,
-        note: impl FnOnce(&RequestError),
-    ) {
-        match self {
-            Self::Network { response, between, connection, exchange } => {
-                let (head, incoming) = response.into_parts();
-                // An unread body uses host memory, so it holds the connection permit. An empty body doesn't, because the
-                // guest may never read it.
-                let turn = (!incoming.is_end_stream()).then(|| Arc::clone(&connection.turn));
-                let (pieces, body) = body::received(turn);
-                if answered.send(Ok(Response::from_parts(head, body))).is_ok() {
-                    pieces.pass_on(job, incoming, (between, exchange), job.client.stopped(), note).await;
-                }
+enum Source {
+    Network(Download),
+    /// A body that is there already, and how it ends.
+    Memory(Bytes, BodyEnd<RequestError>),
+}
+
+impl ResponseBody {
+    /// The next chunk, which may be empty, or the trailers; `None` at the end. A failure is logged and recorded. After a
+    /// cancelled call, the body is of no use.
+    pub(super) async fn frame(&mut self) -> Result<Option<Frame<Bytes>>, RequestError> {
+        let download = match &mut self.source {
+            Source::Network(download) => download,
+            Source::Memory(bytes, _) if !bytes.is_empty() => {
+                return Ok(Some(Frame::data(std::mem::take(bytes))));
             }
-            Self::Instead((response, end)) => {
-                let (head, whole) = response.into_parts();
-                let (pieces, body) = body::received(None);
-                if answered.send(Ok(Response::from_parts(head, body))).is_ok() {
-                    pieces.pass_whole(whole, end).await;
-                }
+            Source::Memory(_, end) => {
+                return match std::mem::replace(end, BodyEnd::Whole) {
+                    BodyEnd::Whole => Ok(None),
+                    BodyEnd::Failed(failure) => Err(failure),
+                    BodyEnd::Never => std::future::pending().await,
+                };
             }
+        };
+        let job = &self.notes.job;
+        let frame = job.client.unless_stopped(pin!(download.frame(job))).await.flatten();
+        let frame = frame.inspect_err(|fault| self.notes.failed(fault))?;
+        if let Some(exchange) = self.notes.exchange.take_if(|_| frame.is_none()) {
+            exchange.ended(None);
         }
+        if let (Some(exchange), Some(data)) = (&self.notes.exchange, frame.as_ref().and_then(Frame::data_ref))
+        {
+            exchange.received(data);
+        }
+        Ok(frame)
+    }
+
+    /// Waits for `future`, while the connection goes on with the request. Fails if requests are stopped meanwhile.
+    pub(super) async fn meanwhile<F: Future>(&mut self, future: F) -> Result<F::Output, RequestError> {
+        let Source::Network(download) = &mut self.source else { return Ok(future.await) };
+        let waited = self.notes.job.client.unless_stopped(pin!(download.drive(future))).await;
+        waited.inspect_err(|fault| self.notes.failed(fault))
+    }
+
+    /// The permit for one of the job's connections, which an unread body must hold.
+    pub(super) fn turn(&self) -> Option<Arc<OwnedSemaphorePermit>> {
+        match &self.source {
+            Source::Network(download) => download.turn.clone(),
+            Source::Memory(..) => None,
+        }
+    }
+
+    /// Records that the guest does not want the rest.
+    pub(super) fn leave(self) {
+        self.notes.exchange.iter().for_each(Exchange::left);
     }
 }
 
@@ -100,7 +123,7 @@ async fn answer(
     options: Option<RequestOptions>,
     found: &mut Option<Target>,
     exchange: &mut Option<Exchange>,
-) -> Result<Answered, RequestError> {
+) -> Result<Response<Source>, RequestError> {
     let target = match Target::of(request.uri()) {
         Ok(target) => found.insert(target),
         Err(why) => {
@@ -121,7 +144,7 @@ struct SendRequest<'a> {
 
 impl Call for SendRequest<'_> {
     type Request = Request<Outgoing>;
-    type Answer = Answered;
+    type Answer = Response<Source>;
     type Error = RequestError;
 
     fn admit(&mut self, request: &Self::Request) -> Result<(), RequestError> {
@@ -143,35 +166,34 @@ impl Call for SendRequest<'_> {
         Ok(())
     }
 
-    async fn live(&mut self, request: Self::Request, live: &Live) -> Result<Answered, RequestError> {
+    async fn live(&mut self, request: Self::Request, live: &Live) -> Result<Self::Answer, RequestError> {
         let Self { job, target, options, .. } = *self;
         match &live.http {
             HttpPeer::Answers(answers) => {
-                let response = answers::answer(&**answers, job, target, request).await?;
-                Ok(Answered::Instead((response, BodyEnd::Whole)))
+                let response = Box::pin(answers::answer(&**answers, job, target, request)).await?;
+                Ok(response.map(|body| Source::Memory(body, BodyEnd::Whole)))
             }
             HttpPeer::Network(network) => {
                 let (times, exchange) = (job.times(options)?, self.exchange.clone());
-                let (response, connection) =
-                    network::send(network, job, target, request, times, exchange.clone()).await?;
-                Ok(Answered::Network { response, between: times.between_bytes, connection, exchange })
+                Ok(network.send(job, target, request, times, exchange).await?.map(Source::Network))
             }
         }
     }
 
-    fn record_answer(&mut self, answer: &Answered, recorder: &Recorder) {
-        match answer {
-            Answered::Network { response, exchange, .. } => {
-                exchange.iter().for_each(|it| it.responded(response.status(), response.headers()));
+    fn record_answer(&mut self, response: &Self::Answer, recorder: &Recorder) {
+        match response.body() {
+            Source::Network(_) => {
+                self.exchange.iter().for_each(|it| it.responded(response.status(), response.headers()));
             }
-            Answered::Instead((response, _)) => recorder.scrub().learn(response.body()),
+            Source::Memory(body, _) => recorder.scrub().learn(body),
         }
     }
 
-    async fn replay(&mut self, request: Self::Request, _: &Replay) -> Result<Answered, RequestError> {
+    async fn replay(&mut self, request: Self::Request, _: &Replay) -> Result<Self::Answer, RequestError> {
         let exchange =
             self.exchange.as_ref().ok_or_else(|| RequestError::limit("too many requests".to_owned()))?;
-        answers::play(exchange, self.job, request).await.map(Answered::Instead)
+        let (response, end) = Box::pin(answers::play(exchange, self.job, request)).await?;
+        Ok(response.map(|body| Source::Memory(body, end)))
     }
 }
 

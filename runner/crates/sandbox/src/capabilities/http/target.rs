@@ -25,6 +25,8 @@ pub(super) struct Target {
     pub(super) scheme: Scheme,
     pub(super) host: Host,
     pub(super) port: u16,
+    /// The host as grants name it.
+    host_text: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,12 +75,16 @@ impl Target {
             Ok(url::Host::Ipv6(address)) => Host::Address(address::plain(address.into())),
             Err(error) => return Err(format!("its host is not valid: {error}")),
         };
-        Ok(Self { scheme, host, port: port.unwrap_or(scheme.port()) })
+        let host_text = match &host {
+            Host::Name(name) => name.clone(),
+            Host::Address(address) => address.to_string(),
+        };
+        Ok(Self { scheme, host, port: port.unwrap_or(scheme.port()), host_text })
     }
 
     /// The target in the form of the grants.
     pub(super) fn origin(&self) -> Origin {
-        Origin { scheme: self.scheme, host: self.host_text(), port: self.port }
+        Origin { scheme: self.scheme, host: self.host_text.clone(), port: self.port }
     }
 
     pub(super) fn is_allowed(&self, grant: &HttpGrant) -> bool {
@@ -87,20 +93,13 @@ impl Target {
 
     /// Whether `origin` allows it.
     pub(super) fn is(&self, origin: &Origin) -> bool {
-        origin.allows(self.scheme, &self.host_text(), self.port)
+        origin.allows(self.scheme, &self.host_text, self.port)
     }
 
     /// The value of the Host header.
     pub(super) fn host_header(&self) -> String {
         let host = self.host.to_string();
         if self.port == self.scheme.port() { host } else { format!("{host}:{}", self.port) }
-    }
-
-    fn host_text(&self) -> String {
-        match &self.host {
-            Host::Name(name) => name.clone(),
-            Host::Address(address) => address.to_string(),
-        }
     }
 }
 

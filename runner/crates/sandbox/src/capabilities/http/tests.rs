@@ -21,7 +21,7 @@ use super::body::Outgoing;
 use super::client::Client;
 use super::job_requests::{JobRequests, Times};
 use super::network::Network;
-use super::send::send;
+use super::wasi::pass_on;
 use crate::capabilities::outside::Outside;
 use crate::grants::{Grants, HttpGrant, Origin, Scheme};
 use crate::{HostAccess, JobLog};
@@ -34,8 +34,8 @@ async fn listener() -> (TcpListener, u16) {
     (listener, port)
 }
 
-fn calls(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobRequests> {
-    calls_of("test", &Network::new(None), port, change)
+pub(super) fn calls(port: u16, change: impl FnOnce(&mut HttpGrant)) -> Arc<JobRequests> {
+    calls_of("test", &Network::new(None, None), port, change)
 }
 
 /// The request state of a job of `handler` that is allowed to send to `port`.
@@ -73,7 +73,7 @@ fn ask_at(calls: &Arc<JobRequests>, method: &str, url: &str, body: WasiBody) -> 
     let request = Request::builder().method(method).uri(url);
     let request = request.body(Outgoing::new(body, Handle::current())).unwrap();
     let (answered, answer) = oneshot::channel();
-    tokio::spawn(send(Arc::clone(calls), request, None, answered));
+    tokio::spawn(pass_on(Arc::clone(calls), request, None, answered));
     answer
 }
 
@@ -303,7 +303,7 @@ async fn what_is_written_in_two_ways_is_refused() {
         }
         let request = request.body(Outgoing::new(nothing(), Handle::current())).unwrap();
         let (answered, answer) = oneshot::channel();
-        send(Arc::clone(&calls), request, None, answered).await;
+        pass_on(Arc::clone(&calls), request, None, answered).await;
         assert!(matches!(answer.await.unwrap(), Err(Error::HttpProtocolError)));
     }
     drop(listener);

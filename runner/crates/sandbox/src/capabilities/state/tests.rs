@@ -56,7 +56,7 @@ struct Fixture {
 }
 
 fn outside(bucket: Arc<Bucket>) -> Arc<Outside> {
-    Outside::new(HostAccess { services: Some(bucket), ..HostAccess::default() }, &Network::new(None))
+    Outside::new(HostAccess { services: Some(bucket), ..HostAccess::default() }, &Network::new(None, None))
 }
 
 fn fixture(entries: &[(&str, &str)]) -> Fixture {

@@ -21,7 +21,7 @@ const MANIFESTS: [(&str, &str); 2] = [
     ("macros/Cargo.toml", include_str!("../../../../../templates/sdk/macros/Cargo.toml.txt")),
 ];
 
-const SOURCES: [(&str, &str); 36] = sources![
+const SOURCES: [(&str, &str); 35] = sources![
     "macros/src/expand.rs",
     "macros/src/lib.rs",
     "macros/src/settings.rs",
@@ -34,14 +34,13 @@ const SOURCES: [(&str, &str); 36] = sources![
     "src/handler.rs",
     "src/host.rs",
     "src/http.rs",
-    "src/http/bindings.rs",
     "src/http/date.rs",
     "src/http/error.rs",
+    "src/http/exchange.rs",
     "src/http/redirect.rs",
     "src/http/request.rs",
     "src/http/response.rs",
     "src/http/url.rs",
-    "src/http/wasi.rs",
     "src/lib.rs",
     "src/log.rs",
     "src/payload.rs",

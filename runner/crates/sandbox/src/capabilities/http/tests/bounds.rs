@@ -16,8 +16,9 @@ use tokio::sync::Semaphore;
 use wasmtime_wasi_http::Error;
 
 use super::{Answer, ask_at, calls, calls_of, head, listener, nothing};
-use crate::capabilities::http::network::resolve::Resolver;
-use crate::capabilities::http::network::{LOOKUPS_OF_HANDLER_MAX, Network};
+use crate::capabilities::http::connect::LOOKUPS_OF_HANDLER_MAX;
+use crate::capabilities::http::connect::resolve::Resolver;
+use crate::capabilities::http::network::Network;
 use crate::capabilities::http::target::Target;
 use crate::grants::{Origin, Scheme};
 
@@ -116,7 +117,7 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
     let (listener, port) = listener().await;
     let gate = Arc::new(Gate { open: Semaphore::new(0), begun: AtomicUsize::new(0) });
     let resolver: Arc<dyn Resolver> = gate.clone();
-    let network = Network::new(Some(resolver));
+    let network = Network::new(Some(resolver), None);
     let origin = |host: &str| Origin { scheme: Scheme::Http, host: host.to_owned(), port };
     let job = |handler: &str, timeout_ms: u64| {
         calls_of(handler, &network, port, |grant| {
@@ -161,7 +162,7 @@ impl Resolver for Slow {
 async fn the_look_up_the_connection_and_tls_share_one_timeout() {
     // Accepts connections but never starts the TLS handshake.
     let (silent, port) = listener().await;
-    let network = Network::new(Some(Arc::new(Slow(Duration::from_millis(900)))));
+    let network = Network::new(Some(Arc::new(Slow(Duration::from_millis(900)))), None);
     assert!(
         hourhand_core::tls::config().await.is_ok(),
         "this machine has certificates, which take a moment to read"

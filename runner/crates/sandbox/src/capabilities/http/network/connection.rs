@@ -1,0 +1,97 @@
+//! One HTTP/1.1 connection. It has no task: whoever waits for it does its I/O, and dropping it closes it.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use hourhand_core::clock::{self, Monotonic};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+
+use super::stream::{SharedStream, Stream};
+use super::upload::Upload;
+use crate::capabilities::http::connect::Route;
+
+/// The maximum size of a response head, in bytes. Also the size of the read-ahead buffer for the body.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of header fields in a response.
+const FIELDS_MAX: usize = 128;
+
+pub(super) struct Connection {
+    pub(super) route: Route,
+    sender: http1::SendRequest<Upload>,
+    /// Reads and writes; `None` once the connection is over.
+    driver: Option<http1::Connection<TokioIo<SharedStream>, Upload>>,
+    stream: SharedStream,
+    /// The bytes written before the present request.
+    written_before: u64,
+    opened: Monotonic,
+    /// When it stops taking requests.
+    expires: Monotonic,
+}
+
+impl Connection {
+    pub(super) async fn new(route: Route, stream: Stream) -> hyper::Result<Box<Self>> {
+        let stream = SharedStream::new(stream);
+        let (sender, driver) = http1::Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .max_headers(FIELDS_MAX)
+            .handshake(TokioIo::new(stream.clone()))
+            .await?;
+        let (opened, driver) = (clock::monotonic(), Some(driver));
+        Ok(Box::new(Self { route, sender, driver, stream, written_before: 0, opened, expires: opened }))
+    }
+
+    /// Sends a request, and waits for the head of its response.
+    pub(super) async fn send(&mut self, request: Request<Upload>) -> hyper::Result<Response<Incoming>> {
+        self.written_before = self.stream.written();
+        let response = self.sender.send_request(request);
+        self.drive(response).await
+    }
+
+    /// Does the connection's I/O until `future` is ready.
+    pub(super) async fn drive<F: Future>(&mut self, future: F) -> F::Output {
+        let mut future = pin!(future);
+        poll_fn(|cx| {
+            self.poll(cx);
+            future.as_mut().poll(cx)
+        })
+        .await
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) {
+        // The request or its body reports a failure.
+        self.driver.take_if(|driver| Pin::new(driver).poll(cx).is_ready());
+    }
+
+    /// Whether the server closed the connection before it had received any of the request, which then had no effect.
+    pub(super) fn was_closed_before_the_request(&self) -> bool {
+        let is_over = self.stream.is_closed() || self.stream.written() == self.written_before;
+        is_over && self.has_missed_the_request()
+    }
+
+    /// Whether the server's answer or close was sent before any of the request had arrived.
+    pub(super) fn has_missed_the_request(&self) -> bool {
+        self.stream.has_only_received(self.written_before)
+    }
+
+    /// Ends an exchange whose response was read. Returns whether another one can follow within `idle_max`.
+    pub(super) fn rest(&mut self, idle_max: Duration) -> bool {
+        self.expires = (self.opened + self.route.keep_alive).min(clock::monotonic() + idle_max);
+        self.is_ready()
+    }
+
+    /// Whether an idle connection can take a request. Bytes that nobody asked for rule that out.
+    pub(super) fn is_usable(&mut self) -> bool {
+        self.is_ready() && self.stream.is_silent()
+    }
+
+    /// hyper is ready once the request is written and the response is read, unless the server has asked for a close.
+    fn is_ready(&mut self) -> bool {
+        self.poll(&mut Context::from_waker(Waker::noop()));
+        self.driver.is_some() && self.sender.is_ready() && clock::monotonic() < self.expires
+    }
+}

@@ -1,0 +1,122 @@
+//! The body of a response as it comes from the network. At its end, the connection goes back to the pool.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Frame, Incoming};
+use tokio::sync::OwnedSemaphorePermit;
+use wasmtime_wasi_http::Error;
+
+use super::connection::Connection;
+use super::gzip::Unpacker;
+use super::pool::Pool;
+use crate::capabilities::http::job_requests::JobRequests;
+use crate::capabilities::http::request_error::RequestError;
+
+pub(crate) struct Download {
+    pub(super) incoming: Incoming,
+    /// `None` after the last byte. Dropping it earlier closes it.
+    pub(super) connection: Option<Box<Connection>>,
+    pub(super) pool: Arc<Pool>,
+    /// How long the connection may be idle afterwards.
+    pub(super) idle_max: Duration,
+    /// The longest wait between two chunks.
+    pub(super) between: Duration,
+    pub(super) gzip: Option<Box<Unpacker>>,
+    /// What has been counted of a packed body, in bytes.
+    pub(super) counted: usize,
+    /// The permit for one of the job's connections. A body holds it until it is read, because it uses host memory. An
+    /// empty one doesn't, because the guest may never read it.
+    pub(crate) turn: Option<Arc<OwnedSemaphorePermit>>,
+}
+
+impl Download {
+    /// The next chunk or the trailers, unpacked and counted; `None` at the end.
+    pub(crate) async fn frame(&mut self, job: &JobRequests) -> Result<Option<Frame<Bytes>>, RequestError> {
+        let (frame, bytes) = match self.gzip.take() {
+            None => {
+                let frame = self.received(job).await?;
+                let bytes = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
+                (frame, bytes)
+            }
+            Some(gzip) => self.unpacked(job, gzip).await?,
+        };
+        let trailers = frame.as_ref().and_then(Frame::trailers_ref);
+        if job.count_received(bytes) && trailers.is_none_or(|fields| job.count_fields(fields)) {
+            Ok(frame)
+        } else {
+            Err(job.received_too_much())
+        }
+    }
+
+    /// The next frame of a packed body, and the bytes that it adds to the count. A chunk may be empty.
+    async fn unpacked(
+        &mut self,
+        job: &JobRequests,
+        mut gzip: Box<Unpacker>,
+    ) -> Result<(Option<Frame<Bytes>>, usize), RequestError> {
+        let damaged = |error| {
+            RequestError::new(
+                Error::HttpResponseIncomplete,
+                &format!("the response's gzip is damaged: {error}"),
+            )
+        };
+        // Unpacking never waits, so other tasks need a chance.
+        tokio::task::coop::consume_budget().await;
+        let mut unpacked = gzip.next().map_err(damaged)?;
+        if unpacked.is_none() {
+            unpacked = match self.received(job).await?.map(Frame::into_data) {
+                Some(Ok(packed)) => {
+                    gzip.feed(packed);
+                    Some(gzip.next().map_err(damaged)?.unwrap_or_default())
+                }
+                Some(Err(trailers)) => {
+                    self.gzip = Some(gzip);
+                    return Ok((Some(trailers), 0));
+                }
+                None => gzip.finish().map_err(damaged)?,
+            };
+        }
+        let bytes = gzip.bytes() - std::mem::replace(&mut self.counted, gzip.bytes());
+        self.gzip = unpacked.is_some().then_some(gzip);
+        Ok((unpacked.map(Frame::data), bytes))
+    }
+
+    async fn received(&mut self, job: &JobRequests) -> Result<Option<Frame<Bytes>>, RequestError> {
+        let Some(connection) = &mut self.connection else { return Ok(None) };
+        let frame = connection.drive(self.incoming.frame());
+        let waited = tokio::time::timeout(self.between.min(job.remaining()), frame).await;
+        let frame = waited.map_err(|_| silent(self.between))?;
+        let frame = frame.transpose().map_err(|error| RequestError::body(&error))?;
+        // Before the guest gets the last chunk, because the job may end at once.
+        if frame.is_none() || self.incoming.is_end_stream() {
+            self.release();
+        }
+        Ok(frame)
+    }
+
+    /// Waits for `future`. Meanwhile the rest of the request is sent, if the response has begun before its end.
+    pub(crate) async fn drive<F: Future>(&mut self, future: F) -> F::Output {
+        match &mut self.connection {
+            Some(connection) => connection.drive(future).await,
+            None => future.await,
+        }
+    }
+
+    /// Gives the connection to the pool, or closes it. Call it only after the last byte.
+    pub(super) fn release(&mut self) {
+        if let Some(mut connection) = self.connection.take()
+            && connection.rest(self.idle_max)
+        {
+            self.pool.put(connection);
+        }
+    }
+}
+
+/// The error for a server that has stopped sending.
+fn silent(within: Duration) -> RequestError {
+    let why = format!("the server has sent nothing more for {} ms", within.as_millis());
+    RequestError::new(Error::ConnectionReadTimeout, &why)
+}

@@ -1,0 +1,72 @@
+//! Unpacks a gzip body in small steps, so that a tiny body that unpacks to gigabytes meets its limit early.
+
+use std::io::{self, Write};
+
+use bytes::{Buf, Bytes};
+use flate2::write::MultiGzDecoder;
+use http::HeaderMap;
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
+
+pub(super) struct Unpacker {
+    decoder: MultiGzDecoder<Vec<u8>>,
+    /// What has arrived and is not unpacked yet.
+    input: Bytes,
+    packed_bytes: usize,
+    unpacked_bytes: usize,
+}
+
+impl Unpacker {
+    /// The unpacker for a body in gzip. It removes the headers that describe the packed body.
+    pub(super) fn of(headers: &mut HeaderMap) -> Option<Box<Self>> {
+        let mut encodings = headers.get_all(CONTENT_ENCODING).iter().map(|value| value.as_bytes());
+        let is_gzip =
+            |name: &[u8]| name.eq_ignore_ascii_case(b"gzip") || name.eq_ignore_ascii_case(b"x-gzip");
+        if !encodings.next().is_some_and(is_gzip) || encodings.next().is_some() {
+            return None;
+        }
+        headers.remove(CONTENT_ENCODING);
+        headers.remove(CONTENT_LENGTH);
+        let decoder = MultiGzDecoder::new(Vec::new());
+        Some(Box::new(Self { decoder, input: Bytes::new(), packed_bytes: 0, unpacked_bytes: 0 }))
+    }
+
+    /// Adds packed bytes, after [`Self::next`] has used up the earlier ones.
+    pub(super) fn feed(&mut self, packed: Bytes) {
+        self.packed_bytes += packed.len();
+        self.input = packed;
+    }
+
+    /// The next unpacked bytes, some 64 KiB at most; `None` if it needs more input.
+    pub(super) fn next(&mut self) -> io::Result<Option<Bytes>> {
+        while !self.input.is_empty() {
+            match self.decoder.write(&self.input)? {
+                0 => return Err(io::ErrorKind::InvalidData.into()),
+                used => self.input.advance(used),
+            }
+            self.decoder.flush()?;
+            if let Some(unpacked) = self.take() {
+                return Ok(Some(unpacked));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Checks that the body was complete, and returns its last bytes.
+    pub(super) fn finish(&mut self) -> io::Result<Option<Bytes>> {
+        if self.packed_bytes > 0 {
+            self.decoder.try_finish()?;
+        }
+        Ok(self.take())
+    }
+
+    /// What counts against the limit so far: the unpacked size, or the packed one if that is larger.
+    pub(super) fn bytes(&self) -> usize {
+        self.packed_bytes.max(self.unpacked_bytes)
+    }
+
+    fn take(&mut self) -> Option<Bytes> {
+        let unpacked = std::mem::take(self.decoder.get_mut());
+        self.unpacked_bytes += unpacked.len();
+        (!unpacked.is_empty()).then(|| unpacked.into())
+    }
+}

@@ -1,0 +1,115 @@
+//! The head of a request as it is sent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{
+    ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, RANGE, TRANSFER_ENCODING,
+    UPGRADE, USER_AGENT,
+};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Method, Uri, Version};
+use hyper::body::Body as _;
+use wasmtime_wasi_http::Error;
+
+use crate::capabilities::http::body::{Begins, Outgoing};
+use crate::capabilities::http::job_requests::JobRequests;
+use crate::capabilities::http::request_error::RequestError;
+use crate::capabilities::http::target::Target;
+
+/// How long a request's head waits for the guest to begin or end its body.
+const BODY_BEGINS: Duration = Duration::from_millis(250);
+const AGENT: &str = concat!("hourhand/", env!("CARGO_PKG_VERSION"));
+
+/// Leaves only the path in the URI, and adds the runner's headers and secrets.
+pub(super) fn prepare(job: &JobRequests, target: &Target, head: &mut Parts) -> Result<(), RequestError> {
+    let path = head.uri.path();
+    let path = if path.starts_with('/') { path } else { "/" };
+    let path = match head.uri.query() {
+        Some(query) => [path, "?", query].concat(),
+        None => path.to_owned(),
+    };
+    let invalid = |_| RequestError::new(Error::HttpRequestUriInvalid, "its path is not valid");
+    head.uri = Uri::from(PathAndQuery::try_from(path).map_err(invalid)?);
+    head.version = Version::HTTP_11;
+    let host = HeaderValue::try_from(target.host_header())
+        .map_err(|_| RequestError::new(Error::HttpRequestUriInvalid, "its host is not valid"))?;
+    head.headers.insert(HOST, host);
+    head.headers.remove(UPGRADE);
+    head.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+    if job.grant().keep_alive_ms == 0 {
+        head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    inject(job, target, &mut head.headers)
+}
+
+/// Asks for gzip, and returns whether the runner has to unpack the response. A handler that names encodings itself gets
+/// the bytes as they come. So does one that asks for a range, because a part of a packed body can't be unpacked.
+pub(super) fn accept_gzip(head: &mut Parts) -> bool {
+    let is_left_alone = head.method == Method::HEAD
+        || head.headers.contains_key(ACCEPT_ENCODING)
+        || head.headers.contains_key(RANGE);
+    if !is_left_alone {
+        head.headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    !is_left_alone
+}
+
+/// The length in `Content-Length`.
+pub(crate) fn length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+/// Adds the framing headers (Content-Length, Transfer-Encoding) that hyper omits. hyper writes no length for an empty
+/// body, though servers expect one for most methods (RFC 9110, 8.6). It also drops a body of unknown length after GET
+/// and HEAD.
+pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &mut Outgoing) {
+    let has_mostly_one = match head.method {
+        Method::POST | Method::PUT | Method::PATCH => true,
+        Method::GET | Method::HEAD => false,
+        _ => return,
+    };
+    if head.headers.contains_key(CONTENT_LENGTH) {
+        if length(&head.headers) != Some(0) && !body.is_end_stream() {
+            // Then the head and the first chunk leave in one packet.
+            let _ = tokio::time::timeout(BODY_BEGINS, body.begins()).await;
+        }
+        return;
+    }
+    // Many guests open a body and write nothing.
+    let begun = tokio::time::timeout(BODY_BEGINS, body.begins()).await;
+    match (begun, has_mostly_one) {
+        (Ok(Begins::Ended), true) => {
+            head.headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
+        (Ok(Begins::Written), false) => {
+            head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        // The guest is most likely waiting for the response and will never write. Nor will a guest that has dropped its body.
+        (Err(_) | Ok(Begins::Dropped), false) => {
+            let (job, method) = (Arc::clone(job), head.method.clone());
+            body.leave(move || job.note_late_body(&method, BODY_BEGINS));
+        }
+        _ => {}
+    }
+}
+
+/// Adds the secrets for this target. They replace headers that the guest has set.
+fn inject(job: &JobRequests, target: &Target, headers: &mut HeaderMap) -> Result<(), RequestError> {
+    for secret in &job.outside.grants.secrets {
+        for injection in secret.injections.iter().filter(|injection| target.is(&injection.to)) {
+            let value = injection.format.replace("{}", &secret.value.0);
+            let header = HeaderName::try_from(injection.header.as_str()).ok();
+            let (Some(header), Ok(mut value)) = (header, HeaderValue::try_from(value)) else {
+                // The value is never shown.
+                let (name, header) = (&secret.name, &injection.header);
+                let why = format!("the secret {name} does not fit into the header {header}");
+                return Err(RequestError::new(Error::ConfigurationError, &why));
+            };
+            value.set_sensitive(true);
+            headers.insert(header, value);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! The idle connections of all handlers.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use super::connection::Connection;
+use crate::capabilities::http::connect::Route;
+
+/// How often idle connections are checked, so that those which have expired or which the server has closed go away.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) struct Pool {
+    idle_max: usize,
+    idle: Mutex<Idle>,
+}
+
+#[derive(Default)]
+struct Idle {
+    /// The one that was used last is at the back.
+    connections: VecDeque<Box<Connection>>,
+    /// Runs only while there are connections.
+    sweeper: Option<JoinHandle<()>>,
+}
+
+impl Pool {
+    pub(super) fn new(idle_max: usize) -> Arc<Self> {
+        Arc::new(Self { idle_max, idle: Mutex::default() })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.idle.lock().connections.len()
+    }
+
+    /// Takes the usable connection of this route that was used last: its server is the least likely to close it now.
+    pub(super) fn take(&self, route: &Route) -> Option<Box<Connection>> {
+        loop {
+            let mut idle = self.idle.lock();
+            let place = idle.connections.iter().rposition(|connection| connection.route == *route)?;
+            let mut connection = idle.connections.remove(place)?;
+            drop(idle);
+            if connection.is_usable() {
+                return Some(connection);
+            }
+        }
+    }
+
+    /// Keeps a connection. A full pool closes the one that has been idle the longest.
+    pub(super) fn put(self: &Arc<Self>, connection: Box<Connection>) {
+        let mut idle = self.idle.lock();
+        idle.connections.push_back(connection);
+        if idle.sweeper.as_ref().is_none_or(JoinHandle::is_finished) {
+            idle.sweeper = Some(tokio::spawn(sweep(Arc::downgrade(self))));
+        }
+        let is_full = idle.connections.len() > self.idle_max;
+        let oldest = idle.connections.pop_front_if(|_| is_full);
+        drop((idle, oldest));
+    }
+}
+
+async fn sweep(pool: Weak<Pool>) {
+    loop {
+        tokio::time::sleep(SWEEP_EVERY).await;
+        let Some(pool) = pool.upgrade() else { return };
+        let mut idle = pool.idle.lock();
+        idle.connections.retain_mut(|connection| connection.is_usable());
+        if idle.connections.is_empty() {
+            idle.sweeper = None;
+            return;
+        }
+    }
+}

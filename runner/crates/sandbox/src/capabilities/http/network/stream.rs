@@ -1,0 +1,203 @@
+//! The bytes of a connection, with or without TLS, and what the kernel knows about them.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::os::fd::AsRawFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use parking_lot::Mutex;
+use rustls::HandshakeKind;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+/// A TCP connection that counts what is written to it.
+pub(crate) struct Socket {
+    tcp: TcpStream,
+    written: u64,
+}
+
+/// An open connection.
+pub(crate) enum Stream {
+    Plain(Socket),
+    Tls(Box<TlsStream<Socket>>),
+}
+
+/// A stream that hyper reads and writes, while its owner can still inspect it.
+#[derive(Clone)]
+pub(super) struct SharedStream(Arc<Mutex<Watched>>);
+
+struct Watched {
+    stream: Stream,
+    /// The first sign that the connection is over.
+    end: Option<End>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    /// The server has closed it in order. Such a close acknowledges all that had arrived by then.
+    Closed,
+    /// Any other end, such as a reset. It says nothing about what had arrived.
+    Broken,
+}
+
+impl Socket {
+    pub(crate) fn new(tcp: TcpStream) -> Self {
+        // Nagle's algorithm would delay small requests.
+        let _ = tcp.set_nodelay(true);
+        Self { tcp, written: 0 }
+    }
+
+    /// Whether nothing waits to be read, not even the end. It asks the kernel, because tokio may not know yet.
+    #[allow(unsafe_code, reason = "tokio has no read that ignores its own state")]
+    fn is_silent(&self) -> bool {
+        let (mut byte, flags) = (0_u8, libc::MSG_PEEK | libc::MSG_DONTWAIT);
+        // SAFETY: the descriptor is open, and the buffer has the one byte that the call may write.
+        let read = unsafe { libc::recv(self.tcp.as_raw_fd(), (&raw mut byte).cast(), 1, flags) };
+        read < 0 && io::Error::last_os_error().kind() == ErrorKind::WouldBlock
+    }
+
+    /// How many of the written bytes the other side has not acknowledged; 0 if the kernel doesn't say.
+    #[allow(unsafe_code, reason = "the standard library has no way to ask for this")]
+    fn unacknowledged(&self) -> u64 {
+        let mut bytes: libc::c_int = 0;
+        // SAFETY: the descriptor is open, and this request writes one int.
+        let asked = unsafe { libc::ioctl(self.tcp.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+        if asked == 0 { bytes.try_into().unwrap_or(0) } else { 0 }
+    }
+}
+
+trait Io: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
+
+impl Stream {
+    /// Whether its TLS handshake has resumed a session.
+    pub(super) fn is_resumed(&self) -> bool {
+        matches!(self, Self::Tls(tls) if tls.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed))
+    }
+
+    fn socket(&self) -> &Socket {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(tls) => tls.get_ref().0,
+        }
+    }
+
+    fn io(&mut self) -> Pin<&mut dyn Io> {
+        match self {
+            Self::Plain(socket) => Pin::new(socket),
+            Self::Tls(tls) => Pin::new(&mut **tls),
+        }
+    }
+}
+
+impl SharedStream {
+    pub(super) fn new(stream: Stream) -> Self {
+        Self(Arc::new(Mutex::new(Watched { stream, end: None })))
+    }
+
+    /// Whether the server has neither closed it nor sent anything that is still unread.
+    pub(super) fn is_silent(&self) -> bool {
+        self.0.lock().stream.socket().is_silent()
+    }
+
+    /// The bytes written so far.
+    pub(super) fn written(&self) -> u64 {
+        self.0.lock().stream.socket().written
+    }
+
+    /// Whether it is certain that the server had received only the first `bytes` when it answered or closed.
+    pub(super) fn has_only_received(&self, bytes: u64) -> bool {
+        let watched = self.0.lock();
+        let socket = watched.stream.socket();
+        let later = socket.written - bytes;
+        later == 0 || (watched.end != Some(End::Broken) && socket.unacknowledged() >= later)
+    }
+
+    /// Whether the server has closed it in order.
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.lock().end == Some(End::Closed)
+    }
+
+    fn write<T>(&self, write: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        let mut watched = self.0.lock();
+        let written = ready!(write(watched.stream.io()));
+        if let Err(error) = &written {
+            // A reset is reported as a broken pipe only if an orderly close came before it.
+            watched.end.get_or_insert(match error.kind() {
+                ErrorKind::BrokenPipe => End::Closed,
+                _ => End::Broken,
+            });
+        }
+        Poll::Ready(written)
+    }
+}
+
+impl AsyncRead for SharedStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let (mut watched, room) = (self.0.lock(), buf.remaining());
+        let (end, read) = match ready!(watched.stream.io().poll_read(cx, buf)) {
+            Ok(()) if room == 0 || buf.remaining() < room => return Poll::Ready(Ok(())),
+            Err(error) if error.kind() != ErrorKind::UnexpectedEof => (End::Broken, Err(error)),
+            // Many servers close without TLS's own notice. hyper still detects a cut in a body that has a length or chunks.
+            _ => (End::Closed, Ok(())),
+        };
+        watched.end.get_or_insert(end);
+        Poll::Ready(read)
+    }
+}
+
+impl AsyncWrite for SharedStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.write(|io| io.poll_write(cx, bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write(|io| io.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.write(|io| io.poll_shutdown(cx))
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let tcp = Pin::new(&mut self.tcp);
+        let written = ready!(match pieces {
+            // The cheaper system call.
+            [piece] => tcp.poll_write(cx, piece),
+            _ => tcp.poll_write_vectored(cx, pieces),
+        })?;
+        self.written += written as u64;
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.tcp).poll_shutdown(cx)
+    }
+}

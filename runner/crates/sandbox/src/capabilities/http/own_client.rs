@@ -1,0 +1,77 @@
+//! The HTTP client of handlers, for the requests of the runner itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hourhand_core::clock;
+use http::header::CONTENT_LENGTH;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use tokio::runtime::Handle;
+
+use super::body::Outgoing;
+use super::job_requests::JobRequests;
+use super::target::Target;
+use super::{Client, Network, Proxy, send};
+use crate::capabilities::outside::Outside;
+use crate::grants::{Grants, HttpGrant};
+use crate::{HostAccess, JobLog};
+
+/// The most that is read of a response's body, in bytes.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// Sends requests to addresses that the operator has chosen, which may be private.
+pub struct OwnClient {
+    client: Arc<Client>,
+    network: Arc<Network>,
+}
+
+impl OwnClient {
+    /// A client with connections of its own. The proxy gets the names of the targets, because no address is refused.
+    pub fn new(mut proxy: Option<Proxy>) -> Self {
+        if let Some(proxy) = &mut proxy {
+            proxy.resolves = true;
+        }
+        Self { client: Arc::new(Client::new(None)), network: Network::new(None, proxy) }
+    }
+
+    /// Sends a request with an absolute URI, on the caller's runtime. It follows no redirect. The response has as much of
+    /// its body as arrives within the time, up to 64 KiB.
+    ///
+    /// # Errors
+    /// Why no response came. The text may have the host's name.
+    pub async fn send(
+        &self,
+        mut request: Request<Bytes>,
+        within: Duration,
+    ) -> Result<Response<Bytes>, String> {
+        let deadline = clock::monotonic() + within;
+        let http = HttpGrant {
+            allow: vec![Target::of(request.uri())?.origin()],
+            private: vec![IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())],
+            ..HttpGrant::default()
+        };
+        let access =
+            HostAccess { grants: Arc::new(Grants { http, ..Grants::default() }), ..HostAccess::default() };
+        let (client, outside) = (Arc::clone(&self.client), Outside::new(access, &self.network));
+        let job = JobRequests::new(client, outside, String::new(), deadline, Arc::new(JobLog::new(0)));
+        let length = request.body().len();
+        request.headers_mut().insert(CONTENT_LENGTH, length.into());
+        let request = request.map(|body| {
+            Outgoing::new(Full::new(body).map_err(|never| match never {}).boxed_unsync(), Handle::current())
+        });
+        let sent = tokio::time::timeout_at(deadline.into(), send::send(Arc::new(job), request, None)).await;
+        let response = sent.map_err(|_| format!("no response within {} ms", within.as_millis()))?;
+        let (head, mut body) = response.map_err(|fault| fault.why)?.into_parts();
+        let mut bytes = Vec::new();
+        while bytes.len() < BODY_BYTES_MAX
+            && let Ok(Some(frame)) = body.frame().await
+        {
+            bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        }
+        bytes.truncate(BODY_BYTES_MAX);
+        Ok(Response::from_parts(head, bytes.into()))
+    }
+}

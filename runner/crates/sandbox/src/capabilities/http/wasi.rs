@@ -1,0 +1,176 @@
+//! Lets modules import `wasi:http`. A guest may compute while such a request is under way, so it runs on the I/O threads.
+
+use std::sync::Arc;
+
+use http::Response;
+use tokio::sync::oneshot;
+use wasmtime::StoreContextMut;
+use wasmtime::component::{Linker, Resource};
+use wasmtime_wasi_http::p2::bindings::http::types::{self, ErrorCode, HostOutgoingRequest as _, Method};
+use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtxView, WasiHttpHooks, WasiHttpView};
+
+use crate::attempt::guest::GuestState;
+use crate::capabilities::Linkers;
+
+use super::body::{self, Outgoing};
+use super::job_requests::JobRequests;
+use super::request_error::RequestError;
+use super::send::send;
+use super::target::AUTHORITY_BYTES_MAX;
+use super::{Hooks, METHOD_BYTES_MAX, PATH_BYTES_MAX, WRITE_BYTES_MAX};
+
+const TYPES: &str = "wasi:http/types@0.2.12";
+
+/// Adds `wasi:http`, which only components can import.
+pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+    let linker = &mut linkers.component;
+    wasmtime_wasi_http::p2::add_only_http_to_linker_async(linker)?;
+    linker.allow_shadowing(true);
+    let shadowed = shadow(linker);
+    linker.allow_shadowing(false);
+    shadowed
+}
+
+/// The result for the guest: the response, and a future that the library needs and that does nothing here.
+type Sent = dyn Future<Output = Result<(Response<WasiBody>, Box<Beside>), Error>> + Send;
+type Beside = dyn Future<Output = Result<(), Error>> + Send;
+
+impl WasiHttpHooks for Hooks {
+    /// The client sets the Host header itself.
+    fn set_host_header(&mut self) -> bool {
+        false
+    }
+
+    fn p2_outgoing_body_chunk_size(&mut self) -> usize {
+        WRITE_BYTES_MAX
+    }
+
+    fn send_request(
+        &mut self,
+        request: http::Request<WasiBody>,
+        options: Option<RequestOptions>,
+        _processed: Box<Beside>,
+    ) -> Box<Sent> {
+        let io = self.io();
+        let (answered, answer) = oneshot::channel();
+        let (calls, running) = self.calls();
+        // Removes requests that have ended.
+        while running.try_join_next().is_some() {}
+        if let Some(code) = calls.refused_unseen(request.method(), running.len()) {
+            return Box::new(async { Err(code) });
+        }
+        let held = calls.hold(&request);
+        let request = request.map(|body| Outgoing::new(body, io.clone()));
+        let sent = pass_on(Arc::clone(calls), request, options, answered);
+        running.spawn_on(async move { (sent.await, held).0 }, &io);
+        Box::new(async move {
+            let response = answer.await.unwrap_or(Err(Error::ConnectionTerminated))?;
+            let nothing: Box<Beside> = Box::new(async { Ok(()) });
+            Ok((response, nothing))
+        })
+    }
+}
+
+/// Sends `request` and passes the response to the guest. Everything ends when the guest drops `answered`, or the body.
+pub(super) async fn pass_on(
+    job: Arc<JobRequests>,
+    request: http::Request<Outgoing>,
+    options: Option<RequestOptions>,
+    mut answered: oneshot::Sender<Result<Response<WasiBody>, Error>>,
+) {
+    let response = tokio::select! {
+        biased;
+        () = answered.closed() => return,
+        response = send(job, request, options) => response,
+    };
+    let (head, mut source) = match response {
+        Ok(response) => response.into_parts(),
+        // The guest may have dropped the receiver.
+        Err(fault) => return drop(answered.send(Err(fault.code))),
+    };
+    let (pieces, body) = body::in_pieces(source.turn());
+    if answered.send(Ok(Response::from_parts(head, body))).is_err() {
+        return;
+    }
+    let passed = async {
+        while let Some(frame) = source.frame().await? {
+            if frame.data_ref().is_none_or(|data| !data.is_empty()) {
+                source.meanwhile(pieces.send(Some(Ok(frame)))).await?;
+            }
+        }
+        Ok::<_, RequestError>(())
+    };
+    let passed = tokio::select! {
+        biased;
+        // If the guest was waiting, the journal records the response as unfinished.
+        was_awaited = pieces.dropped() => return if was_awaited { drop(source) } else { source.leave() },
+        passed = passed => passed,
+    };
+    drop(source);
+    pieces.send(passed.err().map(|fault| Err(fault.code))).await;
+}
+
+/// Replaces some functions of wasmtime-wasi-http.
+fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
+    let mut types = linker.instance(TYPES)?;
+    // The library's version downcasts to a type that our bodies don't fail with, so it never finds a code. A guest
+    // couldn't distinguish an oversized response from a truncated one.
+    types.func_wrap("http-error-code", error_code)?;
+    // The library keeps texts of any length for as long as the request lives. That memory counts against no limit, and
+    // a request needs no grant until it is sent. Schemes have at most 64 bytes in any case.
+    types.func_wrap("[method]outgoing-request.set-method", set_method)?;
+    let texts: [(_, _, Setter); 2] = [
+        ("set-authority", AUTHORITY_BYTES_MAX, |view, request, text| view.set_authority(request, text)),
+        ("set-path-with-query", PATH_BYTES_MAX, |view, request, text| {
+            view.set_path_with_query(request, text)
+        }),
+    ];
+    for (name, bytes_max, set) in texts {
+        let set = move |mut store: StoreContextMut<'_, GuestState>,
+                        (request, text): (Request, Option<String>)| {
+            if text.as_ref().is_some_and(|text| text.len() > bytes_max) {
+                return Ok((Err(()),));
+            }
+            Ok((set(&mut store.data_mut().http(), request, text)?,))
+        };
+        types.func_wrap(&format!("[method]outgoing-request.{name}"), set)?;
+    }
+    Ok(())
+}
+
+type Request = Resource<types::OutgoingRequest>;
+/// Sets a string field of a request. Returns whether the value was accepted.
+type Setter = fn(&mut WasiHttpCtxView<'_>, Request, Option<String>) -> wasmtime::Result<Result<(), ()>>;
+
+fn set_method(
+    mut store: StoreContextMut<'_, GuestState>,
+    (request, method): (Request, Method),
+) -> wasmtime::Result<(Result<(), ()>,)> {
+    if matches!(&method, Method::Other(name) if name.len() > METHOD_BYTES_MAX) {
+        return Ok((Err(()),));
+    }
+    Ok((store.data_mut().http().set_method(request, method)?,))
+}
+
+/// The HTTP error code of a failed stream.
+fn error_code(
+    mut store: StoreContextMut<'_, GuestState>,
+    (error,): (Resource<wasmtime::Error>,),
+) -> wasmtime::Result<(Option<ErrorCode>,)> {
+    let view = store.data_mut().http();
+    let error = view.table.get(&error)?;
+    let code = error.downcast_ref::<ErrorCode>().cloned();
+    Ok((code.or_else(|| error.downcast_ref::<Error>().and_then(named)),))
+}
+
+/// The code for a failure of a body; `None` for failures that only requests have.
+fn named(error: &Error) -> Option<ErrorCode> {
+    match error {
+        Error::ConnectionReadTimeout => Some(ErrorCode::ConnectionReadTimeout),
+        Error::DestinationUnavailable => Some(ErrorCode::DestinationUnavailable),
+        Error::HttpResponseIncomplete => Some(ErrorCode::HttpResponseIncomplete),
+        Error::HttpResponseBodySize(size) => Some(ErrorCode::HttpResponseBodySize(*size)),
+        Error::HttpProtocolError => Some(ErrorCode::HttpProtocolError),
+        _ => None,
+    }
+}
