@@ -318,8 +318,9 @@ async fn change<T>(
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
         let stored = store.schedules_named(std::slice::from_ref(name)).await?.pop();
         let record = stored.as_ref().map(Record::read).transpose()?;
-        let allowed = record.as_ref().map_or(Ok(()), guard);
-        let decided = allowed.and_then(|()| decide(stored.as_ref().zip(record.as_ref()), now_ms));
+        // Also after a try: the schedule is then another's, who was first.
+        record.as_ref().map_or(Ok(()), guard)?;
+        let decided = decide(stored.as_ref().zip(record.as_ref()), now_ms);
         let (answer, change) = match (decided, tried.take()) {
             (Ok((answer, Some(change))), _) => (answer, change),
             (_, Some(answer)) => return Ok(answer),

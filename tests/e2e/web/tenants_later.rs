@@ -20,6 +20,7 @@ const OF_MAIL: &str = "~of-8a2e1160f8b423ff";
 
 on_both_stores! {
     the_operator_takes_the_name_of_a_schedule_as_if_it_were_free
+    of_two_tokens_that_want_a_name_at_once_one_is_refused
     a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot
     schedules_and_edits_of_a_bound_token_open_its_own_batches
     a_copy_of_the_store_keeps_batches_apart
@@ -83,6 +84,27 @@ fn the_operator_takes_the_name_of_a_schedule_as_if_it_were_free(on: StoreKind) {
         );
     }
     assert_eq!(here.all_jobs(&["--queue", "mail"]), [] as [Value; 0]);
+}
+
+fn of_two_tokens_that_want_a_name_at_once_one_is_refused(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let tokens = ["mail", "bill"]
+        .map(|queue| (queue, local.with_token(&here, queue, &["--role", "admin", "--queues", queue])));
+    for n in 0..10 {
+        let want = |(queue, api): &(&str, Api)| {
+            let schedule =
+                json!({"name": format!("s{n}"), "cron": "@yearly", "kind": "echo", "queue": queue});
+            api.post("/v1/schedules", &schedule.to_string()).status
+        };
+        let mut statuses = std::thread::scope(|scope| {
+            let other = scope.spawn(|| want(&tokens[0]));
+            [want(&tokens[1]), other.join().expect("an answer")]
+        });
+        statuses.sort_unstable();
+        assert_eq!(statuses, [200, 409]);
+    }
 }
 
 fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {

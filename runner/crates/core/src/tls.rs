@@ -67,9 +67,13 @@ pub fn remedy(why: &CertificateError) -> &'static str {
             "add its authority to those that this machine trusts, or name a file with it in SSL_CERT_FILE"
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "name the server as its certificate does"
+            "name the server as its certificate does in subjectAltName, or issue one with this name there"
         }
-        _ => "renew it, and look at this machine's clock",
+        CertificateError::Expired
+        | CertificateError::ExpiredContext { .. }
+        | CertificateError::NotValidYet
+        | CertificateError::NotValidYetContext { .. } => "renew it, and look at this machine's clock",
+        _ => "issue it again, as X.509 version 3 with the server's name in subjectAltName",
     }
 }
 

@@ -20,14 +20,13 @@ use crate::runner::liveness::session::Session;
 use crate::runner::liveness::store_health::RetryDelay;
 use crate::runner::liveness::store_link::StoreLink;
 use crate::runner::run::executor::Executor;
+use crate::runner::shared::gathering::{self, Gathering};
 use crate::runner::shared::in_flight::InFlight;
 use crate::runner::shared::in_flight::Room;
 use crate::runner::shared::lanes::Window;
 use crate::runner::shared::next_due::NextDue;
 use crate::runner::shared::shutdown::Shutdown;
 
-/// How long a runner that was full waits for more than one free slot.
-const GATHER: Duration = Duration::from_millis(1);
 /// Minimum and maximum of the prefetch look-ahead, in milliseconds.
 const LOOK_AHEAD_MS: (u64, u64) = (2, 100);
 /// Longest wait between checks while due jobs cannot start.
@@ -140,10 +139,14 @@ impl Claimer {
                     () = self.in_flight.changed.notified() => {}
                 }
                 if was_full {
-                    self.in_flight.some_free(GATHER).await;
+                    self.in_flight.some_free(gathering::STEP).await;
                 }
             }
             Next::Pause(pause) => tokio::time::sleep(pause).await,
+        }
+        let mut batch = Gathering::default();
+        while self.is_behind && batch.goes_on(&self.executor, self.in_flight.room().due) {
+            self.in_flight.some_free(gathering::STEP).await;
         }
     }
 

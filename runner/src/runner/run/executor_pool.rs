@@ -15,6 +15,9 @@ use tokio::runtime::Handle;
 
 /// A worker yields its thread to other tasks after this many jobs.
 const JOBS_IN_A_ROW: usize = 64;
+/// What a job that waits adds to that count. So the jobs whose answers have come end before many more begin, and the
+/// instances that are alive at once stay in the processor's cache.
+const WAITING_JOB_ADDS: usize = 7;
 
 /// A pool of workers. `J` is the type of a job.
 pub(crate) struct ExecutorPool<J> {
@@ -37,6 +40,13 @@ impl<J: Send + 'static> ExecutorPool<J> {
         Self { guests, most: threads.max(1), inner }
     }
 
+    /// Whether all guest threads have work now.
+    pub(crate) fn is_saturated(&self) -> bool {
+        let metrics = self.guests.metrics();
+        // The count is odd while a thread sleeps.
+        (0..metrics.num_workers()).all(|thread| metrics.worker_park_unpark_count(thread).is_multiple_of(2))
+    }
+
     /// Queues the jobs in this order. Workers call `run` for each.
     pub(crate) fn push<F>(self: &Arc<Self>, jobs: impl IntoIterator<Item = J>, run: fn(J) -> F)
     where
@@ -50,22 +60,22 @@ impl<J: Send + 'static> ExecutorPool<J> {
             more
         };
         for _ in 0..more {
-            self.guests.spawn(Arc::clone(self).work(run));
+            self.guests.spawn(Arc::clone(self).work(run, 0));
         }
     }
 
-    async fn work<F>(self: Arc<Self>, run: fn(J) -> F)
+    async fn work<F>(self: Arc<Self>, run: fn(J) -> F, in_a_row: usize)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut place = Place { pool: self, run, taken: true };
-        let mut in_a_row = 0;
-        while let Some(job) = place.next() {
-            in_a_row += 1;
-            if in_a_row > JOBS_IN_A_ROW {
-                in_a_row = 0;
+        let mut place = Place { pool: self, run, taken: true, in_a_row };
+        loop {
+            if place.in_a_row >= JOBS_IN_A_ROW {
+                place.in_a_row = 0;
                 tokio::task::yield_now().await;
             }
+            let Some(job) = place.next() else { return };
+            place.in_a_row += 1;
             let mut run_of_job = pin!(run(job));
             let over = poll_fn(|cx| Poll::Ready(run_of_job.as_mut().poll(cx).is_ready())).await;
             if !over {
@@ -84,6 +94,8 @@ struct Place<J: Send + 'static, F: Future<Output = ()> + Send + 'static> {
     pool: Arc<ExecutorPool<J>>,
     run: fn(J) -> F,
     taken: bool,
+    /// What has been started with this permit since its last yield.
+    in_a_row: usize,
 }
 
 impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
@@ -110,7 +122,7 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
             another
         };
         if another {
-            self.pool.guests.spawn(Arc::clone(&self.pool).work(self.run));
+            self.pool.guests.spawn(Arc::clone(&self.pool).work(self.run, self.in_a_row + WAITING_JOB_ADDS));
         }
     }
 

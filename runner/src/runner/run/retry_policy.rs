@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, RunEnd, capped};
+use hourhand_sandbox::GuestJob;
 
 /// Shortest snooze, in milliseconds: a handler that asks for less would spin through the store.
 const SNOOZE_MS_MIN: u64 = 1_000;
@@ -47,10 +48,10 @@ pub(crate) fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f
     }
 }
 
-/// The fact that tells a handler the backoff after this attempt, without jitter. With it, the handler can bound a delay
-/// that a server asks for. A WASI program gets it as `HOURHAND_BACKOFF_MS`.
-pub(crate) fn backoff_fact(backoff: &Backoff, attempt: u32) -> (String, String) {
-    ("backoff_ms".to_owned(), backoff.nominal_ms(attempt).to_string())
+/// The fact that tells a handler the backoff after this attempt. With it, the handler can bound a delay that a server
+/// asks for. `draw` is in 0.0..1.0, and its jitter only adds. A WASI program gets it as `HOURHAND_BACKOFF_MS`.
+pub(crate) fn backoff_fact(backoff: &Backoff, attempt: u32, draw: f64) -> (String, String) {
+    (GuestJob::BACKOFF_FACT.to_owned(), backoff.delay_ms(attempt, 0.5 + draw / 2.0).to_string())
 }
 
 /// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a permanent failure or the last attempt.

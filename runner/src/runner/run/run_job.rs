@@ -1,5 +1,6 @@
 //! One job, from its slot to its outcome: pick the handler, set the limits, run it, classify the end.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,7 +189,9 @@ fn attempt(claimed: &ClaimedJob) -> Attempt {
 fn guest_job(claimed: &ClaimedJob, handler: &Handler) -> GuestJob {
     let job = &claimed.job;
     let traceparent = job.traceparent.iter().map(|t| ("traceparent".to_owned(), t.clone()));
-    let facts = traceparent.chain([backoff_fact(&handler.backoff, claimed.attempt)]).collect();
+    // From the id, because a random number would cost every job a system call.
+    let draw = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str()) as f64 / u64::MAX as f64;
+    let facts = traceparent.chain([backoff_fact(&handler.backoff, claimed.attempt, draw)]).collect();
     let (mut meta, mut payload) = (job.meta.clone(), job.payload.clone());
     if let Some(scope) = BatchScope::of(&meta) {
         scope.remove_from(&mut meta, &mut payload);

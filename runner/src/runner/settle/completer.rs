@@ -19,6 +19,7 @@ use crate::runner::liveness::store_health::RetryDelay;
 use crate::runner::liveness::store_link::StoreLink;
 use crate::runner::run::executor::Executor;
 use crate::runner::shared::active_job::ActiveJob;
+use crate::runner::shared::gathering::{self, Gathering};
 use crate::runner::shared::next_due::NextDue;
 use crate::runner::shared::shutdown::Shutdown;
 
@@ -129,6 +130,12 @@ impl Completer {
     /// The next batch; `None` when all is written and nothing will come.
     async fn next(&self, pending: &mut PendingOutcomes, outcomes: &mut OutcomeReceiver) -> Option<Batch> {
         loop {
+            let mut batch = Gathering::default();
+            while let ended @ 1.. = self.executor.in_flight.counts().ending
+                && batch.goes_on(&self.executor, ended)
+            {
+                tokio::time::sleep(gathering::STEP).await;
+            }
             while let Ok(more) = outcomes.try_recv() {
                 pending.push(more);
             }

@@ -40,6 +40,7 @@ async fn gzip_is_unpacked_and_the_connection_serves_again() {
         (packed(b"hello"), 5, "hello"),
         ([packed(b"two "), packed(b"members")].concat(), 11, "two members"),
         (packed(b""), 0, ""),
+        ([packed(b"padded"), b"\n\0\0".to_vec()].concat(), 6, "padded"),
         (packed(&long), long.len(), "0123456789101112"),
     ];
     for module in both() {

@@ -79,3 +79,19 @@ async fn nothing_is_left_open_between_requests() {
     assert_eq!(server.connections(), 3, "each request has its own");
     server.wait_until_left();
 }
+
+#[tokio::test]
+async fn hidden_values_of_a_request_without_a_response_get_marks() {
+    const CARD: &str = "5555 6666 7777 8888";
+    let silent = super::script::Server::first("");
+    let closed = std::net::TcpListener::bind("127.0.0.2:0").unwrap().local_addr().unwrap();
+    for url in [silent.url(), format!("http://{closed}")] {
+        let mut grants = grants(&[&url], &["127.0.0.0/8"]);
+        grants.hidden = vec!["/card".to_owned()];
+        let pay = json!({"url": url, "method": "POST", "body": json!({"card": CARD}).to_string(), "timeout_ms": 300});
+        // Its error quotes the header's name.
+        let fail = json!({"url": url, "headers": [[CARD, ""]], "must": true});
+        let end = format!("{:?}", run(&grants, json!([pay, fail])).await.end);
+        assert!(end.contains("(hidden)") && !end.contains("5555"), "{end}");
+    }
+}

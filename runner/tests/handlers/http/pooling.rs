@@ -143,6 +143,22 @@ async fn after_a_close_without_an_answer_only_a_reading_request_is_sent_again() 
 }
 
 #[tokio::test]
+async fn a_refusal_that_quotes_the_body_of_the_last_job_reaches_no_job() {
+    for module in both() {
+        for reason in ["501 Unsupported method ('payPOST')", "400 Bad request syntax ('p ayPOST / HTTP/1.1')"]
+        {
+            let refusal = format!("HTTP/1.1 {reason}\r\nContent-Length: 3\r\n\r\npay");
+            let server = Server::start(move |_, earlier, stream| {
+                say(stream, if earlier == 1 { &refusal } else { OK })
+            });
+            server.ask(&module, post()).await;
+            let got = server.ask(&module, post()).await;
+            assert_eq!((&got["body"], server.connections()), (&json!("ok"), vec![0, 0, 1]), "{reason}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn large_bodies_arrive_whole_in_both_directions() {
     for module in both() {
         let server = Server::start(|seen, _, stream| {

@@ -71,6 +71,11 @@ pub struct GuestJob {
     pub run_id: RunId,
 }
 
+impl GuestJob {
+    /// The fact that has the backoff after this attempt, in milliseconds.
+    pub const BACKOFF_FACT: &str = "backoff_ms";
+}
+
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RunReport {

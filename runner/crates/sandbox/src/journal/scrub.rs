@@ -118,7 +118,9 @@ impl Scrub {
 /// Applies `change` to the strings of the run's inputs, including text blobs.
 fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     let job = &mut journal.job;
-    for (_, value) in job.meta.iter_mut().chain(&mut job.facts) {
+    // A mark in place of the backoff, which everybody knows, would show the hidden value.
+    let facts = job.facts.iter_mut().filter(|(name, _)| name != crate::GuestJob::BACKOFF_FACT);
+    for (_, value) in job.meta.iter_mut().chain(facts) {
         change(value);
     }
     // Names every field, so that a new input doesn't compile until it is scrubbed here.

@@ -13,10 +13,11 @@ use wasmtime::{
 
 use crate::{BACKGROUND_RUNS_MAX, SandboxConfig, SandboxError};
 
-/// Stack of a guest, in bytes. Deeper recursion ends as [`Trap::StackOverflow`].
-pub(crate) const STACK_BYTES: usize = 512 << 10;
+/// Stack of a guest, in bytes. Deeper recursion ends as [`Trap::StackOverflow`]. Released versions had half of it, and
+/// the checks before returns make a frame up to two thirds larger.
+pub(crate) const STACK_BYTES: usize = 1 << 20;
 /// Stack of a guest and of the host functions that it calls, in bytes.
-const FIBER_BYTES: usize = 2 << 20;
+const FIBER_BYTES: usize = STACK_BYTES + (1_536 << 10);
 /// Memory that a slot keeps between two jobs, in bytes. It saves page faults at each job, and costs this much for each
 /// slot that was ever in use.
 const MEMORY_KEPT_BYTES: usize = 2 << 20;

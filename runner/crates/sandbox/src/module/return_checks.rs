@@ -14,7 +14,7 @@ use wasmparser::{FunctionBody, Operator, Parser, Payload};
 
 /// Part of the cache keys: change it with the rule for where checks go.
 pub(crate) const RULE: (u32, usize) = (1, UNCHECKED_BYTES_MAX);
-/// The largest function that returns without a check. A stack holds at most 32,768 frames, so 16 MiB of code can run
+/// The largest function that returns without a check. A stack holds at most 65,536 frames, so 32 MiB of code can run
 /// unchecked.
 const UNCHECKED_BYTES_MAX: usize = 512;
 /// `loop end`. It is valid between any two instructions.

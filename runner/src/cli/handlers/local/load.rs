@@ -96,7 +96,9 @@ impl LoadedHandlers {
         for artifact in artifacts {
             place(artifact, dir.path())?;
         }
-        let (settings, proxy) = (context.layers.operator(), config::proxy::resolve(&context.layers)?);
+        let settings = context.layers.operator();
+        // A replay sends nothing, and may lack the file with the proxy's password as it lacks other secrets.
+        let proxy = if operator.stands_in { None } else { config::proxy::resolve(&context.layers)? };
         let config =
             RegistryConfig { operator: Arc::new(operator), ..RegistryConfig::new(dir.path().to_owned()) };
         let (registry, sandbox) = load(config, cache_dir, settings, proxy).await?;

@@ -191,7 +191,7 @@ fn guest_job(handler: &Handler, job: &TrialJob, max_attempts: u32) -> GuestJob {
         enqueued_ms: due_ms.min(now_ms),
         due_ms,
         meta: job.meta.clone(),
-        facts: vec![backoff_fact(&handler.backoff, job.attempt)],
+        facts: vec![backoff_fact(&handler.backoff, job.attempt, 0.0)],
         payload: job.payload.clone(),
     }
 }

@@ -58,6 +58,11 @@ impl Outgoing {
         }
     }
 
+    /// The first chunk, if it has been written and not taken.
+    pub(super) fn first(&self) -> Option<&Bytes> {
+        self.first.as_ref()?.as_ref().ok()?.data_ref()
+    }
+
     /// Discards the body instead of sending it. Calls `late` if the guest still writes data.
     pub(super) fn leave(&mut self, late: impl FnOnce() + Send + 'static) {
         self.first = None;

@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Frame;
 use tokio::runtime::Handle;
-use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error, RequestOptions};
+use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error};
 
 use super::body::{self, Outgoing, Pieces};
 use super::job_requests::HeldBytes;
@@ -35,7 +35,7 @@ record!(wit::Request { method, https, authority, path, headers, body_length, bod
 record!(wit::Response { status, headers, body, has_more });
 variant!(wit::Fault { Denied(why), Invalid(why), Limit(why), TimedOut(why), Connection(why), Response(why) });
 
-/// The longest piece of a request's body, in bytes. A piece of a response ends with the chunk that reaches this size.
+/// The longest piece of a body, in bytes.
 const PIECE_BYTES: usize = 64 << 10;
 /// What a header field counts in addition to its name and value, in bytes. The SDK checks with the same number.
 const FIELD_BYTES: usize = 72;
@@ -56,7 +56,13 @@ pub(super) struct Current {
 
 enum Step {
     Sending(Sending),
-    Receiving(Box<ResponseBody>),
+    Receiving(Box<Receiving>),
+}
+
+struct Receiving {
+    body: ResponseBody,
+    /// What the last piece has left of a chunk.
+    rest: Bytes,
 }
 
 struct Sending {
@@ -89,8 +95,8 @@ async fn send(guest: &mut GuestState, (request,): (wit::Request,)) -> wasmtime::
 fn begin(guest: &mut GuestState, mut request: wit::Request) -> Result<Vec<u8>, Fault> {
     let http = &mut guest.capabilities.http;
     http.current.step = None;
-    let timeout = request.timeout_ns.map(Duration::from_nanos);
     if !request.is_redirect {
+        let timeout = request.timeout_ns.map(Duration::from_nanos);
         http.current.timeout = timeout.map(|span| (clock::monotonic() + span, span));
     }
     let (head, mut first) = (head(&request)?, std::mem::take(&mut request.body));
@@ -107,14 +113,9 @@ fn begin(guest: &mut GuestState, mut request: wit::Request) -> Result<Vec<u8>, F
         let (pieces, body) = body::in_pieces(None);
         (Some((pieces, bytes)), body)
     };
-    let options = RequestOptions {
-        connect_timeout: timeout,
-        first_byte_timeout: timeout,
-        between_bytes_timeout: timeout,
-    };
     let _held = job.hold(&head);
     let request = head.map(|()| Outgoing::new(body, http.hooks.io()));
-    let response = Box::pin(send::send(job, request, Some(options)));
+    let response = Box::pin(send::send(job, request, None));
     http.current.step = Some(Step::Sending(Sending { response, rest, _held }));
     Ok(first)
 }
@@ -130,8 +131,9 @@ async fn write(guest: &mut GuestState, (piece,): (Vec<u8>,)) -> wasmtime::Result
             *step = Some(Step::Sending(sending));
             return Ok(None);
         };
-        let (head, mut body) = response.into_parts();
-        let (piece, has_more) = next_piece(&mut body).await?;
+        let (head, body) = response.into_parts();
+        let mut body = Receiving { body, rest: Bytes::new() };
+        let (piece, has_more) = body.piece().await?;
         *step = has_more.then(|| Step::Receiving(Box::new(body)));
         let (status, headers) = (head.status.as_u16(), lines(&head.headers));
         Ok(Some(wit::Response { status, headers, body: piece, has_more }))
@@ -144,7 +146,7 @@ async fn read(guest: &mut GuestState, (): ()) -> wasmtime::Result<Result<(Vec<u8
     let Some(Step::Receiving(mut body)) = http.current.step.take() else {
         return Ok(Err(Fault::Invalid("no response has more to read".to_owned())));
     };
-    let piece = wait(http.hooks.io.as_ref(), http.current.timeout, pin!(next_piece(&mut body))).await;
+    let piece = wait(http.hooks.io.as_ref(), http.current.timeout, pin!(body.piece())).await;
     http.current.step = matches!(piece, Ok((_, true))).then(|| Step::Receiving(body));
     Ok(piece)
 }
@@ -181,16 +183,21 @@ fn check_piece(piece: &[u8], left: u64) -> Result<(), Fault> {
     Err(Fault::Invalid(format!("a piece of its body has {bytes} bytes, expected at most {max}")))
 }
 
-/// The next piece of a response's body, and whether more may follow.
-async fn next_piece(body: &mut ResponseBody) -> Result<(Vec<u8>, bool), Fault> {
-    let mut piece = Vec::new();
-    while piece.len() < PIECE_BYTES {
-        let Some(frame) = body.frame().await.map_err(|error| fault(&error))? else {
-            return Ok((piece, false));
-        };
-        piece.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+impl Receiving {
+    /// The next piece, and whether more may follow. All but the last are full, so that a replay gets the same ones.
+    async fn piece(&mut self) -> Result<(Vec<u8>, bool), Fault> {
+        let mut piece = Vec::new();
+        loop {
+            piece.extend_from_slice(&self.rest.split_to(self.rest.len().min(PIECE_BYTES - piece.len())));
+            if piece.len() == PIECE_BYTES {
+                return Ok((piece, true));
+            }
+            let Some(frame) = self.body.frame().await.map_err(|error| fault(&error))? else {
+                return Ok((piece, false));
+            };
+            self.rest = frame.into_data().unwrap_or_default();
+        }
     }
-    Ok((piece, true))
 }
 
 /// Waits for a step until the request's timeout. `io` replaces a runtime that has no sockets.

@@ -174,9 +174,20 @@ impl Exchange {
         let mut http = self.recorder.http.lock();
         let answer = &mut http.answers[self.place];
         (answer.failure, answer.unfinished) = (failure, false);
-        let (sent, received) = &http.bodies[self.place];
+        drop(http);
+        self.learn();
+    }
+
+    /// Shows the scrubber the bodies as they are now, so that it hides their values.
+    pub(super) fn learn(&self) {
+        let (sent, received) = &self.recorder.http.lock().bodies[self.place];
         self.recorder.scrub().learn(sent);
         self.recorder.scrub().learn(received);
+    }
+
+    /// Shows the scrubber a body that was not sent.
+    pub(super) fn learn_unsent(&self, bytes: &[u8]) {
+        self.recorder.scrub().learn(bytes);
     }
 
     /// Records that the guest dropped the response before its end, without waiting for more.

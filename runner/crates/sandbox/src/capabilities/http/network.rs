@@ -1,7 +1,7 @@
 //! Sends one request over the network, on an idle connection of its route or on a new one.
 //!
 //! A server may close an idle connection while a request is on its way. The request is then sent again on a new one, but
-//! only if that is harmless: it only reads, or TCP shows that the server had received none of it.
+//! only if that is harmless: it only reads, or it is certain that the server has not acted on it.
 
 mod connection;
 mod download;
@@ -114,7 +114,7 @@ impl Network {
             Some(connection) => self.send_on_idle(job, connection, &head, &upload, times).await?,
             None => None,
         };
-        let (mut response, connection) = match answer {
+        let (mut response, mut connection) = match answer {
             Some(answer) => answer,
             // Boxed, because a handshake has much state, which every waiting job would carry.
             None => Box::pin(self.send_on_new(job, route, head, &upload, times)).await?,
@@ -122,6 +122,7 @@ impl Network {
         if !job.count_fields(response.headers()) {
             return Err(job.received_too_much());
         }
+        connection.had_body = asked.has_body;
         let (idle_max, is_empty) = (asked.idle_max(&response), response.body().is_end_stream());
         let gzip = (unpacks && !is_empty).then(|| Unpacker::of(response.headers_mut())).flatten();
         let mut response = response.map(|incoming| Download {
@@ -154,11 +155,12 @@ impl Network {
         let sent = exchange(job, &mut connection, head.clone(), upload, times).await;
         let is_harmless = match &sent {
             // Some servers say this before they close an idle connection.
-            Ok(response) => {
-                response.status() == StatusCode::REQUEST_TIMEOUT && connection.has_missed_the_request()
+            Ok(response) if response.status() == StatusCode::REQUEST_TIMEOUT => {
+                connection.has_lost_the_request().await
             }
+            Ok(response) => connection.had_body && reuse::quotes_request_line(response, &head.method),
             Err(RequestError { code: Error::ConnectionTerminated, .. }) => {
-                head.method.is_safe() || connection.was_closed_before_the_request()
+                head.method.is_safe() || connection.has_lost_the_request().await
             }
             Err(_) => false,
         };

@@ -47,10 +47,17 @@ struct Notes {
 impl Notes {
     fn failed(&mut self, fault: &RequestError) {
         // If the job timed out while it waited, the journal records the response as unfinished.
-        if let Some(exchange) = self.exchange.take().filter(|_| !self.job.remaining().is_zero()) {
+        if let Some(exchange) = self.exchange.take_if(|_| !self.job.remaining().is_zero()) {
             exchange.ended(Some(fault.noted()));
         }
         self.job.note(&self.method, self.target.as_ref(), fault);
+    }
+}
+
+impl Drop for Notes {
+    /// The request has no end, for example after its timeout.
+    fn drop(&mut self) {
+        self.exchange.iter().for_each(Exchange::learn);
     }
 }
 
@@ -112,8 +119,8 @@ impl ResponseBody {
     }
 
     /// Records that the guest does not want the rest.
-    pub(super) fn leave(self) {
-        self.notes.exchange.iter().for_each(Exchange::left);
+    pub(super) fn leave(mut self) {
+        self.notes.exchange.take().iter().for_each(Exchange::left);
     }
 }
 

@@ -81,8 +81,9 @@ impl Proxy {
             .map_err(|error| self.failed(&format!("failed: {error}")))?;
         let why = match read_status(stream).await.map_err(|why| self.failed(&why))? {
             200..=299 => return Ok(()),
-            407 if self.authorization.is_some() => {
-                "rejects the user and password (407): correct them in the setting proxy".to_owned()
+            // Some proxies answer 401.
+            status @ (401 | 407) if self.authorization.is_some() => {
+                format!("rejects the user and password ({status}): correct them in the setting proxy")
             }
             407 => "requires a login (407): add USER:PASSWORD@ to the setting proxy".to_owned(),
             403 if !self.resolves => format!(

@@ -124,7 +124,7 @@ fn remedy(alert: AlertDescription) -> Option<&'static str> {
         // TLS 1.2 has no alert of its own for a missing certificate.
         Alert::HandshakeFailure => {
             "the server requires a client certificate (allow.secrets with certificate = true), or has only \
-             outdated ciphers"
+             ciphers or keys that Hourhand doesn't support"
         }
         Alert::BadCertificate
         | Alert::UnsupportedCertificate

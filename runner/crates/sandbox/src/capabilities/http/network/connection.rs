@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 
-use super::stream::{SharedStream, Stream};
+use super::stream::{Fate, SharedStream, Stream};
 use super::upload::Upload;
 use crate::capabilities::http::connect::Route;
 
@@ -19,9 +19,14 @@ use crate::capabilities::http::connect::Route;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of header fields in a response.
 const FIELDS_MAX: usize = 128;
+/// How long a request that has crossed the server's close waits for the reset, and how often it looks. No event says it.
+const RESET_WITHIN: Duration = Duration::from_secs(1);
+const LOOK_EVERY: Duration = Duration::from_millis(2);
 
 pub(super) struct Connection {
     pub(super) route: Route,
+    /// Whether its last request had a body.
+    pub(super) had_body: bool,
     sender: http1::SendRequest<Upload>,
     /// Reads and writes; `None` once the connection is over.
     driver: Option<http1::Connection<TokioIo<SharedStream>, Upload>>,
@@ -42,7 +47,8 @@ impl Connection {
             .handshake(TokioIo::new(stream.clone()))
             .await?;
         let (opened, driver) = (clock::monotonic(), Some(driver));
-        Ok(Box::new(Self { route, sender, driver, stream, written_before: 0, opened, expires: opened }))
+        let (had_body, written_before, expires) = (false, 0, opened);
+        Ok(Box::new(Self { route, had_body, sender, driver, stream, written_before, opened, expires }))
     }
 
     /// Sends a request, and waits for the head of its response.
@@ -57,7 +63,11 @@ impl Connection {
         let mut future = pin!(future);
         poll_fn(|cx| {
             self.poll(cx);
-            future.as_mut().poll(cx)
+            let polled = future.as_mut().poll(cx);
+            if polled.is_pending() {
+                self.stream.acknowledge();
+            }
+            polled
         })
         .await
     }
@@ -67,15 +77,14 @@ impl Connection {
         self.driver.take_if(|driver| Pin::new(driver).poll(cx).is_ready());
     }
 
-    /// Whether the server closed the connection before it had received any of the request, which then had no effect.
-    pub(super) fn was_closed_before_the_request(&self) -> bool {
-        let is_over = self.stream.is_closed() || self.stream.written() == self.written_before;
-        is_over && self.has_missed_the_request()
-    }
-
-    /// Whether the server's answer or close was sent before any of the request had arrived.
-    pub(super) fn has_missed_the_request(&self) -> bool {
-        self.stream.has_only_received(self.written_before)
+    /// Whether the server had closed the connection before any of the request arrived, which then had no effect. Its
+    /// close proves that only together with the reset that the request causes, a round trip later.
+    pub(super) async fn has_lost_the_request(&self) -> bool {
+        let until = clock::monotonic() + RESET_WITHIN;
+        while self.stream.fate_after(self.written_before) == Fate::OnTheWay && clock::monotonic() < until {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        self.stream.fate_after(self.written_before) == Fate::Lost
     }
 
     /// Ends an exchange whose response was read. Returns whether another one can follow within `idle_max`.

@@ -3,12 +3,17 @@
 use std::io::{self, Write};
 
 use bytes::{Buf, Bytes};
-use flate2::write::MultiGzDecoder;
+use flate2::write::GzDecoder;
 use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH};
 
+/// What each member of a gzip stream begins with.
+const FIRST_BYTE: u8 = 0x1f;
+
 pub(super) struct Unpacker {
-    decoder: MultiGzDecoder<Vec<u8>>,
+    decoder: GzDecoder<Vec<u8>>,
+    /// The rest of the body is no gzip. Some servers add a line break or zeros, which other clients ignore too.
+    is_over: bool,
     /// What has arrived and is not unpacked yet.
     input: Bytes,
     packed_bytes: usize,
@@ -26,8 +31,8 @@ impl Unpacker {
         }
         headers.remove(CONTENT_ENCODING);
         headers.remove(CONTENT_LENGTH);
-        let decoder = MultiGzDecoder::new(Vec::new());
-        Some(Box::new(Self { decoder, input: Bytes::new(), packed_bytes: 0, unpacked_bytes: 0 }))
+        let (decoder, input) = (GzDecoder::new(Vec::new()), Bytes::new());
+        Some(Box::new(Self { decoder, is_over: false, input, packed_bytes: 0, unpacked_bytes: 0 }))
     }
 
     /// Adds packed bytes, after [`Self::next`] has used up the earlier ones.
@@ -38,14 +43,20 @@ impl Unpacker {
 
     /// The next unpacked bytes, some 64 KiB at most; `None` if it needs more input.
     pub(super) fn next(&mut self) -> io::Result<Option<Bytes>> {
-        while !self.input.is_empty() {
-            match self.decoder.write(&self.input)? {
-                0 => return Err(io::ErrorKind::InvalidData.into()),
-                used => self.input.advance(used),
-            }
+        while !self.input.is_empty() && !self.is_over {
+            let used = self.decoder.write(&self.input)?;
+            self.input.advance(used);
             self.decoder.flush()?;
             if let Some(unpacked) = self.take() {
                 return Ok(Some(unpacked));
+            }
+            // A body may have several members.
+            if used == 0 {
+                self.decoder.try_finish()?;
+                match self.input[0] {
+                    FIRST_BYTE => self.decoder = GzDecoder::new(Vec::new()),
+                    _ => self.is_over = true,
+                }
             }
         }
         Ok(None)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::header::{AUTHORIZATION, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response, StatusCode};
+use hyper::ext::ReasonPhrase;
 
 use super::head;
 
@@ -18,7 +19,7 @@ const MARGIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) struct Asked {
     is_head: bool,
-    has_body: bool,
+    pub(super) has_body: bool,
     /// Servers expect a body with its method.
     is_for_a_body: bool,
     /// It signs in with a scheme that holds for the whole connection.
@@ -50,6 +51,19 @@ impl Asked {
         let seconds = stated_seconds(headers).unwrap_or(u32::MAX);
         Duration::from_secs(seconds.into()).saturating_sub(MARGIN)
     }
+}
+
+/// Whether the server has refused the request's first line, and quotes it. Python's `http.server` does that if a handler
+/// left the body of the last request unread: it takes that body for the beginning of the line. So this request had no
+/// effect, and the response shows what another job has sent.
+pub(super) fn quotes_request_line<T>(response: &Response<T>, method: &Method) -> bool {
+    let is_refused = matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED);
+    let reason = response.extensions().get::<ReasonPhrase>().filter(|_| is_refused);
+    reason.is_some_and(|reason| {
+        let reason = String::from_utf8_lossy(reason.as_bytes());
+        let quoted = ["Unsupported method (", "Bad request syntax ("].map(|words| reason.strip_prefix(words));
+        quoted.into_iter().flatten().any(|line| line.contains(method.as_str()))
+    })
 }
 
 /// The number in `Keep-Alive: timeout=5, max=100`.

@@ -32,6 +32,8 @@ struct Watched {
     stream: Stream,
     /// The first sign that the connection is over.
     end: Option<End>,
+    /// Bytes have arrived that the kernel may not have acknowledged yet.
+    owes_ack: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,6 +42,16 @@ enum End {
     Closed,
     /// Any other end, such as a reset. It says nothing about what had arrived.
     Broken,
+}
+
+/// What has become of written bytes, after the server has ended the connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// They were never sent, or the server had closed its socket before they arrived.
+    Lost,
+    /// They are not acknowledged, but a server that has only stopped writing may still read them.
+    OnTheWay,
+    MayHaveArrived,
 }
 
 impl Socket {
@@ -95,7 +107,7 @@ impl Stream {
 
 impl SharedStream {
     pub(super) fn new(stream: Stream) -> Self {
-        Self(Arc::new(Mutex::new(Watched { stream, end: None })))
+        Self(Arc::new(Mutex::new(Watched { stream, end: None, owes_ack: false })))
     }
 
     /// Whether the server has neither closed it nor sent anything that is still unread.
@@ -108,49 +120,68 @@ impl SharedStream {
         self.0.lock().stream.socket().written
     }
 
-    /// Whether it is certain that the server had received only the first `bytes` when it answered or closed.
-    pub(super) fn has_only_received(&self, bytes: u64) -> bool {
+    /// What has become of the bytes after the first `bytes`.
+    pub(super) fn fate_after(&self, bytes: u64) -> Fate {
         let watched = self.0.lock();
         let socket = watched.stream.socket();
-        let later = socket.written - bytes;
-        later == 0 || (watched.end != Some(End::Broken) && socket.unacknowledged() >= later)
+        // Before the count, which no longer changes after a reset.
+        let (later, is_reset) = (socket.written - bytes, socket.tcp.peer_addr().is_err());
+        if later == 0 {
+            Fate::Lost
+        } else if watched.end == Some(End::Broken) || socket.unacknowledged() < later {
+            Fate::MayHaveArrived
+        } else if is_reset {
+            Fate::Lost
+        } else {
+            Fate::OnTheWay
+        }
     }
 
-    /// Whether the server has closed it in order.
-    pub(super) fn is_closed(&self) -> bool {
-        self.0.lock().end == Some(End::Closed)
+    /// Acknowledges at once what has arrived. A server with Nagle's algorithm holds back the rest of a response until
+    /// then, and the kernel would wait 40 ms on a connection that has carried requests before.
+    pub(super) fn acknowledge(&self) {
+        let mut watched = self.0.lock();
+        if std::mem::take(&mut watched.owes_ack) {
+            let _ = watched.stream.socket().tcp.set_quickack(true);
+        }
     }
 
     fn write<T>(&self, write: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let mut watched = self.0.lock();
-        let written = ready!(write(watched.stream.io()));
-        if let Err(error) = &written {
-            // A reset is reported as a broken pipe only if an orderly close came before it.
-            watched.end.get_or_insert(match error.kind() {
-                ErrorKind::BrokenPipe => End::Closed,
-                _ => End::Broken,
-            });
-        }
-        Poll::Ready(written)
+        let error = match ready!(write(watched.stream.io())) {
+            Ok(written) => return Poll::Ready(Ok(written)),
+            Err(error) => error,
+        };
+        // A reset is reported as a broken pipe only if an orderly close came before it.
+        let kind = error.kind();
+        watched.end.get_or_insert(if kind == ErrorKind::BrokenPipe { End::Closed } else { End::Broken });
+        // The server may have answered before it closed. The same reset wakes the reader, which finds that or the end.
+        let is_reset = matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
+        if is_reset { Poll::Pending } else { Poll::Ready(Err(error)) }
     }
 }
 
 impl AsyncRead for SharedStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (mut watched, room) = (self.0.lock(), buf.remaining());
-        let (end, read) = match ready!(watched.stream.io().poll_read(cx, buf)) {
-            Ok(()) if room == 0 || buf.remaining() < room => return Poll::Ready(Ok(())),
-            Err(error) if error.kind() != ErrorKind::UnexpectedEof => (End::Broken, Err(error)),
+        match ready!(watched.stream.io().poll_read(cx, buf)) {
+            Ok(()) if room == 0 || buf.remaining() < room => watched.owes_ack = true,
+            Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
+                watched.end.get_or_insert(End::Broken);
+                return Poll::Ready(Err(error));
+            }
             // Many servers close without TLS's own notice. hyper still detects a cut in a body that has a length or chunks.
-            _ => (End::Closed, Ok(())),
-        };
-        watched.end.get_or_insert(end);
-        Poll::Ready(read)
+            _ if *watched.end.get_or_insert(End::Closed) == End::Closed => {}
+            // A write has got the error.
+            _ => return Poll::Ready(Err(ErrorKind::ConnectionReset.into())),
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for SharedStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.0.lock().owes_ack = false;
         self.write(|io| io.poll_write(cx, bytes))
     }
 
@@ -158,8 +189,9 @@ impl AsyncWrite for SharedStream {
         self.write(|io| io.poll_flush(cx))
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.write(|io| io.poll_shutdown(cx))
+    /// Sends nothing, because further bytes could cause a reset that says nothing about the request. The drop closes it.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }
 

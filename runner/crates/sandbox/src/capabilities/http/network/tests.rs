@@ -1,7 +1,7 @@
 //! What no server can bring about at will: a close that crosses a request, and a full pool.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,6 +68,14 @@ async fn a_post_that_crosses_the_notice_of_a_timeout_is_sent_again() {
     server.write_all(b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\n\r\n").unwrap();
     drop(server);
     assert_eq!(scene.post(connection).await, Ok(Some("pay".into())));
+}
+
+#[tokio::test]
+async fn a_post_is_not_sent_again_if_the_server_has_only_stopped_writing() {
+    let scene = Scene::new();
+    let (connection, server) = scene.idle().await;
+    server.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(scene.post(connection).await.ok(), None);
 }
 
 #[tokio::test]

@@ -106,6 +106,14 @@ impl State {
     }
 }
 
+impl Drop for State {
+    fn drop(&mut self) {
+        if let (Some(exchange), Some(unsent)) = (&self.exchange, self.body.first()) {
+            exchange.learn_unsent(unsent);
+        }
+    }
+}
+
 impl Body for Upload {
     type Data = Bytes;
     type Error = Error;
