@@ -145,8 +145,11 @@ async fn after_a_close_without_an_answer_only_a_reading_request_is_sent_again() 
 #[tokio::test]
 async fn a_refusal_that_quotes_the_body_of_the_last_job_reaches_no_job() {
     for module in both() {
-        for reason in ["501 Unsupported method ('payPOST')", "400 Bad request syntax ('p ayPOST / HTTP/1.1')"]
-        {
+        for reason in [
+            "501 Unsupported method ('payPOST')",
+            "400 Bad request syntax ('p ayPOST / HTTP/1.1')",
+            "414 Too Long",
+        ] {
             let refusal = format!("HTTP/1.1 {reason}\r\nContent-Length: 3\r\n\r\npay");
             let server = Server::start(move |_, earlier, stream| {
                 say(stream, if earlier == 1 { &refusal } else { OK })

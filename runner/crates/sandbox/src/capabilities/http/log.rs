@@ -185,11 +185,6 @@ impl Exchange {
         self.recorder.scrub().learn(received);
     }
 
-    /// Shows the scrubber a body that was not sent.
-    pub(super) fn learn_unsent(&self, bytes: &[u8]) {
-        self.recorder.scrub().learn(bytes);
-    }
-
     /// Records that the guest dropped the response before its end, without waiting for more.
     pub(super) fn left(&self) {
         let why = "the recorded attempt did not read the rest of this response";

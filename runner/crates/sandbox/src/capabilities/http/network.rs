@@ -158,7 +158,7 @@ impl Network {
             Ok(response) if response.status() == StatusCode::REQUEST_TIMEOUT => {
                 connection.has_lost_the_request().await
             }
-            Ok(response) => connection.had_body && reuse::quotes_request_line(response, &head.method),
+            Ok(response) => connection.had_body && reuse::refuses_request_line(response, &head.method),
             Err(RequestError { code: Error::ConnectionTerminated, .. }) => {
                 head.method.is_safe() || connection.has_lost_the_request().await
             }

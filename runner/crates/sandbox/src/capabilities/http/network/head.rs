@@ -58,7 +58,8 @@ pub(super) fn accept_gzip(head: &mut Parts) -> bool {
 
 /// The length in `Content-Length`.
 pub(crate) fn length(headers: &HeaderMap) -> Option<u64> {
-    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+    // Rust's parser would accept a plus.
+    headers.get(CONTENT_LENGTH)?.to_str().ok().filter(|text| !text.starts_with('+'))?.parse().ok()
 }
 
 /// Adds the framing headers (Content-Length, Transfer-Encoding) that hyper omits. hyper writes no length for an empty

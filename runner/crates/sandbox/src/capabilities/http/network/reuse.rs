@@ -53,10 +53,13 @@ impl Asked {
     }
 }
 
-/// Whether the server has refused the request's first line, and quotes it. Python's `http.server` does that if a handler
+/// Whether the server has refused the request's first line: as too long, or with a quote of it. Python's `http.server` does that if a handler
 /// left the body of the last request unread: it takes that body for the beginning of the line. So this request had no
-/// effect, and the response shows what another job has sent.
-pub(super) fn quotes_request_line<T>(response: &Response<T>, method: &Method) -> bool {
+/// effect, and the response may show what another job has sent.
+pub(super) fn refuses_request_line<T>(response: &Response<T>, method: &Method) -> bool {
+    if response.status() == StatusCode::URI_TOO_LONG {
+        return true;
+    }
     let is_refused = matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED);
     let reason = response.extensions().get::<ReasonPhrase>().filter(|_| is_refused);
     reason.is_some_and(|reason| {

@@ -107,9 +107,10 @@ impl State {
 }
 
 impl Drop for State {
+    /// Records the beginning of a body that got no connection, so that its hidden values get marks.
     fn drop(&mut self) {
         if let (Some(exchange), Some(unsent)) = (&self.exchange, self.body.first()) {
-            exchange.learn_unsent(unsent);
+            exchange.sent(unsent);
         }
     }
 }
