@@ -107,6 +107,8 @@ impl Core {
         ));
         let (outcomes, to_write) = Outcomes::new();
         let shadows = Shadows::start(sandbox.clone()).context("cannot start the thread for shadows")?;
+        let of_pool = sandbox.clone();
+        let guests_compute = move || of_pool.has_computing_guests();
         let executor = Executor {
             shadows: Arc::new(shadows),
             name: settings.name.clone(),
@@ -122,7 +124,7 @@ impl Core {
             start_check: StartCheck { store, io: Handle::current(), heartbeat: heartbeat.clone() },
             memory: MemoryPressure::default(),
             dead_letters: DeadLetterLog::default(),
-            pool: Arc::new(ExecutorPool::new(guests, hourhand_sandbox::guest_threads())),
+            pool: Arc::new(ExecutorPool::new(guests, hourhand_sandbox::guest_threads(), guests_compute)),
             timer: Mutex::new(None),
         };
         let executor = executor.start(loops.enter("timer")).context("cannot start the timer")?;

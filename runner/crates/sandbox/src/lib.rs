@@ -223,6 +223,11 @@ impl Sandbox {
         self.shared.http.allow_until(until);
     }
 
+    /// Whether a guest that has used up a time slice has its next turn now.
+    pub fn has_computing_guests(&self) -> bool {
+        self.shared.cpu_slots.is_any_taken()
+    }
+
     /// The connections of handlers' HTTP requests.
     pub fn http_connections(&self) -> HttpConnections {
         self.shared.network.connections()

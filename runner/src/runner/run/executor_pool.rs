@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 /// A worker yields its thread to other tasks after this many jobs.
 const JOBS_IN_A_ROW: usize = 64;
 /// What a job that waits adds to that count. So the jobs whose answers have come end before many more begin, and the
-/// instances that are alive at once stay in the processor's cache.
+/// instances that are alive at once stay in the processor's cache. It adds nothing while guests compute, because each
+/// yield would then delay the queue by a time slice.
 const WAITING_JOB_ADDS: usize = 7;
 
 /// A pool of workers. `J` is the type of a job.
@@ -24,6 +25,7 @@ pub(crate) struct ExecutorPool<J> {
     guests: Handle,
     /// Most workers that take from the queue at once: as many as there are threads.
     most: usize,
+    guests_compute: Box<dyn Fn() -> bool + Send + Sync>,
     inner: Mutex<Inner<J>>,
 }
 
@@ -35,9 +37,13 @@ struct Inner<J> {
 
 impl<J: Send + 'static> ExecutorPool<J> {
     /// Jobs will run on `guests`, a runtime with `threads` threads.
-    pub(crate) fn new(guests: Handle, threads: usize) -> Self {
+    pub(crate) fn new(
+        guests: Handle,
+        threads: usize,
+        guests_compute: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
         let inner = Mutex::new(Inner { queue: VecDeque::new(), working: 0 });
-        Self { guests, most: threads.max(1), inner }
+        Self { guests, most: threads.max(1), guests_compute: Box::new(guests_compute), inner }
     }
 
     /// Whether all guest threads have work now.
@@ -122,7 +128,8 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
             another
         };
         if another {
-            self.pool.guests.spawn(Arc::clone(&self.pool).work(self.run, self.in_a_row + WAITING_JOB_ADDS));
+            let in_a_row = if (self.pool.guests_compute)() { 0 } else { self.in_a_row + WAITING_JOB_ADDS };
+            self.pool.guests.spawn(Arc::clone(&self.pool).work(self.run, in_a_row));
         }
     }
 
@@ -168,7 +175,7 @@ mod tests {
     #[test]
     fn jobs_that_wait_keep_none_of_the_others() {
         let runtime = threads(2);
-        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2));
+        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
         let mut wake = Vec::new();
         let mut jobs: Vec<Job> = Vec::new();
@@ -199,7 +206,7 @@ mod tests {
     #[test]
     fn a_single_thread_runs_them_in_their_order() {
         let runtime = threads(1);
-        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1));
+        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
         pool.push((0..1_000).map(|number| (number, None, done.clone())), run);
         for number in 0..1_000 {
@@ -217,7 +224,7 @@ mod tests {
             let _ = done.send(number);
         }
         let runtime = threads(2);
-        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2));
+        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
         pool.push([(0, None, done.clone())], computes);
         while !pool.inner.lock().queue.is_empty() {
@@ -237,7 +244,7 @@ mod tests {
     #[test]
     fn a_panic_stops_nobody_else() {
         let runtime = threads(1);
-        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1));
+        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
         for _ in 0..3 {
             pool.push((0..3).map(|number| (number, None, done.clone())), panics_at_first);
@@ -260,7 +267,7 @@ mod tests {
     #[test]
     fn no_more_workers_than_threads_take_jobs() {
         let runtime = threads(4);
-        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2));
+        let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
         for _ in 0..100 {
             pool.push((0..5).map(|number| (number, None, done.clone())), busy);

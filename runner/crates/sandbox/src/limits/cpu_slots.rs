@@ -18,6 +18,7 @@ use tokio::task::yield_now;
 #[derive(Clone)]
 pub(crate) struct CpuSlots {
     slots: Arc<Semaphore>,
+    count: usize,
 }
 
 /// Set by a checkpoint when it preempts the guest.
@@ -33,7 +34,12 @@ impl Preempted {
 
 impl CpuSlots {
     pub(crate) fn new(guest_threads: usize) -> Self {
-        Self { slots: Arc::new(Semaphore::new(guest_threads.max(1))) }
+        let count = guest_threads.max(1);
+        Self { slots: Arc::new(Semaphore::new(count)), count }
+    }
+
+    pub(crate) fn is_any_taken(&self) -> bool {
+        self.slots.available_permits() < self.count
     }
 
     /// Runs `guest`, which waits for a slot each time after it was preempted.
