@@ -128,7 +128,7 @@ fn a_receiver_sets_the_delay_only_within_bounds(on: StoreKind) {
         let n: usize = seen.target[1..].parse().expect("a number");
         Reply::Plain(429, vec![("Retry-After", CASES[n].0.to_owned())], Vec::new())
     });
-    grant(&here, &server, KEY, "[retry]\nbase = '10m'\n");
+    grant(&here, &server, KEY, "[retry]\nbase = '10m'\njitter = 0\n");
     let _runner = here.runner(&[]);
     for (n, (asked, minutes)) in CASES.into_iter().enumerate() {
         hook(&here, asked, &server.url(&format!("/{n}")));

@@ -207,7 +207,7 @@ fn serve(stream: &TcpStream, shared: &Shared) -> std::io::Result<()> {
             for (name, value) in headers {
                 head.push_str(&format!("{name}: {value}\r\n"));
             }
-            wire.write_all(format!("{head}\r\n").as_bytes())?;
+            wire.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes())?;
             wire.write_all(&body)?;
             wire.flush()
         }

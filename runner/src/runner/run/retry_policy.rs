@@ -123,6 +123,12 @@ mod tests {
     }
 
     #[test]
+    fn jitter_only_adds_to_the_backoff_that_a_handler_is_told() {
+        let backoff = Backoff { base_ms: 1_000, max_ms: 60_000, jitter: 0.5 };
+        assert_eq!([0.0, 0.5, 1.0].map(|draw| backoff_fact(&backoff, 2, draw).1), ["2000", "2500", "3000"]);
+    }
+
+    #[test]
     fn a_permanent_failure_never_retries() {
         let end = RunEnd::Permanent { reason: Reason::Decode, message: "bad".to_owned() };
         assert!(matches!(

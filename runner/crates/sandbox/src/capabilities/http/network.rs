@@ -109,8 +109,12 @@ impl Network {
         let asked = Asked::of(&head, length.map_or(!body.is_end_stream(), |bytes| bytes > 0));
         let upload = Upload::new(body, job, exchange);
 
-        let may_reuse = length.is_none_or(|bytes| bytes <= REUSING_BYTES_MAX);
-        let answer = match may_reuse.then(|| self.pool.take(&route)).flatten() {
+        let idle = match length {
+            Some(bytes) if bytes > REUSING_BYTES_MAX => None,
+            _ if head.method.is_safe() => self.pool.take(&route),
+            _ => self.pool.take_trusted(&route).await,
+        };
+        let answer = match idle {
             Some(connection) => self.send_on_idle(job, connection, &head, &upload, times).await?,
             None => None,
         };
@@ -160,6 +164,7 @@ impl Network {
             }
             Ok(response) => connection.had_body && reuse::refuses_request_line(response, &head.method),
             Err(RequestError { code: Error::ConnectionTerminated, .. }) => {
+                self.pool.distrust(&connection.route);
                 head.method.is_safe() || connection.has_lost_the_request().await
             }
             Err(_) => false,

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use hourhand_core::clock::{self, Monotonic};
@@ -22,6 +22,8 @@ const FIELDS_MAX: usize = 128;
 /// How long a request that has crossed the server's close waits for the reset, and how often it looks. No event says it.
 const RESET_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// A server that closes after each response without saying so does that within this time.
+const CLOSES_WITHIN: Duration = Duration::from_millis(30);
 
 pub(super) struct Connection {
     pub(super) route: Route,
@@ -33,7 +35,10 @@ pub(super) struct Connection {
     stream: SharedStream,
     /// The bytes written before the present request.
     written_before: u64,
+    /// Its server is known to keep connections open.
+    pub(super) is_trusted: bool,
     opened: Monotonic,
+    pub(super) idle_since: Monotonic,
     /// When it stops taking requests.
     expires: Monotonic,
 }
@@ -47,8 +52,18 @@ impl Connection {
             .handshake(TokioIo::new(stream.clone()))
             .await?;
         let (opened, driver) = (clock::monotonic(), Some(driver));
-        let (had_body, written_before, expires) = (false, 0, opened);
-        Ok(Box::new(Self { route, had_body, sender, driver, stream, written_before, opened, expires }))
+        Ok(Box::new(Self {
+            route,
+            had_body: false,
+            sender,
+            driver,
+            stream,
+            written_before: 0,
+            is_trusted: false,
+            opened,
+            idle_since: opened,
+            expires: opened,
+        }))
     }
 
     /// Sends a request, and waits for the head of its response.
@@ -89,8 +104,19 @@ impl Connection {
 
     /// Ends an exchange whose response was read. Returns whether another one can follow within `idle_max`.
     pub(super) fn rest(&mut self, idle_max: Duration) -> bool {
-        self.expires = (self.opened + self.route.keep_alive).min(clock::monotonic() + idle_max);
+        self.idle_since = clock::monotonic();
+        self.expires = (self.opened + self.route.keep_alive).min(self.idle_since + idle_max);
         self.is_ready()
+    }
+
+    /// Waits until it shows whether the server keeps this idle connection open.
+    pub(super) async fn stays_open(&mut self) -> bool {
+        let until = self.idle_since + CLOSES_WITHIN;
+        let closed = poll_fn(|cx| {
+            self.poll(cx);
+            if self.driver.is_none() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        tokio::time::timeout_at(until.into(), closed).await.is_err() && self.is_usable()
     }
 
     /// Whether an idle connection can take a request. Bytes that nobody asked for rule that out.

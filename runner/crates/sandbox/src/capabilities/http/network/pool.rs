@@ -22,6 +22,8 @@ pub(super) struct Pool {
 struct Idle {
     /// The one that was used last is at the back.
     connections: VecDeque<Box<Connection>>,
+    /// The latest routes whose servers have kept a connection open.
+    trusted: VecDeque<Route>,
     /// Runs only while there are connections.
     sweeper: Option<JoinHandle<()>>,
 }
@@ -46,6 +48,28 @@ impl Pool {
                 return Some(connection);
             }
         }
+    }
+
+    /// Like [`Self::take`], for a request that must not be sent twice. Some servers close after each response without
+    /// saying so, and such a request would fail if it met that close. So a route's first reuse waits a moment.
+    pub(super) async fn take_trusted(&self, route: &Route) -> Option<Box<Connection>> {
+        let mut connection = self.take(route)?;
+        if !connection.is_trusted && !self.idle.lock().trusted.contains(route) {
+            if !connection.stays_open().await {
+                return None;
+            }
+            self.distrust(route);
+            let trusted = &mut self.idle.lock().trusted;
+            trusted.truncate(self.idle_max);
+            trusted.push_front(route.clone());
+        }
+        connection.is_trusted = true;
+        Some(connection)
+    }
+
+    /// Forgets that the server of this route keeps connections open.
+    pub(super) fn distrust(&self, route: &Route) {
+        self.idle.lock().trusted.retain(|trusted| trusted != route);
     }
 
     /// Keeps a connection. A full pool closes the one that has been idle the longest.

@@ -98,6 +98,26 @@ async fn a_post_that_the_server_has_read_is_not_sent_again_however_it_ends() {
 }
 
 #[tokio::test]
+async fn a_post_waits_for_a_close_until_the_server_has_kept_a_connection_open() {
+    let (scene, pool) = (Scene::new(), Pool::new(9));
+    let put = async |is_just_answered| {
+        let (mut connection, server) = scene.idle().await;
+        if is_just_answered {
+            connection.idle_since += Duration::from_secs(600);
+        }
+        pool.put(connection);
+        server
+    };
+    let server = put(true).await;
+    let (taken, ()) = tokio::join!(biased; pool.take_trusted(&scene.route), async { drop(server) });
+    assert!(taken.is_none());
+    for is_just_answered in [false, true] {
+        let _server = put(is_just_answered).await;
+        assert!(pool.take_trusted(&scene.route).await.is_some());
+    }
+}
+
+#[tokio::test]
 async fn a_full_pool_closes_the_connection_that_has_been_idle_the_longest() {
     let (scene, pool) = (Scene::new(), Pool::new(2));
     let mut servers = Vec::new();
