@@ -128,7 +128,7 @@ fn a_javascript_handler_sends_requests_enqueues_and_remembers() {
     let (allowed, other) = (web.url("").trim_end_matches('/').to_owned(), Web::start(|_| Reply::status(200)));
     here.manifest(
         "deliver",
-        &format!("[retry]\nattempts = 1\nbase = '10m'\n[allow]\nhttp = ['{allowed}']\nstate = true\nenqueue = ['echo']\n"),
+        &format!("[retry]\nattempts = 1\nbase = '10m'\njitter = 0\n[allow]\nhttp = ['{allowed}']\nstate = true\nenqueue = ['echo']\n"),
     );
     fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']\n")
         .expect("a file");

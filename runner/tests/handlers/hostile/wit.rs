@@ -120,17 +120,23 @@ impl Wit {
     pub fn by_value(&self, function: &Function) -> Vec<(usize, Spot)> {
         let mut spots = Vec::new();
         let mut position = 0;
-        for param in &function.params {
-            let placed = self.placed(&param.ty, 0, &[]);
-            match (&param.ty, placed.as_slice()) {
+        let kind = |ty: &Type| if let Type::Id(id) = ty { Some(&self.resolve.types[*id].kind) } else { None };
+        // Each field of a record is an argument of its own.
+        let types = function.params.iter().flat_map(|param| match kind(&param.ty) {
+            Some(TypeDefKind::Record(record)) => record.fields.iter().map(|field| field.ty).collect(),
+            _ => vec![param.ty],
+        });
+        for ty in types {
+            let placed = self.placed(&ty, 0, &[]);
+            match (kind(&ty), placed.as_slice()) {
                 (_, []) => position += 1,
                 (_, [Placed { spot: spot @ Spot::List { .. }, .. }]) => {
                     spots.push((position, *spot));
                     position += 2;
                 }
-                (_, [Placed { spot: spot @ Spot::Case(_), .. }]) => {
+                (kind, [Placed { spot: spot @ Spot::Case(_), .. }]) => {
                     spots.push((position, *spot));
-                    position += 1;
+                    position += 1 + usize::from(matches!(kind, Some(TypeDefKind::Option(_))));
                 }
                 _ => panic!(
                     "{} passes more than one thing in an argument: say here how they lie",

@@ -261,6 +261,8 @@ mod tests {
         ("hourhand:job/host.report-panic", "the last one is kept, and cut"),
         ("hourhand:job/host.progress", "the last one is kept, and cut"),
         ("hourhand:job/host.secret", "nothing is kept"),
+        ("hourhand:job/http.send", "the request under way, with its connection"),
+        ("hourhand:job/http.write", "the request under way, with its connection"),
         ("hourhand:job/jobs.enqueue", "the jobs that it enqueues"),
         ("hourhand:job/state.get", "the state in its hands"),
         ("hourhand:job/state.set", "the state in its hands"),
