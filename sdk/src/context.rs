@@ -74,8 +74,8 @@ impl Context {
     /// });
     /// ```
     pub fn retry_delay(&self, asked: Option<Duration>) -> Duration {
-        let told = self.fact(BACKOFF_FACT).and_then(|ms| ms.parse().ok());
-        let backoff = told.map_or(BACKOFF_DEFAULT, Duration::from_millis);
+        let backoff_ms = self.fact(BACKOFF_FACT).and_then(|ms| ms.parse().ok());
+        let backoff = backoff_ms.map_or(BACKOFF_DEFAULT, Duration::from_millis);
         asked.unwrap_or_default().clamp(backoff, backoff + BEYOND_BACKOFF_MAX)
     }
 

@@ -1,4 +1,4 @@
-//! One HTTP/1.1 connection. It has no task: whoever waits for it does its I/O, and dropping it closes it.
+//! One HTTP/1.1 connection. The request that uses it does its I/O, without a task of its own. Dropping it closes it.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -119,7 +119,7 @@ impl Connection {
         tokio::time::timeout_at(until.into(), closed).await.is_err() && self.is_usable()
     }
 
-    /// Whether an idle connection can take a request. Bytes that nobody asked for rule that out.
+    /// Whether an idle connection can take a request. It cannot if the server has closed it or sent extra bytes.
     pub(super) fn is_usable(&mut self) -> bool {
         self.is_ready() && self.stream.is_silent()
     }
