@@ -1,0 +1,266 @@
+/** Milliseconds, or a text with the units `ms`, `s`, `m`, `h` and `d`, such as `"1m30s"`. */
+export type Duration = number | string;
+
+/**
+ * Defines the handler of the jobs of `kind`. A module can have any number of handlers.
+ *
+ * `run` gets the payload, read as JSON. An empty payload is `null`, and an integer from 2^53 on is a `BigInt`.
+ * Its return value is the job's result: a `Uint8Array` as it is, `undefined` as no result, anything else as JSON.
+ */
+export function handler<Payload = unknown, Result = unknown>(
+  kind: string,
+  run: Run<Payload, Result>,
+): Handler<Payload, Result>;
+/** With `payload: "bytes"`, `run` gets the bytes of the payload. */
+export function handler<Result>(
+  kind: string,
+  settings: Settings & { payload: "bytes" },
+  run: Run<Uint8Array, Result>,
+): Handler<Uint8Array, Result>;
+/** With a schema of zod, valibot or another Standard Schema, a payload that doesn't fit is a dead letter at once. */
+export function handler<Input, Payload, Result>(
+  kind: string,
+  settings: Settings & { payload: Schema<Input, Payload> },
+  run: Run<NoInfer<Payload>, Result>,
+): Handler<Input, Result>;
+/** With a function, `run` gets its return value. If the function throws, the job is a dead letter at once. */
+export function handler<Payload, Result>(
+  kind: string,
+  settings: Settings & { payload: (json: unknown) => Payload | Promise<Payload> },
+  run: Run<NoInfer<Payload>, Result>,
+): Handler<unknown, Result>;
+/** Without the setting `payload`, nothing checks that the JSON has the type that `run` declares. */
+export function handler<Payload = unknown, Result = unknown>(
+  kind: string,
+  settings: Settings & { payload?: undefined },
+  run: Run<Payload, Result>,
+): Handler<Payload, Result>;
+
+export type Run<Payload, Result> = (payload: Payload, job: Job) => Result | Promise<Result>;
+
+/** Pass it to `job.enqueue` or to `TestHost.run`. */
+export interface Handler<Payload = unknown, Result = unknown> {
+  readonly kind: string;
+  /** Exists only for the type checker. */
+  readonly "~types"?: { payload: Payload; result: Result };
+}
+
+/** The part of https://standardschema.dev that a handler uses. */
+export interface Schema<Input = unknown, Output = Input> {
+  readonly "~standard": {
+    readonly validate: (value: unknown) => Validated<Output> | Promise<Validated<Output>>;
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+  };
+}
+export type Validated<Output> =
+  | { readonly value: Output; readonly issues?: undefined }
+  | { readonly issues: readonly SchemaIssue[] };
+export interface SchemaIssue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+/** They apply unless the job or the manifest sets another value. Invalid settings fail the build. */
+export interface Settings {
+  /** For one attempt: 1 ms to 24 h. Default: 30 s. */
+  timeout?: Duration;
+  /** 1 to 1000. Default: 5. */
+  maxAttempts?: number;
+  /** `"exp(15s, 1h)"` (the default), `"exp(15s, 1h, 10%)"`, `"fixed(30s)"` or `"none"`. */
+  backoff?: string;
+  /** Keeps results over 4 KiB. */
+  keepResults?: boolean;
+  /** For one job, such as `"64MiB"`. Default: 128 MiB. */
+  memory?: string;
+  /** The targets of `fetch`, such as `"https://api.example.com"`. It narrows what the manifest grants. */
+  http?: readonly string[];
+  /** The secrets that the handler reads. It narrows what the manifest grants. */
+  secrets?: readonly string[];
+  /** The kinds that the handler enqueues, such as `"mail_*"`. It narrows what the manifest grants. */
+  enqueue?: readonly string[];
+  /** Whether the handler uses state. It narrows what the manifest grants. */
+  state?: boolean;
+  /** When jobs of this kind come by themselves, such as `"30 2 * * *"`. */
+  cron?: string;
+  /** The time zone of `cron`, such as `"Europe/Berlin"`. Default: UTC. */
+  tz?: string;
+}
+
+/** The running job. All calls return at once, without a promise. */
+export interface Job {
+  /** The same for every attempt, so it is a good idempotency key. */
+  readonly id: string;
+  readonly kind: string;
+  readonly queue: string;
+  /** Counts from 1. */
+  readonly attempt: number;
+  readonly maxAttempts: number;
+  readonly isLastAttempt: boolean;
+  readonly enqueuedAt: Date;
+  readonly dueAt: Date;
+  /** When this attempt times out. */
+  readonly deadline: Date;
+  /** The time that a schedule's job stands for, in the schedule's time zone: `"2026-12-25T02:00:00+01:00"`. */
+  readonly scheduledFor: string | undefined;
+  /** The metadata. If a key occurs more than once, this has its last value. */
+  readonly meta: Readonly<Record<string, string | undefined>>;
+  /** All metadata, in order. */
+  readonly metaAll: readonly (readonly [key: string, value: string])[];
+  /** Further values from the runner, by name. */
+  readonly facts: Readonly<Record<string, string | undefined>>;
+  /** The W3C trace context that the job was enqueued with. */
+  readonly traceparent: string | undefined;
+  /** The bytes that were enqueued. */
+  readonly payload: Uint8Array;
+  readonly log: Log;
+  readonly state: State;
+  /** The milliseconds until the deadline, or 0. */
+  remainingMs(): number;
+  /**
+   * The milliseconds for `Retry` when a server has asked for a delay: at least the job's backoff, and at most two
+   * hours more. `asked` is milliseconds, or the text of a `Retry-After` header.
+   */
+  retryDelay(asked?: number | string | null): number;
+  /** Reports 0 to 100 percent, which `hourhand job show` prints. */
+  progress(percent: number, message?: string): void;
+  /** A handler that calls this regularly has one second to clean up after a cancellation. */
+  isCancelled(): boolean;
+  /** @throws {Refused} if the manifest doesn't grant the secret */
+  secret(name: string): string;
+  /**
+   * Enqueues a job together with this job's completion, and returns its id. The payload is written like a result.
+   * @throws {Refused}
+   */
+  enqueue(kind: string, payload?: unknown, options?: EnqueueOptions): string;
+  enqueue<Payload>(handler: Handler<Payload>, payload: NoInfer<Payload>, options?: EnqueueOptions): string;
+  enqueue(handler: Handler, payload?: undefined, options?: EnqueueOptions): string;
+  /** The database that has this name in the runner's settings. */
+  sql(database: string): Database;
+}
+
+export type Level = "error" | "warn" | "info" | "debug" | "trace";
+/** Each call writes one line to the job's log. Objects are written as JSON. */
+export type Log = Readonly<Record<Level, (...parts: unknown[]) => void>>;
+
+export type Priority = "high" | "normal" | "low";
+
+export interface EnqueueOptions {
+  /** Counts from the completion of the running job. */
+  delay?: Duration | undefined;
+  /** In place of `delay`: a `Date`, or milliseconds since 1970. */
+  at?: Date | number | undefined;
+  /** If another job of the queue has this id, nothing is enqueued. */
+  id?: string | undefined;
+  /** How long no other job may have the id: `"started"`, `"ended"`, or a duration. */
+  idUntil?: Duration | undefined;
+  /** Default: the kind. */
+  queue?: string | undefined;
+  priority?: Priority | undefined;
+  maxAttempts?: number | undefined;
+  timeout?: Duration | undefined;
+  meta?: Readonly<Record<string, string | undefined>> | Iterable<readonly [string, string]> | undefined;
+  /** Jobs of a queue with the same ordering key run one at a time, in order. */
+  orderingKey?: string | undefined;
+  /** Jobs with the same limit key share the limits that their manifest sets for each key. */
+  limitKey?: string | undefined;
+  /** Adds the job to this batch. */
+  batch?: string | undefined;
+  /** The job starts when all jobs of this batch have ended. It has no payload, and gets the batch's numbers. */
+  afterBatch?: string | undefined;
+}
+
+/** Entries that last from job to job. Changes are committed with the job's completion. Calls can throw `Refused`. */
+export interface State {
+  /** The entries of one customer or other thing: their keys begin with `scope/`. */
+  of(scope: string | number | bigint): State;
+  /** The entry, read as JSON. Nothing checks that it is a `T`. */
+  get<T = unknown>(key: string): T | undefined;
+  /** Writes the entry as JSON. */
+  set(key: string, value: unknown): void;
+  getBytes(key: string): Uint8Array | undefined;
+  setBytes(key: string, bytes: Uint8Array): void;
+  delete(key: string): void;
+  /** Adds to a whole number, 1 by default, and returns the sum. Increments don't conflict with each other. */
+  increment(key: string, by?: number): number;
+  /** For sums from 2^53 on. */
+  increment(key: string, by: bigint): bigint;
+}
+
+export type Row = Record<string, unknown>;
+/** A tagged template, or a text with `$1`, `$2` and so on. */
+export type Statement = TemplateStringsArray | string;
+
+/** Values travel beside a statement, never in its text. Calls can throw `SqlError`. Nothing checks that a row is a `T`. */
+export interface Database {
+  /** Returns the number of rows that the statement matched. */
+  execute(statement: Statement, ...parameters: unknown[]): number;
+  query<T = Row>(statement: Statement, ...parameters: unknown[]): T[];
+  /** Throws unless there is exactly one row. */
+  one<T = Row>(statement: Statement, ...parameters: unknown[]): T;
+  /** Throws if there is more than one row. */
+  optional<T = Row>(statement: Statement, ...parameters: unknown[]): T | null;
+  run<T = Row>(statement: Statement, ...parameters: unknown[]): Answer<T>;
+}
+
+export interface Answer<T = Row> {
+  columns: [name: string, type: string][];
+  rows: T[];
+  changed: number;
+  /** The id that MySQL or SQLite generated for an inserted row. */
+  lastId: number | bigint | null;
+}
+
+/** A parameter that is sent as JSON, also if it is an array, a string or null. */
+export class Json {
+  constructor(value: unknown);
+  readonly value: unknown;
+}
+
+/** Retries the job: after the given duration, or else after its backoff. Other errors are retries too. */
+export class Retry extends Error {
+  constructor(message: string, options?: { after?: Duration | undefined; cause?: unknown });
+  readonly afterMs: number | undefined;
+}
+
+/** Makes the job a dead letter at once. */
+export class Permanent extends Error {
+  constructor(message: string, options?: { cause?: unknown });
+}
+
+/** Runs the job again after this duration, at least 1 s. This doesn't count as an attempt. */
+export class Snooze extends Error {
+  constructor(duration: Duration);
+  readonly afterMs: number;
+}
+
+/** Makes the job a dead letter at once, because its payload is not what the handler takes. */
+export class Decode extends Error {
+  constructor(message: string, options?: { cause?: unknown });
+}
+
+/** Not granted by the manifest, over a limit, a wrong argument, or the store can't be reached now. */
+export type Refusal = "denied" | "limit" | "invalid" | "unavailable";
+
+/** Hourhand refused a call. */
+export class Refused extends Error {
+  constructor(reason: Refusal, message: string);
+  readonly reason: Refusal;
+}
+
+export interface SqlErrorDetails {
+  sqlstate?: string | undefined;
+  code?: number | undefined;
+  constraint?: string | undefined;
+  refusal?: Refusal | undefined;
+}
+
+/** The server rejected a statement, or Hourhand refused it. */
+export class SqlError extends Error {
+  constructor(message: string, details?: SqlErrorDetails);
+  readonly sqlstate: string | undefined;
+  /** The number of the error in MySQL or SQLite. */
+  readonly code: number | undefined;
+  readonly constraint: string | undefined;
+  /** Set if Hourhand refused the statement. */
+  readonly refusal: Refusal | undefined;
+}

@@ -1,0 +1,96 @@
+import type { Duration, Handler, Job, Level, Priority, Row } from "./index.js";
+
+/**
+ * Runs handlers natively, in place of a runner. It refuses what a runner refuses under any manifest.
+ * It has no manifest, timeouts, memory limits or retries. Runs are independent, also if they overlap.
+ */
+export class TestHost {
+  constructor(options?: TestOptions);
+  /** Runs one attempt. The payload is written as JSON, or passed as it is if it is a `Uint8Array`. */
+  run<Result>(handler: Handler<unknown, Result>, payload?: unknown): Promise<TestRun<Result>>;
+  /** Calls `work` with a job, to test a function that is not a handler. */
+  enter<T>(work: (job: Job) => T | Promise<T>): Promise<T>;
+}
+
+export interface TestOptions {
+  /** Default: `"test"`. */
+  id?: string;
+  /** Default: the handler's kind. */
+  kind?: string;
+  /** Default: the kind. */
+  queue?: string;
+  /** Default: 1. */
+  attempt?: number;
+  /** Default: the handler's setting, or 5. */
+  maxAttempts?: number;
+  /** Sets `job.deadline`. Default: the handler's setting, or 30 s. */
+  timeout?: Duration;
+  /** The backoff after this attempt, for `job.retryDelay`. Default: 15 s. */
+  backoff?: Duration;
+  /** Also sets `job.enqueuedAt`. Default: now. */
+  dueAt?: Date;
+  meta?: Record<string, string>;
+  traceparent?: string;
+  /** The entries before each run: JSON values, or `Uint8Array`s. */
+  state?: Record<string, unknown>;
+  /** All other secrets are denied. */
+  secrets?: Record<string, string>;
+  /** `job.isCancelled()` returns `false` this many times, and then `true`. */
+  cancelledAfter?: number;
+  /** Answers `fetch`. To fail a request, throw. Without this option, all requests are denied. */
+  http?: (request: Request) => Response | Promise<Response>;
+  /** Answers statements. To fail one, throw a `SqlError`. Without this option, all statements are denied. */
+  sql?: (statement: SentStatement) => SqlAnswer;
+}
+
+export interface SentStatement {
+  database: string;
+  /** With `$1`, `$2` and so on for the values of a tagged template. */
+  text: string;
+  /** As the database gets them: a `Date` is a string, and so are the elements of an array. */
+  parameters: unknown[];
+}
+
+/** The rows, or the number of matched rows, or both. The values of rows are converted like parameters. */
+export type SqlAnswer = Row[] | number | { rows?: Row[]; changed?: number; lastId?: number | bigint };
+
+export type Outcome = "completed" | "retry" | "permanent" | "snooze" | "decode" | "cancelled";
+
+export interface TestRun<Result = unknown> {
+  outcome: Outcome;
+  /** The result, read as JSON unless the handler returned bytes. Reading it throws if the run did not complete. */
+  readonly result: Result;
+  /** The message of a failure, as in the job's record. */
+  message: string | undefined;
+  /** The delay of a snooze, or of a retry that has one. */
+  afterMs: number | undefined;
+  /** The value that the handler threw. */
+  error: unknown;
+  /** The lines of `job.log`. */
+  logs: { level: Level; message: string }[];
+  progress: { percent: number; message: string }[];
+  /** Empty unless the run completed. */
+  enqueued: EnqueuedJob[];
+  /** All entries: as before the run, unless it completed. An entry that is not JSON is a `Uint8Array`. */
+  state: Record<string, unknown>;
+  /** All requests, also if the run did not complete. */
+  requests: Request[];
+  /** All statements, also if the run did not complete. */
+  statements: SentStatement[];
+}
+
+/** Options that the handler didn't set are absent. */
+export interface EnqueuedJob {
+  id: string;
+  kind: string;
+  queue: string;
+  /** Read as JSON. A payload that is not JSON is a `Uint8Array`, and an empty one is `undefined`. */
+  payload: unknown;
+  priority: Priority;
+  delayMs?: number;
+  at?: Date;
+  maxAttempts?: number;
+  timeoutMs?: number;
+  /** With the keys and batches, such as `"hourhand.ordering_key"`. */
+  meta: Record<string, string>;
+}
