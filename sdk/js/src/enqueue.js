@@ -1,0 +1,67 @@
+// Jobs that a handler enqueues.
+/** @import { EnqueueOptions, Handler } from "../types/index.js" */
+/** @import { Imports, WitNewJob } from "../types/runtime.js" */
+import { refusable } from "./errors.js";
+import { checkKeys, toBytes, toMs, toText, wrong } from "./values.js";
+
+/** The options that travel as metadata. */
+const RESERVED = /** @type {const} */ ([
+  ["orderingKey", "hourhand.ordering_key"],
+  ["limitKey", "hourhand.limit_key"],
+  ["batch", "hourhand.batch"],
+  ["afterBatch", "hourhand.after_batch"],
+]);
+const OPTIONS = ["delay", "at", "id", "idUntil", "queue", "priority", "maxAttempts", "timeout", "meta"].concat(
+  RESERVED.map(([option]) => option),
+);
+
+/** @type {(jobs: Imports["jobs"], kind: string | Handler, payload: unknown, options?: EnqueueOptions) => string} */
+export function enqueue(jobs, kind, payload, options = {}) {
+  checkKeys("options of enqueue", options, OPTIONS);
+  const { id, queue, priority = "normal", maxAttempts, timeout } = options;
+  if (!["high", "normal", "low"].includes(priority)) throw wrong("priority", '"high", "normal" or "low"', priority);
+  // The bindings would cut any other number to 32 bits. The runner checks the range.
+  if (maxAttempts !== undefined && maxAttempts !== maxAttempts >>> 0) {
+    throw wrong("maxAttempts", "a whole number from 1 to 1000", maxAttempts);
+  }
+  const job = {
+    kind: toText(typeof kind === "object" ? kind?.kind : kind, "the kind of a job"),
+    queue: queue === undefined ? undefined : toText(queue, "queue"),
+    id: id === undefined ? undefined : toText(id, "id"),
+    priority,
+    due: dueOf(options),
+    maxAttempts,
+    timeoutMs: timeout === undefined ? undefined : BigInt(toMs(timeout, "timeout")),
+    meta: metaOf(options),
+    payload: toBytes(payload),
+  };
+  return refusable(() => jobs.enqueue(job));
+}
+
+/** @type {(options: EnqueueOptions) => WitNewJob["due"]} */
+function dueOf({ delay, at }) {
+  if (at === undefined) return { tag: "in", val: delay === undefined ? 0n : BigInt(toMs(delay, "delay")) };
+  if (delay !== undefined) throw new TypeError("options of enqueue: expected delay or at, got both");
+  const ms = at instanceof Date ? at.getTime() : at;
+  if (!Number.isFinite(ms)) throw wrong("at", "a valid Date, or milliseconds since 1970", ms);
+  return { tag: "at", val: BigInt(toMs(ms, "at")) };
+}
+
+/** @type {(options: EnqueueOptions) => [string, string][]} */
+function metaOf(options) {
+  const { meta = [], idUntil } = options;
+  if (typeof meta !== "object" || meta === null) throw wrong("meta", "an object of strings", meta);
+  /** @type {[string, string][]} */
+  const pairs = [];
+  for (const [key, value] of Symbol.iterator in meta ? meta : Object.entries(meta)) {
+    if (value !== undefined) pairs.push([toText(key, "a key of meta"), toText(value, `meta ${key}`)]);
+  }
+  for (const [option, key] of RESERVED) {
+    if (options[option] !== undefined) pairs.push([key, toText(options[option], option)]);
+  }
+  if (idUntil !== undefined) {
+    const isEvent = idUntil === "started" || idUntil === "ended";
+    pairs.push(["hourhand.id_until", isEvent ? idUntil : String(toMs(idUntil, 'idUntil, unless "started" or "ended"'))]);
+  }
+  return pairs;
+}

@@ -1,0 +1,101 @@
+// Defines handlers, and runs one attempt: from the payload's bytes to the result, or to the failure.
+/** @import { Run, Schema, SchemaIssue, Settings } from "../types/index.js" */
+/** @import { Imports, WitFailure } from "../types/runtime.js" */
+/** @import { Job } from "./job.js" */
+import { causes, Decode, describe, isError, Permanent, Retry, Snooze } from "./errors.js";
+import { declare } from "./settings.js";
+import { readJson, wrong } from "./values.js";
+
+/** @typedef {"bytes" | Schema | ((json: unknown) => unknown) | undefined} Parser */
+
+/** The runner keeps less of a message. This bounds the copy. */
+const MESSAGE_LENGTH_MAX = 8 << 10;
+
+/** @type {Handler[]} */
+export const handlers = [];
+
+export class Handler {
+  /**
+   * @param {string} kind
+   * @param {Settings & {payload?: Parser}} settings
+   * @param {Run<any, unknown>} run
+   */
+  constructor(kind, settings, run) {
+    this.declaration = declare(kind, settings);
+    if (typeof run !== "function") throw wrong(`the last argument of the handler ${kind}`, "a function", run);
+    this.kind = kind;
+    this.parser = settings.payload;
+    this.run = run;
+  }
+
+  /**
+   * Returns what the user's function returns, which can be a promise.
+   * @param {Job} job
+   * @param {Uint8Array} bytes the payload
+   * @returns {unknown}
+   */
+  attempt(job, bytes) {
+    const { parser, run } = this;
+    if (parser === "bytes") return run(job.payload, job);
+    let json = null;
+    try {
+      if (bytes.length > 0) json = readJson(bytes);
+    } catch (/** @type {any} */ error) {
+      throw new Decode(`the payload is not JSON: ${error.message}`);
+    }
+    return parser ? parse(parser, json).then((payload) => run(payload, job)) : run(json, job);
+  }
+}
+
+/** @type {(kind: string, settings: any, run?: any) => Handler} */
+export function handler(kind, settings, run) {
+  const defined = run === undefined ? new Handler(kind, {}, settings) : new Handler(kind, settings, run);
+  handlers.push(defined);
+  return defined;
+}
+
+/** @type {(parser: Schema | ((json: unknown) => unknown), json: unknown) => Promise<unknown>} */
+async function parse(parser, json) {
+  let issues;
+  try {
+    // A schema can be a function too.
+    if (!("~standard" in parser)) return await parser(json);
+    const validated = await parser["~standard"].validate(json);
+    if (!validated.issues) return validated.value;
+    issues = validated.issues;
+  } catch (cause) {
+    throw new Decode("invalid payload", { cause });
+  }
+  throw new Decode(`invalid payload: ${issues.map(describeIssue).join("; ")}`);
+}
+
+/** @type {(issue: SchemaIssue) => string} */
+function describeIssue({ message, path = [] }) {
+  const place = Array.from(path, (step) => String(typeof step === "object" ? step.key : step)).join(".");
+  return place ? `${place}: ${message}` : message;
+}
+
+/**
+ * Converts what a handler threw. An error that is not one of the failures also logs its stack.
+ * @type {(thrown: unknown, imports: Imports) => WitFailure}
+ */
+export function toFailure(thrown, imports) {
+  if (thrown instanceof Snooze) return { tag: "snooze", val: BigInt(thrown.afterMs) };
+  const message = describe(thrown).slice(0, MESSAGE_LENGTH_MAX).toWellFormed();
+  if (thrown instanceof Permanent) return { tag: "permanent", val: message };
+  if (thrown instanceof Decode) return { tag: "decode", val: message };
+  const afterMs = thrown instanceof Retry && thrown.afterMs !== undefined ? BigInt(thrown.afterMs) : undefined;
+  if (!(thrown instanceof Retry)) logStacks(thrown, imports);
+  return { tag: "retry", val: { message, afterMs } };
+}
+
+/** @type {(thrown: unknown, imports: Imports) => void} */
+function logStacks(thrown, { host, stackOf }) {
+  for (const [index, error] of causes(thrown).filter(isError).entries()) {
+    const stack = String((stackOf ? stackOf(error) : error.stack) ?? "");
+    // Node.js begins a stack with the message, and the engine doesn't.
+    const frames = stack.slice(Math.max(0, stack.search(/^ +at /m)));
+    const title = `${index > 0 ? "caused by " : ""}${error.name}: ${error.message}`;
+    host.log("error", `${title}\n${frames}`.trimEnd().toWellFormed());
+  }
+}

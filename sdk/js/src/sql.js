@@ -1,0 +1,124 @@
+// Statements to the databases that the manifest grants. Values travel beside a statement, never in its text.
+/** @import { Answer, Database, Statement } from "../types/index.js" */
+/** @import { Imports, WitSqlError, WitValue } from "../types/runtime.js" */
+import { SqlError } from "./errors.js";
+import { asBytes, exact, fromJson, toJson } from "./values.js";
+
+export class Json {
+  /** @param {unknown} value */
+  constructor(value) {
+    this.value = value;
+  }
+}
+
+/** @type {(host: Imports["sql"], name: string) => Database} */
+export function database(host, name) {
+  /** @type {(statement: Statement, ...parameters: unknown[]) => Answer<any>} */
+  const answer = (statement, ...parameters) => send(host, name, textOf(statement), parameters);
+  return {
+    execute: (...call) => answer(...call).changed,
+    query: (...call) => answer(...call).rows,
+    one(...call) {
+      const row = atMostOne(answer(...call).rows);
+      if (!row) throw new SqlError("expected one row, got none: use optional if there may be none");
+      return row;
+    },
+    optional: (...call) => atMostOne(answer(...call).rows),
+    run: answer,
+  };
+}
+
+/** @type {<T>(rows: T[]) => T | null} */
+function atMostOne(rows) {
+  if (rows.length > 1) throw new SqlError(`expected one row, got ${rows.length}: use query, or add LIMIT 1`);
+  return rows[0] ?? null;
+}
+
+/**
+ * All databases take `$1`, `$2` and so on in order.
+ * @type {(statement: Statement) => string}
+ */
+function textOf(statement) {
+  if (typeof statement === "string") return statement;
+  if (!Array.isArray(statement?.raw)) {
+    throw new TypeError(`a statement is a text or a tagged template, got ${typeof statement}`);
+  }
+  // A piece is undefined if it has a backslash that JavaScript can't read, as in '\1'.
+  return statement.map((piece, index) => (index ? `$${index}` : "") + (piece ?? statement.raw[index])).join("");
+}
+
+/** @type {(host: Imports["sql"], name: string, text: string, parameters: unknown[]) => Answer} */
+function send(host, name, text, parameters) {
+  const sent = parameters.map((parameter, index) => toValue(parameter, index + 1));
+  let answer;
+  try {
+    answer = host.run(name, text.toWellFormed(), sent);
+  } catch (/** @type {any} */ error) {
+    throw error?.payload?.tag ? toError(error.payload) : error;
+  }
+  const { values, changed, lastId } = answer;
+  /** @type {Answer["columns"]} */
+  const columns = Array.from(answer.columns, ([column, type]) => [column, type]);
+  const rows = [];
+  for (let first = 0; first < values.length; first += columns.length) {
+    const cells = columns.map(([column, type], index) => [column, fromValue(values[first + index], type)]);
+    rows.push(Object.fromEntries(cells));
+  }
+  return { columns, rows, changed: Number(changed), lastId: lastId === undefined ? null : exact(lastId) };
+}
+
+/** @type {(error: WitSqlError) => SqlError} */
+function toError({ tag, val }) {
+  if (tag === "refused") return new SqlError(val.val, { refusal: val.tag });
+  const { message, sqlstate, code, constraintName } = val;
+  const details = { sqlstate, code: code || undefined, constraint: constraintName };
+  return new SqlError(`${message} (SQLSTATE ${sqlstate}${code ? `, code ${code}` : ""})`, details);
+}
+
+/** @type {(value: any, number: number) => WitValue} */
+export function toValue(value, number) {
+  if (value === null) return { tag: "null" };
+  if (typeof value === "boolean") return { tag: "boolean", val: value };
+  if (typeof value === "string") return { tag: "text", val: value.toWellFormed() };
+  if (typeof value === "number") {
+    return Number.isSafeInteger(value) ? { tag: "integer", val: BigInt(value) } : { tag: "real", val: value };
+  }
+  if (typeof value === "bigint") {
+    return BigInt.asIntN(64, value) === value ? { tag: "integer", val: value } : { tag: "text", val: String(value) };
+  }
+  if (typeof value !== "object") {
+    throw new TypeError(`parameter ${number}: expected a value, or null for NULL, got ${typeof value}`);
+  }
+  if (value instanceof Json) return { tag: "json", val: toJson(value.value) };
+  if (value instanceof Date) return { tag: "text", val: value.toISOString() };
+  const bytes = asBytes(value);
+  if (bytes) return { tag: "bytes", val: bytes };
+  if (Array.isArray(value) || value instanceof Set) {
+    const elements = Array.from(value, (element) => toValue(element, number));
+    const isNested = elements.some(({ tag }) => ["bytes", "json", "texts"].includes(tag));
+    if (isNested) return { tag: "json", val: toJson([...value]) };
+    return { tag: "texts", val: elements.map(({ tag, val }) => (tag === "null" ? undefined : String(val))) };
+  }
+  // The decimals and times of libraries write themselves as a string.
+  const written = value.toJSON?.();
+  if (typeof written === "string") return toValue(written, number);
+  return { tag: "json", val: toJson(value instanceof Map ? Object.fromEntries(value) : value) };
+}
+
+/** @type {(value: WitValue, type: string) => unknown} */
+export function fromValue({ tag, val }, type) {
+  if (tag === "null") return null;
+  if (tag === "integer") return exact(val);
+  if (tag === "bytes") return new Uint8Array(val);
+  if (tag === "json") return fromJson(val);
+  if (tag === "texts") return Array.from(val, (text) => (text === undefined ? null : fromElement(text, type)));
+  return val;
+}
+
+/** @type {(text: string, type: string) => unknown} */
+function fromElement(text, type) {
+  if (/^int[248]\[/.test(type)) return exact(BigInt(text));
+  if (/^float[48]\[/.test(type)) return Number(text);
+  if (/^bool\[/.test(type)) return text.startsWith("t");
+  return /^jsonb?\[/.test(type) ? fromJson(text) : text;
+}

@@ -1,0 +1,126 @@
+// Conversions between the values of JavaScript and those of the runner: texts, bytes, JSON and durations.
+
+const encoder = new TextEncoder();
+const decoder = new TextDecoder("utf-8", { fatal: true });
+
+/** @type {Record<string, number>} */
+const UNIT_MS = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/**
+ * The error for a wrong argument.
+ * @type {(what: string, expected: string, got: unknown) => TypeError}
+ */
+export function wrong(what, expected, got) {
+  let shown = String(typeof got === "function" ? "a function" : Object(got) === got ? "an object" : got);
+  if (typeof got === "string") shown = JSON.stringify(got);
+  if (Array.isArray(got)) shown = "an array";
+  return new TypeError(`${what}: expected ${expected}, got ${shown}`);
+}
+
+/**
+ * The runner takes UTF-8, so half of a surrogate pair becomes U+FFFD.
+ * @type {(value: unknown, what: string) => string}
+ */
+export function toText(value, what) {
+  if (typeof value !== "string") throw wrong(what, "a string", value);
+  return value.toWellFormed();
+}
+
+/**
+ * Returns undefined if the value is not bytes. Bytes from the runner are no instance of this realm's class.
+ * @type {(value: any) => Uint8Array | undefined}
+ */
+export function asBytes(value) {
+  if (value instanceof Uint8Array) return value;
+  const type = value?.[Symbol.toStringTag];
+  return type === "Uint8Array" || type === "ArrayBuffer" ? new Uint8Array(value) : undefined;
+}
+
+/**
+ * A payload or a result: bytes as they are, nothing for undefined, and all else as JSON.
+ * @type {(value: unknown) => Uint8Array}
+ */
+export function toBytes(value) {
+  return value === undefined ? new Uint8Array() : (asBytes(value) ?? writeJson(value));
+}
+
+/** @type {(value: unknown) => Uint8Array} */
+export function writeJson(value) {
+  return encoder.encode(toJson(value));
+}
+
+/** @type {(bytes: Uint8Array) => unknown} */
+export function readJson(bytes) {
+  return fromJson(decoder.decode(bytes));
+}
+
+/**
+ * JSON, with a BigInt as a number that has all its digits.
+ * @type {(value: unknown) => string}
+ */
+export function toJson(value) {
+  let text;
+  try {
+    text = JSON.stringify(value);
+  } catch {
+    // Only now, because a function for each value is slower. Node.js 20 has no JSON.rawJSON.
+    const mark = `bigint${Math.random().toString(36).slice(2)}:`;
+    text = JSON.stringify(value, (_, inner) => (typeof inner === "bigint" ? mark + inner : inner));
+    text = text.replace(new RegExp(`"${mark}(-?\\d+)"`, "g"), "$1");
+  }
+  if (text === undefined) throw wrong("JSON", "a value that it can hold", value);
+  return text;
+}
+
+/**
+ * Integers from 2^53 on keep their digits, as a BigInt.
+ * @type {(text: string) => unknown}
+ */
+export function fromJson(text) {
+  const rounded = JSON.parse(text);
+  if (!/[^"\d.]\d{16}|^\d{16}/.test(text)) return rounded;
+  // Node.js 20 doesn't give a reviver the source of a number. So parse again, with long integers in quotes.
+  const quote = (/** @type {string} */ token) => (/^-?\d{16,}$/.test(token) ? `"${token}"` : token);
+  return withDigits(rounded, JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[-+.\deE]{16,}/g, quote)));
+}
+
+/** @type {(rounded: any, quoted: any) => unknown} */
+function withDigits(rounded, quoted) {
+  if (typeof rounded === "number" && typeof quoted === "string") return exact(BigInt(quoted));
+  if (typeof rounded === "object" && rounded !== null) {
+    for (const key of Object.keys(rounded)) rounded[key] = withDigits(rounded[key], quoted[key]);
+  }
+  return rounded;
+}
+
+/** @type {(integer: bigint) => number | bigint} */
+export function exact(integer) {
+  return Number.isSafeInteger(Number(integer)) ? Number(integer) : integer;
+}
+
+/**
+ * Whole milliseconds. A negative number counts as 0, because a time in the past needs no wait.
+ * @type {(duration: unknown, what: string) => number}
+ */
+export function toMs(duration, what) {
+  let ms = duration;
+  if (typeof duration === "string" && /^\s*(\d+(ms|s|m|h|d))+\s*$/.test(duration)) {
+    const parts = [...duration.matchAll(/(\d+)([a-z]+)/g)];
+    ms = parts.reduce((sum, [, count, unit]) => sum + Number(count) * UNIT_MS[unit], 0);
+  }
+  if (typeof ms === "number" && Math.abs(ms) <= Number.MAX_SAFE_INTEGER) return Math.max(0, Math.ceil(ms));
+  throw wrong(what, 'milliseconds, or a duration with ms, s, m, h or d, such as "1m30s"', duration);
+}
+
+/**
+ * Throws if an object of options has a key that is not known, because that is a typing error.
+ * @type {(what: string, options: unknown, known: string[]) => void}
+ */
+export function checkKeys(what, options, known) {
+  if (typeof options !== "object" || options === null || options instanceof Date) {
+    throw wrong(what, `an object with some of ${known.join(", ")}`, options);
+  }
+  for (const key of Object.keys(options)) {
+    if (!known.includes(key)) throw wrong(what, `one of ${known.join(", ")}`, key);
+  }
+}
