@@ -1,0 +1,182 @@
+"""The running job, and what it can do through its runner."""
+
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Literal
+
+from . import _host
+from ._failures import asked
+from ._log import Log, log
+from ._sql import Database
+from ._state import State
+from ._values import Duration, duration_ms, instant, instant_ms, message, text, to_bytes, whole
+from .http import Http
+
+Priority = Literal["high", "normal", "low"]
+
+_BACKOFF_MS_DEFAULT = 15_000
+_BEYOND_BACKOFF_MS_MAX = 2 * 3_600_000
+
+
+class Job:
+    """The job that a handler runs. All its times are in UTC."""
+
+    # Everything is made when it is asked for: a job pays only for what it uses.
+    __slots__ = ("_job",)
+
+    log: Log = log
+    state: State = State()
+    http: Http = Http()
+
+    def __init__(self, job: _host.Types.Job) -> None:
+        self._job = job
+
+    @property
+    def id(self) -> str:
+        """The same for every attempt, so it makes a good idempotency key."""
+        return self._job.id
+
+    @property
+    def kind(self) -> str:
+        return self._job.kind
+
+    @property
+    def queue(self) -> str:
+        return self._job.queue
+
+    @property
+    def attempt(self) -> int:
+        """Counts from 1."""
+        return self._job.attempt
+
+    @property
+    def max_attempts(self) -> int:
+        return self._job.max_attempts
+
+    @property
+    def is_last_attempt(self) -> bool:
+        return self.attempt >= self.max_attempts
+
+    @property
+    def enqueued_at(self) -> datetime:
+        return instant(self._job.enqueued_at)
+
+    @property
+    def due_at(self) -> datetime:
+        return instant(self._job.due_at)
+
+    @property
+    def deadline(self) -> datetime:
+        """When the runner will stop this attempt."""
+        return instant(self._job.deadline)
+
+    @property
+    def meta(self) -> dict[str, str]:
+        """What the enqueuing side attached. If a key is there twice, the last value counts."""
+        return dict(self._job.meta)
+
+    @property
+    def meta_items(self) -> list[tuple[str, str]]:
+        """All that the enqueuing side attached, in its order."""
+        return list(self._job.meta)
+
+    @property
+    def facts(self) -> dict[str, str]:
+        """Further facts that the runner tells by name."""
+        return dict(self._job.facts)
+
+    @property
+    def traceparent(self) -> str | None:
+        """The W3C trace context that the job was enqueued with."""
+        return self.facts.get("traceparent")
+
+    @property
+    def scheduled_for(self) -> str | None:
+        """The time that a schedule's job stands for, in the schedule's time zone: `2026-12-25T02:00:00+01:00`."""
+        return self.meta.get("hourhand.scheduled_for")
+
+    def now(self) -> datetime:
+        """The current time. A test can set it."""
+        return instant(_host.now_ns() // 1_000_000)
+
+    def remaining(self) -> timedelta:
+        """The time until the deadline, or zero after it."""
+        return max(self.deadline - self.now(), timedelta())
+
+    def retry_delay(self, asked: Duration | None = None) -> timedelta:
+        """The wait before a retry when a server has asked for one: at least the backoff, and at most two hours more."""
+        backoff = int(self.facts.get("backoff_ms", _BACKOFF_MS_DEFAULT))
+        ms = 0 if asked is None else duration_ms("retry_delay", asked)
+        return timedelta(milliseconds=min(max(ms, backoff), backoff + _BEYOND_BACKOFF_MS_MAX))
+
+    def progress(self, percent: float, text: object = "") -> None:
+        """Reports how far the job has come, from 0 to 100, and what it is at. `hourhand job show ID` prints it."""
+        _host.host.progress(int(min(max(percent, 0), 100)), message(text))
+
+    def is_cancelled(self) -> bool:
+        """Whether somebody has cancelled the job. After a `True`, the handler has a second to end."""
+        return _host.host.is_cancelled()
+
+    def secret(self, name: str) -> str:
+        """The value of a secret that the manifest grants."""
+        return asked(_host.host.secret, text("name", name))
+
+    def sql(self, database: str) -> Database:
+        """The database that has this name in the runner's settings."""
+        return Database(database)
+
+    def enqueue(
+        self,
+        kind: str,
+        payload: object = None,
+        *,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        id: str | None = None,
+        id_until: Literal["started", "ended"] | Duration | None = None,
+        queue: str | None = None,
+        priority: Priority = "normal",
+        max_attempts: int | None = None,
+        timeout: Duration | None = None,
+        meta: Mapping[str, str] | None = None,
+        ordering_key: str | None = None,
+        limit_key: str | None = None,
+        batch: str | None = None,
+        after_batch: str | None = None,
+    ) -> str:
+        """Enqueues a job together with this job's completion, and returns its id.
+
+        The payload is written like a result. `delay` counts from the completion, and `at` needs a time zone. If another
+        job of the queue has the `id`, none is enqueued. `id_until` says how long the id stays taken. Jobs with one
+        `ordering_key` run one at a time, in order. Jobs with one `limit_key` share the limits of a key. A job with
+        `after_batch` starts when all jobs of that `batch` have ended, and has their numbers as its payload.
+        """
+        jobs = _host.jobs
+        if delay is not None and at is not None:
+            raise ValueError("expected delay or at, got both")
+        if priority not in ("high", "normal", "low"):
+            raise ValueError(f'priority: expected "high", "normal" or "low", got {priority!r}')
+        if id_until not in (None, "started", "ended"):
+            id_until = str(duration_ms('id_until, unless "started" or "ended"', id_until))
+        reserved = {
+            "ordering_key": ordering_key,
+            "limit_key": limit_key,
+            "batch": batch,
+            "after_batch": after_batch,
+            "id_until": id_until,
+        }
+        pairs = [(text("key of meta", key), text(f"meta {key}", value)) for key, value in (meta or {}).items()]
+        pairs += [(f"hourhand.{name}", text(name, value)) for name, value in reserved.items() if value is not None]
+        delay_ms = 0 if delay is None else duration_ms("delay", delay)
+        job = jobs.NewJob(
+            kind=text("kind", kind),
+            queue=None if queue is None else text("queue", queue),
+            id=None if id is None else text("id", id),
+            priority=jobs.Priority[priority.upper()],
+            due=jobs.Due_In(delay_ms) if at is None else jobs.Due_At(instant_ms("at", at)),
+            max_attempts=None if max_attempts is None else whole("max_attempts", max_attempts, 0, 2**32 - 1),
+            timeout_ms=None if timeout is None else duration_ms("timeout", timeout),
+            meta=pairs,
+            payload=to_bytes(payload),
+        )
+        return asked(jobs.enqueue, job)

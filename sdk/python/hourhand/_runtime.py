@@ -1,0 +1,120 @@
+"""Runs a job: from the host's record to the result's bytes, or to a failure.
+
+A build calls `connect`, imports the user's modules, and calls `declarations`. After that, each job is one `run`.
+"""
+
+import logging
+import sys
+import traceback
+from datetime import timedelta
+from typing import Any
+
+from . import _host, _log
+from ._failures import Decode, Failure, Permanent, Retry, Snooze
+from ._handler import Handler, handlers
+from ._job import Job
+from ._values import message, to_bytes, to_json
+
+_imports: Any = None
+_by_kind: dict[str, Handler] = {}
+
+
+def connect(imports: Any) -> None:
+    """Takes `wit_world.imports`. Until `declarations`, only the log reaches the host, with `print` and `logging`."""
+    global _imports
+    _imports = imports
+    vars(_host.host).update(log=imports.host.log, Level=imports.host.Level)
+    sys.stdout = sys.stderr = _log.output
+    logging.root.setLevel(logging.INFO)
+
+
+def declarations() -> str:
+    """The section `hourhand.handlers`. It ends the build: from now on, all calls reach the host."""
+    _log.end_line()
+    if not handlers:
+        raise ValueError("expected at least one function with @handler, found none")
+    for handler in handlers:
+        first = _by_kind.setdefault(handler.kind, handler)
+        if first is not handler:
+            raise ValueError(
+                f"the kind {handler.kind} has two handlers, in {first.function.__module__} and in "
+                f"{handler.function.__module__}. Rename one, or set its kind"
+            )
+    for name in ("types", "host", "jobs", "state", "http", "sql"):
+        setattr(_host, name, getattr(_imports, name))
+    _host.Err = _imports.host.Err
+    _log.attach_records()
+    return "".join(to_json(handler.declared).decode() + "\n" for handler in handlers)
+
+
+def run(job: _host.Types.Job) -> bytes:
+    """The export `handle`. Raises `Err` with the failure."""
+    try:
+        handler = _by_kind.get(job.kind)
+        if handler is None:
+            raise Retry(f"this module has no handler for the kind {job.kind}, only for {', '.join(_by_kind)}")
+        return attempt(handler, job)
+    except BaseException as error:
+        raise _host.Err(failure_of(error)) from None
+
+
+def attempt(handler: Handler, job: _host.Types.Job) -> bytes:
+    try:
+        arguments: list[object] = []
+        if handler.parse is not None:
+            try:
+                arguments.append(handler.parse(job.payload))
+            except (Failure, MemoryError):
+                raise
+            except Exception as error:
+                raise Decode(f"the payload is not what {handler.kind} takes: {_summary(error)}") from None
+        if handler.takes_job:
+            arguments.append(Job(job))
+        result = handler.function(*arguments)
+        try:
+            return to_bytes(result)
+        except (TypeError, ValueError, RecursionError) as error:
+            # The work is done, and another attempt would return the same.
+            raise Permanent(f"the result cannot be written as JSON: {error}") from None
+    finally:
+        _log.end_line()
+
+
+def failure_of(error: BaseException) -> object:
+    """The failure of wit/job.wit. Logs the traceback of an exception that the handler did not mean."""
+    types = _host.types
+    if not isinstance(error, Failure):
+        _log.log.error(user_traceback(error))
+        return types.Failure_Retry(types.Retry(_summary(error), None))
+    if error.__cause__ is not None:
+        _log.log.error(user_traceback(error.__cause__))
+    if isinstance(error, Permanent):
+        return types.Failure_Permanent(message(error))
+    if isinstance(error, Decode):
+        return types.Failure_Decode(message(error))
+    if isinstance(error, Snooze):
+        return types.Failure_Snooze(_ms(error.delay))
+    after = error.after if isinstance(error, Retry) else None
+    return types.Failure_Retry(types.Retry(message(error), None if after is None else _ms(after)))
+
+
+def user_traceback(error: BaseException) -> str:
+    """The traceback with its causes, without the frames of this library."""
+    library = user_traceback.__code__.co_filename.removesuffix("_runtime.py")
+    whole = traceback.TracebackException.from_exception(error)
+    parts = [whole]
+    for part in parts:
+        part.stack[:] = [frame for frame in part.stack if not frame.filename.startswith(library)]
+        parts += filter(None, [part.__cause__, part.__context__, *(getattr(part, "exceptions", None) or [])])
+    return "".join(whole.format()).rstrip()
+
+
+def _summary(error: BaseException) -> str:
+    if isinstance(error, SystemExit):
+        return message(f"the handler called sys.exit({error.code!r}). Return a result, or raise Permanent")
+    text = message(error)
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def _ms(duration: timedelta) -> int:
+    return duration // timedelta(milliseconds=1)

@@ -1,0 +1,171 @@
+"""Statements to the databases that the manifest grants. Values travel beside a statement, never in its text."""
+
+import json
+from dataclasses import dataclass
+from datetime import date, datetime, time, timezone
+from decimal import Decimal
+from enum import Enum
+from typing import Any, cast
+from uuid import UUID
+
+from . import _host
+from ._failures import Reason, refused
+from ._values import text, to_json
+
+Row = dict[str, Any]
+
+
+class SqlError(Exception):
+    """The server rejected a statement, or Hourhand refused it."""
+
+    sqlstate: str | None = None
+    code: int | None = None
+    """The number of the error in MySQL or SQLite."""
+    constraint: str | None = None
+    refusal: Reason | None = None
+    """If Hourhand refused: denied, limit, invalid or unavailable."""
+
+
+@dataclass
+class Json:
+    """A parameter that is sent as JSON, also if it is a list, a string or None."""
+
+    value: object
+
+
+@dataclass
+class Rows:
+    """The whole answer to a statement. A column is its name and its type."""
+
+    columns: list[tuple[str, str]]
+    rows: list[Row]
+    changed: int
+    last_id: int | None
+
+
+@dataclass
+class Database:
+    """One of the databases that the manifest grants."""
+
+    name: str
+
+    def execute(self, statement: str, *parameters: object) -> int:
+        """How many rows its INSERT, UPDATE, DELETE or MERGE matched."""
+        return self.run(statement, *parameters).changed
+
+    def query(self, statement: str, *parameters: object) -> list[Row]:
+        """All its rows."""
+        return self.run(statement, *parameters).rows
+
+    def one(self, statement: str, *parameters: object) -> Row:
+        """Its only row."""
+        row = self.optional(statement, *parameters)
+        if row is None:
+            raise SqlError("expected one row, got none: use optional if there may be none")
+        return row
+
+    def optional(self, statement: str, *parameters: object) -> Row | None:
+        """Its row, if it has one."""
+        rows = self.query(statement, *parameters)
+        if len(rows) > 1:
+            raise SqlError(f"expected one row, got {len(rows)}: use query, or add LIMIT 1")
+        return rows[0] if rows else None
+
+    def run(self, statement: str, *parameters: object) -> Rows:
+        """The whole answer."""
+        sent = [to_value(parameter, number) for number, parameter in enumerate(parameters, 1)]
+        try:
+            answer = _host.sql.run(text("database", self.name), text("statement", statement), sent)
+        except _host.Err as error:
+            raise _to_error(error.value) from None
+        columns, values = answer.columns, iter(answer.values)
+        count = len(answer.values) // max(len(columns), 1)
+        rows = [{name: _from_value(next(values), type_name) for name, type_name in columns} for _ in range(count)]
+        return Rows(columns, rows, answer.changed, answer.last_id)
+
+
+def _to_error(cause: _host.Sql.Error_Refused | _host.Sql.Error_Failed) -> SqlError:
+    if isinstance(cause, _host.sql.Error_Refused):
+        error = SqlError(cause.value.value)
+        error.refusal = refused(cause.value).reason
+        return error
+    failed = cause.value
+    code = f", code {failed.code}" if failed.code else ""
+    error = SqlError(f"{failed.message} (SQLSTATE {failed.sqlstate}{code})")
+    error.sqlstate, error.code, error.constraint = failed.sqlstate, failed.code or None, failed.constraint_name
+    return error
+
+
+def to_value(value: Any, number: int) -> _host.SqlValue:
+    match value:
+        case None:
+            return _host.sql.Value_Null()
+        case Enum():
+            return to_value(value.value, number)
+        case bool():
+            return _host.sql.Value_Boolean(value)
+        case int():
+            return _host.sql.Value_Integer(value) if -(2**63) <= value < 2**63 else _host.sql.Value_Text(str(value))
+        case float():
+            return _host.sql.Value_Real(value)
+        case str() | UUID():
+            return _host.sql.Value_Text(text(f"parameter {number}", str(value)))
+        case Decimal():
+            return _host.sql.Value_Text(format(value, "f"))
+        case datetime() if value.utcoffset() is not None:
+            return _host.sql.Value_Text(value.astimezone(timezone.utc).isoformat().replace("+00:00", "Z"))
+        case date() | time():
+            return _host.sql.Value_Text(str(value))
+        case bytes() | bytearray() | memoryview():
+            return _host.sql.Value_Bytes(bytes(value))
+        case Json():
+            return _host.sql.Value_Json(to_json(value.value).decode())
+        case dict():
+            return _host.sql.Value_Json(to_json(value).decode())
+        case list() | tuple() | set() | frozenset():
+            elements = [to_value(element, number) for element in value]
+            if any(isinstance(element, (_host.sql.Value_Bytes, _host.sql.Value_Json, _host.sql.Value_Texts)) for element in elements):
+                return _host.sql.Value_Json(to_json(list(value)).decode())
+            return _host.sql.Value_Texts([_to_element(element) for element in elements])
+        case _:
+            raise TypeError(f"parameter {number}: cannot send a {type(value).__name__}: pass its text, or a dict")
+
+
+def _to_element(value: _host.SqlValue) -> str | None:
+    if isinstance(value, _host.sql.Value_Null):
+        return None
+    return json.dumps(value.value) if isinstance(value, _host.sql.Value_Boolean) else str(value.value)
+
+
+def _from_value(value: _host.SqlValue, type_name: str) -> object:
+    match value:
+        case _host.sql.Value_Null():
+            return None
+        case _host.sql.Value_Json():
+            return json.loads(value.value)
+        case _host.sql.Value_Text() if type_name.startswith(("numeric", "decimal")) and not type_name.endswith("]"):
+            try:
+                return Decimal(value.value)
+            except ArithmeticError:
+                # In SQLite, any column can hold any text.
+                return value.value
+        case _host.sql.Value_Texts():
+            return [None if text is None else _from_element(text, type_name) for text in value.value]
+        case _:
+            return value.value
+
+
+def _from_element(text: str, type_name: str) -> object:
+    match type_name.removesuffix("[]"):
+        case "int2" | "int4" | "int8":
+            return int(text)
+        case "float4" | "float8":
+            return float(text)
+        case "numeric":
+            return Decimal(text)
+        case "bool":
+            return text.startswith("t")
+        case "json" | "jsonb":
+            return json.loads(text)
+        case _:
+            return text

@@ -1,0 +1,116 @@
+"""Python's values as the host takes them. A value of the wrong type or range would stop the module without a word."""
+
+import dataclasses
+import json
+import math
+import re
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+Duration = str | timedelta | float
+"""A text such as "250ms" or "1m30s", a timedelta, or seconds."""
+
+_UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_PART = re.compile("([0-9]+)(ms|s|m|h|d)")
+_PARTS = re.compile(f"({_PART.pattern})+")
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_MILLISECOND = timedelta(milliseconds=1)
+# The runner keeps less of a message. This bounds the copy.
+_MESSAGE_CHARACTERS_MAX = 8 << 10
+
+
+def text(what: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"{what}: expected a str, got {type(value).__name__}")
+    # Raises for a lone surrogate.
+    return value.encode().decode()
+
+
+def printable(value: object) -> str:
+    """Any value as a text for people."""
+    return str(value).encode(errors="backslashreplace").decode()
+
+
+def message(value: object) -> str:
+    return printable(value)[:_MESSAGE_CHARACTERS_MAX]
+
+
+def whole(what: str, value: object, least: int, most: int) -> int:
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise TypeError(f"{what}: expected an int, got {type(value).__name__}")
+    if not least <= value <= most:
+        raise ValueError(f"{what}: expected {least} to {most}, got {value}")
+    return value
+
+
+def duration_ms(what: str, value: object) -> int:
+    """Rounded up, so that a job never comes early. A negative duration is 0."""
+    if isinstance(value, str) and _PARTS.fullmatch(value.strip()):
+        ms = sum(int(count) * _UNITS_MS[unit] for count, unit in _PART.findall(value))
+    elif isinstance(value, timedelta):
+        ms = -(-value // _MILLISECOND)
+    elif isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value):
+        ms = math.ceil(round(value * 1000, 3))
+    else:
+        error = ValueError if isinstance(value, str | float) else TypeError
+        raise error(f'{what}: expected a text such as "3s" (ms, s, m, h, d), a timedelta or seconds, got {value!r}')
+    return min(max(ms, 0), 2**64 - 1)
+
+
+def instant_ms(what: str, value: object) -> int:
+    if not isinstance(value, datetime):
+        raise TypeError(f"{what}: expected a datetime, got {type(value).__name__}")
+    if value.utcoffset() is None:
+        raise ValueError(f"{what}: expected a datetime with a time zone, got {value}. Add tzinfo=timezone.utc")
+    return duration_ms(what, value - _EPOCH)
+
+
+def instant(ms: int) -> datetime:
+    return _EPOCH + ms * _MILLISECOND
+
+
+def _plain(value: Any) -> object:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    if isinstance(value, Decimal | UUID):
+        if isinstance(value, Decimal) and not value.is_finite():
+            raise ValueError(f"JSON has no {value}")
+        return str(value)
+    if isinstance(value, Enum):
+        return value.value
+    if not isinstance(value, type):
+        if dataclasses.is_dataclass(value):
+            return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        # The models of pydantic 2 and 1.
+        if hasattr(value, "model_dump"):
+            return value.model_dump(mode="json")
+        if hasattr(value, "parse_obj"):
+            return json.loads(value.json())
+    raise TypeError(f"JSON has no {value.__class__.__name__}: convert it to a dict, a list, a str or a number")
+
+
+def _no_constant(name: str) -> object:
+    raise ValueError(f"JSON has no {name}")
+
+
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_plain).encode
+_decode = json.JSONDecoder(parse_constant=_no_constant).decode
+
+
+def to_json(value: object) -> bytes:
+    # For a lone surrogate, Python's escape is also that of JSON.
+    return _encode(value).encode(errors="backslashreplace")
+
+
+def from_json(data: bytes) -> Any:
+    return _decode(data.decode())
+
+
+def to_bytes(value: Any) -> bytes:
+    """A payload or a result: None is empty, bytes stay as they are, and all else is JSON."""
+    if value is None:
+        return b""
+    return bytes(value) if type(value) is memoryview or isinstance(value, bytes | bytearray) else to_json(value)
