@@ -48,6 +48,7 @@ pub use module::inspect::{INTERFACE_VERSION, Inspection, check_sections, declare
 pub use module::load::{Build, LoadError, Module, sha256_of};
 pub use module::module_info::{Form, Role};
 pub use module::script::{SCRIPT_BYTES_MAX, check_script};
+pub use module::snapshot::{Prepared, SnapshotError};
 pub use scrub::Scrub;
 
 /// The maximum number of concurrent background runs (replays), in addition to the runs of jobs.
@@ -220,14 +221,27 @@ impl Sandbox {
         }
     }
 
-    /// Whether the compiled code of the module with this hash is cached.
-    pub fn has_code(&self, sha256: &str) -> bool {
-        self.loader.has_code(sha256)
+    /// Whether the compiled code of this module, which has this hash, is cached.
+    pub fn has_code(&self, bytes: &[u8], sha256: &str) -> bool {
+        self.loader.code.has(bytes, sha256)
+    }
+
+    /// Lets an engine prepare a program: see [`Prepared`]. `log` gets the lines of its log. Blocking.
+    ///
+    /// # Errors
+    /// [`SnapshotError`] when the engine does not load, or the program fails.
+    pub fn prepare<'a>(
+        &self,
+        engine: &'a [u8],
+        program: &[u8],
+        log: fn(&str),
+    ) -> Result<Prepared<'a>, SnapshotError> {
+        module::snapshot::prepare(self, engine, program, log)
     }
 
     /// Removes old code from the cache. Blocking: call it when no module is waiting to be loaded.
     pub fn trim_cache(&self) {
-        self.loader.trim_cache();
+        self.loader.code.trim();
     }
 
     /// Allows HTTP requests until `until`. After that deadline, other runners may have reclaimed the jobs. The deadline

@@ -14,12 +14,14 @@ mod list;
 mod new;
 mod pin;
 mod run;
+mod snapshot;
 mod test;
 mod versions;
 
 use canary::CanaryArgs;
 use new::NewArgs;
 use run::TryArgs;
+use snapshot::SnapshotArgs;
 use test::TestArgs;
 
 /// Commands of `handler`.
@@ -65,6 +67,8 @@ pub(crate) enum HandlerCommand {
         /// File of the module
         file: PathBuf,
     },
+    /// Make a module from an engine and the program on stdin, for builds of TypeScript and Python
+    Snapshot(SnapshotArgs),
 }
 
 /// Runs `handler`.
@@ -80,5 +84,6 @@ pub(crate) async fn run(context: &mut Context, command: &HandlerCommand) -> Resu
         HandlerCommand::Unpin { kind } => pin::unpin(context, kind),
         HandlerCommand::Canary(args) => canary::run(context, args).await,
         HandlerCommand::Check { file } => check::run(context, file),
+        HandlerCommand::Snapshot(args) => snapshot::run(context, args),
     }
 }

@@ -177,7 +177,10 @@ fn restore(shared: &Shared, order: &RestoreOrder) -> Result<Option<Restored>, Re
     let format = Format::of_stored(&stored.bytes);
     let module = match order.loaded.iter().find(|module| module.sha256() == sha256) {
         Some(module) => Arc::clone(module),
-        None if order.compiled_only && format == Format::Wasm && !shared.sandbox.has_code(&sha256) => {
+        None if order.compiled_only
+            && format == Format::Wasm
+            && !shared.sandbox.has_code(&stored.bytes, &sha256) =>
+        {
             return Err(RestoreError::NotCompiled);
         }
         None => Arc::new(
@@ -214,7 +217,7 @@ fn load(shared: &Shared, order: &LoadOrder, may_compile: bool) -> Result<Loaded,
         return Ok(Loaded::ReadOnce(sha256));
     }
     let format = file_check::format_of(&order.path);
-    if !may_compile && format == Format::Wasm && !shared.sandbox.has_code(&sha256) {
+    if !may_compile && format == Format::Wasm && !shared.sandbox.has_code(&bytes, &sha256) {
         // A module that cannot be parsed is refused at once.
         if let Ok(declared) = declared_in(&bytes) {
             return Err(NeedsCompiler(declared));

@@ -4,16 +4,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use hourhand_core::clock;
 use hourhand_core::outcome::capped;
-use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use wasmtime::Engine;
 use wasmtime_wasi::p2::bindings::CommandPre;
 
 use super::cache::CodeCache;
-use super::code::{Code, Source};
-use super::compile::{Bounds, Compiled, Compiler};
+use super::code::Code;
+use super::code_store::{CodeStore, Ready};
+use super::image::IMAGE;
 use super::module_info::{self, ModuleInfo};
 use super::script::Script;
 use super::{check, file_type, size_limits};
@@ -24,7 +23,6 @@ use crate::attempt::imports;
 use crate::attempt::preview1::{self, Program};
 use crate::capabilities::Linkers;
 use crate::limits::engine::CodeSettings;
-use crate::limits::engine::{MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
 use crate::{Format, HandlerMetadata, Role, SandboxConfig};
 
 /// Why a module is not loaded. The message names the cause and, if there is one, the fix.
@@ -84,6 +82,8 @@ pub struct Module(Arc<Loaded>);
 
 struct Loaded {
     entry: Entry,
+    /// Keeps an engine in memory, for other versions and handlers.
+    _code: Option<Arc<Code>>,
     name: String,
     declared: Vec<HandlerMetadata>,
     sha256: String,
@@ -125,6 +125,7 @@ impl Module {
     pub(crate) fn of_script(name: &str, bytes: &[u8]) -> Result<Self, LoadError> {
         Ok(Self(Arc::new(Loaded {
             entry: Entry::Script(Script::parse(bytes)?),
+            _code: None,
             name: name.to_owned(),
             declared: Vec::new(),
             sha256: sha256_of(bytes),
@@ -196,16 +197,11 @@ impl std::fmt::Debug for Module {
 
 /// Loads modules for one engine.
 pub(crate) struct Loader {
-    engine: Engine,
     linkers: Linkers,
     programs: wasmtime::Linker<GuestState>,
-    cache: Option<CodeCache>,
-    /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
-    compiler: Mutex<Compiler>,
+    pub(crate) code: CodeStore,
     memory_bytes_max: u64,
     memory_bytes_total: u64,
-    /// Whether modules must fit the pool.
-    pub(crate) pooled: bool,
 }
 
 impl Loader {
@@ -217,17 +213,12 @@ impl Loader {
         pooled: bool,
     ) -> Result<Self, String> {
         let text = |error: wasmtime::Error| format!("{error:#}");
-        let bounds =
-            Bounds { time_max: config.compile_time_max, memory_bytes_max: config.compile_memory_bytes_max };
         Ok(Self {
-            engine: engine.clone(),
             linkers: imports::linkers(engine).map_err(text)?,
             programs: preview1::linker(engine).map_err(text)?,
-            cache,
-            compiler: Mutex::new(Compiler::new(engine, settings, bounds)),
+            code: CodeStore::new(engine, settings, cache, config, pooled),
             memory_bytes_max: config.memory_bytes_max,
             memory_bytes_total: config.memory_bytes_total,
-            pooled,
         })
     }
 
@@ -240,82 +231,52 @@ impl Loader {
     }
 
     fn load_checked(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
-        file_type::looks_like_wasm(bytes)?;
-        let info = module_info::read(bytes)?;
+        let (info, role) = self.checked(bytes)?;
         let declared = info.declared.clone()?;
-        let role = check::role(&info)?;
-        self.check_memory(&info)?;
-        size_limits::check(bytes)?;
         let sha256 = sha256_of(bytes);
-        let (code, compile_ms) = self.compiled(bytes, &info, role, &sha256)?;
-        let build = Build { compile_ms, ..self.check_resources(&code)? };
-        // Prepare the memory image now, or the first job would have to.
-        code.prepare_memory()
-            .map_err(|error| LoadError::Compile(format!("its memory cannot be prepared: {error:#}")))?;
-        let entry = self.link(&code, role)?;
+        let ready = self.code.of(bytes, &info, role, &sha256)?;
+        let entry = self.link(&ready, role)?;
         let (name, memory_needed) = (name.to_owned(), info.memory_bytes_initial.into());
         Ok(Module(Arc::new(Loaded {
             entry,
+            _code: Some(ready.code),
             name,
             declared,
             sha256,
-            build,
+            build: ready.build,
             memory_needed,
             files_needed: AtomicU64::new(0),
             imports_http: info.imports.iter().any(|import| import.starts_with("wasi:http/")),
         })))
     }
 
-    pub(crate) fn has_code(&self, sha256: &str) -> bool {
-        self.cache.as_ref().is_some_and(|cache| cache.has(sha256))
+    /// Everything that is checked before a module is compiled.
+    pub(crate) fn checked(&self, bytes: &[u8]) -> Result<(ModuleInfo, Role), LoadError> {
+        file_type::looks_like_wasm(bytes)?;
+        let info = module_info::read(bytes)?;
+        info.declared.as_ref().map_err(Clone::clone)?;
+        let role = check::role(&info)?;
+        self.check_memory(&info)?;
+        size_limits::check(bytes)?;
+        Ok((info, role))
     }
 
-    /// Removes old code from the cache.
-    pub(crate) fn trim_cache(&self) {
-        if let Some(cache) = &self.cache {
-            cache.trim();
-        }
-    }
-
-    /// The code from the cache, or compiled now; and the time of the compilation, in milliseconds.
-    fn compiled(
-        &self,
-        bytes: &[u8],
-        info: &ModuleInfo,
-        role: Role,
-        sha256: &str,
-    ) -> Result<(Code, Option<u64>), LoadError> {
-        let cached = || self.cache.as_ref().and_then(|cache| cache.get(sha256, &self.engine));
-        if let Some(code) = cached() {
-            return Ok((code, None));
-        }
-        let compiler = self.compiler.lock();
-        // Another thread may have compiled it in the meantime.
-        if let Some(code) = cached() {
-            return Ok((code, None));
-        }
-        let begun = clock::monotonic();
-        let Compiled { code, kept_form } = compiler.compile(bytes, || Source::of(bytes, info, role))?;
-        let compile_ms = clock::monotonic().duration_since(begun).as_millis() as u64;
-        // Code that does not fit the pool is not worth a place in the cache.
-        self.check_resources(&code)?;
-        if let Some(cache) = &self.cache {
-            cache.put(sha256, &kept_form);
-        }
-        // Free this second copy of the code before the module's memory is prepared.
-        drop(kept_form);
-        Ok((code, Some(compile_ms)))
-    }
-
-    fn link(&self, code: &Code, role: Role) -> Result<Entry, LoadError> {
-        let component = match code {
+    fn link(&self, ready: &Ready, role: Role) -> Result<Entry, LoadError> {
+        let component = match &*ready.code {
             Code::Component(component) => component,
             Code::Core(module) if role == Role::Handler => {
                 return DirectHandler::link(&self.linkers.direct, module).map(Entry::Direct);
             }
             Code::Core(module) => return preview1::link(&self.programs, module).map(Entry::Program),
         };
-        let pre = self.linkers.component.instantiate_pre(component).map_err(|error| {
+        let pre = match &ready.image {
+            None => self.linkers.component.instantiate_pre(component),
+            Some(image) => {
+                let mut linker = self.linkers.component.clone();
+                linker.root().module(IMAGE, image).and_then(|()| linker.instantiate_pre(component))
+            }
+        };
+        let pre = pre.map_err(|error| {
             LoadError::Refused(format!(
                 "{error:#}; the sandbox offers WASI 0.2 with wasi:http and hourhand:job, nothing else"
             ))
@@ -346,32 +307,6 @@ impl Loader {
             return refused(format!("all jobs of this runner may have {total} together (--memory-total)"));
         }
         Ok(())
-    }
-
-    /// Refuses a module that no job could instantiate.
-    fn check_resources(&self, code: &Code) -> Result<Build, LoadError> {
-        let Some(required) = code.resources_required() else {
-            return Err(LoadError::Refused(
-                "the component imports core modules, which the sandbox does not offer".to_owned(),
-            ));
-        };
-        let elements = required.max_initial_table_size.unwrap_or(0);
-        if required.num_memories > MEMORIES_MAX
-            || required.num_tables > TABLES_MAX
-            || (self.pooled && elements > TABLE_ELEMENTS_MAX as u64)
-        {
-            return Err(LoadError::Refused(format!(
-                "it needs {} memories, {} tables and {elements} table elements; expected at most \
-                 {MEMORIES_MAX}, {TABLES_MAX} and {TABLE_ELEMENTS_MAX}",
-                required.num_memories, required.num_tables
-            )));
-        }
-        Ok(Build {
-            compile_ms: None,
-            memories: required.num_memories,
-            tables: required.num_tables,
-            table_elements: elements,
-        })
     }
 }
 

@@ -6,7 +6,7 @@ use super::handler_metadata;
 use crate::{HandlerMetadata, LoadError};
 
 /// The custom section with the metadata of the handlers.
-const HANDLERS_SECTION: &str = "hourhand.handlers";
+pub(crate) const HANDLERS_SECTION: &str = "hourhand.handlers";
 /// The maximum number of imports and exports of a module, and the maximum total size of their names, in bytes.
 const NAMES_MAX: usize = 100_000;
 const NAME_BYTES_MAX: usize = 16 << 20;

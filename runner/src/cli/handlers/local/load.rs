@@ -152,6 +152,22 @@ pub(in crate::cli) async fn load(
     settings: &OperatorSettings,
     proxy: Option<Proxy>,
 ) -> Result<(Registry, Arc<Sandbox>), CliError> {
+    let sandbox = sandbox(cache_dir, settings, proxy)?;
+    let registry = Registry::start(config, Arc::clone(&sandbox));
+    let registry = registry.map_err(|error| CliError::failed(error.to_string()))?;
+    registry.settled().await;
+    Ok((registry, sandbox))
+}
+
+/// A sandbox for one job at a time, which shares compiled code with the runners of this machine.
+///
+/// # Errors
+/// When it cannot start.
+pub(in crate::cli) fn sandbox(
+    cache_dir: Option<PathBuf>,
+    settings: &OperatorSettings,
+    proxy: Option<Proxy>,
+) -> Result<Arc<Sandbox>, CliError> {
     let memory_bytes_max = setup::memory_bytes_max(settings);
     // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
     let memory_bytes_total =
@@ -164,11 +180,7 @@ pub(in crate::cli) async fn load(
         proxy,
         ..SandboxConfig::default()
     };
-    let sandbox = Sandbox::new(sandbox).map_err(|error| CliError::failed(error.to_string()))?;
-    let registry = Registry::start(config, Arc::clone(&sandbox));
-    let registry = registry.map_err(|error| CliError::failed(error.to_string()))?;
-    registry.settled().await;
-    Ok((registry, sandbox))
+    Sandbox::new(sandbox).map_err(|error| CliError::failed(error.to_string()))
 }
 
 /// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits

@@ -1,0 +1,195 @@
+//! Finds the compiled code of a module: in memory, in the cache, or by compiling it.
+//!
+//! Code is kept by the hash of exactly the bytes that were compiled. So modules can share an engine (see `image`), and
+//! none can change the code of another.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use hourhand_core::clock;
+use parking_lot::Mutex;
+use wasmtime::{Engine, ResourcesRequired};
+
+use super::cache::CodeCache;
+use super::code::{Code, Source};
+use super::compile::{Bounds, Compiled, Compiler};
+use super::image::Separated;
+use super::load::sha256_of;
+use super::module_info::ModuleInfo;
+use crate::limits::engine::{CodeSettings, MEMORIES_MAX, TABLE_ELEMENTS_MAX, TABLES_MAX};
+use crate::{Build, LoadError, Role, SandboxConfig};
+
+/// Compiled code whose memory is prepared, so that the first job doesn't have to.
+pub(crate) struct Ready {
+    pub(crate) code: Arc<Code>,
+    /// The module to link, if the code is an engine.
+    pub(crate) image: Option<wasmtime::Module>,
+    pub(crate) build: Build,
+}
+
+pub(crate) struct CodeStore {
+    engine: Engine,
+    cache: Option<CodeCache>,
+    /// The engines of loaded modules, by their hash.
+    engines: Mutex<HashMap<String, Weak<Code>>>,
+    /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
+    compiler: Mutex<Compiler>,
+    compile_time_max: Duration,
+    /// Whether modules must fit the pool.
+    pooled: bool,
+}
+
+impl CodeStore {
+    pub(crate) fn new(
+        engine: &Engine,
+        settings: CodeSettings,
+        cache: Option<CodeCache>,
+        config: &SandboxConfig,
+        pooled: bool,
+    ) -> Self {
+        let bounds =
+            Bounds { time_max: config.compile_time_max, memory_bytes_max: config.compile_memory_bytes_max };
+        Self {
+            engine: engine.clone(),
+            cache,
+            engines: Mutex::default(),
+            compiler: Mutex::new(Compiler::new(engine, settings, bounds)),
+            compile_time_max: bounds.time_max,
+            pooled,
+        }
+    }
+
+    /// Whether the module loads without the compiler.
+    pub(crate) fn has(&self, bytes: &[u8], sha256: &str) -> bool {
+        let is_cached = |sha256: &str| self.cache.as_ref().is_some_and(|cache| cache.has(sha256));
+        let engine = || Some(sha256_of(&Separated::of(bytes)?.engine()?));
+        is_cached(sha256)
+            || engine().is_some_and(|engine| self.in_memory(&engine).is_some() || is_cached(&engine))
+    }
+
+    /// Removes old code from the cache.
+    pub(crate) fn trim(&self) {
+        if let Some(cache) = &self.cache {
+            cache.trim();
+        }
+    }
+
+    /// The code of a module with this hash.
+    pub(crate) fn of(
+        &self,
+        bytes: &[u8],
+        info: &ModuleInfo,
+        role: Role,
+        sha256: &str,
+    ) -> Result<Ready, LoadError> {
+        let is_cached_whole = self.cache.as_ref().is_some_and(|cache| cache.has(sha256));
+        if let Some(separated) = Separated::of(bytes).filter(|_| !is_cached_whole) {
+            let begun = clock::monotonic();
+            match self.of_separated(&separated) {
+                // The whole module may compile, or gives an error with the offsets of its file.
+                Err(LoadError::Compile(_))
+                    if clock::monotonic().duration_since(begun) < self.compile_time_max => {}
+                Ok(None) => {}
+                Ok(Some(ready)) => return Ok(ready),
+                Err(error) => return Err(error),
+            }
+        }
+        let fits = |code: &Code| self.build(code.resources_required());
+        let (code, compile_ms) = self.compiled(bytes, sha256, || Source::of(bytes, info, role), fits)?;
+        let build = Build { compile_ms, ..fits(&code)? };
+        code.prepare_memory().map_err(no_memory)?;
+        Ok(Ready { code, image: None, build })
+    }
+
+    /// The code of its engine, with its image. `None` if it has no engine.
+    pub(crate) fn of_separated(&self, separated: &Separated<'_>) -> Result<Option<Ready>, LoadError> {
+        let Some(engine) = separated.engine() else { return Ok(None) };
+        let build = self.build(Some(ResourcesRequired {
+            num_memories: 1,
+            max_initial_memory_size: None,
+            num_tables: separated.tables.len() as u32,
+            max_initial_table_size: separated.tables.iter().copied().max(),
+        }))?;
+        let sha256 = sha256_of(&engine);
+        let (code, compile_ms) = match self.in_memory(&sha256) {
+            Some(code) => (code, None),
+            None => self.compiled(
+                &engine,
+                &sha256,
+                || Ok(Source::Component(engine.clone())),
+                |_| Ok(build.clone()),
+            )?,
+        };
+        let mut engines = self.engines.lock();
+        engines.retain(|_, code| code.strong_count() > 0);
+        engines.insert(sha256, Arc::downgrade(&code));
+        drop((engines, engine));
+        // This needs no compile process: the only code of an image is our own.
+        let image = wasmtime::Module::new(&self.engine, separated.image()).map_err(no_memory)?;
+        image.initialize_copy_on_write_image().map_err(no_memory)?;
+        Ok(Some(Ready { code, image: Some(image), build: Build { compile_ms, ..build } }))
+    }
+
+    fn in_memory(&self, engine_sha256: &str) -> Option<Arc<Code>> {
+        self.engines.lock().get(engine_sha256)?.upgrade()
+    }
+
+    /// The code from the cache, or compiled now; and the time of the compilation, in milliseconds.
+    fn compiled(
+        &self,
+        bytes: &[u8],
+        sha256: &str,
+        source: impl FnOnce() -> Result<Source, LoadError>,
+        fits: impl Fn(&Code) -> Result<Build, LoadError>,
+    ) -> Result<(Arc<Code>, Option<u64>), LoadError> {
+        let cached = || self.cache.as_ref().and_then(|cache| cache.get(sha256, &self.engine)).map(Arc::new);
+        if let Some(code) = cached() {
+            return Ok((code, None));
+        }
+        let compiler = self.compiler.lock();
+        // Another thread may have compiled it in the meantime.
+        if let Some(code) = cached() {
+            return Ok((code, None));
+        }
+        let begun = clock::monotonic();
+        let Compiled { code, kept_form } = compiler.compile(bytes, source)?;
+        let compile_ms = clock::monotonic().duration_since(begun).as_millis() as u64;
+        // Code that does not fit the pool is not worth a place in the cache.
+        fits(&code)?;
+        if let Some(cache) = &self.cache {
+            cache.put(sha256, &kept_form);
+        }
+        Ok((Arc::new(code), Some(compile_ms)))
+    }
+
+    /// Refuses a module that no job could instantiate.
+    fn build(&self, required: Option<ResourcesRequired>) -> Result<Build, LoadError> {
+        let Some(required) = required else {
+            return Err(LoadError::Refused(
+                "the component imports core modules, which the sandbox does not offer".to_owned(),
+            ));
+        };
+        let elements = required.max_initial_table_size.unwrap_or(0);
+        if required.num_memories > MEMORIES_MAX
+            || required.num_tables > TABLES_MAX
+            || (self.pooled && elements > TABLE_ELEMENTS_MAX as u64)
+        {
+            return Err(LoadError::Refused(format!(
+                "it needs {} memories, {} tables and {elements} table elements; expected at most \
+                 {MEMORIES_MAX}, {TABLES_MAX} and {TABLE_ELEMENTS_MAX}",
+                required.num_memories, required.num_tables
+            )));
+        }
+        Ok(Build {
+            compile_ms: None,
+            memories: required.num_memories,
+            tables: required.num_tables,
+            table_elements: elements,
+        })
+    }
+}
+
+fn no_memory(error: wasmtime::Error) -> LoadError {
+    LoadError::Compile(format!("its memory cannot be prepared: {error:#}"))
+}

@@ -1,0 +1,262 @@
+//! Separates a large component into its code and the image of its memory.
+//!
+//! A handler in JavaScript or Python is an interpreter, with the handler's program in its memory. So its versions differ
+//! in their data alone. Without the data they are the same component, the *engine*, which is compiled once. The engine
+//! imports a core module, the *image*, which defines the memory with its contents.
+//!
+//! Only components of a plain shape are separated: see [`Separated::of`]. All others are compiled whole.
+
+mod binary;
+mod engine;
+
+use std::borrow::Cow;
+
+use wasm_encoder::reencode::{Reencode, ReencodeComponent};
+use wasm_encoder::{self as encoder, RawSection, Section};
+
+use self::binary::{HEADER_BYTES, ITEMS_MAX, data_section, id, items, raw, reader, sections};
+use self::engine::{Engine, Shift};
+use super::module_info::{self, Form};
+use crate::limits::engine::CORE_INSTANCES_MAX;
+
+/// The engine's import of the image.
+pub(crate) const IMAGE: &str = "hourhand-image";
+/// The engine's export that returns its whole memory.
+pub(crate) const READ_MEMORY: &str = "hourhand-read-memory";
+/// A component with less code compiles in a moment, and most likely is no interpreter.
+const CODE_BYTES_MIN: usize = 2 << 20;
+/// An image has no gaps, so that instances can map it. It may be this many times as large as its file.
+const IMAGE_PER_FILE_MAX: usize = 8;
+const PAGE_BYTES: usize = 64 << 10;
+
+/// A component whose memory can be taken out.
+pub(crate) struct Separated<'a> {
+    bytes: &'a [u8],
+    sections: Vec<RawSection<'a>>,
+    /// The core module that defines the memory: its index, and its sections.
+    owner: (u32, Vec<RawSection<'a>>),
+    memory: encoder::MemoryType,
+    /// The offset and contents of each data segment.
+    data: Vec<(usize, &'a [u8])>,
+    /// The initial size of each table of an instance.
+    pub(crate) tables: Vec<u64>,
+}
+
+impl<'a> Separated<'a> {
+    /// `None` unless the component has much code and one memory, whose data is at constant offsets. Each of its core
+    /// modules must be at the top level, and be instantiated at most once.
+    pub(crate) fn of(bytes: &'a [u8]) -> Option<Self> {
+        if bytes.len() < CODE_BYTES_MIN || module_info::form_of(bytes)? != Form::Component {
+            return None;
+        }
+        let sections = sections(bytes)?;
+        let (mut modules, mut instances) = (Vec::new(), Vec::new());
+        for section in &sections {
+            match section.id {
+                id::MODULE if modules.len() < CORE_INSTANCES_MAX as usize => {
+                    modules.push(binary::sections(section.data)?);
+                }
+                id::CORE_INSTANCES => {
+                    for instance in items(section.data)? {
+                        if let wasmparser::Instance::Instantiate { module_index, .. } = instance {
+                            instances.push(module_index);
+                        }
+                    }
+                }
+                // Toolchains use these to give names to the types of an export.
+                id::COMPONENT => {
+                    let harmless = [id::CUSTOM, id::TYPES, id::COMPONENT_IMPORTS, id::EXPORTS];
+                    binary::sections(section.data)?.iter().all(|s| harmless.contains(&s.id)).then_some(())?;
+                }
+                id::CUSTOM | id::INSTANCES..=id::FUNCTIONS | id::COMPONENT_IMPORTS | id::EXPORTS => {}
+                _ => return None,
+            }
+        }
+        instances.sort_unstable();
+        if instances.len() >= CORE_INSTANCES_MAX as usize || !instances.is_sorted_by(|a, b| a < b) {
+            return None;
+        }
+        let (mut code_bytes, mut tables, mut memories) = (0, Vec::new(), Vec::new());
+        for index in instances {
+            for section in modules.get(index as usize)? {
+                match section.id {
+                    id::CODE => code_bytes += section.data.len(),
+                    id::TABLES => {
+                        tables.extend(
+                            items::<wasmparser::Table<'_>>(section.data)?.iter().map(|t| t.ty.initial),
+                        );
+                    }
+                    id::MEMORIES => {
+                        memories.extend(
+                            items::<wasmparser::MemoryType>(section.data)?.into_iter().map(|m| (index, m)),
+                        );
+                    }
+                    _ => {}
+                }
+                (tables.len() + memories.len() < ITEMS_MAX).then_some(())?;
+            }
+        }
+        let [(index, memory)] = memories[..] else { return None };
+        let owner = modules.swap_remove(index as usize);
+        let data = data_of(&owner)?;
+        let end = data.iter().map(|(offset, bytes)| offset + bytes.len()).max()?;
+        let fits = end as u64 <= memory.initial.saturating_mul(PAGE_BYTES as u64)
+            && end <= IMAGE_PER_FILE_MAX * bytes.len();
+        let is_plain = !memory.memory64 && !memory.shared && memory.page_size_log2.is_none();
+        let memory = Shift.memory_type(memory).ok()?;
+        (code_bytes >= CODE_BYTES_MIN && fits && is_plain).then_some(Self {
+            bytes,
+            sections,
+            owner: (index, owner),
+            memory,
+            data,
+            tables,
+        })
+    }
+
+    /// The component without its data and its custom sections. `None` if it passes core modules around.
+    pub(crate) fn engine(&self) -> Option<Vec<u8>> {
+        // Without a minimum: that differs between versions.
+        let memory = encoder::MemoryType { minimum: 0, ..self.memory };
+        let mut engine = Engine::importing_image(memory);
+        let mut modules = 0;
+        for section in &self.sections {
+            engine.count(section)?;
+            match section.id {
+                id::CUSTOM => {}
+                id::MODULE if modules == self.owner.0 => {
+                    engine.add(&raw(id::MODULE, &self.owner_importing(memory)?))
+                }
+                id::CORE_INSTANCES => engine.add(&self.core_instances(section.data)?),
+                id::ALIASES => {
+                    let mut aliases = encoder::ComponentAliasSection::new();
+                    Shift.parse_component_alias_section(&mut aliases, reader(section.data)?).ok()?;
+                    engine.add(&aliases);
+                }
+                _ => engine.add(section),
+            }
+            modules += u32::from(section.id == id::MODULE);
+        }
+        Some(engine.exporting_memory())
+    }
+
+    /// The core module with the memory. It has none of the component's code.
+    pub(crate) fn image(&self) -> Vec<u8> {
+        let end = self.data.iter().map(|(offset, bytes)| offset + bytes.len()).max().unwrap_or(0);
+        let mut contents = vec![0; end];
+        for (offset, bytes) in &self.data {
+            contents[*offset..][..bytes.len()].copy_from_slice(bytes);
+        }
+        // Returns the address of the pair (0, size of the memory), which it puts into a new page.
+        let mut read = encoder::Function::new([(1, encoder::ValType::I32)]);
+        let mut code = read.instructions();
+        code.i32_const(1).memory_grow(0).i32_const(PAGE_BYTES as i32).i32_mul().local_tee(0).local_get(0);
+        code.i32_store(encoder::MemArg { offset: 4, align: 2, memory_index: 0 }).local_get(0).end();
+        let mut types = encoder::TypeSection::new();
+        types.ty().function([], [encoder::ValType::I32]);
+        let mut exports = encoder::ExportSection::new();
+        exports.export("memory", encoder::ExportKind::Memory, 0).export("read", encoder::ExportKind::Func, 0);
+        let mut module = encoder::Module::new();
+        module
+            .section(&types)
+            .section(encoder::FunctionSection::new().function(0))
+            .section(encoder::MemorySection::new().memory(self.memory))
+            .section(&exports)
+            .section(encoder::CodeSection::new().function(&read))
+            .section(&data_section([(0, &contents[..])]));
+        module.finish()
+    }
+
+    /// The whole component again, with other contents of its memory, and one more custom section.
+    pub(crate) fn with_memory(&self, contents: &[u8], name: &str, custom: &[u8]) -> Vec<u8> {
+        let memory = encoder::MemoryType { minimum: (contents.len() / PAGE_BYTES) as u64, ..self.memory };
+        let mut owner = encoder::Module::new();
+        for section in &self.owner.1 {
+            match section.id {
+                id::MEMORIES => owner.section(encoder::MemorySection::new().memory(memory)),
+                id::DATA => owner.section(&data_section(segments(contents))),
+                id::DATA_COUNT => &mut owner,
+                _ => owner.section(section),
+            };
+        }
+        let (mut whole, mut modules) = (self.bytes[..HEADER_BYTES].to_vec(), 0);
+        for section in &self.sections {
+            let is_owner = section.id == id::MODULE && modules == self.owner.0;
+            raw(section.id, if is_owner { owner.as_slice() } else { section.data }).append_to(&mut whole);
+            modules += u32::from(section.id == id::MODULE);
+        }
+        encoder::CustomSection { name: Cow::from(name), data: Cow::from(custom) }.append_to(&mut whole);
+        whole
+    }
+
+    /// The module that defined the memory, now with an import of it.
+    fn owner_importing(&self, memory: encoder::MemoryType) -> Option<Vec<u8>> {
+        let mut module = encoder::Module::new();
+        for section in &self.owner.1 {
+            match section.id {
+                id::IMPORTS => {
+                    let mut imports = encoder::ImportSection::new();
+                    Shift.parse_import_section(&mut imports, reader(section.data)?).ok()?;
+                    module.section(imports.import(IMAGE, "memory", memory))
+                }
+                id::MEMORIES | id::DATA | id::DATA_COUNT => &mut module,
+                _ => module.section(section),
+            };
+        }
+        Some(module.finish())
+    }
+
+    fn core_instances(&self, section: &[u8]) -> Option<encoder::InstanceSection> {
+        let mut instances = encoder::InstanceSection::new();
+        for instance in items(section)? {
+            match instance {
+                wasmparser::Instance::Instantiate { module_index, args } if module_index == self.owner.0 => {
+                    let given = args.iter().map(|arg| (arg.name, Shift.instance_index(arg.index)));
+                    let all =
+                        given.chain([(IMAGE, 0)]).map(|(name, at)| (name, encoder::ModuleArg::Instance(at)));
+                    instances.instantiate(Shift.module_index(module_index), all.collect::<Vec<_>>());
+                }
+                other => Shift.parse_instance(&mut instances, other).ok()?,
+            }
+        }
+        Some(instances)
+    }
+}
+
+/// The data segments of the module that defines the memory. It must have imports, but none of a memory.
+fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
+    let only = |id: u8| {
+        let mut found = owner.iter().filter(|section| section.id == id);
+        found.next().filter(|_| found.next().is_none()).map(|section| section.data)
+    };
+    for import in reader::<wasmparser::Imports<'_>>(only(id::IMPORTS)?)?.into_imports() {
+        (!matches!(import.ok()?.ty, wasmparser::TypeRef::Memory(_))).then_some(())?;
+    }
+    let placed = |segment: wasmparser::Data<'a>| {
+        let wasmparser::DataKind::Active { memory_index: 0, offset_expr } = segment.kind else { return None };
+        let mut operators = offset_expr.get_operators_reader();
+        match (operators.read().ok()?, operators.read().ok()?) {
+            (wasmparser::Operator::I32Const { value }, wasmparser::Operator::End) => {
+                Some((value.cast_unsigned() as usize, segment.data))
+            }
+            _ => None,
+        }
+    };
+    items(only(id::DATA)?)?.into_iter().map(placed).collect()
+}
+
+/// The parts of a memory that are not zero.
+fn segments(contents: &[u8]) -> Vec<(usize, &[u8])> {
+    // The larger the memory, the larger the gaps: a module has a limited number of segments.
+    let zeros = vec![0; (contents.len() / ITEMS_MAX + 1).max(256)];
+    let mut ranges: Vec<std::ops::Range<usize>> = Vec::new();
+    for (number, piece) in contents.chunks(zeros.len()).enumerate() {
+        let start = number * zeros.len();
+        match ranges.last_mut() {
+            _ if zeros.starts_with(piece) => {}
+            Some(last) if last.end == start => last.end += piece.len(),
+            _ => ranges.push(start..start + piece.len()),
+        }
+    }
+    ranges.into_iter().map(|range| (range.start, &contents[range])).collect()
+}

@@ -1,0 +1,82 @@
+//! Reads and writes sections of the binary format, within bounds: this runs in the runner's own process.
+
+use wasm_encoder::{self as encoder, Encode, RawSection, Section};
+use wasmparser::{BinaryReader, FromReader, SectionLimited};
+
+/// The maximum number of sections, and of the items that are read from one.
+pub(super) const ITEMS_MAX: usize = 100_000;
+pub(super) const HEADER_BYTES: usize = 8;
+
+/// The ids of sections.
+pub(super) mod id {
+    pub(crate) const CUSTOM: u8 = 0;
+    // Of core modules.
+    pub(crate) const IMPORTS: u8 = 2;
+    pub(crate) const TABLES: u8 = 4;
+    pub(crate) const MEMORIES: u8 = 5;
+    pub(crate) const CODE: u8 = 10;
+    pub(crate) const DATA: u8 = 11;
+    pub(crate) const DATA_COUNT: u8 = 12;
+    // Of components.
+    pub(crate) const MODULE: u8 = 1;
+    pub(crate) const CORE_INSTANCES: u8 = 2;
+    pub(crate) const COMPONENT: u8 = 4;
+    pub(crate) const INSTANCES: u8 = 5;
+    pub(crate) const ALIASES: u8 = 6;
+    pub(crate) const TYPES: u8 = 7;
+    pub(crate) const FUNCTIONS: u8 = 8;
+    pub(crate) const COMPONENT_IMPORTS: u8 = 10;
+    pub(crate) const EXPORTS: u8 = 11;
+}
+
+pub(super) fn data_section<'a>(segments: impl IntoIterator<Item = (usize, &'a [u8])>) -> RawData {
+    let segments: Vec<_> = segments.into_iter().collect();
+    let mut section = Vec::new();
+    segments.len().encode(&mut section);
+    for (offset, bytes) in segments {
+        // An active segment of memory 0.
+        section.push(0);
+        encoder::ConstExpr::i32_const((offset as u32).cast_signed()).encode(&mut section);
+        bytes.encode(&mut section);
+    }
+    RawData(section)
+}
+
+/// A data section. The encoder's own takes its contents byte by byte, which is slow in a build without optimisation.
+pub(super) struct RawData(Vec<u8>);
+
+impl Encode for RawData {
+    fn encode(&self, sink: &mut Vec<u8>) {
+        self.0[..].encode(sink);
+    }
+}
+
+impl Section for RawData {
+    fn id(&self) -> u8 {
+        id::DATA
+    }
+}
+
+pub(super) fn raw(id: u8, data: &[u8]) -> RawSection<'_> {
+    RawSection { id, data }
+}
+
+/// The sections of a module or a component.
+pub(super) fn sections(bytes: &[u8]) -> Option<Vec<RawSection<'_>>> {
+    let (mut reader, mut sections) = (BinaryReader::new(bytes.get(HEADER_BYTES..)?, 0), Vec::new());
+    while !reader.eof() && sections.len() < ITEMS_MAX {
+        let (id, length) = (reader.read_u8().ok()?, reader.read_var_u32().ok()?);
+        sections.push(raw(id, reader.read_bytes(length as usize).ok()?));
+    }
+    reader.eof().then_some(sections)
+}
+
+pub(super) fn reader<T>(section: &[u8]) -> Option<SectionLimited<'_, T>> {
+    SectionLimited::new(BinaryReader::new(section, 0))
+        .ok()
+        .filter(|items| items.count() as usize <= ITEMS_MAX)
+}
+
+pub(super) fn items<'a, T: FromReader<'a>>(section: &'a [u8]) -> Option<Vec<T>> {
+    reader(section)?.into_iter().collect::<Result<_, _>>().ok()
+}
