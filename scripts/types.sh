@@ -7,4 +7,4 @@ typescript=$(scripts/npm-package.sh typescript 7.1.2)
     --types '' runner/src/web/dashboard/assets/script.js
 
 pyright=$(scripts/npm-package.sh pyright 1.1.414)
-node "$pyright/index.js" --pythonversion 3.11 scripts/peers/*.py scripts/native.py
+node "$pyright/index.js" --pythonversion 3.11 scripts/peers/*.py scripts/native.py scripts/loop.py

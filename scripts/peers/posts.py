@@ -1,6 +1,7 @@
 """The measurements of jobs that POST to a web server: their rate, the duration of one, and the memory of many that wait."""
 
 import json
+import os
 import socket
 import statistics
 import time
@@ -9,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from nginx import Nginx, served
-from processes import Failure, Process, Redis
-from queues import PAYLOAD, Hourhand, Job, Peer
+from processes import Failure, Process, Redis, run
+from queues import HOME, PAYLOAD, ROOT, Hourhand, Job, Peer
 from relay import Relay, measured_round_trip_ms
 
 ROUND_TRIP_MS = 20
@@ -40,6 +41,13 @@ class Post:
         post = {"url": f"{origin}/hook", "method": "POST", "headers": [["content-type", "application/json"]], "body": PAYLOAD, "must": True}
         return Job("fetch", json.dumps([post], separators=(",", ":")), MANIFEST % origin,
                    {"SSL_CERT_FILE": str(self.authority), "NODE_EXTRA_CA_CERTS": str(self.authority)}, SETTINGS)
+
+
+def built(binary: Path, part: str) -> Hourhand:
+    """Hourhand with the handler of a part in JavaScript or Python."""
+    command = [str(ROOT / "scripts/peers/handlers/build.sh"), str(binary.resolve()), part]
+    run(command, ROOT, os.environ | {"HOURHAND_CACHE_DIR": str(HOME / "cache")}, patience_s=1800)
+    return Hourhand(binary, HOME / part / "fetch.wasm")
 
 
 def rate(queue: Hourhand | Peer, redis: Redis, post: Post, count: int) -> dict[str, float]:

@@ -320,10 +320,10 @@ def stop(processes: list[Process]) -> None:
         process.__exit__()
 
 
-def celery_worker(number: int) -> list[str]:
-    return [str(HOME / "celery/venv/bin/celery"), "--app", "app", "worker", "--pool", "threads", "--concurrency", "8",
-            "--prefetch-multiplier", "64", "--without-gossip", "--without-mingle", "--loglevel", "error",
-            "--hostname", f"w{number}@%h"]
+def celery_workers(pool: str, concurrency: int) -> list[list[str]]:
+    return [[str(HOME / "celery/venv/bin/celery"), "--app", "app", "worker", "--pool", pool,
+             "--concurrency", str(concurrency), "--prefetch-multiplier", "64", "--without-gossip", "--without-mingle",
+             "--loglevel", "error", "--hostname", f"w{number}@%h"] for number in (1, 2)]
 
 
 APALIS = str(HOME / "apalis/release/apalis-peer")
@@ -338,9 +338,9 @@ PEERS = [
          ["node", "bullmq.js"], [["node", "bullmq.js", "worker", "100"]],
          [("LLEN", "bull:bench:wait"), ("LLEN", "bull:bench:active"), ("ZCARD", "bull:bench:delayed")],
          posting=[["node", "bullmq.js", "worker", "40"]]),
-    Peer("celery", "5.7.0", "2 processes, 8 threads each, prefetch 64, results ignored", 0.05, "celery",
-         [str(HOME / "celery/venv/bin/python"), "app.py"], [celery_worker(1), celery_worker(2)],
-         [("LLEN", "celery"), ("HLEN", "unacked")], has_bulk=False),
+    Peer("celery", "5.7.0", "2 processes, 8 threads each (POST: the pool solo), prefetch 64, results ignored", 0.05, "celery",
+         [str(HOME / "celery/venv/bin/python"), "app.py"], celery_workers("threads", 8),
+         [("LLEN", "celery"), ("HLEN", "unacked")], has_bulk=False, posting=celery_workers("solo", 1)),
     Peer("apalis-redis", "1.0.0", "1 process, concurrency 100, batches of 100, locks and events off, heartbeat 1 s; "
          "let wait in steps of 5,000", 1.0, "apalis",
          [APALIS], [[APALIS, "worker", "100"]],

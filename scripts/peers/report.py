@@ -31,6 +31,9 @@ OURS = "hourhand"
 FIGURES = [
     ("https_per_second", "jobs a second that each POST over HTTPS, by the server's log", "{:,.0f}"),
     ("http_per_second", "jobs a second that each POST over HTTP, by the server's log", "{:,.0f}"),
+    ("javascript_per_second", "jobs a second that each POST over HTTPS from JavaScript", "{:,.0f}"),
+    ("python_per_second", "jobs a second that each POST over HTTPS from Python: job.http, beside requests", "{:,.0f}"),
+    ("requests_per_second", "jobs a second that each POST over HTTPS from Python: requests in both", "{:,.0f}"),
     ("autocommit_per_second", "jobs a second that each update a row: autocommit, beside a plain query", "{:,.0f}"),
     ("transaction_per_second", "jobs a second that each update a row: write without receipts, beside a plain query", "{:,.0f}"),
     ("receipt_per_second", "jobs a second that each update a row, with a receipt", "{:,.0f}"),
@@ -56,6 +59,9 @@ FIGURES = [
 
 # The minimum and the target of Hourhand's value over a peer's.
 GOALS: dict[tuple[str, str], tuple[float, float]] = {
+    ("javascript_per_second", "bullmq"): (0.4, 1),
+    ("python_per_second", "celery"): (1, 2),
+    ("requests_per_second", "celery"): (1, 2),
     ("autocommit_per_second", "bee-queue"): (1, 1.5),
     ("receipt_per_second", "bee-queue"): (1.2, 2),
     ("receipt_per_second", "dbos"): (5, 10),

@@ -7,6 +7,7 @@ import os
 import sys
 import time
 
+import requests
 from celery import Celery
 from celery.signals import worker_shutdown
 
@@ -20,15 +21,23 @@ app.conf.update(task_ignore_result=True, broker_connection_retry_on_startup=True
 counter = itertools.count(1)
 seen = {"count": 0, "first": 0, "last": 0, "late": []}
 
+session = requests.Session()
+# Otherwise each request searches the environment for proxies, and the home directory for passwords.
+session.trust_env = False
+session.verify = os.environ.get("SSL_CERT_FILE", True)
+
 
 @app.task(name="job")
-def job(payload: dict) -> None:
-    """The job: it is counted, and when it began is noted."""
+def job(payload: dict | list[dict]) -> None:
+    """The job: it is counted, and when it began is noted. Then it sends its request, if it has one."""
     now = time.time() * 1000
     seen["first"] = seen["first"] or now
     seen["last"] = now
     next(counter)
-    if payload["due"] != PAYLOAD["due"]:
+    if isinstance(payload, list):
+        ask = payload[0]
+        session.request(ask["method"], ask["url"], headers=dict(ask["headers"]), data=ask["body"]).raise_for_status()
+    elif payload["due"] != PAYLOAD["due"]:
         seen["late"].append(now - payload["due"])
 
 
