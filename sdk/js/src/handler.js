@@ -4,7 +4,7 @@
 /** @import { Job } from "./job.js" */
 import { causes, Decode, describe, isError, Permanent, Retry, Snooze } from "./errors.js";
 import { declare } from "./settings.js";
-import { readJson, wrong } from "./values.js";
+import { readJson, toBytes, wrong } from "./values.js";
 
 /** @typedef {"bytes" | Schema | ((json: unknown) => unknown) | undefined} Parser */
 
@@ -73,6 +73,16 @@ async function parse(parser, json) {
 function describeIssue({ message, path = [] }) {
   const place = Array.from(path, (step) => String(typeof step === "object" ? step.key : step)).join(".");
   return place ? `${place}: ${message}` : message;
+}
+
+/** @type {(returned: unknown) => Uint8Array} */
+export function toResult(returned) {
+  try {
+    return toBytes(returned);
+  } catch (cause) {
+    // The work is done, and another attempt would return the same value.
+    throw new Permanent("the result cannot be written as JSON", { cause });
+  }
 }
 
 /**

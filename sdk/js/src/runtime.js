@@ -1,9 +1,8 @@
 // What the engine calls.
 /** @import * as api from "../types/runtime.js" */
 import { Retry } from "./errors.js";
-import { handlers, toFailure } from "./handler.js";
+import { handlers, toFailure, toResult } from "./handler.js";
 import { Job } from "./job.js";
-import { toBytes } from "./values.js";
 
 /** @type {api.Imports} */
 let imports;
@@ -31,7 +30,7 @@ export async function run(job) {
       const kinds = handlers.map(({ kind }) => kind).join(", ");
       throw new Retry(`this module has no handler for the kind ${job.kind}, only for ${kinds}`);
     }
-    return toBytes(await handler.attempt(new Job(job, imports), job.payload));
+    return toResult(await handler.attempt(new Job(job, imports), job.payload));
   } catch (thrown) {
     throw toFailure(thrown, imports);
   }

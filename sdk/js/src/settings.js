@@ -91,6 +91,7 @@ const SETTINGS = {
   keepResults: ["keep_results", (value, key) => flag(value, key) || undefined],
   memory: ["memory_bytes", memory],
   http: ["http", list(target)],
+  env: ["env", list(name)],
   secrets: ["secrets", list(name)],
   enqueue: ["enqueue", list(kinds)],
   state: ["state", flag],

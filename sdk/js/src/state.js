@@ -2,7 +2,7 @@
 /** @import { State } from "../types/index.js" */
 /** @import { Imports } from "../types/runtime.js" */
 import { Refused, refusable } from "./errors.js";
-import { asBytes, readJson, toText, writeJson, wrong } from "./values.js";
+import { asBytes, exact, readJson, toText, writeJson, wrong } from "./values.js";
 
 /**
  * All keys begin with `prefix`: nothing, or scopes that each end in a slash.
@@ -43,10 +43,7 @@ export function state(host, prefix) {
       const fits = typeof by === "bigint" ? BigInt.asIntN(64, by) === by : Number.isSafeInteger(by);
       if (!fits) throw wrong("increment", "a whole number below 2^53, or a BigInt of 64 bits", by);
       const sum = refusable(() => host.increment(full(key), BigInt(by)));
-      if (typeof by === "bigint") return sum;
-      if (Number.isSafeInteger(Number(sum))) return Number(sum);
-      host.increment(full(key), BigInt(-by));
-      throw new RangeError(`the state entry ${JSON.stringify(full(key))} would be ${sum}: increment it by a BigInt`);
+      return typeof by === "bigint" ? sum : exact(sum);
     },
   };
 }

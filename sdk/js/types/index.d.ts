@@ -74,6 +74,8 @@ export interface Settings {
   memory?: string;
   /** The targets of `fetch`, such as `"https://api.example.com"`. It narrows what the manifest grants. */
   http?: readonly string[];
+  /** The variables that the handler reads from `process.env`. It narrows what the manifest grants. */
+  env?: readonly string[];
   /** The secrets that the handler reads. It narrows what the manifest grants. */
   secrets?: readonly string[];
   /** The kinds that the handler enqueues, such as `"mail_*"`. It narrows what the manifest grants. */
@@ -182,7 +184,7 @@ export interface State {
   delete(key: string): void;
   /** Adds to a whole number, 1 by default, and returns the sum. Increments don't conflict with each other. */
   increment(key: string, by?: number): number;
-  /** For sums from 2^53 on. */
+  /** Use this form if the sum can reach 2^53, because it is a `BigInt` from there on. */
   increment(key: string, by: bigint): bigint;
 }
 

@@ -1,0 +1,160 @@
+// A host for tests that run natively. The API and its documentation are in types/testing.d.ts.
+/** @import { Job as JobApi } from "../../types/index.js" */
+/** @import { Imports, WitFailure, WitJob } from "../../types/runtime.js" */
+/** @import { EnqueuedJob, TestOptions, TestRun } from "../../types/testing.js" */
+/** @import { Declaration } from "../settings.js" */
+/** @import { NewJob } from "./rules.js" */
+import { Handler, toFailure, toResult } from "../handler.js";
+import { Job } from "../job.js";
+import { asBytes, checkKeys, readJson, toBytes, toMs, wrong } from "../values.js";
+import { withFetch } from "./fetch.js";
+import { fakeJobs, fakeState, thrown } from "./rules.js";
+import { fakeSql } from "./sql.js";
+
+const JOB_OPTIONS = ["id", "kind", "queue", "attempt", "maxAttempts", "timeout", "backoff", "dueAt", "meta"];
+const OPTIONS = [...JOB_OPTIONS, "traceparent", "state", "secrets", "cancelledAfter", "http", "sql"];
+
+export class TestHost {
+  #options;
+
+  /** @param {TestOptions} options */
+  constructor(options = {}) {
+    checkKeys("options of TestHost", options, OPTIONS);
+    this.#options = options;
+  }
+
+  /** @type {(handler: unknown, payload?: unknown) => Promise<TestRun<any>>} */
+  async run(handler, payload) {
+    if (!(handler instanceof Handler)) throw wrong("TestHost.run", "the return value of handler()", handler);
+    const options = this.#options;
+    const job = jobOf(options, handler.declaration, toBytes(payload));
+    const fake = new Fake(options);
+    /** @type {Pick<TestRun, "outcome" | "message" | "afterMs" | "error">} */
+    let ending = { outcome: "completed", message: undefined, afterMs: undefined, error: undefined };
+    /** @type {unknown} */
+    let result;
+    try {
+      const returned = await fake.enter(job, (entered) => handler.attempt(entered, job.payload));
+      const bytes = toResult(returned);
+      result = asBytes(returned) ?? readUnlessEmpty(bytes);
+    } catch (error) {
+      ending = { ...endingOf(toFailure(error, fake.imports)), error };
+    }
+    if (fake.wasCancelled) ending = { ...ending, outcome: "cancelled", message: undefined, afterMs: undefined };
+    const isCompleted = ending.outcome === "completed";
+    const entries = isCompleted ? fake.entries : entriesOf(options);
+    const run = {
+      ...ending,
+      ...fake.seen,
+      enqueued: isCompleted ? fake.jobs.map(toEnqueued) : [],
+      state: Object.fromEntries(Array.from(entries, ([key, bytes]) => [key, read(bytes)])),
+    };
+    const get = () => {
+      if (isCompleted) return result;
+      const why = [ending.outcome, ending.message].filter(Boolean).join(": ");
+      throw new Error(`the run has no result, because its outcome is ${why}`, { cause: ending.error });
+    };
+    // Not enumerable, so that a run that failed can be printed and copied.
+    return /** @type {TestRun} */ (Object.defineProperty(run, "result", { get }));
+  }
+
+  /** @type {<T>(work: (job: JobApi) => T | Promise<T>) => Promise<T>} */
+  async enter(work) {
+    return new Fake(this.#options).enter(jobOf(this.#options, { kind: "test" }, new Uint8Array()), work);
+  }
+}
+
+/** The host of one run. */
+class Fake {
+  /** @type {Pick<TestRun, "logs" | "progress" | "requests" | "statements">} */
+  seen = { logs: [], progress: [], requests: [], statements: [] };
+  /** @type {NewJob[]} */
+  jobs = [];
+  wasCancelled = false;
+
+  /** @param {TestOptions} options */
+  constructor(options) {
+    const { secrets = {}, meta = {}, cancelledAfter = Infinity } = options;
+    let asked = 0;
+    this.http = options.http;
+    this.entries = entriesOf(options);
+    /** @type {Imports} */
+    this.imports = {
+      host: {
+        log: (level, message) => void this.seen.logs.push({ level, message }),
+        progress: (percent, message) => void this.seen.progress.push({ percent, message }),
+        isCancelled: () => {
+          this.wasCancelled = asked++ >= cancelledAfter;
+          return this.wasCancelled;
+        },
+        secret(name) {
+          if (Object.hasOwn(secrets, name)) return secrets[name];
+          throw thrown("denied", `secret ${JSON.stringify(name)}: add it to the option secrets of TestHost`);
+        },
+      },
+      jobs: fakeJobs(this.jobs, meta),
+      state: fakeState(this.entries),
+      sql: fakeSql(this.seen.statements, options.sql),
+    };
+  }
+
+  /** @type {<T>(job: WitJob, work: (job: Job) => T) => T} */
+  enter(job, work) {
+    return withFetch({ answer: this.http, requests: this.seen.requests }, () => work(new Job(job, this.imports)));
+  }
+}
+
+/** @type {(options: TestOptions, declared: Declaration, payload: Uint8Array) => WitJob} */
+function jobOf(options, declared, payload) {
+  const { id = "test", kind = declared.kind, queue = kind, attempt = 1, meta = {}, traceparent, backoff } = options;
+  const { maxAttempts = declared.max_attempts ?? 5, timeout = declared.timeout_ms ?? "30s" } = options;
+  const now = Date.now();
+  const dueAt = BigInt(options.dueAt?.getTime() ?? now);
+  const deadline = BigInt(now + toMs(timeout, "timeout"));
+  /** @type {[string, string][]} */
+  const facts = [["backoff_ms", String(toMs(backoff ?? "15s", "backoff"))]];
+  if (traceparent !== undefined) facts.push(["traceparent", traceparent]);
+  const times = { enqueuedAt: dueAt, dueAt, deadline };
+  return { id, kind, queue, attempt, maxAttempts, ...times, meta: Object.entries(meta), facts, payload };
+}
+
+/** @type {(options: TestOptions) => Map<string, Uint8Array>} */
+function entriesOf({ state = {} }) {
+  const entries = Object.entries(state).filter(([, value]) => value !== undefined);
+  return new Map(entries.map(([key, value]) => [key, new Uint8Array(toBytes(value))]));
+}
+
+/** @type {(failure: WitFailure) => Pick<TestRun, "outcome" | "message" | "afterMs">} */
+function endingOf({ tag: outcome, val }) {
+  if (typeof val === "string") return { outcome, message: val, afterMs: undefined };
+  if (typeof val === "bigint") return { outcome, message: undefined, afterMs: Number(val) };
+  return { outcome, message: val.message, afterMs: val.afterMs === undefined ? undefined : Number(val.afterMs) };
+}
+
+/** @type {(job: NewJob) => EnqueuedJob} */
+function toEnqueued({ id, kind, queue, payload, priority, due, maxAttempts, timeoutMs, meta }) {
+  /** @type {EnqueuedJob} */
+  const job = { id, kind, queue, payload: readUnlessEmpty(payload), priority, meta: Object.fromEntries(meta) };
+  if (due.tag === "at") job.at = new Date(Number(due.val));
+  else if (due.val > 0) job.delayMs = Number(due.val);
+  if (maxAttempts !== undefined) job.maxAttempts = maxAttempts;
+  if (timeoutMs !== undefined) job.timeoutMs = Number(timeoutMs);
+  return job;
+}
+
+/** @type {(bytes: Uint8Array) => unknown} */
+function readUnlessEmpty(bytes) {
+  return bytes.length > 0 ? read(bytes) : undefined;
+}
+
+/**
+ * Bytes that are not JSON stay bytes.
+ * @type {(bytes: Uint8Array) => unknown}
+ */
+function read(bytes) {
+  try {
+    return readJson(bytes);
+  } catch {
+    return bytes;
+  }
+}

@@ -1,0 +1,73 @@
+// Tests for the type checker. Nothing runs this file.
+import type * as api from "hourhand";
+import { handler, type Job, Retry, type Schema } from "hourhand";
+import type * as runtimeApi from "hourhand/runtime";
+import type * as testingApi from "hourhand/testing";
+import { TestHost } from "hourhand/testing";
+import * as source from "../src/index.js";
+import * as runtimeSource from "../src/runtime.js";
+import * as testingSource from "../src/testing/index.js";
+
+// The source has what the declarations promise.
+source satisfies typeof api;
+runtimeSource satisfies typeof runtimeApi;
+testingSource satisfies typeof testingApi;
+
+type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
+declare function is<Expected>(): <Actual>(
+  value: Actual,
+  ...mismatch: Same<Actual, Expected> extends true ? [] : [never]
+) => void;
+
+declare const Order: Schema<{ id: string }, { id: number }>;
+declare const callable: Schema<string, number> & ((json: unknown) => number | Error);
+declare const job: Job;
+
+const close = handler("close", { payload: Order, timeout: "3s" }, async (order, job) => {
+  is<{ id: number }>()(order);
+  is<Job>()(job);
+  return { closed: order.id };
+});
+handler("a", (payload) => is<unknown>()(payload));
+handler("a", { maxAttempts: 2 }, (payload) => is<unknown>()(payload));
+handler("a", { payload: "bytes" }, (payload) => is<Uint8Array>()(payload));
+handler("a", { payload: callable }, (payload) => is<number>()(payload));
+handler("a", { payload: (json) => String(json) }, (payload) => is<string>()(payload));
+handler("a", { payload: async (json) => Number(json) }, (payload) => is<number>()(payload));
+const typed = handler("a", { state: true }, (payload: { to: string }) => payload.to);
+const nightly = handler("a", () => {});
+// @ts-expect-error: an unknown setting
+handler("a", { max_attempts: 2 }, () => {});
+// @ts-expect-error: not the type of the schema
+handler("a", { payload: Order }, (order: { id: string }) => order);
+// @ts-expect-error: bytes are not text
+handler("a", { payload: "bytes" }, (text: string) => text);
+
+job.enqueue("a");
+job.enqueue(close, { id: "7" }, { delay: "5m", meta: job.meta });
+job.enqueue(typed, { to: "ada" }, { meta: job.metaAll });
+job.enqueue(nightly);
+job.enqueue(close, undefined, { afterBatch: "night" });
+// @ts-expect-error: a payload is the input of the schema
+job.enqueue(close, { id: 7 });
+// @ts-expect-error: the payload is missing
+job.enqueue(close);
+// @ts-expect-error: no such priority
+job.enqueue("a", 1, { priority: "urgent" });
+// @ts-expect-error: the delay is an option
+new Retry("busy", 5_000);
+
+is<number | undefined>()(job.state.of(7).get<number>("orders"));
+is<number>()(job.state.increment("orders"));
+is<bigint>()(job.state.increment("orders", 1n));
+is<string | undefined>()(job.meta.tenant);
+is<{ id: number } | null>()(job.sql("shop").optional<{ id: number }>`select ${1}`);
+is<unknown>()(job.sql("shop").one("select $1", 1).id);
+await fetch("/", { method: "POST", body: job.payload });
+
+const run = await new TestHost({ http: () => Response.json({}), sql: () => [{ id: 1 }] }).run(close, "any payload");
+is<{ closed: number }>()(run.result);
+// @ts-expect-error: no such outcome
+run.outcome === "failed";
+// @ts-expect-error: an answer is a Response
+new TestHost({ http: () => ({ status: 200 }) });
