@@ -40,6 +40,7 @@ log = Log()
 class _Lines(io.RawIOBase):
     """A stream whose lines go to the log."""
 
+    name = "<log>"
     rest = b""
 
     def writable(self) -> bool:

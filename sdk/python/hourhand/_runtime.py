@@ -9,10 +9,11 @@ import traceback
 from datetime import timedelta
 from typing import Any
 
-from . import _host, _log
+from . import _host
 from ._failures import Decode, Failure, Permanent, Retry, Snooze
 from ._handler import Handler, handlers
 from ._job import Job
+from ._log import attach_records, end_line, log, output
 from ._values import message, to_bytes, to_json
 
 _imports: Any = None
@@ -24,13 +25,13 @@ def connect(imports: Any) -> None:
     global _imports
     _imports = imports
     vars(_host.host).update(log=imports.host.log, Level=imports.host.Level)
-    sys.stdout = sys.stderr = _log.output
+    sys.stdout = sys.stderr = output
     logging.root.setLevel(logging.INFO)
 
 
 def declarations() -> str:
     """The section `hourhand.handlers`. It ends the build: from now on, all calls reach the host."""
-    _log.end_line()
+    end_line()
     if not handlers:
         raise ValueError("expected at least one function with @handler, found none")
     for handler in handlers:
@@ -43,7 +44,7 @@ def declarations() -> str:
     for name in ("types", "host", "jobs", "state", "http", "sql"):
         setattr(_host, name, getattr(_imports, name))
     _host.Err = _imports.host.Err
-    _log.attach_records()
+    attach_records()
     return "".join(to_json(handler.declared).decode() + "\n" for handler in handlers)
 
 
@@ -77,17 +78,17 @@ def attempt(handler: Handler, job: _host.Types.Job) -> bytes:
             # The work is done, and another attempt would return the same.
             raise Permanent(f"the result cannot be written as JSON: {error}") from None
     finally:
-        _log.end_line()
+        end_line()
 
 
 def failure_of(error: BaseException) -> object:
     """The failure of wit/job.wit. Logs the traceback of an exception that the handler did not mean."""
     types = _host.types
     if not isinstance(error, Failure):
-        _log.log.error(user_traceback(error))
+        log.error(user_traceback(error))
         return types.Failure_Retry(types.Retry(_summary(error), None))
     if error.__cause__ is not None:
-        _log.log.error(user_traceback(error.__cause__))
+        log.error(user_traceback(error.__cause__))
     if isinstance(error, Permanent):
         return types.Failure_Permanent(message(error))
     if isinstance(error, Decode):
@@ -105,7 +106,8 @@ def user_traceback(error: BaseException) -> str:
     parts = [whole]
     for part in parts:
         part.stack[:] = [frame for frame in part.stack if not frame.filename.startswith(library)]
-        parts += filter(None, [part.__cause__, part.__context__, *(getattr(part, "exceptions", None) or [])])
+        parts += [cause for cause in (part.__cause__, part.__context__) if cause is not None]
+        parts += getattr(part, "exceptions", None) or ()
     return "".join(whole.format()).rstrip()
 
 

@@ -1,6 +1,7 @@
 """Statements to the databases that the manifest grants. Values travel beside a statement, never in its text."""
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime, time, timezone
 from decimal import Decimal
@@ -18,12 +19,22 @@ Row = dict[str, Any]
 class SqlError(Exception):
     """The server rejected a statement, or Hourhand refused it."""
 
-    sqlstate: str | None = None
-    code: int | None = None
-    """The number of the error in MySQL or SQLite."""
-    constraint: str | None = None
-    refusal: Reason | None = None
-    """If Hourhand refused: denied, limit, invalid or unavailable."""
+    def __init__(
+        self,
+        message: str,
+        *,
+        sqlstate: str | None = None,
+        code: int | None = None,
+        constraint: str | None = None,
+        refusal: Reason | None = None,
+    ) -> None:
+        super().__init__(message)
+        self.sqlstate = sqlstate
+        self.code = code
+        """The number of the error in MySQL or SQLite."""
+        self.constraint = constraint
+        self.refusal: Reason | None = refusal
+        """Set if Hourhand refused the statement."""
 
 
 @dataclass
@@ -86,17 +97,14 @@ class Database:
 
 def _to_error(cause: _host.Sql.Error_Refused | _host.Sql.Error_Failed) -> SqlError:
     if isinstance(cause, _host.sql.Error_Refused):
-        error = SqlError(cause.value.value)
-        error.refusal = refused(cause.value).reason
-        return error
+        return SqlError(cause.value.value, refusal=refused(cause.value).reason)
     failed = cause.value
     code = f", code {failed.code}" if failed.code else ""
-    error = SqlError(f"{failed.message} (SQLSTATE {failed.sqlstate}{code})")
-    error.sqlstate, error.code, error.constraint = failed.sqlstate, failed.code or None, failed.constraint_name
-    return error
+    message = f"{failed.message} (SQLSTATE {failed.sqlstate}{code})"
+    return SqlError(message, sqlstate=failed.sqlstate, code=failed.code or None, constraint=failed.constraint_name)
 
 
-def to_value(value: Any, number: int) -> _host.SqlValue:
+def to_value(value: object, number: int) -> _host.SqlValue:
     match value:
         case None:
             return _host.sql.Value_Null()
@@ -117,15 +125,17 @@ def to_value(value: Any, number: int) -> _host.SqlValue:
         case date() | time():
             return _host.sql.Value_Text(str(value))
         case bytes() | bytearray() | memoryview():
-            return _host.sql.Value_Bytes(bytes(value))
+            return _host.sql.Value_Bytes(bytes(cast(bytes, value)))
         case Json():
             return _host.sql.Value_Json(to_json(value.value).decode())
         case dict():
-            return _host.sql.Value_Json(to_json(value).decode())
+            return _host.sql.Value_Json(to_json(cast(object, value)).decode())
         case list() | tuple() | set() | frozenset():
-            elements = [to_value(element, number) for element in value]
-            if any(isinstance(element, (_host.sql.Value_Bytes, _host.sql.Value_Json, _host.sql.Value_Texts)) for element in elements):
-                return _host.sql.Value_Json(to_json(list(value)).decode())
+            items = list(cast(Iterable[object], value))
+            elements = [to_value(item, number) for item in items]
+            nested = (_host.sql.Value_Bytes, _host.sql.Value_Json, _host.sql.Value_Texts)
+            if any(isinstance(element, nested) for element in elements):
+                return _host.sql.Value_Json(to_json(items).decode())
             return _host.sql.Value_Texts([_to_element(element) for element in elements])
         case _:
             raise TypeError(f"parameter {number}: cannot send a {type(value).__name__}: pass its text, or a dict")
@@ -150,7 +160,7 @@ def _from_value(value: _host.SqlValue, type_name: str) -> object:
                 # In SQLite, any column can hold any text.
                 return value.value
         case _host.sql.Value_Texts():
-            return [None if text is None else _from_element(text, type_name) for text in value.value]
+            return [None if item is None else _from_element(item, type_name) for item in value.value]
         case _:
             return value.value
 

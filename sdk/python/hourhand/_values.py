@@ -73,6 +73,7 @@ def instant(ms: int) -> datetime:
 
 
 def _plain(value: Any) -> object:
+    name = type(value).__name__
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, Decimal | UUID):
@@ -89,7 +90,7 @@ def _plain(value: Any) -> object:
             return value.model_dump(mode="json")
         if hasattr(value, "parse_obj"):
             return json.loads(value.json())
-    raise TypeError(f"JSON has no {value.__class__.__name__}: convert it to a dict, a list, a str or a number")
+    raise TypeError(f"JSON has no {name}: convert it to a dict, a list, a str or a number")
 
 
 def _no_constant(name: str) -> object:
