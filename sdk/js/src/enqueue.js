@@ -61,7 +61,10 @@ function metaOf(options) {
   }
   if (idUntil !== undefined) {
     const isEvent = idUntil === "started" || idUntil === "ended";
-    pairs.push(["hourhand.id_until", isEvent ? idUntil : String(toMs(idUntil, 'idUntil, unless "started" or "ended"'))]);
+    pairs.push([
+      "hourhand.id_until",
+      isEvent ? idUntil : String(toMs(idUntil, 'idUntil, unless "started" or "ended"')),
+    ]);
   }
   return pairs;
 }

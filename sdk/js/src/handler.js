@@ -100,12 +100,8 @@ export function toFailure(thrown, imports) {
 }
 
 /** @type {(thrown: unknown, imports: Imports) => void} */
-function logStacks(thrown, { host, stackOf }) {
+function logStacks(thrown, { host }) {
   for (const [index, error] of causes(thrown).filter(isError).entries()) {
-    const stack = String((stackOf ? stackOf(error) : error.stack) ?? "");
-    // Node.js begins a stack with the message, and the engine doesn't.
-    const frames = stack.slice(Math.max(0, stack.search(/^ +at /m)));
-    const title = `${index > 0 ? "caused by " : ""}${error.name}: ${error.message}`;
-    host.log("error", `${title}\n${frames}`.trimEnd().toWellFormed());
+    host.log("error", `${index > 0 ? "caused by " : ""}${error.stack || error}`.toWellFormed());
   }
 }

@@ -19,7 +19,7 @@ export class Job {
   #imports;
   /** @type {Record<string, string> | undefined} */
   #meta;
-  /** @type {Uint8Array | undefined} */
+  /** @type {api.Bytes | undefined} */
   #payload;
   /** @type {api.Log | undefined} */
   #log;

@@ -34,7 +34,7 @@ export function state(host, prefix) {
     getBytes: (key) => asBytes(refusable(() => host.get(full(key)))),
     setBytes(key, value) {
       const bytes = asBytes(value);
-      if (!bytes) throw wrong("setBytes", "a Uint8Array", Object(value));
+      if (!bytes) throw new TypeError(`setBytes: expected a Uint8Array, got a value of the type ${typeof value}`);
       refusable(() => host.set(full(key), bytes));
     },
     delete: (key) => refusable(() => host.delete(full(key))),

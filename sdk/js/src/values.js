@@ -1,4 +1,5 @@
 // Conversions between the values of JavaScript and those of the runner: texts, bytes, JSON and durations.
+/** @import { Bytes } from "../types/index.js" */
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true });
@@ -28,10 +29,10 @@ export function toText(value, what) {
 
 /**
  * Returns undefined if the value is not bytes. Bytes from the runner are no instance of this realm's class.
- * @type {(value: any) => Uint8Array | undefined}
+ * @type {(value: any) => Bytes | undefined}
  */
 export function asBytes(value) {
-  if (value instanceof Uint8Array) return value;
+  if (value instanceof Uint8Array) return /** @type {Bytes} */ (value);
   const type = value?.[Symbol.toStringTag];
   return type === "Uint8Array" || type === "ArrayBuffer" ? new Uint8Array(value) : undefined;
 }

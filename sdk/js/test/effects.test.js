@@ -12,8 +12,17 @@ test("enqueue passes on every option", async () => {
   const mail = handler("mail", () => {});
   const run = await attempt(({ enqueue }) => [
     enqueue("mail"),
-    enqueue(mail, { id: 2n ** 60n }, { id: "a", queue: "slow", priority: "low", delay: "5m", maxAttempts: 9, timeout: 25 }),
-    enqueue("mail", new Uint8Array([255]), { at, meta: { a: "1", b: undefined }, idUntil: "started", orderingKey: "c7" }),
+    enqueue(
+      mail,
+      { id: 2n ** 60n },
+      { id: "a", queue: "slow", priority: "low", delay: "5m", maxAttempts: 9, timeout: 25 },
+    ),
+    enqueue("mail", new Uint8Array([255]), {
+      at,
+      meta: { a: "1", b: undefined },
+      idUntil: "started",
+      orderingKey: "c7",
+    }),
     enqueue("mail", null, { at: -1, meta: new Map([["a", "1"]]), idUntil: "1m", limitKey: "t", batch: "night" }),
     enqueue("mail", undefined, { afterBatch: "night", delay: undefined }),
   ]);
@@ -21,7 +30,11 @@ test("enqueue passes on every option", async () => {
   const expected = [
     {},
     { queue: "slow", priority: "low", payload: { id: 2n ** 60n }, delayMs: 300_000, maxAttempts: 9, timeoutMs: 25 },
-    { payload: new Uint8Array([255]), at, meta: { a: "1", "hourhand.id_until": "started", "hourhand.ordering_key": "c7" } },
+    {
+      payload: new Uint8Array([255]),
+      at,
+      meta: { a: "1", "hourhand.id_until": "started", "hourhand.ordering_key": "c7" },
+    },
     {
       payload: null,
       at: new Date(0),
@@ -30,7 +43,10 @@ test("enqueue passes on every option", async () => {
     { meta: { "hourhand.after_batch": "night" } },
   ];
   assert.equal(run.result[1], "a");
-  assert.deepEqual(run.enqueued, expected.map((job, index) => ({ ...plain, id: run.result[index], ...job })));
+  assert.deepEqual(
+    run.enqueued,
+    expected.map((job, index) => ({ ...plain, id: run.result[index], ...job })),
+  );
 });
 
 test("enqueue refuses wrong options, and what a runner refuses", async () => {
@@ -93,7 +109,10 @@ test("state has JSON, bytes, counters and scopes", async () => {
       assert.deepEqual([state.get("none"), state.get("other"), state.getBytes("other")], [null, undefined, undefined]);
       assert.deepEqual(state.getBytes("tea"), bytes("tea"));
       state.delete("gone");
-      state.of("1/2%").of(7).set("a/b", { id: 2n ** 60n });
+      state
+        .of("1/2%")
+        .of(7)
+        .set("a/b", { id: 2n ** 60n });
       state.setBytes("raw", new Uint8Array([255]));
       assert.deepEqual([state.increment("n"), state.increment("n", -3), state.increment("n", 1n)], [1, -2, -1n]);
       assert.equal(state.increment("big"), 2n ** 53n + 1n);

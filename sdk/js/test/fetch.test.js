@@ -36,7 +36,7 @@ test("runs that overlap get their own answers, by either fetch", async () => {
 
 test("only the test reaches a real server", async () => {
   const text = async (send) => (await send(shop)).text();
-  assert.equal((await attempt(() => text(fetch))).error.reason, "denied");
+  assert.equal((await attempt(() => text(fetch))).error.fault, "denied");
   assert.match((await attempt(() => text(early))).message, /set the option http of TestHost/);
   assert.match((await attempt(() => get(shop))).message, /a handler has no sockets/);
   assert.equal((await attempt(() => text(fetch), { http: fetch })).result, "real");
@@ -62,17 +62,21 @@ test("redirects follow the standard", async () => {
   const run = await post("/a/b");
   assert.deepEqual(run.result, [200, `${bank}/d`, true]);
   const sent = run.requests.map(async (it) => [it.method, it.headers.get("authorization"), await it.text()]);
-  assert.deepEqual(await Promise.all(sent), [["POST", "me", "tea"], ["POST", "me", "tea"], ["GET", null, ""]]);
+  assert.deepEqual(await Promise.all(sent), [
+    ["POST", "me", "tea"],
+    ["POST", "me", "tea"],
+    ["GET", null, ""],
+  ]);
   assert.deepEqual((await post("/a/b", "manual")).result, [307, `${shop}/a/b`, false]);
-  assert.equal((await post("/a/b", "error")).error.reason, "response");
-  assert.equal((await post("/loop")).error.reason, "response");
+  assert.equal((await post("/a/b", "error")).error.fault, "response");
+  assert.equal((await post("/loop")).error.fault, "response");
 });
 
 test("a request can fail, or be aborted", async () => {
   const away = await attempt(() => fetch(shop), { http: () => Promise.reject(new Error("refused")) });
-  assert.deepEqual([away.error.name, away.error.reason, away.requests.length], ["TypeError", "connection", 1]);
+  assert.deepEqual([away.error.name, away.error.fault, away.requests.length], ["TypeError", "connection", 1]);
   assert.match(away.message, /refused$/);
-  assert.equal((await attempt(() => fetch("ftp://127.0.0.1/"))).error.reason, "invalid");
+  assert.equal((await attempt(() => fetch("ftp://127.0.0.1/"))).error.fault, "invalid");
   const controller = new AbortController();
   const http = () => new Promise(() => setImmediate(() => controller.abort("late")));
   assert.equal((await attempt(() => fetch(shop, { signal: controller.signal }), { http })).error, "late");

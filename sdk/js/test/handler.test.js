@@ -17,8 +17,14 @@ test("payloads and results are JSON with exact integers, or bytes", async () => 
     [9007199254740991, -9007199254740993n, 0.12345678901234566, 1234567890123456.5, 1e300, "\ud800"],
   );
   assert.deepEqual(
-    Object.entries(await received('{"a\\" 12345678901234567":"\\\\","__proto__":18446744073709551615,"b":" 12345678901234567"}')),
-    [['a" 12345678901234567', "\\"], ["__proto__", 18446744073709551615n], ["b", " 12345678901234567"]],
+    Object.entries(
+      await received('{"a\\" 12345678901234567":"\\\\","__proto__":18446744073709551615,"b":" 12345678901234567"}'),
+    ),
+    [
+      ['a" 12345678901234567', "\\"],
+      ["__proto__", 18446744073709551615n],
+      ["b", " 12345678901234567"],
+    ],
   );
   for (const payload of [bytes("tea"), bytes("012345678901234567"), new Uint8Array([34, 255, 34])]) {
     const run = await host.run(echo, payload);
@@ -108,7 +114,10 @@ test("the job has its facts, and its methods work without it", async () => {
   const run = await new TestHost(options).run(facts);
   assert.equal(run.result, "k");
   assert.deepEqual(run.logs, [{ level: "warn", message: 'half \ufffd {"id":7} RangeError: far undefined' }]);
-  assert.deepEqual(run.progress.map(({ percent }) => percent), [0, 0, 33, 100]);
+  assert.deepEqual(
+    run.progress.map(({ percent }) => percent),
+    [0, 0, 33, 100],
+  );
   assert.throws(() => new TestHost({ secret: {} }), /options of TestHost: expected one of .*, got "secret"/);
 });
 

@@ -14,7 +14,6 @@ test("a module serves the kinds that it declares", async () => {
   connect({
     host: { log: (...line) => logged.push(line) },
     state: { get: () => foreign("new Uint8Array([1, 2])") },
-    stackOf: () => "    at add (handler.ts:3:5)",
   });
   handler("add", { maxAttempts: 2 }, (number) => number + 1);
   handler("bytes", { payload: "bytes" }, (payload, { state }) => {
@@ -31,10 +30,7 @@ test("a module serves the kinds that it declares", async () => {
   const retry = (message) => ({ tag: "retry", val: { message, afterMs: undefined } });
   await assert.rejects(run(job("x")), retry("this module has no handler for the kind x, only for add, bytes, bug"));
   await assert.rejects(run(job("bug")), retry("RangeError: far: near"));
-  assert.deepEqual(logged, [
-    ["error", "RangeError: far\n    at add (handler.ts:3:5)"],
-    ["error", "caused by Error: near\n    at add (handler.ts:3:5)"],
-  ]);
+  assert.match(logged.join("\n"), /^error,RangeError: far\n +at .*\nerror,caused by Error: near\n +at /s);
 
   handler("add", () => {});
   assert.throws(declarations, /the kind add has two handlers/);

@@ -7,7 +7,10 @@ import { attempt, bytes } from "./helpers.js";
 test("values travel beside the statement", async () => {
   const values = [null, 1.5, 2n ** 60n, 2n ** 64n, "\ud83c", new Date(0), bytes("a"), [1, null], new Json([2n ** 60n])];
   const run = await attempt(
-    ({ sql }) => [sql("shop").execute`delete from t where a = ${"'; --"} and b = ${7}`, sql("log").execute("?", ...values)],
+    ({ sql }) => [
+      sql("shop").execute`delete from t where a = ${"'; --"} and b = ${7}`,
+      sql("log").execute("?", ...values),
+    ],
     { sql: () => 2 },
   );
   assert.deepEqual(run.result, [2, 2]);
@@ -23,7 +26,10 @@ test("values travel beside the statement", async () => {
 });
 
 test("the test answers with rows, or with an error", async () => {
-  const rows = [{ id: 1, tags: [1, 2], note: null }, { id: 2n ** 60n, tags: [], note: { a: true } }];
+  const rows = [
+    { id: 1, tags: [1, 2], note: null },
+    { id: 2n ** 60n, tags: [], note: { a: true } },
+  ];
   const answers = { two: rows, one: rows.slice(1), none: [], insert: { changed: 1, lastId: 17 } };
   const sql = ({ text }) => {
     if (text === "duplicate") throw new SqlError("duplicate key", { sqlstate: "23505" });

@@ -30,7 +30,7 @@ const close = handler("close", { payload: Order, timeout: "3s" }, async (order, 
 });
 handler("a", (payload) => is<unknown>()(payload));
 handler("a", { maxAttempts: 2 }, (payload) => is<unknown>()(payload));
-handler("a", { payload: "bytes" }, (payload) => is<Uint8Array>()(payload));
+handler("a", { payload: "bytes" }, (payload) => is<Uint8Array<ArrayBuffer>>()(payload));
 handler("a", { payload: callable }, (payload) => is<number>()(payload));
 handler("a", { payload: (json) => String(json) }, (payload) => is<string>()(payload));
 handler("a", { payload: async (json) => Number(json) }, (payload) => is<number>()(payload));

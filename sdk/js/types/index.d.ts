@@ -1,6 +1,9 @@
 /** Milliseconds, or a text with the units `ms`, `s`, `m`, `h` and `d`, such as `"1m30s"`. */
 export type Duration = number | string;
 
+/** A `Uint8Array` that `fetch` and `crypto` take, in every version of TypeScript. */
+export type Bytes = ReturnType<Uint8Array["slice"]>;
+
 /**
  * Defines the handler of the jobs of `kind`. A module can have any number of handlers.
  *
@@ -15,7 +18,7 @@ export function handler<Payload = unknown, Result = unknown>(
 export function handler<Result>(
   kind: string,
   settings: Settings & { payload: "bytes" },
-  run: Run<Uint8Array, Result>,
+  run: Run<Bytes, Result>,
 ): Handler<Uint8Array, Result>;
 /** With a schema of zod, valibot or another Standard Schema, a payload that doesn't fit is a dead letter at once. */
 export function handler<Input, Payload, Result>(
@@ -53,8 +56,7 @@ export interface Schema<Input = unknown, Output = Input> {
   };
 }
 export type Validated<Output> =
-  | { readonly value: Output; readonly issues?: undefined }
-  | { readonly issues: readonly SchemaIssue[] };
+  { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly SchemaIssue[] };
 export interface SchemaIssue {
   readonly message: string;
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
@@ -113,7 +115,7 @@ export interface Job {
   /** The W3C trace context that the job was enqueued with. */
   readonly traceparent: string | undefined;
   /** The bytes that were enqueued. */
-  readonly payload: Uint8Array;
+  readonly payload: Bytes;
   readonly log: Log;
   readonly state: State;
   /** The milliseconds until the deadline, or 0. */
@@ -134,8 +136,14 @@ export interface Job {
    * @throws {Refused}
    */
   enqueue(kind: string, payload?: unknown, options?: EnqueueOptions): string;
-  enqueue<Payload>(handler: Handler<Payload>, payload: NoInfer<Payload>, options?: EnqueueOptions): string;
-  enqueue(handler: Handler, payload?: undefined, options?: EnqueueOptions): string;
+  enqueue(handler: Handler, payload: undefined, options: EnqueueOptions & { afterBatch: string }): string;
+  /** With a handler in place of its kind, the type checker compares the payload. */
+  enqueue<Payload>(
+    handler: Handler<Payload>,
+    ...rest: undefined extends Payload
+      ? [payload?: NoInfer<Payload>, options?: EnqueueOptions]
+      : [payload: NoInfer<Payload>, options?: EnqueueOptions]
+  ): string;
   /** The database that has this name in the runner's settings. */
   sql(database: string): Database;
 }
@@ -179,7 +187,7 @@ export interface State {
   get<T = unknown>(key: string): T | undefined;
   /** Writes the entry as JSON. */
   set(key: string, value: unknown): void;
-  getBytes(key: string): Uint8Array | undefined;
+  getBytes(key: string): Bytes | undefined;
   setBytes(key: string, bytes: Uint8Array): void;
   delete(key: string): void;
   /** Adds to a whole number, 1 by default, and returns the sum. Increments don't conflict with each other. */
@@ -192,7 +200,7 @@ export type Row = Record<string, unknown>;
 /** A tagged template, or a text with `$1`, `$2` and so on. */
 export type Statement = TemplateStringsArray | string;
 
-/** Values travel beside a statement, never in its text. Calls can throw `SqlError`. Nothing checks that a row is a `T`. */
+/** Values never become part of a statement's text. Calls can throw `SqlError`. Nothing checks that a row is a `T`. */
 export interface Database {
   /** Returns the number of rows that the statement matched. */
   execute(statement: Statement, ...parameters: unknown[]): number;

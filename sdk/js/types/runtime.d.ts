@@ -24,8 +24,6 @@ export interface Imports {
     increment(key: string, by: bigint): bigint;
   };
   sql: { run(database: string, statement: string, parameters: WitValue[]): WitRows };
-  /** Formats the stack of an uncaught error for the job's log. Default: `error.stack`. */
-  stackOf?(error: Error): string;
 }
 
 export interface WitJob {
