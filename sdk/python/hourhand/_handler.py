@@ -64,7 +64,9 @@ def _checked(function: Callable[..., object], settings: dict[str, Any]) -> Handl
     if any(parameter.kind is parameter.VAR_POSITIONAL for parameter in signature.parameters.values()):
         signature = inspect.signature(function)
     names = list(signature.parameters)
-    count = next((count for count in (2, 1, 0) if _takes(signature, count)), None)
+    # A second parameter with a default keeps it, unless it is for the job.
+    counts = (2, 1, 0) if "job" in names else (1, 2, 0)
+    count = next((count for count in counts if _takes(signature, count)), None)
     if count is None or (count == 2 and names[0] == "job"):
         raise ValueError(f"expected the parameters (payload, job), (payload), (job) or none, got ({', '.join(names)})")
     takes_payload = count > 0 and names[0] != "job"

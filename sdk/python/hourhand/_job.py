@@ -9,8 +9,9 @@ from ._failures import asked
 from ._log import Log, log
 from ._sql import Database
 from ._state import State
-from ._values import Duration, duration_ms, instant, instant_ms, message, text, to_bytes, whole
+from ._values import DURATION, Duration, duration_ms, instant, instant_ms, message, text, to_bytes, whole
 from .http import Http
+from .http._response import parse_retry_after
 
 Priority = Literal["high", "normal", "low"]
 
@@ -104,7 +105,12 @@ class Job:
         return max(self.deadline - self.now(), timedelta())
 
     def retry_delay(self, asked: Duration | None = None) -> timedelta:
-        """The wait before a retry when a server has asked for one: at least the backoff, and at most two hours more."""
+        """The wait before a retry when a server has asked for one: at least the backoff, and at most two hours more.
+
+        It also takes the text of a header `Retry-After`. An invalid text counts as no wait.
+        """
+        if isinstance(asked, str) and not DURATION.fullmatch(asked):
+            asked = parse_retry_after(asked)
         backoff = int(self.facts.get("backoff_ms", _BACKOFF_MS_DEFAULT))
         ms = 0 if asked is None else duration_ms("retry_delay", asked)
         return timedelta(milliseconds=min(max(ms, backoff), backoff + _BEYOND_BACKOFF_MS_MAX))

@@ -15,7 +15,7 @@ Duration = str | timedelta | float
 
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _PART = re.compile("([0-9]+)(ms|s|m|h|d)")
-_PARTS = re.compile(f"({_PART.pattern})+")
+DURATION = re.compile(f"({_PART.pattern})+")
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _MILLISECOND = timedelta(milliseconds=1)
 # The runner keeps less of a message. This bounds the copy.
@@ -48,10 +48,10 @@ def whole(what: str, value: object, least: int, most: int) -> int:
 
 def duration_ms(what: str, value: object) -> int:
     """Rounded up, so that a job never comes early. A negative duration is 0."""
-    if isinstance(value, str) and _PARTS.fullmatch(value.strip()):
+    if isinstance(value, str) and DURATION.fullmatch(value.strip()):
         ms = sum(int(count) * _UNITS_MS[unit] for count, unit in _PART.findall(value))
     elif isinstance(value, timedelta):
-        ms = -(-value // _MILLISECOND)
+        ms = -(value // -_MILLISECOND)
     elif isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value):
         ms = math.ceil(round(value * 1000, 3))
     else:
