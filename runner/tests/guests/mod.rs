@@ -47,6 +47,7 @@ pub struct Guest {
     start: Option<Vec<I<'static>>>,
     realloc: Option<Vec<I<'static>>>,
     post_return: Option<Vec<I<'static>>>,
+    prepare: Option<Vec<I<'static>>>,
     handlers: Option<String>,
     is_of_sdk: bool,
     extra_export: Option<String>,
@@ -77,6 +78,7 @@ pub fn guest(body: impl IntoIterator<Item = I<'static>>) -> Guest {
         start: None,
         realloc: None,
         post_return: None,
+        prepare: None,
         handlers: None,
         is_of_sdk: true,
         extra_export: None,
@@ -158,6 +160,14 @@ impl Guest {
         self
     }
 
+    /// Makes it an engine: the program's address and length are the locals of `prepare`.
+    pub fn prepare(mut self, body: impl IntoIterator<Item = I<'static>>) -> Self {
+        let export = "export handler; export prepare: func(program: list<u8>) -> result<list<u8>, string>;";
+        self.wit = self.wit.replace("export handler;", export);
+        self.prepare = Some(body.into_iter().collect());
+        self
+    }
+
     /// Traps where it would have returned.
     pub fn then_unreachable(mut self) -> Self {
         self.handle.push(I::Unreachable);
@@ -225,11 +235,15 @@ impl Guest {
         types.ty().function([ValType::I32; 4], [ValType::I32]);
         types.ty().function([], []);
         types.ty().function([ValType::I32], []);
+        types.ty().function([ValType::I32; 2], [ValType::I32]);
 
         let mut functions = FunctionSection::new();
         functions.function(handle).function(realloc).function(start);
         if self.post_return.is_some() {
             functions.function(start + 1);
+        }
+        if self.prepare.is_some() {
+            functions.function(start + 2);
         }
         let mut memories = MemorySection::new();
         memories.memory(self.memory);
@@ -262,12 +276,15 @@ impl Guest {
         if self.post_return.is_some() {
             exports.export(&format!("cabi_post_{}", self.export), ExportKind::Func, start + 1);
         }
+        if self.prepare.is_some() {
+            exports.export("prepare", ExportKind::Func, imported + functions.len() - 1);
+        }
         let mut code = CodeSection::new();
         code.function(&function(&self.locals, &self.handle));
         code.function(&function(&[], &self.realloc.clone().unwrap_or_else(bump_allocator)));
         code.function(&function(&[], self.start.as_deref().unwrap_or(&[])));
-        if let Some(post_return) = &self.post_return {
-            code.function(&function(&[], post_return));
+        for body in [&self.post_return, &self.prepare].into_iter().flatten() {
+            code.function(&function(&[], body));
         }
         let mut data = DataSection::new();
         data.active(0, &ConstExpr::i32_const(TEXT), self.text.iter().copied());

@@ -23,6 +23,7 @@ mod commands;
 mod compile_process;
 mod direct;
 mod ends;
+mod engines;
 mod examples;
 mod guest_examples;
 mod host_usage;

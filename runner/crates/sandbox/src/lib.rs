@@ -229,14 +229,15 @@ impl Sandbox {
     /// Lets an engine prepare a program: see [`Prepared`]. `log` gets the lines of its log. Blocking.
     ///
     /// # Errors
-    /// [`SnapshotError`] when the engine does not load, or the program fails.
+    /// [`SnapshotError`] when the engine does not load, or the program fails or takes longer than `time_max`.
     pub fn prepare<'a>(
         &self,
         engine: &'a [u8],
         program: &[u8],
+        time_max: Duration,
         log: fn(&str),
     ) -> Result<Prepared<'a>, SnapshotError> {
-        module::snapshot::prepare(self, engine, program, log)
+        module::snapshot::prepare(self, engine, program, time_max, log)
     }
 
     /// Removes old code from the cache. Blocking: call it when no module is waiting to be loaded.

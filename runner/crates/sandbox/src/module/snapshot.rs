@@ -18,8 +18,6 @@ use super::image::{IMAGE, READ_MEMORY, Separated};
 use super::module_info::HANDLERS_SECTION;
 use crate::{LoadError, Sandbox, size};
 
-/// The longest time that an engine may take to prepare a program. Python compiles all of its packages in it.
-const TIME_MAX: Duration = Duration::from_secs(600);
 /// The most random bytes of one call.
 const RANDOM_BYTES_MAX: u64 = 1 << 20;
 
@@ -48,6 +46,7 @@ pub(crate) fn prepare<'a>(
     sandbox: &Sandbox,
     bytes: &'a [u8],
     program: &[u8],
+    time_max: Duration,
     log: fn(&str),
 ) -> Result<Prepared<'a>, SnapshotError> {
     let no_engine = |why: String| LoadError::Refused(format!("it is no engine: {why}")).tidied();
@@ -64,10 +63,10 @@ pub(crate) fn prepare<'a>(
     let begun = clock::monotonic();
     store.set_hostcall_fuel(usize::MAX);
     store.set_epoch_deadline(1);
-    store.epoch_deadline_callback(move |_| match clock::monotonic().duration_since(begun) < TIME_MAX {
+    store.epoch_deadline_callback(move |_| match clock::monotonic().duration_since(begun) < time_max {
         true => Ok(UpdateDeadline::Continue(1)),
         false => {
-            bail!("the code outside of handlers ran for {} s: look for an endless loop", TIME_MAX.as_secs())
+            bail!("the code outside of handlers ran for {} s: look for an endless loop", time_max.as_secs())
         }
     });
     let instance = linker(component, &image, log)

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use hourhand_handlers::RegistryConfig;
@@ -14,6 +15,11 @@ use crate::cli::handlers::local::load;
 use crate::cli::print::output::note;
 use crate::config;
 use crate::operate::exit::{CliError, ExitCode};
+
+/// How long an engine may take to load a program.
+const LOADING_MAX: Duration = Duration::from_secs(120);
+/// How long it may take without `--output`: Python compiles all packages of a project that way.
+const COMPILING_MAX: Duration = Duration::from_secs(900);
 
 /// Flags of `handler snapshot`.
 #[derive(Debug, Args)]
@@ -38,7 +44,8 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
         SnapshotError::Engine(error) => CliError::usage(format!("{shown}: {error}")),
         SnapshotError::Program(text) => CliError::failed(text),
     };
-    let prepared = sandbox.prepare(&engine, &program, note).map_err(failed)?;
+    let time_max = if args.output.is_some() { LOADING_MAX } else { COMPILING_MAX };
+    let prepared = sandbox.prepare(&engine, &program, time_max, note).map_err(failed)?;
     let Some(output) = &args.output else {
         context.out.bytes(&prepared.answer);
         return Ok(ExitCode::Done);
