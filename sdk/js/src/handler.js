@@ -6,8 +6,6 @@ import { causes, Decode, describe, isError, Permanent, Retry, Snooze } from "./e
 import { declare } from "./settings.js";
 import { readJson, toBytes, wrong } from "./values.js";
 
-/** @typedef {"bytes" | Schema | ((json: unknown) => unknown) | undefined} Parser */
-
 /** The runner keeps less of a message. This bounds the copy. */
 const MESSAGE_LENGTH_MAX = 8 << 10;
 
@@ -17,7 +15,7 @@ export const handlers = [];
 export class Handler {
   /**
    * @param {string} kind
-   * @param {Settings & {payload?: Parser}} settings
+   * @param {Settings} settings
    * @param {Run<any, unknown>} run
    */
   constructor(kind, settings, run) {

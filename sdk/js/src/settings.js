@@ -81,7 +81,7 @@ const cron = text(
 
 /**
  * For each setting: its key in the section, and its check.
- * @type {Record<keyof Settings | "payload", [string, Read]>}
+ * @type {Record<keyof Settings, [string, Read]>}
  */
 const SETTINGS = {
   payload: ["payload", payload],

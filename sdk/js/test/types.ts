@@ -47,7 +47,7 @@ job.enqueue("a");
 job.enqueue(close, { id: "7" }, { delay: "5m", meta: job.meta });
 job.enqueue(typed, { to: "ada" }, { meta: job.metaAll });
 job.enqueue(nightly);
-job.enqueue(close, undefined, { afterBatch: "night" });
+job.enqueue(close.kind, undefined, { afterBatch: "night" });
 // @ts-expect-error: a payload is the input of the schema
 job.enqueue(close, { id: 7 });
 // @ts-expect-error: the payload is missing

@@ -14,30 +14,22 @@ export function handler<Payload = unknown, Result = unknown>(
   kind: string,
   run: Run<Payload, Result>,
 ): Handler<Payload, Result>;
-/** With `payload: "bytes"`, `run` gets the bytes of the payload. */
-export function handler<Result>(
+export function handler<Payload = unknown, Result = unknown, P extends Parser | undefined = Parser | undefined>(
   kind: string,
-  settings: Settings & { payload: "bytes" },
-  run: Run<Bytes, Result>,
-): Handler<Uint8Array, Result>;
-/** With a schema of zod, valibot or another Standard Schema, a payload that doesn't fit is a dead letter at once. */
-export function handler<Input, Payload, Result>(
-  kind: string,
-  settings: Settings & { payload: Schema<Input, Payload> },
-  run: Run<NoInfer<Payload>, Result>,
-): Handler<Input, Result>;
-/** With a function, `run` gets its return value. If the function throws, the job is a dead letter at once. */
-export function handler<Payload, Result>(
-  kind: string,
-  settings: Settings & { payload: (json: unknown) => Payload | Promise<Payload> },
-  run: Run<NoInfer<Payload>, Result>,
-): Handler<unknown, Result>;
-/** Without the setting `payload`, nothing checks that the JSON has the type that `run` declares. */
-export function handler<Payload = unknown, Result = unknown>(
-  kind: string,
-  settings: Settings & { payload?: undefined },
-  run: Run<Payload, Result>,
-): Handler<Payload, Result>;
+  settings: Settings<P>,
+  run: Run<undefined extends P ? Payload : Parsed<P>, Result>,
+): Handler<undefined extends P ? Payload : Unparsed<P>, Result>;
+
+export type Parser = "bytes" | Schema | ((json: unknown) => unknown);
+/** The payload as the handler gets it. */
+export type Parsed<P> =
+  P extends Schema<unknown, infer Output>
+    ? Output
+    : P extends (json: unknown) => infer Output
+      ? Awaited<Output>
+      : Bytes;
+/** The payload as it is enqueued. */
+export type Unparsed<P> = P extends Schema<infer Input, unknown> ? Input : P extends "bytes" ? Uint8Array : unknown;
 
 export type Run<Payload, Result> = (payload: Payload, job: Job) => Result | Promise<Result>;
 
@@ -63,7 +55,12 @@ export interface SchemaIssue {
 }
 
 /** They apply unless the job or the manifest sets another value. Invalid settings fail the build. */
-export interface Settings {
+export interface Settings<P extends Parser | undefined = Parser | undefined> {
+  /**
+   * A Standard Schema (zod, valibot and others), or a function that converts the JSON or throws. A payload that doesn't
+   * fit is a dead letter at once. With `"bytes"`, the handler gets the bytes. By default, nothing checks the JSON.
+   */
+  payload?: P;
   /** For one attempt: 1 ms to 24 h. Default: 30 s. */
   timeout?: Duration;
   /** 1 to 1000. Default: 5. */
@@ -133,13 +130,11 @@ export interface Job {
   secret(name: string): string;
   /**
    * Enqueues a job together with this job's completion, and returns its id. The payload is written like a result.
+   * With a handler in place of its kind, the type checker compares the payload.
    * @throws {Refused}
    */
-  enqueue(kind: string, payload?: unknown, options?: EnqueueOptions): string;
-  enqueue(handler: Handler, payload: undefined, options: EnqueueOptions & { afterBatch: string }): string;
-  /** With a handler in place of its kind, the type checker compares the payload. */
-  enqueue<Payload>(
-    handler: Handler<Payload>,
+  enqueue<Payload = unknown>(
+    kind: string | Handler<Payload>,
     ...rest: undefined extends Payload
       ? [payload?: NoInfer<Payload>, options?: EnqueueOptions]
       : [payload: NoInfer<Payload>, options?: EnqueueOptions]
