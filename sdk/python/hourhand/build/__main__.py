@@ -1,0 +1,44 @@
+"""The command. It runs in the directory of the project."""
+
+import marshal
+import sys
+import zlib
+from pathlib import Path
+
+from . import BuildError, engine, packages
+from .inside.boot import MARSHAL_VERSION, REQUEST, pack
+from .inside.refusals import check
+from .project import Project
+
+
+def build(module: str, target: str) -> None:
+    project = Project(Path.cwd(), module)
+    for place, name, member, _ in project.uses:
+        if reason := check(f"{name}.{member}"):
+            raise BuildError(f"{place}: {reason}")
+    installed = packages.installed()
+    required = packages.required(Path("requirements.txt"), installed)
+    if "componentize-py" not in installed:
+        raise BuildError("componentize-py is not installed: install the package hourhand with its extra [build]")
+    wasm = engine.find_or_build(packages.version(installed["componentize-py"]))
+    # The library goes first and alone, so that only one process compiles a new engine to machine code.
+    bundle = packages.archives([packages.library()], wasm) + packages.archives(required, wasm)
+    request = marshal.dumps((module, project.imported, project.uses), MARSHAL_VERSION)
+    own = {path: zlib.compress(content) for path, content in project.files.items()}
+    engine.snapshot(wasm, [*bundle, pack(own | {REQUEST: request})], target)
+
+
+def main() -> int:
+    if len(sys.argv) != 3 or sys.argv[1].startswith("-"):
+        print("usage: python -m hourhand.build MODULE TARGET.wasm", file=sys.stderr)
+        return 2
+    try:
+        build(sys.argv[1].removesuffix(".py"), sys.argv[2])
+    except (BuildError, OSError) as error:
+        print(f"error: {error}".rstrip(), file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

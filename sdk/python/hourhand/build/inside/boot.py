@@ -1,0 +1,148 @@
+"""The format of a bundle, and imports from memory. The engine runs this file first, so it can't import its siblings.
+
+An archive maps absolute paths to compressed contents. The bytecode of `x.py` is `x.pyc`. `x.so` stands for a C
+extension, and contains the name of its package. Archives can be concatenated.
+"""
+
+import marshal
+import sys
+import warnings
+import zlib
+from collections.abc import Iterator, Mapping
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from types import CodeType
+from typing import Any
+
+PACKAGES = "/site-packages"
+REQUEST = "request"
+# The newest format of `marshal` that Python 3.10 reads.
+MARSHAL_VERSION = 4
+
+Use = tuple[str, str, str, bool]
+"""The place, a module, a dotted name within it or "", and whether the code can do without the module."""
+
+
+def pack(files: Mapping[str, bytes | memoryview]) -> bytes:
+    index = marshal.dumps([(path, len(content)) for path, content in files.items()], MARSHAL_VERSION)
+    return b"".join([len(index).to_bytes(4, "little"), index, *files.values()])
+
+
+def unpack(archives: bytes | memoryview) -> dict[str, bytes | memoryview]:
+    """The contents are views of `archives`, so that a module has them only once."""
+    view, at = memoryview(archives), 0
+    files: dict[str, bytes | memoryview] = {}
+    while at < len(view):
+        start = at + 4
+        at = start + int.from_bytes(view[at:start], "little")
+        for path, size in marshal.loads(view[start:at]):
+            files[path] = view[at : at + size]
+            at += size
+    return files
+
+
+class Store:
+    """The files of a module."""
+
+    def __init__(self, files: dict[str, bytes | memoryview]) -> None:
+        self.files = files
+        self.directories: dict[str, set[str]] = {"/": set()}
+        for path in files:
+            if not path.endswith(".pyc"):
+                self._list(path)
+
+    def _list(self, path: str) -> None:
+        parent, _, name = path.rpartition("/")
+        parent = parent or "/"
+        if parent not in self.directories:
+            self.directories[parent] = set()
+            self._list(parent)
+        self.directories[parent].add(name)
+
+    def read(self, path: str) -> bytes:
+        return zlib.decompress(self.files[path])
+
+    def compile(self, path: str) -> CodeType:
+        """In a traceback, a file of the project has its path within the project."""
+        name = path if path.startswith(f"{PACKAGES}/") else path[1:]
+        return compile(self.read(path), name, "exec", dont_inherit=True)
+
+    def add_bytecode(self, path: str) -> None:
+        self.files[f"{path}c"] = zlib.compress(marshal.dumps(self.compile(path)), 3)
+
+    def finder(self, directory: str) -> "Finder":
+        """A hook for `sys.path_hooks`."""
+        if directory not in self.directories:
+            raise ImportError(f"{directory} is not in the module")
+        return Finder(self, directory)
+
+
+class Loader(SourceFileLoader):
+    def __init__(self, store: Store, name: str, path: str) -> None:
+        super().__init__(name, path)
+        self.store = store
+
+    def get_code(self, fullname: str) -> CodeType:
+        if self.path.endswith(".so"):
+            raise ImportError(
+                f"{self.store.read(self.path).decode()} needs its C extension {self.name}, and the sandbox runs only "
+                "Python code. Use a package or a version that is written in Python alone",
+                name=self.name,
+                path=self.path,
+            )
+        if f"{self.path}c" in self.store.files:
+            return marshal.loads(self.store.read(f"{self.path}c"))
+        return self.store.compile(self.path)
+
+
+class Finder:
+    """Finds the modules of one directory. Source wins over a C extension, which then is only a speed-up."""
+
+    def __init__(self, store: Store, directory: str) -> None:
+        self.store, self.directory = store, directory
+
+    def find_spec(self, name: str, target: object = None) -> ModuleSpec | None:
+        stem = f"{self.directory.rstrip('/')}/{name.rpartition('.')[2]}"
+        for path in (f"{stem}/__init__.py", f"{stem}.py", f"{stem}/__init__.so", f"{stem}.so"):
+            if path in self.store.files:
+                spec = ModuleSpec(name, Loader(self.store, name, path), origin=path)
+                spec.has_location = True
+                spec.submodule_search_locations = [stem] if path.startswith(f"{stem}/") else None
+                return spec
+        if stem not in self.store.directories:
+            return None
+        namespace = ModuleSpec(name, None)
+        namespace.submodule_search_locations = [stem]
+        return namespace
+
+    def iter_modules(self, prefix: str = "") -> Iterator[tuple[str, bool]]:
+        """For `pkgutil`."""
+        for name in sorted({entry.partition(".")[0] for entry in self.store.directories[self.directory]}):
+            spec = self.find_spec(name)
+            if name != "__init__" and spec and spec.loader:
+                yield prefix + name, spec.submodule_search_locations is not None
+
+
+def compile_all(store: Store) -> bytes:
+    """An archive of the bytecode. A file with a syntax error gets none, and raises if it is imported."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for path in [path for path in store.files if path.endswith(".py")]:
+            try:
+                store.add_bytecode(path)
+            except (SyntaxError, ValueError, RecursionError):
+                continue
+    return pack({path: content for path, content in store.files.items() if path.endswith(".pyc")})
+
+
+def boot(engine: Any, archives: memoryview) -> bytes:
+    """Prepares a module. A bundle without a request asks only for bytecode."""
+    files = unpack(archives)
+    if REQUEST not in files:
+        return compile_all(Store(files))
+    request = marshal.loads(files.pop(REQUEST))
+    store = Store(engine.SOURCES | {f"{path}c": code for path, code in engine.BYTECODE.items()} | files)
+    sys.path[:] = ["/", "/python", PACKAGES]
+    sys.path_hooks.insert(0, store.finder)
+    sys.path_importer_cache.clear()
+    start: Any = __import__("_hourhand.start").start
+    return start.prepare(engine, store, request)

@@ -1,0 +1,149 @@
+"""Imports the handlers before the snapshot, and gives each job what the snapshot can't hold."""
+
+import gc
+import importlib
+import os
+import random
+import sys
+import traceback
+import warnings
+import weakref
+from types import ModuleType
+from typing import Any
+
+from . import files, refusals
+from .boot import PACKAGES, Store, Use
+
+# Modules that a loaded module imports on its first use, which would be in each job.
+LATE_IMPORTS = {
+    "requests": "encodings.idna netrc",
+    "urllib3": "encodings.idna",
+    "zoneinfo": "importlib.resources.readers tzdata.zoneinfo",
+    "datetime": "_strptime",
+}
+
+
+def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]) -> bytes:
+    module, imported, uses = request
+    imports: Any = importlib.import_module("wit_world.imports")
+    gc.disable()
+    overlay = files.install(store)
+    refusals.install()
+    generators = track_generators()
+    place = ""
+    try:
+        runtime: Any = importlib.import_module("hourhand._runtime")
+        runtime.connect(imports)
+        importlib.import_module("hourhand.http.adapters").install()
+        importlib.import_module(module)
+        for path in imported:
+            if path[1:-3].removesuffix("/__init__").replace("/", ".") not in sys.modules:
+                store.add_bytecode(path)
+        late = [("", name, "", True) for key in LATE_IMPORTS.keys() & sys.modules for name in LATE_IMPORTS[key].split()]
+        for use in uses + sorted(late):
+            place = use[0]
+            preload(*use[1:])
+        place = f"{module.replace('.', '/')}.py"
+        declarations = runtime.declarations()
+    except BaseException as error:
+        raise engine.Err(explain(error, place).encode(errors="backslashreplace").decode()) from None
+    finally:
+        sys.stdout.flush()
+
+    def handle(job: Any) -> bytes:
+        for name, value in imports.environment.get_environment():
+            os.environ[name] = value
+        for seed in seeds:
+            seed()
+        return runtime.run(job)
+
+    warm_up(runtime, imports.types)
+    overlay.building = False
+    engine.Handler.handle = staticmethod(handle)
+    gc.collect()
+    seeds = [random.seed, *(generator.seed for generator in generators)]
+    # A collection in a job would write to each page that has an object of the snapshot, and so copy it.
+    gc.freeze()
+    gc.enable()
+    return declarations.encode()
+
+
+def track_generators() -> weakref.WeakSet[random.Random]:
+    """The instances of `random.Random` without a chosen seed. They would repeat their numbers in each job."""
+    generators, real = weakref.WeakSet[random.Random](), random.Random.seed
+
+    def seed(self: random.Random, a: Any = None, version: int = 2) -> None:
+        (generators.add if a is None else generators.discard)(self)
+        real(self, a, version)
+
+    random.Random.seed = seed
+    return generators
+
+
+def preload(module: str, member: str, is_optional: bool) -> None:
+    """Imports what the project's functions would import in each job. That also shows whether it can work."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        try:
+            value: object = importlib.import_module(module)
+            for name in filter(None, member.split(".")):
+                if not isinstance(value, ModuleType) or name == "*":
+                    break
+                # A lazy package imports the name now.
+                found = hasattr(value, name)
+                value = getattr(value, name) if found else importlib.import_module(f"{value.__name__}.{name}")
+        except ImportError:
+            if not is_optional:
+                raise
+        except Exception:
+            # It may need what only a job has, such as an environment variable.
+            return
+
+
+def explain(error: BaseException, place: str) -> str:
+    """The traceback without the frames of the build, and then the reason, if it is a module that can't be had."""
+    whole = traceback.TracebackException.from_exception(error)
+    hidden = (f"{PACKAGES}/_hourhand/", f"{PACKAGES}/hourhand/", "/python/importlib/__init__.py", "<frozen", "<hour")
+    parts = [whole]
+    for part in parts:
+        part.stack[:] = [frame for frame in part.stack if not frame.filename.startswith(hidden)]
+        parts += filter(None, [part.__cause__, part.__context__])
+    own = [frame for frame in whole.stack if not frame.filename.startswith(("/", "<"))]
+    place = f"{own[-1].filename}:{own[-1].lineno}" if own else place
+    reason = _why_not_imported(error)
+    if reason or not whole.stack and not isinstance(error, SyntaxError):
+        return f"{place}: {reason or error}"
+    return f"{place}: the code raised an exception while the module was built\n{''.join(whole.format()).rstrip()}"
+
+
+def _why_not_imported(error: BaseException | None) -> str | None:
+    """Packages wrap the error of an import in their own. The first one has the reason."""
+    reason = None
+    while isinstance(error, ImportError):
+        if error.path and error.path.endswith(".so"):
+            return error.msg
+        if isinstance(error, ModuleNotFoundError) and error.name:
+            stack = [frame.filename for frame in reversed(traceback.extract_tb(error.__traceback__))]
+            user = refusals.package_of([name for name in stack if not name.startswith(f"{PACKAGES}/_hourhand/")])
+            start = f"{user or 'the code'} imports {error.name}, which"
+            if error.name.partition(".")[0] in sys.stdlib_module_names:
+                reason = f"{start} Python 3.14 in the sandbox doesn't have. Use something else"
+            else:
+                reason = f"{start} was not found. Add its package to requirements.txt, and install it"
+        error = error.__cause__ or error.__context__
+    return reason
+
+
+def warm_up(runtime: Any, types: Any) -> None:
+    """CPython rewrites bytecode and fills caches during the first calls. Each job would do that again."""
+    hourhand: Any = importlib.import_module("hourhand")
+
+    def echo(payload: object, job: object) -> object:
+        return payload
+
+    hourhand.handler(echo)
+    handler = runtime.handlers.pop()
+    payload = b'{"text": "a", "list": [1, 2.5, true, null]}'
+    for _ in range(50):
+        runtime.attempt(handler, types.Job("1", "echo", "echo", 1, 1, 0, 0, 0, [], [], payload))
+        random.seed()

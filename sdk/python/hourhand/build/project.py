@@ -1,0 +1,137 @@
+"""Follows the imports of a project, to find its files and what it uses from elsewhere."""
+
+import ast
+import os
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from . import BuildError
+from .inside.boot import Use
+
+DATA_DIRECTORIES = ("templates", "data")
+TESTS = re.compile(r"tests?|test_.*\.py|.*_test\.py|conftest\.py")
+KEYS = re.compile(r".*\.(env|jks|key|p12|pfx)")
+
+
+class Project:
+    def __init__(self, root: Path, module: str) -> None:
+        self.root = root
+        self.files: dict[str, bytes] = {}
+        """The contents by the path in the module."""
+        self.imported: list[str] = []
+        """The files that an import statement reaches. The other files of their packages are only packed."""
+        self.uses: list[Use] = []
+        if not all(part.isidentifier() for part in module.split(".")) or not self._source(module):
+            raise BuildError(f"expected a module of the project, got {module!r}: there is no such .py file in {root}")
+        self._follow(module)
+        for directory in sorted({root, *((root / path[1:]).parent for path in self.files)}):
+            for name in DATA_DIRECTORIES:
+                for file in _walk(directory / name):
+                    self._add_data(file)
+
+    def _source(self, module: str) -> Path | None:
+        stem = self.root.joinpath(*module.split("."))
+        return next((file for file in (stem / "__init__.py", Path(f"{stem}.py")) if file.is_file()), None)
+
+    def _path(self, file: Path) -> str:
+        return f"/{file.relative_to(self.root)}"
+
+    def _follow(self, module: str) -> bool:
+        """Adds a module and the packages above it. Returns whether it is the project's."""
+        parts = module.split(".")
+        files = [file for end in range(len(parts)) if (file := self._source(".".join(parts[: end + 1])))]
+        for file in files:
+            path = self._path(file)
+            if parts[0] in sys.stdlib_module_names:
+                raise BuildError(f"{path[1:]} hides the module {parts[0]} of the standard library: rename it")
+            if path not in self.imported:
+                self.imported.append(path)
+                self.files[path] = file.read_bytes()
+                if file.name == "__init__.py":
+                    self._add_package(file.parent)
+                self._scan(path)
+        return bool(files)
+
+    def _add_package(self, directory: Path) -> None:
+        for file in _walk(directory):
+            if file.suffix == ".py" and not any(map(TESTS.fullmatch, file.relative_to(directory).parts)):
+                self.files.setdefault(self._path(file), file.read_bytes())
+
+    def _add_data(self, file: Path) -> None:
+        path, content = self._path(file), file.read_bytes()
+        if KEYS.fullmatch(file.name) or b"PRIVATE KEY-----" in content:
+            print(f"{path[1:]} is left out, because it looks like a key: use job.secret instead", file=sys.stderr)
+        else:
+            self.files[path] = content
+
+    def _scan(self, path: str) -> None:
+        name = path[1:]
+        try:
+            nodes = list(_nodes(ast.parse(self.files[path], name), False))
+        except (SyntaxError, ValueError) as error:
+            import traceback
+
+            raise BuildError(f"{name} has a syntax error:\n{''.join(traceback.format_exception_only(error))}") from None
+        bound: dict[str, tuple[str, str]] = {}
+        for node, optional in nodes:
+            for variable, module, member in _imports(node, name.split("/")[:-1]):
+                if not self._follow(f"{module}.{member}" if member else module) and not self._is_namespace(module):
+                    self.uses.append((f"{name}:{getattr(node, 'lineno', 0)}", module, member, optional))
+                    # `import a.b` binds `a`.
+                    is_parent = not member and module.startswith(f"{variable}.")
+                    bound[variable] = (variable if is_parent else module, member)
+        for node, _ in nodes:
+            if isinstance(node, ast.Attribute):
+                variable, _, rest = _dotted(node).partition(".")
+                if variable and variable in bound:
+                    module, member = bound[variable]
+                    self.uses.append((f"{name}:{node.lineno}", module, f"{member}.{rest}".lstrip("."), True))
+
+    def _is_namespace(self, module: str) -> bool:
+        return any(path.startswith(f"/{module.partition('.')[0]}/") for path in self.imported)
+
+
+def _walk(directory: Path) -> Iterator[Path]:
+    """The files below a directory, without hidden ones."""
+    for parent, directories, names in os.walk(directory):
+        directories[:] = sorted(name for name in directories if not name.startswith((".", "__pycache__")))
+        yield from (file for name in sorted(names) if name[0] != "." and (file := Path(parent, name)).is_file())
+
+
+def _nodes(node: ast.AST, optional: bool) -> Iterator[tuple[ast.AST, bool]]:
+    """The nodes that can run in a job, each with whether an import there may fail."""
+    yield node, optional
+    children = list(ast.iter_child_nodes(node))
+    if isinstance(node, ast.If):
+        test = ast.unparse(node.test)
+        if test.endswith(("TYPE_CHECKING", "__name__ == '__main__'")) and not test.startswith("not "):
+            children = node.orelse
+        optional = optional or "version_info" in test or "platform" in test
+    elif isinstance(node, ast.Try):
+        caught = " ".join(ast.unparse(handler.type) for handler in node.handlers if handler.type)
+        optional = optional or "ImportError" in caught or "ModuleNotFoundError" in caught
+    for child in children:
+        yield from _nodes(child, optional)
+
+
+def _imports(node: ast.AST, package: list[str]) -> Iterator[tuple[str, str, str]]:
+    """For each name that a node imports: the variable, the module, and the member or ""."""
+    match node:
+        case ast.Import():
+            yield from ((alias.asname or alias.name.partition(".")[0], alias.name, "") for alias in node.names)
+        case ast.ImportFrom():
+            base = package[: len(package) + 1 - node.level] if node.level else []
+            module = ".".join(base + ([node.module] if node.module else []))
+            yield from ((alias.asname or alias.name, module, alias.name) for alias in node.names if module)
+        case ast.Call(args=[ast.Constant(value=str(name))]) if _dotted(node.func).endswith("import_module"):
+            yield "", name, ""
+        case _:
+            pass
+
+
+def _dotted(node: ast.AST) -> str:
+    if isinstance(node, ast.Attribute):
+        return f"{_dotted(node.value)}.{node.attr}"
+    return node.id if isinstance(node, ast.Name) else ""

@@ -1,0 +1,108 @@
+"""The code that runs in the engine. It replaces built-in functions, so each test has a process of its own."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+FILES = {
+    "/handlers.py": "def fail():\n    import shop.late\n    raise ValueError('boom')\n",
+    "/wants_fast.py": "\nimport fast\n",
+    "/wants_absent.py": "import needy\n",
+    "/templates/a.txt": "é\r\n",
+    "/templates/sub/b.txt": "b",
+    "/site-packages/shop/__init__.py": "try:\n    from . import _speed\nexcept ImportError:\n    _speed = None\n",
+    "/site-packages/shop/_speed.so": "shop 1.0",
+    "/site-packages/shop/late.py": "import socket\ndef connect():\n    socket.create_connection(('127.0.0.1', 1))\n",
+    "/site-packages/shop/late.so": "shop 1.0",
+    "/site-packages/shop/rates.json": "{}",
+    "/site-packages/shop-1.0.dist-info/METADATA": "Name: shop\nVersion: 1.0\n",
+    "/site-packages/space/part.py": "x = 1",
+    "/site-packages/fast/__init__.py": "try:\n    import fast._c\nexcept ImportError:\n    raise ImportError('own')\n",
+    "/site-packages/fast/_c.so": "fast 2.0",
+    "/site-packages/needy.py": "import absent\n",
+}
+
+BEGIN = f"""
+import importlib.metadata, importlib.resources, os, pathlib, pkgutil, random, sys, threading, traceback, zlib
+import encodings.latin_1, pytest
+from hourhand.build.inside import boot, files, refusals, start
+
+packed = boot.pack({{path: zlib.compress(text.encode()) for path, text in {FILES!r}.items()}})
+store = boot.Store(boot.unpack(packed + boot.boot(None, memoryview(packed))))
+sys.path[:0] = ["/", boot.PACKAGES]
+sys.path_hooks.insert(0, store.finder)
+sys.path_importer_cache.clear()
+overlay = files.install(store)
+# Unlike the engine, this process has its standard library on a disk.
+overlay.building = False
+"""
+
+
+def inside(code, *arguments):
+    environment = {"PYTHONPATH": str(Path(__file__).parent.parent), "PYTHONUTF8": "1"}
+    command = [sys.executable, "-B", "-c", BEGIN + code, *arguments]
+    done = subprocess.run(command, cwd="/", env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
+def test_modules_are_imported_from_memory():
+    inside("""
+import handlers, shop, space.part
+assert shop._speed is None and space.part.x == 1
+with pytest.raises(ValueError) as raised:
+    handlers.fail()
+assert '''File "handlers.py", line 3, in fail
+    raise ValueError('boom')''' in "".join(traceback.format_exception(raised.value))
+assert shop.late.__file__ == "/site-packages/shop/late.py"
+assert [module.name for module in pkgutil.iter_modules(shop.__path__)] == ["_speed", "late"]
+assert importlib.resources.files("shop").joinpath("rates.json").read_text() == "{}"
+assert pkgutil.get_data("shop", "rates.json") == b"{}"
+assert importlib.metadata.version("shop") == "1.0"
+""")
+
+
+def test_packed_files_lie_over_the_file_system(tmp_path):
+    (tmp_path / "real.txt").write_text("real")
+    code = r"""
+real = pathlib.Path(sys.argv[1], "real.txt")
+for overlay.building in (True, False):
+    assert open("templates/a.txt").read() == "é\n"
+    assert open(file="/templates/sub/../a.txt", encoding="latin-1", newline="").read() == "Ã©\r\n"
+    assert pathlib.Path("templates/a.txt").read_bytes() == "é\r\n".encode()
+    assert os.path.getsize("templates/a.txt") == 4 and os.path.getmtime("templates/a.txt") == 0
+    assert os.access("templates/a.txt", os.R_OK) and not os.path.exists("templates/c.txt") and not os.path.exists("")
+    assert list(os.walk("templates")) == [("templates", ["sub"], ["a.txt"]), ("templates/sub", [], ["b.txt"])]
+    assert sorted(path.name for path in pathlib.Path("templates").rglob("*.txt")) == ["a.txt", "b.txt"]
+    pytest.raises(OSError, open, "templates/a.txt", "w").match("read-only")
+    pytest.raises(IsADirectoryError, open, "templates")
+    assert real.exists() != overlay.building
+    assert ("tmp" in os.listdir("/")) != overlay.building
+assert real.read_text() == "real"
+overlay.building = True
+for call in (real.read_text, real.unlink, real.touch, (real.parent / "new").mkdir):
+    pytest.raises(FileNotFoundError, call)
+"""
+    inside(code, tmp_path)
+    assert [path.name for path in tmp_path.iterdir()] == ["real.txt"]
+
+
+def test_errors_name_the_package_and_the_reason():
+    inside("""
+def explained(module):
+    with pytest.raises(ImportError) as raised:
+        start.preload(module, "", False)
+    start.preload(module, "", True)
+    return start.explain(raised.value, "")
+
+assert explained("wants_fast").startswith("wants_fast.py:2: fast 2.0 needs its C extension fast._c,")
+assert explained("wants_absent").startswith("wants_absent.py:1: needy imports absent, which was not found. Add")
+
+import shop.late
+refusals.install()
+pytest.raises(OSError, shop.late.connect).match("^shop needs a socket")
+pytest.raises(RuntimeError, threading.Thread().start).match("needs a thread")
+
+generators = start.track_generators()
+unseeded, seeded = random.Random(), random.Random(7)
+assert list(generators) == [unseeded]
+""")
