@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use hourhand_handlers::RegistryConfig;
-use hourhand_sandbox::SnapshotError;
+use hourhand_sandbox::{SnapshotError, sha256_of};
 use hourhand_util::own_dir;
 
 use crate::cli::context::Context;
@@ -44,6 +44,11 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
         SnapshotError::Engine(error) => CliError::usage(format!("{shown}: {error}")),
         SnapshotError::Program(text) => CliError::failed(text),
     };
+    if !sandbox.has_code(&engine, &sha256_of(&engine)) {
+        note(
+            "compiling the engine: this takes up to a minute, once on this machine if it has a cache directory",
+        );
+    }
     let time_max = if args.output.is_some() { LOADING_MAX } else { COMPILING_MAX };
     let prepared = sandbox.prepare(&engine, &program, time_max, note).map_err(failed)?;
     let Some(output) = &args.output else {
