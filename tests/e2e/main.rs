@@ -13,6 +13,7 @@ mod handlers;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod jobs;
+mod languages;
 mod projects;
 mod runners;
 mod shipping;

@@ -144,7 +144,7 @@ fn request(ctx: &Context, asked: Request) -> Result<Value, Failure> {
     Ok(json!({"fault": fault}))
 }
 
-#[handler(backoff = "exp(10m, 1h, 0%)")]
+#[handler]
 fn busy(ctx: &Context) -> Result<(), Failure> {
     let response = ctx.http().get("https://shop.example/").send()?;
     Err(Failure::retry("busy").after(ctx.retry_delay(response.retry_after())))

@@ -1,0 +1,103 @@
+//! Rust, TypeScript and Python behave the same: one table of cases, and the same handlers in each language.
+
+mod on_a_runner;
+mod table;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Map, Value};
+use tempfile::TempDir;
+
+use crate::harness::backing::StoreKind;
+use crate::harness::guests::guest;
+use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::languages::{build, lend_packages};
+
+const MANIFEST: &str = include_str!("languages/manifest.toml");
+const MODULE: &str = "handlers/cases.wasm";
+
+#[test]
+fn all_cases_hold_in_rust() {
+    check(&guest("cases"));
+}
+
+#[test]
+fn all_cases_hold_in_typescript() {
+    let dir = copies(&["cases.ts"]);
+    check(&build(&dir.path().join("cases.ts")).unwrap_or_else(|error| panic!("{error}")));
+}
+
+#[test]
+fn all_cases_hold_in_python() {
+    let dir = copies(&["cases.py"]);
+    check(&build(&dir.path().join("cases.py")).unwrap_or_else(|error| panic!("{error}")));
+}
+
+#[test]
+fn the_fake_host_of_typescript_agrees_with_the_runner() {
+    let dir = copies(&["cases.ts", "fake_host.ts"]);
+    lend_packages(dir.path());
+    table::check_fake_host(
+        dir.path(),
+        Command::new("node").args(["--import", "hourhand/register", "fake_host.ts"]),
+    );
+}
+
+#[test]
+fn the_fake_host_of_python_agrees_with_the_runner() {
+    let dir = copies(&["cases.py", "fake_host.py"]);
+    let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk/python");
+    table::check_fake_host(
+        dir.path(),
+        Command::new("python3").args(["-B", "fake_host.py"]).env("PYTHONPATH", library),
+    );
+}
+
+fn source(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/e2e/languages").join(name)
+}
+
+/// A temporary directory with these sources.
+fn copies(names: &[&str]) -> TempDir {
+    let dir = tempfile::tempdir().expect("a directory");
+    for name in names {
+        fs::copy(source(name), dir.path().join(name)).expect("copy a source");
+    }
+    dir
+}
+
+/// On one store: to a handler, both are the same.
+fn check(module: &Path) {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let dir = here.dir.path().display();
+    let settings = format!(
+        "[ceiling]\nprivate = ['127.0.0.0/8']\n[secrets]\nmail_key = {{ file = '{dir}/mail_key' }}\n\
+         [databases.shop]\nurl = 'sqlite://{dir}/shop.db'\n"
+    );
+    let files = [("hourhand.toml", &*settings), ("mail_key", table::MAIL_KEY), ("shop.db", "")];
+    files.iter().for_each(|(name, text)| fs::write(here.dir.path().join(name), text).expect("a file"));
+    fs::copy(module, here.dir.path().join(MODULE)).expect("copy the module");
+    here.manifest("cases", MANIFEST);
+
+    table::check_module(&here, MODULE);
+    declares_the_same_settings_as_rust(&here);
+    on_a_runner::check(&here);
+}
+
+fn declares_the_same_settings_as_rust(here: &Hourhand) {
+    fs::copy(guest("cases"), here.dir.path().join("rust.wasm")).expect("copy the module");
+    fs::write(here.dir.path().join("rust.toml"), MANIFEST).expect("a file");
+    let [module, rust] = [MODULE, "rust.wasm"].map(|file| here.json(&["handler", "check", file]));
+    // The order of the handlers is the linker's in Rust.
+    let by_kind = |list: &Value| -> Map<String, Value> {
+        list.as_array().expect("a list").iter().map(|each| (each["kind"].to_string(), each.clone())).collect()
+    };
+    for key in ["handlers", "gets"] {
+        let (got, expected) = (by_kind(&module[key]), by_kind(&rust[key]));
+        assert!(got.keys().eq(expected.keys()), "{}", module["kinds"]);
+        expected.iter().for_each(|(kind, settings)| assert_eq!(&got[kind], settings, "{key}"));
+    }
+}
