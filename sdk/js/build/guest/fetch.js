@@ -1,0 +1,114 @@
+// `fetch`. A request goes through hourhand:job/http, which is fast and blocks the job. If another request or a timer
+// must go on meanwhile, it goes through the engine's own `fetch`, which uses wasi:http.
+/** @import { Sent } from "./redirects.js" */
+/** @import { Fields } from "./message.js" */
+import { imports, needJob } from "./job.js";
+import { fieldsOf, join, Request, Response, takeBody } from "./message.js";
+import { failure, parseUrl, redirected } from "./redirects.js";
+import { mayBlock, timeouts } from "./timers.js";
+
+/** @typedef {{ status: number, headers: () => Fields, body: Uint8Array }} Answer */
+
+const engineFetch = globalThis.fetch;
+const PIECE_BYTES = 64 << 10;
+const EMPTY = new Uint8Array();
+/** Header fields that the runner sets. */
+const RESERVED = new Set(["connection", "content-length", "host", "keep-alive", "transfer-encoding"]);
+const WITHOUT_BODY = [204, 205, 304];
+
+let underWay = 0;
+
+/**
+ * @param {unknown} input
+ * @param {RequestInit} [init]
+ */
+export async function fetch(input, init) {
+  needJob("fetch");
+  const request = new Request(input, init);
+  const { method, givenSignal: signal } = request;
+  const url = parseUrl(method, request.url);
+  underWay++;
+  try {
+    // While this waits, the other calls of a `Promise.all` begin.
+    const body = (await takeBody(request)) ?? (method[0] === "P" ? EMPTY : undefined);
+    /** @type {Sent} */
+    let sent = { method, url, headers: fieldsOf(request).filter((field) => !RESERVED.has(field[0])), body };
+    for (let followed = 0; ; followed++) {
+      signal?.throwIfAborted();
+      const isAlone = underWay === 1 && mayBlock(signal);
+      const answer = isAlone ? block(sent, signal) : await concurrently(sent, signal);
+      const response = new Response(WITHOUT_BODY.includes(answer.status) ? null : answer.body, answer);
+      const next = redirected(sent, response, request.redirect, followed);
+      if (!next) {
+        response.url = sent.url.href;
+        response.redirected = followed > 0;
+        return response;
+      }
+      sent = next;
+    }
+  } finally {
+    underWay--;
+  }
+}
+
+/**
+ * @param {Sent} sent
+ * @param {AbortSignal | null | undefined} signal
+ * @returns {Answer}
+ */
+function block(sent, signal) {
+  const { http } = imports;
+  const { url, body = EMPTY } = sent;
+  const timeout = signal && timeouts.get(signal);
+  try {
+    let response = http.send({
+      method: sent.method,
+      https: url.protocol === "https:",
+      authority: url.host,
+      path: url.pathname + url.search,
+      headers: sent.headers,
+      bodyLength: sent.body && BigInt(body.length),
+      body: body.length > PIECE_BYTES ? body.subarray(0, PIECE_BYTES) : body,
+      timeoutNs: timeout ? BigInt(Math.max(timeout.due - Date.now(), 1)) * 1_000_000n : undefined,
+      isRedirect: false,
+    });
+    for (let at = PIECE_BYTES; !response; at += PIECE_BYTES) response = http.write(body.subarray(at, at + PIECE_BYTES));
+    const pieces = [response.body];
+    for (let { hasMore } = response; hasMore; ) [pieces[pieces.length], hasMore] = http.read();
+    const { status, headers } = response;
+    return { status, headers: () => parseFields(headers), body: pieces.length > 1 ? join(pieces) : pieces[0] };
+  } catch (/** @type {any} */ error) {
+    if (!error.payload) throw error;
+    if (timeout && error.payload.tag === "timed-out" && Date.now() >= timeout.due - 1) timeout.expire();
+    signal?.throwIfAborted();
+    throw failure(sent, error.payload.tag, error.payload.val);
+  }
+}
+
+/**
+ * @param {Sent} sent
+ * @param {AbortSignal | null | undefined} signal
+ * @returns {Promise<Answer>}
+ */
+async function concurrently(sent, signal) {
+  try {
+    const { method, headers, body } = sent;
+    const response = await engineFetch(sent.url.href, { method, headers, body, ...(signal && { signal }) });
+    const fields = Array.from(response.headers);
+    return { status: response.status, headers: () => fields, body: new Uint8Array(await response.arrayBuffer()) };
+  } catch (/** @type {any} */ error) {
+    signal?.throwIfAborted();
+    throw failure(sent, "connection", `${error.message} The job's log has the cause.`);
+  }
+}
+
+/**
+ * @param {string} lines
+ * @returns {Fields}
+ */
+function parseFields(lines) {
+  return lines
+    .split("\n")
+    .slice(0, -1)
+    .map((line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 1)]);
+}

@@ -1,0 +1,211 @@
+// `Request` and `Response`. The engine's own classes hold handles of the runner, which are slow to make and cannot be
+// part of a snapshot.
+/** @typedef {[string, string][]} Fields Names are in lower case. */
+/** @typedef {string | Uint8Array<ArrayBuffer> | Blob | ReadableStream<Uint8Array<ArrayBuffer>> | null} Source */
+
+const EngineResponse = globalThis.Response;
+const [encoder, decoder] = [new TextEncoder(), new TextDecoder()];
+
+/** @type {(message: Message) => Fields} */
+export let fieldsOf;
+/** @type {(message: Message) => Uint8Array<ArrayBuffer> | Promise<Uint8Array<ArrayBuffer>> | undefined} */
+export let takeBody;
+
+class Message {
+  /** @type {Source} */
+  #source = null;
+  /** @type {Fields | (() => Fields)} */
+  #fields;
+  /** @type {Headers | undefined} */
+  #headers;
+  bodyUsed = false;
+
+  /**
+   * @param {unknown} body Another message lends its body.
+   * @param {HeadersInit | (() => Fields) | undefined} headers A function is called at the first use.
+   */
+  constructor(body, headers) {
+    const fields = typeof headers === "function" ? headers : toFields(headers);
+    this.#fields = fields;
+    if (body === null || body === undefined) return;
+    /** @type {string | null} */
+    let type = null;
+    if (typeof body === "string") {
+      [this.#source, type] = [body, "text/plain;charset=UTF-8"];
+    } else if (ArrayBuffer.isView(body)) {
+      this.#source = new Uint8Array(/** @type {ArrayBuffer} */ (body.buffer), body.byteOffset, body.byteLength);
+    } else if (body instanceof Message) {
+      this.#source = body.#copy();
+    } else if (body instanceof ArrayBuffer) {
+      this.#source = new Uint8Array(body);
+    } else if (body instanceof Blob) {
+      [this.#source, type] = [body, body.type];
+    } else if (body instanceof ReadableStream) {
+      this.#source = body;
+    } else if (body instanceof FormData) {
+      const encoded = new EngineResponse(body);
+      [this.#source, type] = [encoded.body, encoded.headers.get("content-type")];
+    } else {
+      this.#source = String(body);
+      type = `${body instanceof URLSearchParams ? "application/x-www-form-urlencoded" : "text/plain"};charset=UTF-8`;
+    }
+    if (!type || typeof fields === "function") return;
+    for (let at = 0; at < fields.length; at++) if (fields[at][0] === "content-type") return;
+    fields.push(["content-type", type]);
+  }
+
+  static {
+    fieldsOf = (message) => {
+      if (message.#headers) return toFields(message.#headers);
+      return typeof message.#fields === "function" ? message.#fields() : message.#fields;
+    };
+    takeBody = (message) => {
+      const source = message.#source;
+      if (source === null) return undefined;
+      if (message.bodyUsed) throw new TypeError("the body has been read already");
+      message.bodyUsed = true;
+      if (typeof source === "string") return encoder.encode(source);
+      return source instanceof Uint8Array ? source : readAll(source instanceof Blob ? source.stream() : source);
+    };
+  }
+
+  #copy() {
+    if (this.bodyUsed) throw new TypeError("the body has been read already");
+    if (!(this.#source instanceof ReadableStream)) return this.#source;
+    const [kept, copy] = this.#source.tee();
+    this.#source = kept;
+    return copy;
+  }
+
+  get headers() {
+    this.#headers ??= new Headers(fieldsOf(this));
+    return this.#headers;
+  }
+
+  get body() {
+    const source = this.#source;
+    if (source === null || source instanceof ReadableStream) return source;
+    this.#source = new Blob([source]).stream();
+    return this.#source;
+  }
+
+  async bytes() {
+    return new Uint8Array((await takeBody(this)) ?? []);
+  }
+
+  async arrayBuffer() {
+    return (await this.bytes()).buffer;
+  }
+
+  async text() {
+    return decoder.decode(await takeBody(this));
+  }
+
+  async json() {
+    return JSON.parse(decoder.decode(await takeBody(this)));
+  }
+
+  async blob() {
+    return new Blob([await this.bytes()], { type: this.headers.get("content-type") ?? "" });
+  }
+
+  async formData() {
+    return new EngineResponse(await this.bytes(), { headers: this.headers }).formData();
+  }
+}
+
+export class Request extends Message {
+  /**
+   * @param {unknown} input
+   * @param {RequestInit | null} [init]
+   */
+  constructor(input, init) {
+    const from = input instanceof Request ? input : undefined;
+    super(init?.body ?? (init instanceof Request ? init : from), init?.headers ?? (from && fieldsOf(from)));
+    /** @type {string} */
+    this.url = from ? from.url : String(input);
+    /** @type {string} */
+    this.method = (init?.method ?? from?.method ?? "GET").toUpperCase();
+    /** @type {RequestRedirect} */
+    this.redirect = init?.redirect ?? from?.redirect ?? "follow";
+    /** @type {AbortSignal | null | undefined} */
+    this.givenSignal = init?.signal === undefined ? from?.givenSignal : init.signal;
+  }
+
+  get signal() {
+    this.givenSignal ??= new AbortController().signal;
+    return this.givenSignal;
+  }
+
+  clone() {
+    return new Request(this);
+  }
+
+  get [Symbol.toStringTag]() {
+    return "Request";
+  }
+}
+
+export class Response extends Message {
+  url = "";
+  redirected = false;
+  type = "default";
+
+  /**
+   * @param {unknown} [body]
+   * @param {{ status?: number, statusText?: string, headers?: HeadersInit | (() => Fields) }} [init]
+   */
+  constructor(body, init) {
+    super(body, init?.headers);
+    this.status = init?.status ?? 200;
+    this.statusText = init?.statusText ?? "";
+  }
+
+  /**
+   * @param {unknown} value
+   * @param {ResponseInit} [init]
+   */
+  static json(value, init) {
+    return new Response(new Blob([JSON.stringify(value)], { type: "application/json" }), init);
+  }
+
+  get ok() {
+    return this.status >= 200 && this.status < 300;
+  }
+
+  clone() {
+    return Object.assign(new Response(this, this), this);
+  }
+
+  get [Symbol.toStringTag]() {
+    return "Response";
+  }
+}
+
+/**
+ * @param {HeadersInit | undefined} headers
+ * @returns {Fields}
+ */
+function toFields(headers) {
+  if (!headers) return [];
+  const pairs = Symbol.iterator in headers ? Array.from(headers) : Object.entries(headers);
+  return pairs.map((pair) => [pair[0].toLowerCase(), String(pair[1]).trim()]);
+}
+
+/** @param {ReadableStream<Uint8Array>} stream */
+async function readAll(stream) {
+  const [reader, pieces] = [stream.getReader(), /** @type {Uint8Array[]} */ ([])];
+  for (let next = await reader.read(); !next.done; next = await reader.read()) pieces.push(next.value);
+  return join(pieces);
+}
+
+/** @param {Uint8Array[]} pieces */
+export function join(pieces) {
+  const whole = new Uint8Array(pieces.reduce((sum, piece) => sum + piece.length, 0));
+  let at = 0;
+  for (const piece of pieces) {
+    whole.set(piece, at);
+    at += piece.length;
+  }
+  return whole;
+}

@@ -1,0 +1,155 @@
+// Explains why a handler cannot work in the sandbox.
+import { existsSync, readFileSync } from "node:fs";
+import { isBuiltin } from "node:module";
+import { locator } from "./guest/lines.js";
+import { shortName } from "./lines.js";
+import { BuildError } from "./tools.js";
+
+export const SOCKETS = ["net", "tls", "dgram", "dns", "http2", "cloudflare:sockets"];
+const NO_SOCKETS = "A handler has no sockets. Use job.sql() for a database, and fetch() for a service with an HTTP API.";
+const NO_ADDONS = "A handler cannot load machine code. Use a package in plain JavaScript, or call a service with fetch().";
+/** @type {[RegExp, string][]} */
+const ADVICE = [
+  [/^https?$/, "Use fetch(), or a client that is built on it."],
+  [/^(child_process|cluster|worker_threads)$/, "A handler cannot start programs or threads."],
+  [/^fs\b/, 'A handler has no files. Import them instead, as in: import page from "./page.html".'],
+  [/^crypto$/, "Use the global `crypto`, or a package such as jose or @noble/hashes."],
+  [/^(buffer|events|path|punycode|string_decoder|url|util)$/, "npm has a stand-in: run `npm install $&`."],
+  [/^.*$/, "A handler has web APIs only. Use a package that also runs in browsers or edge workers."],
+];
+/** The dependencies by which packages load their addons. */
+const ADDON_LOADER = /^(bindings|nan|node-addon-api|node-gyp-build|prebuild-install|.*node-pre-gyp|.*linux-x64.*)$/;
+
+/**
+ * Globals that the engine lacks, and what to do. Packages may test for them.
+ * @type {Record<string, string>}
+ */
+const GLOBALS = {
+  process: "Only process.env exists.",
+  Buffer: "Use Uint8Array, TextEncoder and btoa, or run `npm install buffer`.",
+  Intl: "Use a package that has its own locale data, such as date-fns.",
+  WebAssembly: NO_ADDONS,
+  WebSocket: NO_SOCKETS,
+};
+const mark = (/** @type {string} */ name) => `ǂ${name.slice(1, -1)}ǂ`;
+/** For esbuild's `define`, which replaces a name only where it means the global. A mark is as long as its name. */
+export const MARKS = Object.fromEntries(Object.keys(GLOBALS).map((name) => [name, mark(name)]));
+
+/**
+ * Puts the names of the globals back. Throws if the project's own code uses one without a `typeof` test.
+ * @param {string} code
+ * @param {Uint8Array} lines
+ */
+export function unmark(code, lines) {
+  const locate = locator(lines);
+  const names = Object.fromEntries(Object.keys(GLOBALS).map((name) => [mark(name), name]));
+  const marks = new RegExp(`(typeof )?(${Object.keys(names).join("|")})`, "g");
+  const [tested, refusals] = [new Set(), new Set()];
+  const unmarked = code.split("\n").map((text, line) =>
+    text.replace(marks, (_, test = "", found, column) => {
+      const [name, place] = [names[found], locate(line + 1, column + test.length + 1)];
+      const use = place.replace(/\d+$/, name);
+      if (test) tested.add(use);
+      if (!tested.has(use) && !place.startsWith("node_modules/")) {
+        refusals.add(`${place} uses ${name}, which the sandbox lacks.\n  ${GLOBALS[name]}`);
+      }
+      return test + name;
+    }),
+  );
+  if (refusals.size > 0) throw new BuildError([...refusals].join("\nerror: "));
+  return unmarked.join("\n");
+}
+
+/**
+ * The text for esbuild's errors. It has one entry for each package that the project imports and that cannot work.
+ * @param {typeof import("esbuild")} esbuild
+ * @param {import("esbuild").BuildOptions} options
+ * @param {import("esbuild").Message[]} errors
+ */
+export async function explainImports(esbuild, options, errors) {
+  const missing = errors.flatMap((error) => {
+    const name = /^(?:Could not resolve "(.+)"|No loader .* "\.node" files: (.+))$/.exec(error.text)?.slice(1).join("");
+    return name && error.location ? [{ error, name, ...error.location }] : [];
+  });
+  // A failed build has no import graph, so this one leaves out what is missing.
+  const external = ["*.node", ...missing.map(({ name }) => name).filter((name) => !name.includes("*"))];
+  const graph = await esbuild.build({ ...options, external, metafile: true }).catch(() => undefined);
+  const routes = routesToPackages(graph?.metafile.inputs ?? {});
+  /** @type {Map<string, typeof missing>} */
+  const groups = new Map();
+  for (const one of missing) {
+    const who = routes.get(one.file) ?? subject(one.file, one.line);
+    groups.set(who, [...(groups.get(who) ?? []), one]);
+  }
+  const texts = [];
+  const others = new Set(errors);
+  for (const [who, group] of groups) {
+    const reason = reasonOf(group);
+    if (!reason) continue;
+    texts.push(`${who} ${reason}`);
+    for (const { error } of group) others.delete(error);
+  }
+  const formatted = await esbuild.formatMessages([...others], { kind: "error" });
+  return [...texts, ...formatted.map((text) => text.replace(/^.*?\[ERROR\] /, "").trimEnd())].join("\nerror: ");
+}
+
+/**
+ * The gravest reason, or none if the missing imports are ordinary mistakes.
+ * @param {{ name: string, file: string }[]} missing
+ */
+function reasonOf(missing) {
+  const addon = missing.find(({ name, file }) => name.endsWith(".node") || hasAddon(file));
+  if (addon) return `needs a native addon (in ${shortName(addon.file)}).\n  ${NO_ADDONS}`;
+  const needs = missing.map(({ name, file }) => ({ name: name.replace("node:", ""), file: shortName(file), given: name }));
+  const socket = needs.find(({ name }) => SOCKETS.includes(name));
+  if (socket) return `needs a socket ("${socket.given}" in ${socket.file}).\n  ${NO_SOCKETS}`;
+  for (const [pattern, advice] of ADVICE) {
+    const need = needs.find(({ name, given }) => isBuiltin(given) && pattern.test(name));
+    if (need) return `needs Node.js ("${need.given}" in ${need.file}).\n  ${need.name.replace(/^.*$/, advice)}`;
+  }
+  return undefined;
+}
+
+/**
+ * For each file of a package: the package by which the project's own code reaches it.
+ * @param {import("esbuild").Metafile["inputs"]} inputs
+ */
+function routesToPackages(inputs) {
+  /** @type {Map<string, string>} */
+  const routes = new Map();
+  for (const file of Object.keys(inputs).filter((file) => !packageOf(file))) {
+    for (const { path } of inputs[file].imports) {
+      if (packageOf(path)) routes.set(path, `${subject(path, 0)}, which ${shortName(file)} imports,`);
+    }
+  }
+  // The loop also visits the entries that it adds.
+  for (const [file, route] of routes) {
+    for (const { path } of inputs[file]?.imports ?? []) if (!routes.has(path)) routes.set(path, route);
+  }
+  return routes;
+}
+
+/**
+ * @param {string} file
+ * @param {number} line
+ */
+function subject(file, line) {
+  const name = packageOf(file)?.[1];
+  return name ? `the package ${name}` : `${shortName(file)}:${line}`;
+}
+
+/**
+ * The directory and the name of the package that has the file.
+ * @param {string} file
+ */
+function packageOf(file) {
+  return /^.*node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(file);
+}
+
+/** @param {string} file */
+function hasAddon(file) {
+  const manifest = `${packageOf(file)?.[0]}/package.json`;
+  if (!existsSync(manifest)) return false;
+  const { gypfile, dependencies, optionalDependencies } = JSON.parse(readFileSync(manifest, "utf8"));
+  return gypfile || Object.keys({ ...dependencies, ...optionalDependencies }).some((name) => ADDON_LOADER.test(name));
+}

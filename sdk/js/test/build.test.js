@@ -1,0 +1,153 @@
+import assert from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, realpathSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { after, test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { bundle } from "../build/bundle.js";
+import { locator } from "../build/guest/lines.js";
+import { BuildError, findPackage } from "../build/tools.js";
+import { unicodeClasses } from "../build/unicode.js";
+
+const library = fileURLToPath(new URL("..", import.meta.url));
+const esbuild = findPackage("esbuild", join(process.cwd(), "x")).directory;
+const root = realpathSync(mkdtempSync(join(tmpdir(), "hourhand-build-")));
+after(() => {
+  process.chdir(library);
+  rmSync(root, { recursive: true });
+});
+
+/** Makes a project the working directory. */
+function project(files) {
+  process.chdir(mkdtempSync(join(root, "project-")));
+  mkdirSync("node_modules");
+  symlinkSync(library, "node_modules/hourhand");
+  symlinkSync(esbuild, "node_modules/esbuild");
+  for (const [name, content] of Object.entries(files)) {
+    mkdirSync(dirname(name), { recursive: true });
+    writeFileSync(name, typeof content === "string" ? content : JSON.stringify(content));
+  }
+}
+
+async function built(files) {
+  project(files);
+  const bytes = Buffer.from(await bundle(join(process.cwd(), "handler.ts")));
+  const end = 4 + bytes.readUInt32LE(0);
+  return { bytes, script: bytes.toString("utf8", 4, end), locate: locator(bytes.subarray(end)) };
+}
+
+const IMPORTS = {
+  "tsconfig.json": { compilerOptions: { paths: { "@/*": ["./lib/*"] } } },
+  "lib/tax.ts": "export const tax: number = 1907;",
+  "page.html": "<p>a page</p>",
+  "prices.json": { tea: 4507 },
+  "node_modules/client/package.json": { exports: { node: "./node.js", worker: "./worker.js" } },
+  "node_modules/client/node.js": 'export const client = "for Node.js";',
+  "node_modules/client/worker.js": 'export const client = "for workers";',
+  "handler.ts": `import { client } from "client"; import { tax } from "@/tax";
+    import page from "./page.html"; import prices from "./prices.json";
+    export const all = await Promise.resolve([client, tax, page, prices.tea]);`,
+};
+
+test("the build takes TypeScript, paths, text, JSON, top-level await and a package's code for workers", async () => {
+  const { script } = await built(IMPORTS);
+  for (const text of ["for workers", "1907", "<p>a page</p>", "4507"]) assert.ok(script.includes(text), text);
+  assert.ok(!script.includes("for Node.js"));
+  assert.doesNotThrow(() => new Function(script));
+});
+
+test("a native test has the same imports, and its stack names the source", () => {
+  project({
+    ...IMPORTS,
+    "handler.test.ts": `import { all } from "./handler.ts"; import { EOL } from "node:os";
+      interface Unused {}
+      console.log(JSON.stringify(all), EOL, new Error().stack);`,
+  });
+  const printed = execFileSync(process.execPath, ["--import", "hourhand/register", "handler.test.ts"]).toString();
+  assert.match(printed, /^\["for workers",1907,"<p>a page<\/p>",4507\].*handler\.test\.ts:3:/s);
+});
+
+test("the line table finds file and line, and the bundle has no directory of the machine", async () => {
+  const { bytes, script, locate } = await built({
+    "../linked/node_modules/old/index.js": '\n\nmodule.exports = () => "in the package";',
+    "handler.ts": `import old from "../linked/node_modules/old";
+      type Unused = 1;
+      console.log("😀", old, [1]
+        .concat("in a chain"));`,
+  });
+  const placeOf = (text) => {
+    const before = script.slice(0, script.indexOf(text)).split("\n");
+    return locate(before.length, before.at(-1).length + 1);
+  };
+  assert.equal(placeOf('"in a chain"'), "handler.ts:4");
+  assert.equal(placeOf('"in the package"'), "node_modules/old/index.js:3");
+  for (const path of [root, library, "linked", "../"]) assert.ok(!bytes.includes(path), path);
+});
+
+test("packages may probe for Node.js, and the project may install a stand-in", async () => {
+  const { script } = await built({
+    "package.json": { dependencies: { buffer: "1", events: "1" } },
+    "node_modules/buffer/index.js": 'export const Buffer = "a Buffer from npm";',
+    "node_modules/events/index.js": 'export default "events from npm";',
+    "node_modules/probe/package.json": { browser: { fs: false } },
+    "node_modules/probe/index.js": `try { require("crypto"); } catch {}
+      require("fs"); exports.later = () => import("node:path"); exports.version = () => process.version;
+      if (process.env.NODE_ENV !== "production") require("net");`,
+    "handler.ts": `import "probe"; import events from "node:events"; const WebSocket = 1;
+      console.log(Buffer, events, WebSocket, typeof Intl === "object" && Intl);`,
+  });
+  for (const text of ["a Buffer from npm", "events from npm", "process.version", "typeof Intl"]) {
+    assert.ok(script.includes(text), text);
+  }
+});
+
+const PACKAGES = {
+  "node_modules/@db/driver/index.js": 'require("fs"); require("wire");',
+  "node_modules/wire/index.js": 'exports.connect = () => require("node:net");',
+  "node_modules/lazy/index.js": 'exports.connect = () => import("node:tls");',
+  "node_modules/images/index.js": 'require("./images.node");',
+  "node_modules/images/images.node": "",
+  "node_modules/hash/package.json": { dependencies: { "node-gyp-build": "4" } },
+  "node_modules/hash/index.js": 'require("path");',
+  "node_modules/shell/index.js": 'import "child_process";',
+};
+const REFUSALS = [
+  ['import "@db/driver"', /^the package @db\/driver, which handler.ts imports, needs a socket .*wire.*\n.*job\.sql[^\n]*$/],
+  ['import "lazy"', /^the package lazy, .* needs a socket/],
+  ['import "images"', /^the package images, .* needs a native addon/],
+  ['import "hash"', /^the package hash, .* needs a native addon/],
+  ['import "shell"; import "hash"', /package hash, .*addon.*package shell, .* needs Node\.js \("child_process".*programs/s],
+  ['\nawait import("node:fs/promises")', /^handler\.ts:2 needs Node\.js.*\n.*Import them instead/],
+  ['import "node:events"', /run `npm install events`/],
+  ['\n\nBuffer.from("a")', /^handler\.ts:3 uses Buffer.*\n.*npm install buffer/],
+  ['new WebSocket("")', /^handler\.ts:1 uses WebSocket.*\n.*no sockets/],
+  ['import "absent"', /^Could not resolve "absent".*handler\.ts:1/s],
+  ["\nconst = 1", /^Expected identifier.*handler\.ts:2/s],
+];
+for (const [source, message] of REFUSALS) {
+  test(`the build refuses ${source.trim()}`, () =>
+    assert.rejects(built({ ...PACKAGES, "handler.ts": source }), (error) => {
+      assert.ok(error instanceof BuildError, error);
+      assert.match(error.message, message);
+      return true;
+    }));
+}
+
+test("a Unicode property becomes a class of the same characters", () => {
+  const classes = unicodeClasses(String.raw`/\p{Lu}\P{L}\p{Emoji}\p{Unknown}/u`);
+  assert.deepEqual(Object.keys(classes), ["\\p{Lu}", "\\P{L}", "\\p{Emoji}"]);
+  for (const [property, inside] of Object.entries(classes)) {
+    const matches = (pattern) => "aZÉé-]\\^1 😀𐐀中".match(new RegExp(pattern, "gu"));
+    assert.deepEqual(matches(`[${inside}]`), matches(property));
+  }
+});
+
+test("the command explains a wrong use and a missing source", () => {
+  project({});
+  const run = (...words) => spawnSync(process.execPath, [join(library, "build/cli.js"), ...words], { encoding: "utf8" });
+  const [wrong, missing] = [run("handler.ts"), run("handler.ts", "a.wasm")];
+  assert.deepEqual([wrong.status, missing.status], [2, 1]);
+  assert.match(wrong.stderr, /^usage: hourhand-build SOURCE TARGET\.wasm/);
+  assert.match(missing.stderr, /^error: .*handler\.ts does not exist\n$/);
+});
