@@ -13,5 +13,5 @@ mod shop;
 mod sqlite;
 mod testing;
 mod tls;
-pub(crate) mod values;
+mod values;
 mod waiting;

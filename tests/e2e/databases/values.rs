@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::harness::backing::StoreKind;
 use crate::harness::guests::guest;
 use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::languages::build;
 use crate::harness::servers::database::DatabaseKind;
 use crate::harness::waiting::eventually;
 
@@ -17,11 +18,6 @@ const KIND: &str = "sql_values";
 /// Loading a large module, beside whatever else this machine does.
 const LOADED: Duration = Duration::from_secs(600);
 const SOON: Duration = Duration::from_secs(60);
-
-/// The handler in each language. The tests of `handler new` append it to the project that they build anyway, because building and
-/// compiling one takes a minute.
-pub(crate) const JAVASCRIPT: &str = include_str!("values/things.js");
-pub(crate) const PYTHON: &str = include_str!("values/things.py");
 
 /// What differs between the databases.
 struct Dialect {
@@ -58,7 +54,7 @@ const SQLITE: Dialect = Dialect {
 const AMOUNT: &str = "123456789012345678901234567890.1234567";
 
 /// Runs the module on each database. On one store: to a handler, both are the same.
-pub(crate) fn check(module: &Path) {
+fn check(module: &Path) {
     let databases = [
         ("postgres", DatabaseKind::Postgres, POSTGRES),
         ("pgbouncer", DatabaseKind::PgBouncer, POSTGRES),
@@ -117,4 +113,20 @@ pub(crate) fn check(module: &Path) {
 #[test]
 fn values_come_back_the_same_in_rust() {
     check(&guest(KIND));
+}
+
+#[test]
+fn values_come_back_the_same_in_javascript() {
+    check_source("things.js", include_str!("values/things.js"));
+}
+
+#[test]
+fn values_come_back_the_same_in_python() {
+    check_source("things.py", include_str!("values/things.py"));
+}
+
+fn check_source(name: &str, text: &str) {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join(name), text).expect("a file");
+    check(&build(&dir.path().join(name)).unwrap_or_else(|error| panic!("{error}")));
 }

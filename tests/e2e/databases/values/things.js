@@ -1,9 +1,11 @@
-
-// Appended to the handler of a new project: serves the kind `sql_values` like the guest of that name, and leaves other jobs as they are.
-import { Json, sql, SqlError } from "./hourhand_sql.js";
+// Serves the kind `sql_values` like the guest of that name.
+import { handler, Json, SqlError } from "hourhand";
 
 /** @type {(value: unknown) => string} */
-const shown = (value) => JSON.stringify(value, (_, inner) => (typeof inner === "bigint" ? { bigint: String(inner) } : inner instanceof Uint8Array ? { bytes: [...inner] } : inner));
+const shown = (value) =>
+  JSON.stringify(value, (_, inner) =>
+    typeof inner === "bigint" ? { bigint: String(inner) } : inner instanceof Uint8Array ? { bytes: [...inner] } : inner,
+  );
 
 /** @type {(got: unknown, expected: unknown) => void} */
 function same(got, expected) {
@@ -20,9 +22,10 @@ function errorOf(call) {
   throw new Error(`no error from ${call}`);
 }
 
-/** @type {(asked: {database: string, has_arrays: boolean, has_booleans: boolean}, job: {payload: Uint8Array}) => object} */
-function things({ database, has_arrays, has_booleans }, job) {
-  const db = sql(database);
+/** @typedef {{database: string, has_arrays: boolean, has_booleans: boolean}} Asked */
+
+handler("sql_values", (/** @type {Asked} */ { database, has_arrays, has_booleans }, job) => {
+  const db = job.sql(database);
   const big = 2n ** 63n - 1n;
   const thing = {
     amount: "123456789012345678901234567890.1234567",
@@ -48,13 +51,20 @@ function things({ database, has_arrays, has_booleans }, job) {
   same(db.one`select length(${job.payload}) as bytes`, { bytes: job.payload.length });
   same(db.optional("select * from things where mood = $1", "calm"), null);
   same(db.query`select id from things union all select ${2} order by 1`, [{ id: 1 }, { id: 2 }]);
-  same(errorOf(() => db.one`select 1 union all select 2`).message, "expected one row, got 2: use query, or add LIMIT 1");
+  same(
+    errorOf(() => db.one`select 1 union all select 2`).message,
+    "expected one row, got 2: use query, or add LIMIT 1",
+  );
   same(errorOf(() => db.execute`select ${undefined}`) instanceof TypeError, true);
-  same(errorOf(() => sql("other").execute`select 1`).refusal, "denied");
+  same(errorOf(() => job.sql("other").execute`select 1`).refusal, "denied");
   const twice = errorOf(insert);
   same(twice instanceof SqlError, true);
-  return { seen, sqlstate: twice.sqlstate, code: twice.code, constraint: twice.constraint, amount: read.amount, big: read.big };
-}
-
-const [others, values] = [handler.handle, handle(things).handle];
-handler.handle = (job) => (job.kind === "sql_values" ? values : others)(job);
+  return {
+    seen,
+    sqlstate: twice.sqlstate,
+    code: twice.code,
+    constraint: twice.constraint,
+    amount: read.amount,
+    big: read.big,
+  };
+});

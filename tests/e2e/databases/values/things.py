@@ -1,5 +1,5 @@
+"""Serves the kind `sql_values` like the guest of that name."""
 
-# Appended to the handler of a new project: serves the kind `sql_values` like the guest of that name, and leaves other jobs as they are.
 from collections.abc import Callable
 from datetime import datetime
 from decimal import Decimal
@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Any
 from uuid import UUID
 
-from hourhand_sql import Json, SqlError, sql
+from hourhand import Job, Json, SqlError, handler
 
 
 class Mood(Enum):
@@ -28,8 +28,9 @@ def error_of(call: Callable[[], object]) -> Any:
     raise ValueError("no error")
 
 
-def things(asked: dict[str, Any]) -> object:
-    db = sql(asked["database"])
+@handler
+def sql_values(asked: dict[str, Any], job: Job) -> object:
+    db = job.sql(asked["database"])
     big = 2**63 - 1
     thing = {
         "id": 1,
@@ -60,15 +61,13 @@ def things(asked: dict[str, Any]) -> object:
     same(read, thing | differs)
     same(db.optional("select * from things where mood = $1", Mood.CALM), None)
     same(db.query("select id from things union all select $1 order by 1", 2), [{"id": 1}, {"id": 2}])
-    same(str(error_of(lambda: db.one("select 1 union all select 2"))), "expected one row, got 2: use query, or add LIMIT 1")
+    same(
+        str(error_of(lambda: db.one("select 1 union all select 2"))),
+        "expected one row, got 2: use query, or add LIMIT 1",
+    )
     same(type(error_of(lambda: db.execute("select $1", object()))), TypeError)
     same(type(error_of(lambda: db.execute("select $1", "\ud800"))), UnicodeEncodeError)
-    same(error_of(lambda: sql("other").execute("select 1")).refusal, "denied")
+    same(error_of(lambda: job.sql("other").execute("select 1")).refusal, "denied")
     twice = error_of(lambda: db.execute(insert, *thing.values()))
     returned = {name: read[name] for name in ("seen", "amount", "big")}
     return returned | {"sqlstate": twice.sqlstate, "code": twice.code, "constraint": twice.constraint}
-
-
-class Handler(Handler):
-    def run(self, payload: Any, job: Any) -> object:
-        return things(payload) if job.kind == "sql_values" else super().run(payload, job)
