@@ -108,6 +108,7 @@ fn facts(ctx: &Context) -> Value {
 
 #[handler]
 fn environment() -> Value {
+    println!("printed é");
     json!({"mode": std::env::var("MODE").ok(), "path": std::env::var("PATH").ok()})
 }
 

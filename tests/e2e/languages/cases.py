@@ -115,12 +115,13 @@ def facts(job: Job) -> object:
 
 @handler
 def environment() -> object:
+    print("printed é")
     return {"mode": os.environ.get("MODE"), "path": os.getenv("PATH")}
 
 
 # Randomness is in use before the snapshot, and a package may keep the function or a generator of its own.
 chance, generator = random.random, random.Random()
-chance(), generator.random(), uuid.uuid4()
+before = chance(), generator.random(), uuid.uuid4()
 jobs = count(1)
 
 
@@ -231,7 +232,9 @@ def busy(job: Job) -> None:
 @handler
 def sql(statement: dict[str, Any], job: Job) -> object:
     def run() -> object:
-        done = getattr(job.sql(statement["database"]), statement["call"])(statement["text"], *statement.get("parameters", []))
+        done = getattr(job.sql(statement["database"]), statement["call"])(
+            statement["text"], *statement.get("parameters", [])
+        )
         if statement["call"] == "run":
             return {"changed": done.changed, "last_id": done.last_id}
         return [done] if statement["call"] == "optional" else done

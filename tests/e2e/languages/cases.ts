@@ -35,6 +35,8 @@ const Order = z.object({ name: z.string("expected a string") });
 
 export const greet = handler("greet", { payload: Order }, ({ name }) => `hello, ${name}`);
 
+type Failing = { how: string; ms: number };
+
 export const fail = handler("fail", { backoff: "fixed(30s)", maxAttempts: 3 }, async (failing: Failing, job) => {
   job.state.set("failed", true);
   job.enqueue("mail");
@@ -55,7 +57,6 @@ export const fail = handler("fail", { backoff: "fixed(30s)", maxAttempts: 3 }, a
       throw new RangeError("a bug");
   }
 });
-type Failing = { how: string; ms: number };
 
 export const report = handler("report", (_, job) => {
   job.log.error("one");
@@ -81,12 +82,14 @@ export const facts = handler("facts", (_, job) => ({
   backoff_ms: job.facts.backoff_ms,
 }));
 
-export const environment = handler("environment", () => ({ mode: process.env.MODE, path: process.env.PATH }));
+export const environment = handler("environment", () => {
+  console.log("printed é");
+  return { mode: process.env.MODE, path: process.env.PATH };
+});
 
 // Randomness is in use before the snapshot, and a package may keep the function.
 const { random } = Math;
 random();
-crypto.randomUUID();
 let jobs = 0;
 
 export const fresh = handler("fresh", { timeout: "10m" }, (_, job) => ({
@@ -201,7 +204,12 @@ export const busy = handler("busy", async (_, job) => {
   throw new Retry("busy", { after: job.retryDelay(response.headers.get("retry-after")) });
 });
 
-type Statement = { call: "execute" | "query" | "one" | "optional" | "run"; database: string; text: string; parameters?: unknown[] };
+type Statement = {
+  call: "execute" | "query" | "one" | "optional" | "run";
+  database: string;
+  text: string;
+  parameters?: unknown[];
+};
 
 export const sql = handler("sql", ({ call, database, text, parameters = [] }: Statement, job) =>
   answer(() => {

@@ -51,7 +51,9 @@ def run_case(case: dict[str, Any]) -> object:
             return request["url"] == sent.url and has_headers and request.get("body_contains", "").encode() in sent.body
 
         response = next(answer["response"] for answer in case["http"] if fits(answer["request"]))
-        return Answer(response.get("status", 200), headers=response.get("headers", {}), body=response.get("body_text", ""))
+        return Answer(
+            response.get("status", 200), headers=response.get("headers", {}), body=response.get("body_text", "")
+        )
 
     def sql(sent: SentStatement) -> Rows:
         [answer] = case["sql"]

@@ -10,7 +10,8 @@ import { fromJson, toBytes, toJson } from "./node_modules/hourhand/src/values.js
 
 const OUTCOMES = { snooze: "snoozed", permanent: "dead", decode: "dead" };
 
-const mapped = (object, change) => Object.fromEntries(Object.entries(object).map(([key, value]) => [key, change(value)]));
+const mapped = (object, change) =>
+  Object.fromEntries(Object.entries(object).map(([key, value]) => [key, change(value)]));
 
 function content(key, value) {
   const bytes = Buffer.from(toBytes(value));
@@ -26,7 +27,13 @@ function entry(value) {
 }
 
 function child({ payload, delayMs, maxAttempts, timeoutMs, ...same }) {
-  return { ...same, ...content("payload", payload), delay_ms: delayMs, max_attempts: maxAttempts, timeout_ms: timeoutMs };
+  return {
+    ...same,
+    ...content("payload", payload),
+    delay_ms: delayMs,
+    max_attempts: maxAttempts,
+    timeout_ms: timeoutMs,
+  };
 }
 
 async function http(answers, sent) {
@@ -55,7 +62,7 @@ async function runCase({ kind, id, queue, attempt, meta, secrets, due, state = {
     state: mapped(state, entry),
     http: (sent) => http(given.http, sent),
     sql: (sent) => sql(given.sql, sent),
-  }).run(handlers[kind], Buffer.from(given.payload_base64, "base64"));
+  }).run({ ...handlers }[kind], Buffer.from(given.payload_base64, "base64"));
   return {
     ...(run.outcome === "completed" && content("result", run.result)),
     outcome: OUTCOMES[run.outcome] ?? run.outcome,
