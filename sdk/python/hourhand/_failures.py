@@ -19,6 +19,8 @@ class Failure(Exception):
 class Retry(Failure):
     """Try again while attempts are left: after the backoff, or `after` so long."""
 
+    after: timedelta | None = None
+
     def __init__(self, message: object, *, after: Duration | None = None) -> None:
         super().__init__(message)
         self.after = None if after is None else _wait("after", after)

@@ -41,16 +41,20 @@ class _Lines(io.RawIOBase):
     """A stream whose lines go to the log."""
 
     name = "<log>"
-    rest = b""
+
+    def __init__(self) -> None:
+        self.rest = bytearray()
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: "ReadableBuffer", /) -> int:
         piece = bytes(data)
-        *lines, self.rest = (self.rest + piece).split(b"\n")
-        for line in lines:
-            log.info(line.decode(errors="replace"))
+        self.rest += piece
+        if b"\n" in piece:
+            *lines, self.rest = self.rest.split(b"\n")
+            for line in lines:
+                log.info(line.decode(errors="replace"))
         return len(piece)
 
     def close(self) -> None:

@@ -21,7 +21,7 @@ class Settings(TypedDict, total=False):
 
     kind: str
     """The kind of its jobs. By default, the function's name."""
-    payload: Callable[[Any], object]
+    payload: Callable[[Any], object] | type
     """`bytes`, a model of pydantic, or a function that takes the JSON value and returns the handler's argument."""
     timeout: Duration
     """The time for an attempt, from 1 ms to 24 h. By default, 30 s."""
