@@ -79,11 +79,30 @@ export function toJson(value) {
  */
 export function fromJson(text) {
   const rounded = JSON.parse(text);
-  if (!/[^"\d.]\d{16}|^\d{16}/.test(text)) return rounded;
+  if (!mayHaveLongInteger(text)) return rounded;
   // Node.js 20 doesn't give a reviver the source of a number. So parse again, with long integers in quotes.
   const quote = (/** @type {string} */ token) => (/^-?\d{16,}$/.test(token) ? `"${token}"` : token);
   return withDigits(rounded, JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|[-+.\deE]{16,}/g, quote)));
 }
+
+/**
+ * Looks for 16 digits in a row, and skips most characters. In the engine, a pattern costs more than parsing.
+ * @type {(json: string) => boolean}
+ */
+function mayHaveLongInteger(json) {
+  for (let end = 15; end < json.length; ) {
+    let before = end;
+    // isDigit, without the cost of a call.
+    while ((json.charCodeAt(before) ^ 48) < 10) before--;
+    if (end - before < 16) end = before + 16;
+    else if (json[before] !== '"' && json[before] !== ".") return true;
+    else while (isDigit(json.charCodeAt(end))) end++;
+  }
+  return false;
+}
+
+/** @type {(code: number) => boolean} */
+const isDigit = (code) => code >= 48 && code <= 57;
 
 /** @type {(rounded: any, quoted: any) => unknown} */
 function withDigits(rounded, quoted) {
@@ -104,13 +123,26 @@ export function exact(integer) {
  * @type {(duration: unknown, what: string) => number}
  */
 export function toMs(duration, what) {
-  let ms = duration;
-  if (typeof duration === "string" && /^\s*(\d+(ms|s|m|h|d))+\s*$/.test(duration)) {
-    const parts = [...duration.matchAll(/(\d+)([a-z]+)/g)];
-    ms = parts.reduce((sum, [, count, unit]) => sum + Number(count) * UNIT_MS[unit], 0);
-  }
+  const ms = typeof duration === "string" ? parseDuration(duration.trim()) : duration;
   if (typeof ms === "number" && Math.abs(ms) <= Number.MAX_SAFE_INTEGER) return Math.max(0, Math.ceil(ms));
   throw wrong(what, 'milliseconds, or a duration with ms, s, m, h or d, such as "1m30s"', duration);
+}
+
+/**
+ * Returns NaN for any other text. It uses no pattern, because the engine would compile that in each job.
+ * @type {(text: string) => number}
+ */
+function parseDuration(text) {
+  let ms = 0;
+  let at = 0;
+  do {
+    const start = at;
+    while (isDigit(text.charCodeAt(at))) at++;
+    const unit = text.startsWith("ms", at) ? "ms" : text.charAt(at);
+    ms += Number.parseInt(text.slice(start, at), 10) * UNIT_MS[unit];
+    at += unit.length;
+  } while (at < text.length);
+  return ms;
 }
 
 /**

@@ -26,6 +26,10 @@ test("payloads and results are JSON with exact integers, or bytes", async () => 
       ["b", " 12345678901234567"],
     ],
   );
+  for (let spaces = 0; spaces < 32; spaces++) {
+    const text = `["${"1".repeat(spaces)}",${" ".repeat(spaces)}9007199254740993]`;
+    assert.equal((await received(text))[1], 9007199254740993n, text);
+  }
   for (const payload of [bytes("tea"), bytes("012345678901234567"), new Uint8Array([34, 255, 34])]) {
     const run = await host.run(echo, payload);
     assert.deepEqual([run.outcome, run.message.split(":")[0]], ["decode", "the payload is not JSON"]);
