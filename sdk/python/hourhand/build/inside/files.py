@@ -15,6 +15,7 @@ from typing import Any
 
 from .boot import Store
 
+HOME = "/nonexistent"
 OTHER_FUNCTIONS = "chdir link mkdir open readlink remove rename replace rmdir symlink unlink utime"
 NOT_PACKED = "No such file or directory (the module has only the project's code, templates/ and data/)"
 
@@ -137,7 +138,12 @@ def install(store: Store) -> Overlay:
     import posix
     import tokenize
 
-    overlay, real_access = Overlay(store), os.access
+    overlay, real_access, real_expanduser = Overlay(store), os.access, os.path.expanduser
+
+    def expanduser(path: Any) -> Any:
+        """Without HOME, `Path.home` would raise. Packages call it to look for their settings."""
+        expanded: Any = real_expanduser(path)
+        return HOME + expanded[1:] if isinstance(expanded, str) and expanded[:2] in ("~", "~/") else expanded
 
     def access(path: Any, mode: int, **named: Any) -> bool:
         is_readable = not mode & os.W_OK and overlay.find(path) is not None
@@ -149,7 +155,7 @@ def install(store: Store) -> Overlay:
         setattr(posix, name, patched)
     for name in OTHER_FUNCTIONS.split():
         setattr(os, name, Patched(overlay, getattr(os, name), None))
-    os.access = access
+    os.access, os.path.expanduser = access, expanduser
     patched = Patched(overlay, open, overlay.open)
     for module, name in ((builtins, "open"), (io, "open"), (tokenize, "_builtin_open")):
         setattr(module, name, patched)

@@ -57,9 +57,12 @@ def _refuse(kind: type[Exception], need: str) -> Callable[..., NoReturn]:
 
 def install() -> None:
     """The errors have the types that libraries expect, so those that can do without go on."""
+    import select
     import socket
     import threading
 
+    # The import of `selectors` would try it out, and the snapshot can't wait for anything.
+    vars(select).pop("poll", None)
     no_socket = _refuse(OSError, f"{SOCKET}. {USE_HTTP}")
     socket.socket.__init__ = no_socket
     for name in ("getaddrinfo", "gethostbyname", "socketpair"):
