@@ -1,6 +1,6 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults fuzz soak schedules keys crossings copies canaries databases cluster newest-servers planning month many-runners scale soak-handlers mutants mutants-crossings bench bench-check bench-loop bench-peers bench-shards bench-stages bench-native cost api-load
+.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults fuzz soak schedules keys crossings copies canaries databases old-projects cluster newest-servers planning month many-runners scale soak-handlers mutants mutants-crossings bench bench-check bench-loop bench-peers bench-shards bench-stages bench-native cost api-load
 
 help: ## show this menu
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -22,6 +22,7 @@ guests: toolchain ## build the example handlers into target/guests
 	@scripts/guests.sh
 
 languages: setup ## build the examples in other languages into target/languages (minutes the first time)
+	@$(MAKE) --no-print-directory demo-binary
 	@scripts/languages.sh
 
 demo: toolchain ## build target/debug/hourhand, and show a runner with a few real jobs; installs sqlite3
@@ -39,7 +40,7 @@ demo-guests:
 check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
 	@scripts/lint.sh
 
-types: ## the types of the dashboard's script and of Python programs; needs npm, which make setup installs
+types: ## types, lints and formatting of JavaScript, TypeScript and Python; needs npm, which make setup installs
 	@scripts/types.sh
 
 advisories: ## known advisories, licences and sources of all dependencies; needs cargo-deny and a network
@@ -90,6 +91,9 @@ canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,
 
 databases: setup guests ## SQL from handlers on each database with each store: 5,000 jobs while runners are killed, and outages of a minute
 	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" scripts/cargo.sh test -q --test e2e -- --nocapture --test-threads=2 databases::
+
+old-projects: setup ## projects in JavaScript and Python as the second release made them still build (some minutes)
+	scripts/cargo.sh test -q --test e2e -- --ignored projects::packages::
 
 cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a runner does there (some ten minutes)
 	@scripts/cluster.sh

@@ -60,7 +60,7 @@ command -v openssl >/dev/null 2>&1 || missing="$missing openssl"
 [ -n "$(find /usr/lib -name libfaketime.so.1 -print -quit 2>/dev/null)" ] || missing="$missing faketime"
 # A Python without ensurepip makes no virtual environments (Debian keeps it in a package of its own).
 python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
-# What examples/javascript is compiled with.
+# What handlers in TypeScript are built with.
 command -v node >/dev/null 2>&1 || missing="$missing nodejs"
 command -v npm >/dev/null 2>&1 || missing="$missing npm"
 # What examples/enqueue/enqueue.php runs on.

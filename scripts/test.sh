@@ -21,14 +21,26 @@ check_peers() (
         node --check node/bee.js && node --check node/bullmq.js && node --check node/common.js && node --check node/orders.js
 )
 
+# The native tests of the packages for JavaScript and Python.
+test_packages() (
+    npm=$(scripts/languages.sh --tools npm) && pip=$(scripts/languages.sh --tools pip) &&
+        (cd sdk/js && NODE_PATH=$npm/node_modules npm test --silent) &&
+        cd sdk/python && "$pip/bin/python" -m pytest --quiet -p no:cacheprovider
+)
+if [ "${1:-}" = packages ]; then
+    attempt test_packages
+    finish
+fi
+
 # The work beside the build. It runs at a low priority, and takes the time that the build leaves over.
 if [ "${1:-}" = beside ]; then
     # Downloads. The tests that need them try again, and report a failure.
     { scripts/schemathesis.sh --version || :; scripts/promtool.sh || :; scripts/standardwebhooks.sh -V || :; scripts/photographs.sh || :; } >/dev/null 2>&1 &
     attempt scripts/guests.sh
-    attempt scripts/languages.sh deliver python c go plain-rust
+    attempt scripts/languages.sh c go plain-rust
     attempt cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native
     attempt scripts/types.sh
+    attempt test_packages
     attempt scripts/advisories.sh if-possible
     attempt check_peers
     wait
@@ -60,6 +72,8 @@ trap - EXIT
 cat target/beside.log
 # Before the tests, so that the next clone has the compiled dependencies even if one fails.
 scripts/compiled.sh keep
+# This compiles both engines for all tests. A runner compiles at a low priority, and beside busy tests it could reach its time limit.
+attempt scripts/languages.sh typescript python
 
 # Tests wait more than they compute: for servers, due times and ends of processes.
 threads=$(($(nproc) * 3))

@@ -1,10 +1,37 @@
 #!/bin/sh
-# Checks the types of the dashboard's script, which are in its comments, and those of Python programs.
+# Checks the types of JavaScript, TypeScript and Python, and the lints and formatting of the handlers and their packages.
 set -eu
 cd "$(dirname "$0")/.."
-typescript=$(scripts/npm-package.sh typescript 7.1.2)
-"$typescript/bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 --lib es2022,dom,dom.iterable \
-    --types '' runner/src/web/dashboard/assets/script.js
-
+npm=$(scripts/languages.sh --tools npm) pip=$(scripts/languages.sh --tools pip)
 pyright=$(scripts/npm-package.sh pyright 1.1.414)
+biome=$(scripts/npm-package.sh @biomejs/biome 2.6.11)
+tsc() {
+    "$npm/node_modules/.bin/tsc" --noEmit --checkJs --strict "$@"
+}
+handlers="examples/typescript examples/python scripts/peers/handlers tests/e2e/languages tests/e2e/databases/values"
+
+tsc --target es2022 --lib es2022,dom,dom.iterable --types '' runner/src/web/dashboard/assets/script.js
+
+# A copy, so that imports find the installed packages without a node_modules in the source.
+copy=target/languages/types
+rm -rf "$copy"
+mkdir -p "$copy"
+cp -R --parents sdk/js/package.json sdk/js/build sdk/js/src sdk/js/types sdk/js/test/types.ts examples/typescript/*.ts \
+    scripts/peers/handlers/*.ts tests/e2e/languages/cases.ts "$copy"
+cp examples/typescript/tsconfig.json "$copy"
+scripts/languages.sh --lend "$copy"
+ln -sfn ../sdk/js "$copy/node_modules/hourhand"
+tsc --project "$copy"
+
+node "$pyright/index.js" --project sdk/python
+PYTHONPATH=$PWD/sdk/python node "$pyright/index.js" --pythonpath "$pip/bin/python" --pythonversion 3.11 \
+    examples/python/*.py scripts/peers/handlers tests/e2e/languages/cases.py
 node "$pyright/index.js" --pythonversion 3.11 scripts/peers/*.py scripts/native.py scripts/loop.py
+
+# shellcheck disable=SC2086 # a list of directories
+{
+    "$pip/bin/ruff" format --no-cache --config sdk/python/pyproject.toml --check sdk/python $handlers
+    "$pip/bin/ruff" check --no-cache sdk/python
+    "$pip/bin/ruff" check --no-cache --config sdk/python/pyproject.toml --config 'src = ["examples/python"]' $handlers
+    node "$biome/bin/biome" check --error-on-warnings --indent-style=space --line-width=120 --json-formatter-enabled=false sdk/js $handlers
+}

@@ -1,7 +1,9 @@
 //! Writing and trying handlers, in each language.
 
+mod charges;
 pub(crate) mod dev;
 pub(crate) mod handler_check;
 pub(crate) mod handler_new;
 pub(crate) mod handler_run;
 pub(crate) mod languages;
+mod packages;

@@ -11,16 +11,17 @@ use serde_json::Value;
 use crate::commands::cli::text;
 use crate::harness::guests::guest;
 use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::languages::with_engines;
 use crate::harness::machine::toolchain::with_toolchain;
 use crate::harness::servers::database::DatabaseKind;
 use crate::harness::waiting::eventually;
 
 /// A first build has to make all that a handler depends on, beside other tests.
-const BUILD: Duration = Duration::from_secs(300);
+pub(super) const BUILD: Duration = Duration::from_secs(300);
 const SOON: Duration = Duration::from_secs(60);
 
 /// A session of `dev --json` in a directory of its own.
-struct Session {
+pub(super) struct Session {
     here: Hourhand,
     child: Child,
     out: PathBuf,
@@ -29,11 +30,11 @@ struct Session {
 
 impl Session {
     /// Starts it in the directory, on these projects.
-    fn start(here: Hourhand, args: &[&str]) -> Self {
+    pub(super) fn start(here: Hourhand, args: &[&str]) -> Self {
         let (out, err) = (here.dir.path().join("dev.out"), here.dir.path().join("dev.err"));
         let all: Vec<&str> = ["dev", "--json"].iter().chain(args).copied().collect();
         let mut command = here.command(&all);
-        let child = with_toolchain(&mut command)
+        let child = with_engines(with_toolchain(&mut command))
             .stdin(Stdio::piped())
             .stdout(File::create(&out).expect("a file"))
             .stderr(File::create(&err).expect("a file"))
@@ -43,11 +44,11 @@ impl Session {
     }
 
     /// The directory that dev works in, with its store as the one that other commands use.
-    fn folder() -> Hourhand {
+    pub(super) fn folder() -> Hourhand {
         Hourhand::new("sqlite://.hourhand/dev.db", &[])
     }
 
-    fn events(&self) -> Vec<Value> {
+    pub(super) fn events(&self) -> Vec<Value> {
         let text = fs::read_to_string(&self.out).unwrap_or_default();
         let whole = text.rfind('\n').map_or("", |at| &text[..at]);
         whole
@@ -71,13 +72,13 @@ impl Session {
 
     /// What a job that is typed in comes to.
     #[track_caller]
-    fn result_of(&mut self, line: &str) -> Value {
+    pub(super) fn result_of(&mut self, line: &str) -> Value {
         let from = self.events().len();
         self.type_in(line);
         self.event(from, "ended", SOON)
     }
 
-    fn stop(mut self) -> String {
+    pub(super) fn stop(mut self) -> String {
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
         #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
         let sent = unsafe { libc::kill(self.child.id() as i32, libc::SIGINT) };
@@ -102,7 +103,7 @@ impl Drop for Session {
     }
 }
 
-fn edit(file: &Path, from: &str, to: &str) {
+pub(super) fn edit(file: &Path, from: &str, to: &str) {
     let before = fs::read_to_string(file).expect("a source");
     assert!(before.contains(from), "{from:?} is not in {before}");
     // As editors do: a new file takes the name.

@@ -7,10 +7,8 @@ use std::process::{Command, Output};
 use serde_json::{Value, json};
 
 use crate::commands::cli::{check, text};
-use crate::databases::values;
 use crate::harness::backing::SqliteFile;
 use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::languages::{self, language};
 use crate::harness::machine::toolchain::with_toolchain;
 
 /// A machine with the binary and a toolchain; its store is not used but by whoever looks.
@@ -110,53 +108,6 @@ fn a_new_program_without_the_sdk_is_a_handler_too() {
         (&json!(2), &json!("new.plain")),
         "{answer:#}"
     );
-}
-
-/// What the examples in this language are compiled with, lent to a project.
-fn lend(language_name: &str, example: &str, tools: &str, project: &Path) -> PathBuf {
-    language(example);
-    let installed = languages::tools(language_name).join(tools);
-    std::os::unix::fs::symlink(&installed, project.join(tools)).expect("a link");
-    installed
-}
-
-#[track_caller]
-fn passes_its_cases(here: &Hourhand, project: &str) {
-    let tested = run_in(here, project, &["handler", "test", "--json"]);
-    check(&tested, 0, "");
-    let answer: Value = serde_json::from_slice(&tested.stdout).expect("JSON");
-    assert_eq!(
-        (&answer["passed"], &answer["cases"][0]["run"]["kind"]),
-        (&json!(2), &json!(project)),
-        "{answer:#}"
-    );
-}
-
-fn append(file: &Path, source: &str) {
-    fs::write(file, fs::read_to_string(file).expect("a source") + source).expect("a source");
-}
-
-#[test]
-fn a_new_handler_in_javascript_builds_passes_its_cases_and_uses_databases() {
-    let (_store, here) = machine();
-    check(&here.run(&["handler", "new", "new.js", "--lang", "js"]), 0, "npm ci");
-    let project = here.dir.path().join("new.js");
-    lend("javascript", "deliver", "node_modules", &project);
-    append(&project.join("handler.js"), values::JAVASCRIPT);
-    passes_its_cases(&here, "new.js");
-    values::check(&project.join("new.js.wasm"));
-}
-
-#[test]
-fn a_new_handler_in_python_builds_passes_its_cases_and_uses_databases() {
-    let (_store, here) = machine();
-    check(&here.run(&["handler", "new", "new_python", "--lang", "python"]), 0, "");
-    let project = here.dir.path().join("new_python");
-    let venv = lend("python", "python", "venv", &project);
-    fs::copy(project.join("requirements.txt"), venv.join("installed.txt")).expect("copied");
-    append(&project.join("job_handler.py"), values::PYTHON);
-    passes_its_cases(&here, "new_python");
-    values::check(&project.join("new_python.wasm"));
 }
 
 /// A handler that remembers, enqueues and asks a server.
@@ -296,7 +247,7 @@ fn nothing_is_overwritten_and_a_name_that_no_runner_takes_is_refused() {
         (&["handler", "new", "schedules"], "reserved"),
         (&["handler", "new", "x.next"], "reserved"),
         (&["handler", "new", "hourhand"], "its manifest would be hourhand.toml"),
-        (&["handler", "new", "x", "--lang", "cobol"], "possible values: rust, js, python, plain, sql"),
+        (&["handler", "new", "x", "--lang", "cobol"], "possible values: rust, ts, js, python, plain, sql"),
         (&["handler", "new", "x", "--sdk", "."], "--sdk: expected the directory of hourhand-sdk"),
         (&["handler", "new", "x", "--lang", "plain", "--sdk", "."], "--sdk: only a handler in Rust"),
     ] {

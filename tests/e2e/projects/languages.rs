@@ -1,4 +1,4 @@
-//! Handlers in other languages: each example in `examples`, on a runner with the pool that a user has.
+//! The examples in C, Go and plain Rust, on a runner with the pool that a user has.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::examples::webhook::first_retry;
 use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::inputs::languages::language;
-use crate::harness::servers::web::{Reply, Web};
 use crate::harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -44,7 +42,7 @@ fn order(kind: &str) -> &'static str {
 
 /// Checks a loaded example: its results, its log, and each way in which it fails.
 fn completes_and_fails_as_it_should(here: &Hourhand, kind: &str) {
-    // Two jobs, each in a sandbox of its own from the same snapshot: chance and time are not in it.
+    // Two jobs, each in a sandbox of its own, get their own random numbers and times.
     let mut receipts = BTreeSet::new();
     let mut issued = 0;
     for n in 0..2 {
@@ -60,53 +58,30 @@ fn completes_and_fails_as_it_should(here: &Hourhand, kind: &str) {
         let log = here.ok(&["job", "logs", &id]);
         assert!(log.contains(&format!("attempt 1 of job {id}")), "{kind}: {log}");
     }
-    let (empty, wrong) = match kind {
-        "receipt_c" => ("", "permanent"),
-        "receipt_rs" | "receipt_go" => (EMPTY_ORDER, "permanent"),
-        _ => (EMPTY_ORDER, "decode"),
-    };
-    for (payload, reason, words) in [(empty, "permanent", "no items"), ("tea", wrong, "expect")] {
+    let empty = if kind == "receipt_c" { "" } else { EMPTY_ORDER };
+    for (payload, words) in [(empty, "no items"), ("tea", "expect")] {
         let id = format!("{kind}-{words}");
         here.ok(&["enqueue", kind, payload, "--id", &id]);
         let job = here.job_in(&id, "dead", SOON);
-        assert_eq!((&job["attempt"], &job["error"]["reason"]), (&json!(1), &json!(reason)), "{job:#}");
+        assert_eq!((&job["attempt"], &job["error"]["reason"]), (&json!(1), &json!("permanent")), "{job:#}");
         let message = job["error"]["message"].as_str().expect("a message").to_lowercase();
         assert!(message.contains(words), "{job:#}");
     }
 }
 
-/// Checks that an exception which the example does not expect is retried, and reported with its place.
-fn reports_an_uncaught_exception(here: &Hourhand, kind: &str, words: &str) {
-    let id = format!("{kind}-bug");
-    here.ok(&["enqueue", kind, "{}", "--id", &id, "--max-attempts", "1"]);
-    let job = here.job_in(&id, "dead", SOON);
-    assert_eq!(job["error"]["reason"], "error", "{job:#}");
-    assert!(job["error"]["message"].as_str().expect("a message").contains(words), "{job:#}");
-    let log = here.ok(&["job", "logs", &id]);
-    assert!(log.contains("ERROR"), "with where it happened: {log}");
-}
-
-/// Checks the JavaScript example. The test of its page calls this with the module that it has built, because building and compiling
-/// one takes a minute.
-pub(crate) fn check_javascript_example(module: &Path) {
-    let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
-    install(&here, module, "receipt_js");
-    let _runner = runner_with(&here, &["receipt_js"]);
-    completes_and_fails_as_it_should(&here, "receipt_js");
-    reports_an_uncaught_exception(&here, "receipt_js", "TypeError");
-}
-
 /// On one store: to a handler, both are the same.
 #[test]
-fn the_examples_in_c_go_and_plain_rust_complete_and_fail_as_they_should() {
-    let examples = [("c", "receipt_c"), ("go", "receipt_go"), ("plain-rust", "receipt_rs")];
+fn the_examples_in_c_and_plain_rust_complete_and_fail_as_they_should() {
+    let examples = [("c", "receipt_c"), ("plain-rust", "receipt_rs")];
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
     examples.iter().for_each(|(name, kind)| install(&here, &language(name), kind));
     let _runner = runner_with(&here, &examples.map(|(_, kind)| kind));
     examples.iter().for_each(|(_, kind)| completes_and_fails_as_it_should(&here, kind));
-    // Go's memory grows in large steps, as the order does.
+}
+
+/// Go's memory grows in large steps, as the order does.
+fn a_large_order_completes(here: &Hourhand) {
     let items = vec![json!({"name": "tea", "cents": 1, "count": 3}); 20_000];
     let order = here.dir.path().join("order.json");
     fs::write(&order, json!({"order": 8, "items": items}).to_string()).expect("a file");
@@ -115,74 +90,9 @@ fn the_examples_in_c_go_and_plain_rust_complete_and_fail_as_they_should() {
     assert!(large["result"].as_str().expect("a result").contains("\"cents\":60000"), "{large:#}");
 }
 
-#[test]
-fn a_javascript_handler_sends_requests_enqueues_and_remembers() {
-    let store = StoreKind::Redis.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
-    install(&here, &language("deliver"), "deliver");
-    let web = Web::start(|asked| match (asked.target.as_str(), asked.target.strip_prefix("/busy/")) {
-        (_, Some(wait)) => Reply::Plain(429, vec![("Retry-After", wait.replace('_', " "))], Vec::new()),
-        ("/full", _) => Reply::status(503),
-        _ => Reply::status(201),
-    });
-    let (allowed, other) = (web.url("").trim_end_matches('/').to_owned(), Web::start(|_| Reply::status(200)));
-    here.manifest(
-        "deliver",
-        &format!("[retry]\nattempts = 1\nbase = '10m'\njitter = 0\n[allow]\nhttp = ['{allowed}']\nstate = true\nenqueue = ['echo']\n"),
-    );
-    fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']\n")
-        .expect("a file");
-    let _runner = runner_with(&here, &["deliver"]);
-    let deliver = |id: &str, url: &str| {
-        let payload = json!({"url": url, "event": {"paid": true}, "then": "echo"}).to_string();
-        here.ok(&["enqueue", "deliver", &payload, "--id", id]);
-    };
-    for (id, count) in [("first", 1), ("second", 2)] {
-        deliver(id, &web.url("/hooks"));
-        let job = here.job_in(id, "completed", SOON);
-        let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
-        assert_eq!(result, json!({"status": 201, "deliveries": count}), "{job:#}");
-        assert_eq!(job["progress"]["percent"], 10, "{job:#}");
-    }
-    let refused = json!({"url": web.url("/hooks"), "event": {}, "then": "no name"}).to_string();
-    here.ok(&["enqueue", "deliver", &refused, "--id", "refused"]);
-    let message = here.job_in("refused", "dead", SOON)["error"]["message"].clone();
-    assert!(message.as_str().expect("a message").starts_with("invalid name \"no name\""), "{message}");
-    // What fails leaves no trace: neither a count nor a job.
-    deliver("unwell", &web.url("/full"));
-    assert_eq!(here.job_in("unwell", "dead", SOON)["error"]["reason"], "error");
-    a_busy_server_sets_the_delay_within_bounds(&here, &web);
-    deliver("astray", &other.url("/hooks"));
-    let astray = here.job_in("astray", "dead", SOON);
-    assert_eq!(astray["error"]["reason"], "denied", "{astray:#}");
-    assert!(astray["error"]["message"].as_str().expect("a message").contains("[allow] http"), "{astray:#}");
-    here.counts("echo", "those of the two that completed are done", SOON, |q| q["completed"] == 2);
-    assert_eq!(here.ok(&["state", "get", "deliver", "deliveries"]), "2");
-    let seen = web.seen();
-    assert_eq!(
-        seen.iter().filter_map(|asked| asked.header("idempotency-key")).collect::<Vec<_>>(),
-        ["first", "second", "refused", "unwell", "busy-0", "busy-1", "busy-2", "busy-3"]
-    );
-    assert_eq!(seen[0].body, br#"{"paid":true}"#);
-    assert!(other.seen().is_empty());
-}
-
-/// Has `deliver` meet a 429: the delay is at least the backoff of 10 min, and at most two hours more.
-fn a_busy_server_sets_the_delay_within_bounds(here: &Hourhand, web: &Web) {
-    let cases = [("0", 10), ("1800", 30), ("1800000000", 130), ("Fri,_01_Jan_2100_00:00:00_GMT", 130)];
-    for (n, (asked, minutes)) in cases.into_iter().enumerate() {
-        let payload =
-            json!({"url": web.url(&format!("/busy/{asked}")), "event": {}, "then": "echo"}).to_string();
-        let id = format!("busy-{n}");
-        here.ok(&["enqueue", "deliver", &payload, "--id", &id, "--max-attempts", "2"]);
-        let (message, delay) = first_retry(here, &id);
-        assert_eq!((message.as_str(), delay), ("too many requests", minutes * 60), "{asked}");
-    }
-}
-
 /// On one store: it is the compiler that takes the time.
 #[test]
-fn the_python_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_for_a_restart() {
+fn the_go_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_for_a_restart() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &["echo"]);
     // A cache of its own, so that it really compiles.
@@ -201,9 +111,9 @@ fn the_python_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cach
     let (runner, log) = start();
     let said = |words: &str| fs::read_to_string(&log).unwrap_or_default().contains(words);
     eventually("the runner serves", COMPILED, || said("the runner serves").then_some(()));
-    install(&here, &language("python"), "receipt_py");
+    install(&here, &language("go"), "receipt_go");
     let (mut beside, mut late_ms) = (0, 0.0_f64);
-    while !said("receipt_py.wasm hash=") {
+    while !said("receipt_go.wasm hash=") {
         assert!(!said("does not load"), "{}", fs::read_to_string(&log).unwrap_or_default());
         let id = format!("e{beside}");
         here.ok(&["enqueue", "echo", "{}", "--id", &id]);
@@ -216,10 +126,10 @@ fn the_python_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cach
     println!("{beside} jobs while it compiled, {late_ms:.1} ms late at most");
     assert!(beside >= 5, "jobs ran while it compiled: {beside}");
     assert!(said("cached=false"));
-    here.ok(&["enqueue", "receipt_py", ORDER, "--id", "first"]);
+    here.ok(&["enqueue", "receipt_go", ORDER, "--id", "first"]);
     let first = here.job_in("first", "completed", SOON);
-    completes_and_fails_as_it_should(&here, "receipt_py");
-    reports_an_uncaught_exception(&here, "receipt_py", "KeyError: 'items'");
+    completes_and_fails_as_it_should(&here, "receipt_go");
+    a_large_order_completes(&here);
     end(runner);
 
     let (runner, _) = start();
@@ -228,7 +138,7 @@ fn the_python_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cach
     let loaded: Vec<&str> = text.lines().filter(|line| line.contains("handler loaded")).collect();
     assert_eq!(loaded.len(), 2, "{text}");
     assert!(loaded.iter().all(|line| line.contains("cached=true")), "{text}");
-    here.ok(&["enqueue", "receipt_py", ORDER, "--id", "second"]);
+    here.ok(&["enqueue", "receipt_go", ORDER, "--id", "second"]);
     let second = here.job_in("second", "completed", SOON);
     assert_eq!(second["handler"], first["handler"]);
     assert_ne!(second["result"], first["result"], "another receipt");

@@ -178,10 +178,9 @@ fn the_context_has_every_file_that_the_build_reads() {
 fn a_link_that_leads_out_of_the_context_and_a_missing_manifest_are_found() {
     // The rules of the second release, whose image did not build.
     let context = context("*\n!Cargo.toml\n!Cargo.lock\n!lua\n!runner\n!sdk\n!wit\n**/target\n");
-    assert!(context.path().join("runner/templates/python/hourhand.py").is_symlink());
+    assert!(context.path().join("runner/templates/python/build.sh").is_symlink());
     let missing = missing(context.path());
-    for file in ["examples/javascript/hourhand.js", "examples/python/hourhand.py", "tests/stores/Cargo.toml"]
-    {
+    for file in ["examples/typescript/tsconfig.json", "examples/python/build.sh", "tests/stores/Cargo.toml"] {
         assert!(missing.contains(file), "{file} is not in {missing:#?}");
     }
 }
@@ -194,8 +193,9 @@ fn the_context_has_no_builds_downloads_or_stores() {
         "hourhand.db",
         "target/release/hourhand",
         "sdk/target/debug/build",
-        "examples/javascript/node_modules/esbuild/package.json",
+        "examples/typescript/node_modules/esbuild/package.json",
         "examples/python/venv/bin/python",
+        "sdk/python/hourhand/__pycache__/_job.cpython-311.pyc",
     ] {
         assert!(Ignore::read(&text).excludes(path), "{path}");
     }

@@ -3,7 +3,8 @@
 //!
 //! The commands of each `sh` block run in order. The `text` block after it must be what they print, except for numbers and
 //! generated ids. A `console` block has both, and its commands may fail. Code on a page must be that of an example, or of
-//! the project that the page creates. Commands in [`DONE_ALREADY`] are skipped.
+//! the project that the page creates. Commands in [`DONE_ALREADY`] are skipped. Only at full size does a project in
+//! TypeScript or Python download its packages and build its own engine.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,10 +16,11 @@ use tempfile::TempDir;
 
 use super::pages::{Block, blocks};
 use crate::commands::cli::text;
+use crate::harness::inputs::languages::{lend_packages, with_engines};
 use crate::harness::machine::toolchain::with_toolchain;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
-use crate::projects::languages::check_javascript_example;
 
 /// Beginnings of commands whose work is done before the test. The binary of the tests is on the PATH, and Rust's
 /// target for handlers is installed. demo.rs tests the demo.
@@ -47,7 +49,7 @@ impl Newcomer {
     /// A newcomer with Hourhand's source as well: those directories of it that the pages name.
     pub(super) fn with_the_source() -> Self {
         let this = Self::new();
-        for file in files_below(&source(), &["examples", "wit"]) {
+        for file in files_below(&source(), &["examples"]) {
             let copy = this.home.path().join(&file);
             fs::create_dir_all(copy.parent().expect("a directory")).expect("a directory");
             fs::copy(source().join(&file), copy).expect("copy a file");
@@ -83,6 +85,9 @@ impl Newcomer {
         let own = Path::new(&machine("HOME")).to_owned();
         command.env("NPM_CONFIG_USERCONFIG", own.join(".npmrc")).env("NPM_CONFIG_CACHE", own.join(".npm"));
         command.envs(std::env::vars().filter(|(name, _)| name.starts_with("PIP_")));
+        if shares_packages() {
+            with_engines(&mut command);
+        }
         // The pages name a module by its path in the project.
         with_toolchain(&mut command).env_remove("CARGO_TARGET_DIR");
         command
@@ -97,14 +102,16 @@ impl Newcomer {
         }
         let output = self.shell(&format!("{line}\n{KEEP}")).output().expect("run a shell");
         if let Some(project) = line.strip_prefix("hourhand handler new ") {
-            Self::shares_builds(&self.home.path().join(project));
+            Self::shares_builds(&self.home.path().join(project.split(' ').next().expect("a name")));
         }
         output
     }
 
     /// Types a command that succeeds; what it prints.
     fn types(&mut self, line: &str) -> String {
-        if DONE_ALREADY.iter().any(|beginning| line.starts_with(beginning)) {
+        if DONE_ALREADY.iter().any(|beginning| line.starts_with(beginning))
+            || line.starts_with("npm ci") && shares_packages()
+        {
             return String::new();
         }
         if line.starts_with("hourhand run") {
@@ -138,12 +145,14 @@ impl Newcomer {
         }
     }
 
-    /// Lets a new crate be built where those of other tests are: what they depend on is compiled once.
+    /// Lets a new project use the dependencies that other tests have compiled or installed.
     fn shares_builds(project: &Path) {
         if project.join("Cargo.toml").is_file() {
             let shared = Path::new(env!("CARGO_TARGET_TMPDIR")).join("new-handlers");
             fs::create_dir_all(&shared).expect("a directory");
             symlink(shared, project.join("target")).expect("a link");
+        } else if project.join("vendor").is_dir() && shares_packages() {
+            lend_packages(project);
         }
     }
 
@@ -162,11 +171,9 @@ impl Newcomer {
                         assert_eq!(shape(&printed), shape(&shown), "{command}:\n{printed}{errors}");
                     }
                 }
-                "js" => is_the_example(block, "javascript/receipt.js"),
-                "python" => is_the_example(block, "python/receipt_py.py"),
                 "sql" => is_the_example(block, "shop/handlers/order_close.sql"),
                 "toml" => is_the_example(block, "shop/handlers/order_close.toml"),
-                "rust" => self.has_it_in_a_project(block),
+                "rust" | "ts" | "js" | "python" => self.has_it_in_a_project(block),
                 other => panic!("no test follows a block of {other:?}: {block:?}"),
             }
         }
@@ -177,8 +184,9 @@ impl Newcomer {
     fn has_it_in_a_project(&self, block: &Block) {
         let shown = block.text();
         let entries = fs::read_dir(self.home.path()).expect("a home").map(|entry| entry.expect("an entry"));
-        let mut sources =
-            entries.filter_map(|entry| fs::read_to_string(entry.path().join("src/lib.rs")).ok());
+        let files = ["src/lib.rs", "handler.ts", "handler.test.ts", "handlers.py", "test_handlers.py"];
+        let paths = entries.flat_map(|entry| files.map(|file| entry.path().join(file)));
+        let mut sources = paths.filter_map(|path| fs::read_to_string(path).ok());
         assert!(sources.any(|source| source.contains(&shown)), "no new project has this code:\n{shown}");
     }
 }
@@ -191,6 +199,10 @@ impl Drop for Newcomer {
 
 fn source() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn shares_packages() -> bool {
+    small_or_full(true, false)
 }
 
 fn machine(variable: &str) -> String {
@@ -322,15 +334,13 @@ fn getting_started_leads_to_an_own_handler_on_both_stores() {
 }
 
 #[test]
-fn the_javascript_example_runs_from_its_page_alone_and_completes_and_fails_as_it_should() {
-    let mut newcomer = Newcomer::with_the_source();
-    newcomer.follows(&blocks("docs/handlers-javascript.md", Some("First handler")));
-    check_javascript_example(&newcomer.home.path().join("handlers/receipt_js.wasm"));
+fn the_first_handler_in_typescript_runs_from_its_page_alone() {
+    Newcomer::new().follows(&blocks("docs/handlers-javascript.md", Some("First handler")));
 }
 
 #[test]
-fn the_python_example_runs_from_its_page_alone() {
-    Newcomer::with_the_source().follows(&blocks("docs/handlers-python.md", Some("First handler")));
+fn the_first_handler_in_python_runs_from_its_page_alone() {
+    Newcomer::new().follows(&blocks("docs/handlers-python.md", Some("First handler")));
 }
 
 #[test]

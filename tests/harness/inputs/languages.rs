@@ -1,28 +1,59 @@
-//! The examples in other languages, built when they are missing or older than their source.
+//! Modules in other languages, and the tools that build them. `scripts/languages.sh` installs the tools on first use.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The module of `examples/<language>`. What it takes to build it is installed on the first call.
+/// The module of `examples/<language>`, built if it is missing or older than its source.
 pub fn language(language: &str) -> PathBuf {
-    script(language);
+    succeeds(&[language.as_ref()]);
     root().join("target/languages").join(language).with_extension("wasm")
 }
 
-/// The directory of what it takes, once something of that language was built.
+/// The directory of a language's tools, once something of that language was built.
 pub fn tools(language: &str) -> PathBuf {
-    Path::new(script("--tools").trim_end()).join(language)
+    all_tools().join(language)
+}
+
+/// Builds a `.ts`, `.js` or `.py` file in a temporary directory into a module beside it. The source can import
+/// `hourhand`, its neighbours, and the packages of the examples. Python needs those in a `requirements.txt` there.
+///
+/// # Errors
+/// What the build printed, if it failed.
+pub fn build(source: &Path) -> Result<PathBuf, String> {
+    script(&["--build".as_ref(), source.as_ref()]).map(|_| source.with_extension("wasm"))
+}
+
+/// Does the work of `npm ci`, or the downloads of `build.sh`, with links to the packages that all tests share.
+pub fn lend_packages(project: &Path) {
+    succeeds(&["--lend".as_ref(), project.as_ref()]);
+}
+
+/// Gives a process the engines that all tests share, and lets its pip work without downloads.
+pub fn with_engines(command: &mut Command) -> &mut Command {
+    // pip reads this variable the wrong way round: 0 turns the isolation off.
+    command.env("XDG_CACHE_HOME", all_tools()).env("PIP_NO_INDEX", "1").env("PIP_NO_BUILD_ISOLATION", "0")
+}
+
+fn all_tools() -> PathBuf {
+    succeeds(&["--tools".as_ref()]).trim_end().into()
 }
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn script(argument: &str) -> String {
+fn succeeds(arguments: &[&OsStr]) -> String {
+    script(arguments).unwrap_or_else(|error| panic!("{arguments:?}:\n{error}"))
+}
+
+fn script(arguments: &[&OsStr]) -> Result<String, String> {
     let output = Command::new(root().join("scripts/languages.sh"))
-        .arg(argument)
+        .args(arguments)
+        .env("HOURHAND_BIN", env!("CARGO_BIN_EXE_hourhand"))
+        .env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"))
         .output()
         .expect("run scripts/languages.sh");
-    assert!(output.status.success(), "{argument}:\n{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }

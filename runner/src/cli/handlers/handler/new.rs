@@ -1,11 +1,13 @@
 //! `handler new`: creates a project for a new handler.
 
 mod names;
+mod packages;
 mod sdk;
 mod template;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -104,7 +106,7 @@ fn workspace_above(project: &Path) -> Option<PathBuf> {
 fn say_next(lang: Lang, dir: &Path) {
     let prepare = match lang {
         Lang::Rust | Lang::Plain => "rustup target add wasm32-wasip1   # once",
-        Lang::Js => "npm ci                            # once",
+        Lang::Ts | Lang::Js => "npm ci                            # once",
         // The Python project's build script installs its dependencies.
         Lang::Python => "",
         Lang::Sql => "# before `hourhand dev`: name your database in hourhand.toml, as README.md shows",
@@ -118,10 +120,11 @@ fn say_next(lang: Lang, dir: &Path) {
     note("  hourhand dev                      # builds and runs it whenever a file changes");
 }
 
-/// Writes a new file, and creates its directories.
+/// Writes a new file, and creates its directories. A script is executable.
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
-    File::create_new(path)?.write_all(text.as_bytes())
+    let mode = if text.starts_with("#!/") { 0o777 } else { 0o666 };
+    File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(text.as_bytes())
 }

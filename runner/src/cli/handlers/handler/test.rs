@@ -123,7 +123,9 @@ fn artifacts(path: &Path) -> Result<Vec<Artifact>, CliError> {
     };
     project.build(&BuildStop::default()).map_err(|error| match error {
         BuildError::NoTool { .. } | BuildError::NoModule(_) => CliError::usage(error.to_string()),
-        BuildError::Failed { .. } | BuildError::Stopped => CliError::failed(error.to_string()),
+        BuildError::Failed { .. } | BuildError::NotInstalled(_) | BuildError::Stopped => {
+            CliError::failed(error.to_string())
+        }
     })
 }
 

@@ -51,6 +51,9 @@ pub(in crate::cli) enum BuildError {
         /// Its exit status.
         status: std::process::ExitStatus,
     },
+    /// The build of an npm project failed, and its packages are not installed.
+    #[error("npm failed, and {0} has no node_modules: run `npm ci` there")]
+    NotInstalled(String),
     /// The tool could not start.
     #[error("cannot run {tool}: {error}")]
     NoTool {
@@ -215,8 +218,14 @@ impl Project {
     fn run(&self, stop: &BuildStop, command: &mut Command) -> Result<Vec<Artifact>, BuildError> {
         // stdout is for the answer of this command.
         command.stdout(std::io::stderr());
-        self.wait(stop, command, |_| {})?;
-        Ok(self.modules_beside())
+        // Builds in JavaScript and Python call `handler snapshot`. If this file was replaced, they use the PATH.
+        command
+            .envs(std::env::current_exe().ok().filter(|exe| exe.is_file()).map(|exe| ("HOURHAND_BIN", exe)));
+        let lacks_packages = self.tool == Tool::Npm && !self.dir.join("node_modules").exists();
+        match self.wait(stop, command, |_| {}) {
+            Err(BuildError::Failed { .. }) if lacks_packages => Err(BuildError::NotInstalled(self.name())),
+            ended => ended.map(|()| self.modules_beside()),
+        }
     }
 
     fn wait(

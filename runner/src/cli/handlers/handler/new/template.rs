@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 
 use super::names::Names;
+use super::packages::vendored;
 
 /// The language of a new handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -10,9 +11,13 @@ pub(super) enum Lang {
     /// Rust, with hourhand-sdk
     #[default]
     Rust,
-    /// JavaScript, built with componentize-js
+    /// TypeScript, with packages from npm
+    #[value(alias = "typescript")]
+    Ts,
+    /// JavaScript, with packages from npm
+    #[value(alias = "javascript")]
     Js,
-    /// Python, built with componentize-py
+    /// Python, with packages from PyPI
     Python,
     /// A plain program in Rust, with the payload on stdin and the result on stdout
     Plain,
@@ -36,20 +41,18 @@ pub(super) struct Values<'a> {
     pub(super) sdk: Option<&'a str>,
 }
 
-/// A file that new projects share with the examples: a link in the templates directory.
-macro_rules! example {
+/// A file in the templates directory that the examples or the tests use too.
+macro_rules! shared {
     ($name:literal) => {
         include_str!(concat!("../../../../../templates/", $name))
     };
 }
 
-/// The interface between host and handler.
-const WIT: &str = include_str!("../../../../../wit/job.wit");
-/// Source and module in the JavaScript example.
-const JS_EXAMPLE: &str = "receipt.js receipt_js.wasm";
+/// The module in the build script of the Python example.
+const EXAMPLE_MODULE: &str = "order_charge.wasm";
 
 /// A path in the project, and the file's text.
-type File = (&'static str, &'static str);
+pub(super) type File = (&'static str, &'static str);
 
 const RUST: [File; 7] = [
     ("Cargo.toml", template!("rust/Cargo.toml")),
@@ -70,27 +73,23 @@ const PLAIN: [File; 6] = [
     ("fixtures/no_name.toml", template!("plain/no_name.toml")),
 ];
 
-const JS: [File; 10] = [
-    ("package.json", example!("js/package.json")),
-    ("package-lock.json", example!("js/package-lock.json")),
-    ("build.mjs", example!("js/build.mjs")),
-    ("hourhand.js", example!("js/hourhand.js")),
-    ("hourhand_sql.js", example!("js/hourhand_sql.js")),
-    ("handler.js", template!("js/handler.js")),
-    ("wit/job.wit", WIT),
+const TS_HANDLER: File = ("handler.ts", template!("js/handler.ts"));
+const JS_HANDLER: File = ("handler.js", template!("js/handler.js"));
+const NPM: [File; 7] = [
+    ("handler.test.{{ending}}", template!("js/handler.test")),
+    ("package.json", template!("js/package.json")),
+    ("package-lock.json", shared!("js/package-lock.json")),
+    ("tsconfig.json", shared!("js/tsconfig.json")),
     ("README.md", template!("js/README.md")),
     ("fixtures/hello.toml", template!("common/hello.toml")),
     ("fixtures/no_name.toml", template!("common/no_name.toml")),
 ];
 
-const PYTHON: [File; 10] = [
-    ("requirements.txt", example!("python/requirements.txt")),
-    ("compile.sh", example!("python/compile.sh")),
-    ("hourhand.py", example!("python/hourhand.py")),
-    ("hourhand_sql.py", example!("python/hourhand_sql.py")),
-    ("job_handler.py", template!("python/job_handler.py")),
-    ("build.sh", template!("python/build.sh")),
-    ("wit/job.wit", WIT),
+const PYTHON: [File; 7] = [
+    ("handlers.py", template!("python/handlers.py")),
+    ("test_handlers.py", template!("python/test_handlers.py")),
+    ("requirements.txt", template!("python/requirements")),
+    ("build.sh", shared!("python/build.sh")),
     ("README.md", template!("python/README.md")),
     ("fixtures/hello.toml", template!("common/hello.toml")),
     ("fixtures/no_name.toml", template!("common/no_name.toml")),
@@ -104,24 +103,27 @@ const SQL: [File; 3] = [
 
 /// The files of a new project: paths and texts.
 pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
-    let files: &[File] = match lang {
-        Lang::Rust => &RUST,
-        Lang::Plain => &PLAIN,
-        Lang::Js => &JS,
-        Lang::Python => &PYTHON,
-        Lang::Sql => &SQL,
+    let files: &[&[File]] = match lang {
+        Lang::Rust => &[&RUST],
+        Lang::Plain => &[&PLAIN],
+        Lang::Ts => &[&[TS_HANDLER], &NPM],
+        Lang::Js => &[&[JS_HANDLER], &NPM],
+        Lang::Python => &[&PYTHON],
+        Lang::Sql => &[&SQL],
     };
     // The manifest has the name of the module.
     let module = match lang {
         Lang::Rust | Lang::Plain => &values.names.identifier,
-        Lang::Js | Lang::Python | Lang::Sql => &values.names.kind,
+        Lang::Ts | Lang::Js | Lang::Python | Lang::Sql => &values.names.kind,
     };
     let manifest = format!("{module}.toml");
     let settings =
         if lang == Lang::Sql { template!("sql/manifest.toml") } else { template!("common/manifest.toml") };
     let common = [(".gitignore", template!("common/gitignore")), (&manifest, settings)];
-    let all = files.iter().copied().chain(common);
-    all.map(|(path, text)| (filled(path, lang, values), filled(text, lang, values))).collect()
+    let all = files.concat().into_iter().chain(common);
+    all.map(|(path, text)| (filled(path, lang, values), filled(text, lang, values)))
+        .chain(vendored(lang))
+        .collect()
 }
 
 fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
@@ -131,7 +133,8 @@ fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
     let by_file = lang == Lang::Plain && !names.are_one();
     let kinds_line = if by_file { format!("kinds = [\"{}\"]\n", names.kind) } else { String::new() };
     text.replace("{{kinds_line}}\n", &kinds_line)
-        .replace(JS_EXAMPLE, &format!("handler.js {}.wasm", names.kind))
+        .replace(EXAMPLE_MODULE, "{{kind}}.wasm")
+        .replace("{{ending}}", if lang == Lang::Ts { "ts" } else { "js" })
         .replace("{{kind_setting}}", &kind_setting)
         .replace("{{kind}}", &names.kind)
         .replace("{{crate}}", &names.identifier)
@@ -145,11 +148,17 @@ mod tests {
     use hourhand_core::names::Name;
 
     #[test]
-    fn a_project_in_javascript_builds_its_own_handler() {
+    fn a_project_builds_its_own_handler() {
         let names = Names::of(&Name::new("order.close").expect("a name")).expect("names");
-        let files = files(Lang::Js, &Values { names: &names, sdk: None });
-        let package = &files.iter().find(|(path, _)| path == "package.json").expect("a package.json").1;
-        assert!(package.contains("\"node build.mjs handler.js order.close.wasm\""), "{package}");
+        for (lang, file, command) in [
+            (Lang::Ts, "package.json", "\"hourhand-build handler.ts order.close.wasm\""),
+            (Lang::Js, "package.json", "\"hourhand-build handler.js order.close.wasm\""),
+            (Lang::Python, "build.sh", "hourhand.build handlers order.close.wasm "),
+        ] {
+            let files = files(lang, &Values { names: &names, sdk: None });
+            let text = &files.iter().find(|(path, _)| path == file).expect(file).1;
+            assert!(text.contains(command), "{text}");
+        }
     }
 
     #[test]
@@ -157,8 +166,9 @@ mod tests {
         for kind in ["greet", "order.close"] {
             let names = Names::of(&Name::new(kind).expect("a name")).expect("names");
             let values = Values { names: &names, sdk: Some("\"0.1\"") };
-            for lang in [Lang::Rust, Lang::Plain, Lang::Js, Lang::Python, Lang::Sql] {
-                for (path, text) in files(lang, &values) {
+            for lang in Lang::value_variants() {
+                let own = files(*lang, &values).into_iter().filter(|(path, _)| !path.starts_with("vendor/"));
+                for (path, text) in own {
                     // Types in JSDoc have double braces too.
                     let mut lines = text.lines().chain([path.as_str()]).filter(|line| !line.contains("* @"));
                     assert!(!lines.any(|line| line.contains("{{")), "{lang:?} {path}: {text}");

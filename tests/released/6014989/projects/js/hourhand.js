@@ -20,16 +20,6 @@ export class Snooze extends Error {
   }
 }
 
-/**
- * The milliseconds for `RetryAfter` when a server has `asked` for a delay: at least the job's backoff, and at most two hours more.
- * `asked` is milliseconds, the text of a `Retry-After` header, or null.
- */
-export function retryDelay(job, asked) {
-  const backoff = Number(new Map(job.facts).get("backoff_ms") ?? 15_000);
-  if (typeof asked === "string") asked = /^\s*\d+\s*$/.test(asked) ? asked * 1_000 : Date.parse(asked) - Date.now();
-  return Math.min(Math.max(Number(asked) || 0, backoff), backoff + 2 * 3_600_000);
-}
-
 // A time that is past is no wait. What is no number throws here, where the handler's own mistakes become a retry.
 function wholeMs(ms) {
   if (typeof ms === "bigint") return ms > 0n ? ms : 0n;
@@ -66,20 +56,7 @@ export function handle(run) {
 
 function toBytes(result) {
   if (result === undefined) return new Uint8Array();
-  return result instanceof Uint8Array ? result : new TextEncoder().encode(toJson(result));
-}
-
-/**
- * JSON, with a BigInt as a number that has all its digits.
- * @type {(value: unknown) => string}
- */
-export function toJson(value) {
-  try {
-    return JSON.stringify(value);
-  } catch {
-    // Only now, because a function for each value is slower.
-    return JSON.stringify(value, (_, inner) => (typeof inner === "bigint" ? JSON.rawJSON(String(inner)) : inner));
-  }
+  return result instanceof Uint8Array ? result : new TextEncoder().encode(JSON.stringify(result));
 }
 
 function toFailure(error) {

@@ -3,7 +3,6 @@
 import json
 import math
 import traceback
-from typing import Any
 
 from componentize_py_types import Err
 from wit_world import exports
@@ -31,13 +30,6 @@ class Snooze(Exception):
         self.ms = whole_ms(ms)
 
 
-def retry_delay(job, asked_ms):
-    """The milliseconds for RetryAfter when another system has asked for a delay: at least the job's backoff, and at most two hours
-    more. `asked_ms` may be None."""
-    backoff = int(dict(job.facts).get("backoff_ms", 15_000))
-    return min(max(backoff, asked_ms or 0), backoff + 2 * 3_600_000)
-
-
 def whole_ms(ms):
     """What the runner takes: a whole number, and none for a time that is past. What is no number raises here, where the handler's own
     mistakes become a retry."""
@@ -47,21 +39,6 @@ def whole_ms(ms):
 def log(message, level="info"):
     """A line for the job's log: error, warn, info, debug or trace."""
     host.log(host.Level[level.upper()], str(message))
-
-
-def to_json(value: object) -> str:
-    """JSON, with decimals, UUIDs, dates and times as strings."""
-    return json.dumps(value, default=_to_text)
-
-
-def _to_text(value: Any) -> str:
-    # By name: an import would put these modules into every handler.
-    module = type(value).__module__
-    if module == "datetime" and hasattr(value, "isoformat"):
-        return value.isoformat()
-    if module in ("decimal", "uuid"):
-        return str(value)
-    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 
 
 class Job(exports.Handler):
@@ -81,7 +58,7 @@ class Job(exports.Handler):
             result = self.run(payload, job)
             if result is None:
                 return b""
-            return result if isinstance(result, bytes) else to_json(result).encode()
+            return result if isinstance(result, bytes) else json.dumps(result).encode()
         except Permanent as error:
             raise Err(Failure_Permanent(str(error))) from None
         except Snooze as error:

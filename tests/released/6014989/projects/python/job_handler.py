@@ -1,4 +1,4 @@
-"""Runs jobs of the kind `{{kind}}`."""
+"""Runs jobs of the kind `greet`."""
 
 from hourhand import Job, Permanent, log
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds {{kind}}.wasm. The first time, and when requirements.txt has changed, it gets the compiler into venv/.
+# Builds greet.wasm. The first time, and when requirements.txt has changed, it gets the compiler into venv/.
 set -eu
 cd "$(dirname "$0")"
 if ! cmp -s requirements.txt venv/installed.txt; then
@@ -8,4 +8,4 @@ if ! cmp -s requirements.txt venv/installed.txt; then
     venv/bin/pip install --quiet --disable-pip-version-check --requirement requirements.txt
     cp requirements.txt venv/installed.txt
 fi
-sh compile.sh job_handler '{{kind}}.wasm'
+sh compile.sh job_handler 'greet.wasm'

@@ -1,1 +1,0 @@
-../../../examples/javascript/build.mjs

@@ -1,1 +1,0 @@
-../../../examples/python/hourhand_sql.py

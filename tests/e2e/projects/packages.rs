@@ -1,0 +1,123 @@
+//! New projects in TypeScript, JavaScript and Python: they pass their own tests, take packages, and can be moved.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use super::dev::edit;
+use crate::commands::cli::{check, text};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::languages::{lend_packages, with_engines};
+
+/// Runs a line of the shell in a project, as its README has it.
+pub(super) fn types(project: &Path, line: &str) -> Output {
+    let mut command = Command::new("sh");
+    with_engines(command.args(["-c", line]).current_dir(project)).output().expect("run a shell")
+}
+
+/// Runs a line that succeeds and prints these words.
+#[track_caller]
+pub(super) fn prints(project: &Path, line: &str, words: &str) {
+    let output = types(project, line);
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    assert!(output.status.success() && printed.contains(words), "{line}: expected {words:?}:\n{printed}");
+}
+
+/// Runs `handler test`, which has to name itself to the build: it is not on the PATH.
+fn handler_test(here: &Hourhand, project: &Path) -> Output {
+    let mut command = here.command(&["handler", "test"]);
+    with_engines(&mut command).current_dir(project).output().expect("run the binary")
+}
+
+/// A new project for the kind `new.greet`.
+fn new(language: &str) -> (Hourhand, PathBuf) {
+    let here = Hourhand::new("", &[]);
+    here.ok(&["handler", "new", "new.greet", "--lang", language]);
+    let project = here.dir.path().join("new.greet");
+    (here, project)
+}
+
+fn moved(project: &Path) -> PathBuf {
+    let elsewhere = project.with_file_name("another place");
+    fs::rename(project, &elsewhere).expect("moved");
+    elsewhere
+}
+
+#[test]
+fn a_new_project_in_typescript_passes_its_tests_and_imports_a_package() {
+    let (here, project) = new("typescript");
+    check(&handler_test(&here, &project), 1, "new.greet has no node_modules: run `npm ci` there");
+    // It fails if the lock file doesn't fit package.json and the package in vendor/.
+    prints(&project, "npm ci --dry-run --offline", "added");
+    lend_packages(&project);
+    let project = moved(&project);
+    let source = project.join("handler.ts");
+    edit(&source, "interface", "import { z } from \"zod\";\ninterface");
+    edit(&source, "{ timeout", "{ payload: z.object({ name: z.string() }), timeout");
+    prints(&project, "npm test", "pass 2");
+    prints(&project, "npm run check", "");
+    check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
+    edit(&source, "name: z.string()", "name: z.number()");
+    let wrong = types(&project, "npm run check");
+    assert!(!wrong.status.success() && text(&wrong.stdout).contains("handler.ts("), "{wrong:?}");
+}
+
+#[test]
+fn a_new_project_in_javascript_passes_its_tests() {
+    let (here, project) = new("javascript");
+    lend_packages(&project);
+    prints(&project, "npm test", "pass 2");
+    prints(&project, "npm run check", "");
+    check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
+}
+
+#[test]
+fn a_new_project_in_python_passes_its_tests_and_imports_a_package() {
+    let (here, project) = new("python");
+    let without_venv = here.dir.path().join("python3");
+    fs::write(&without_venv, "#!/bin/sh\nexit 1\n").expect("a script");
+    fs::set_permissions(&without_venv, fs::Permissions::from_mode(0o755)).expect("a mode");
+    check(&types(&project, "PATH=..:$PATH sh build.sh"), 1, "python3-venv");
+
+    lend_packages(&project);
+    edit(&project.join("requirements.txt"), "imports:\n", "imports:\njinja2\n");
+    prints(&project, "sh build.sh test", "2 passed");
+    let project = moved(&project);
+    let source = project.join("handlers.py");
+    edit(&source, "from hourhand", "import jinja2\nfrom hourhand");
+    edit(&source, "f\"hello, {person['name']}\"", "jinja2.Template('hello, {{name}}').render(person)");
+    check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
+}
+
+/// Such projects have their own helpers, and run their compiler for each build.
+#[test]
+#[ignore = "downloads both compilers, and takes some minutes: make old-projects"]
+fn the_projects_of_the_second_release_build_and_pass_their_cases() {
+    let here = Hourhand::new("", &[]);
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let released = root.join("../tests/released/6014989/projects");
+    for (language, install) in [("js", "npm install"), ("python", "sh build.sh")] {
+        let project = here.dir.path().join(language);
+        copy_files(&released.join(language), &project);
+        symlink(released.join("wit"), project.join("wit")).expect("a link");
+        fs::create_dir(project.join("fixtures")).expect("a directory");
+        for case in ["hello.toml", "no_name.toml"] {
+            let template = root.join(format!("templates/common/{case}.txt"));
+            fs::copy(template, project.join("fixtures").join(case)).expect("a case");
+        }
+        let installed = Command::new("sh").args(["-c", install]).current_dir(&project).output();
+        check(&installed.expect("run a shell"), 0, "");
+        check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
+    }
+}
+
+/// Copies the files of a directory, without its directories.
+pub(super) fn copy_files(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry")) {
+        if entry.path().is_file() {
+            fs::copy(entry.path(), to.join(entry.file_name())).expect("a copy");
+        }
+    }
+}
