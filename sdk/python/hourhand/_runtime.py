@@ -37,10 +37,8 @@ def declarations() -> str:
     for handler in handlers:
         first = _by_kind.setdefault(handler.kind, handler)
         if first is not handler:
-            raise ValueError(
-                f"the kind {handler.kind} has two handlers, in {first.function.__module__} and in "
-                f"{handler.function.__module__}. Rename one, or set its kind"
-            )
+            modules = " and ".join(dict.fromkeys(each.function.__module__ for each in (first, handler)))
+            raise ValueError(f"the kind {handler.kind} has two handlers in {modules}. Rename one, or set its kind")
     for name in ("types", "host", "jobs", "state", "http", "sql"):
         setattr(_host, name, getattr(_imports, name))
     _host.Err = _imports.host.Err
