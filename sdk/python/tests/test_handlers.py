@@ -11,7 +11,7 @@ from decimal import Decimal
 
 import pytest
 
-from hourhand import Decode, Job, Permanent, Retry, Snooze, handler, log
+from hourhand import Decode, Job, Permanent, Retry, Snooze, _runtime, handler, log
 from hourhand._handler import handlers
 from hourhand.testing import TestHost
 
@@ -212,3 +212,15 @@ def test_print_and_logging_reach_the_log():
         ("info", "kept"),
         ("info", "no newline"),
     ]
+
+
+def test_a_module_needs_one_handler_for_each_kind(monkeypatch):
+    monkeypatch.setattr(_runtime, "_by_kind", {})
+    monkeypatch.setattr(_runtime, "handlers", [])
+    with pytest.raises(ValueError, match="found none"):
+        _runtime.declarations()
+    for _ in range(2):
+        handler(kind="k")(lambda: None)
+    monkeypatch.setattr(_runtime, "handlers", handlers[-2:])
+    with pytest.raises(ValueError, match="the kind k has two handlers in test_handlers. Rename"):
+        _runtime.declarations()
