@@ -36,6 +36,8 @@ pub(crate) struct Separated<'a> {
     /// The core module that defines the memory: its index, and its sections.
     owner: (u32, Vec<RawSection<'a>>),
     memory: encoder::MemoryType,
+    /// The most pages that an import of the memory asks for.
+    pages_imported: u64,
     /// The offset and contents of each data segment.
     data: Vec<(usize, &'a [u8])>,
     /// The initial size of each table of an instance.
@@ -77,10 +79,14 @@ impl<'a> Separated<'a> {
             return None;
         }
         let (mut code_bytes, mut tables, mut memories) = (0, Vec::new(), Vec::new());
+        let mut pages_imported = 0;
         for index in instances {
             for section in modules.get(index as usize)? {
                 match section.id {
                     id::CODE => code_bytes += section.data.len(),
+                    id::IMPORTS => {
+                        pages_imported = pages_imported.max(imported_pages(section.data)?.unwrap_or(0))
+                    }
                     id::TABLES => {
                         tables.extend(
                             items::<wasmparser::Table<'_>>(section.data)?.iter().map(|t| t.ty.initial),
@@ -109,6 +115,7 @@ impl<'a> Separated<'a> {
             sections,
             owner: (index, owner),
             memory,
+            pages_imported,
             data,
             tables,
         })
@@ -116,8 +123,8 @@ impl<'a> Separated<'a> {
 
     /// The component without its data and its custom sections. `None` if it passes core modules around.
     pub(crate) fn engine(&self) -> Option<Vec<u8>> {
-        // Without a minimum: that differs between versions.
-        let memory = encoder::MemoryType { minimum: 0, ..self.memory };
+        // Not the initial size: that differs between versions.
+        let memory = encoder::MemoryType { minimum: self.pages_imported, ..self.memory };
         let mut engine = Engine::importing_image(memory);
         let mut modules = 0;
         for section in &self.sections {
@@ -229,9 +236,7 @@ fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
         let mut found = owner.iter().filter(|section| section.id == id);
         found.next().filter(|_| found.next().is_none()).map(|section| section.data)
     };
-    for import in reader::<wasmparser::Imports<'_>>(only(id::IMPORTS)?)?.into_imports() {
-        (!matches!(import.ok()?.ty, wasmparser::TypeRef::Memory(_))).then_some(())?;
-    }
+    imported_pages(only(id::IMPORTS)?)?.is_none().then_some(())?;
     let placed = |segment: wasmparser::Data<'a>| {
         let wasmparser::DataKind::Active { memory_index: 0, offset_expr } = segment.kind else { return None };
         let mut operators = offset_expr.get_operators_reader();
@@ -243,6 +248,17 @@ fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
         }
     };
     items(only(id::DATA)?)?.into_iter().map(placed).collect()
+}
+
+/// The largest minimum of the memories in a section of imports, if it has any.
+fn imported_pages(imports: &[u8]) -> Option<Option<u64>> {
+    let mut pages = None;
+    for import in reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
+        if let wasmparser::TypeRef::Memory(memory) = import.ok()?.ty {
+            pages = pages.max(Some(memory.initial));
+        }
+    }
+    Some(pages)
 }
 
 /// The parts of a memory that are not zero.

@@ -73,12 +73,12 @@ pub(crate) fn prepare<'a>(
         .and_then(|linker| linker.instantiate(&mut store, component))
         .map_err(|error| no_engine(format!("{error:#}")))?;
     let prepare = instance
-        .get_typed_func::<(&[u8],), (Result<WasmList<u8>, String>,)>(&mut store, "prepare")
+        .get_typed_func::<(&[u8],), (Result<Vec<u8>, String>,)>(&mut store, "prepare")
         .map_err(|error| no_engine(format!("prepare: {error:#}")))?;
     let memory_bytes_max = sandbox.memory_bytes_max;
     let (answer,) =
         prepare.call(&mut store, (program,)).map_err(|error| stopped(&error, memory_bytes_max))?;
-    let answer = answer.map_err(SnapshotError::Program)?.as_le_slice(&store).to_vec();
+    let answer = answer.map_err(SnapshotError::Program)?;
     Ok(Prepared { answer, engine, store, instance, memory_bytes_max })
 }
 
