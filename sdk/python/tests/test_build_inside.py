@@ -28,13 +28,14 @@ import encodings.latin_1, pytest
 from hourhand.build.inside import boot, files, refusals, start
 
 packed = boot.pack({{path: zlib.compress(text.encode()) for path, text in {FILES!r}.items()}})
-store = boot.Store(boot.unpack(packed + boot.boot(None, memoryview(packed))))
+store = boot.Store(boot.unpack(packed + boot.compile_all(boot.Store(boot.unpack(packed)))))
 sys.path[:0] = ["/", boot.PACKAGES]
 sys.path_hooks.insert(0, store.finder)
 sys.path_importer_cache.clear()
-overlay = files.install(store)
+files.install(store)
+sys.addaudithook(store.audit)
 # Unlike the engine, this process has its standard library on a disk.
-overlay.building = False
+store.building = False
 """
 
 
@@ -65,7 +66,7 @@ def test_packed_files_lie_over_the_file_system(tmp_path):
     (tmp_path / "real.txt").write_text("real")
     code = r"""
 real = pathlib.Path(sys.argv[1], "real.txt")
-for overlay.building in (True, False):
+for store.building in (True, False):
     assert open("templates/a.txt").read() == "é\n"
     assert open(file="/templates/sub/../a.txt", encoding="latin-1", newline="").read() == "Ã©\r\n"
     assert pathlib.Path("templates/a.txt").read_bytes() == "é\r\n".encode()
@@ -75,12 +76,14 @@ for overlay.building in (True, False):
     assert sorted(path.name for path in pathlib.Path("templates").rglob("*.txt")) == ["a.txt", "b.txt"]
     pytest.raises(OSError, open, "templates/a.txt", "w").match("read-only")
     pytest.raises(IsADirectoryError, open, "templates")
-    assert real.exists() != overlay.building
-    assert ("tmp" in os.listdir("/")) != overlay.building
-assert real.read_text() == "real"
-overlay.building = True
+    assert real.exists() != store.building
+    assert ("tmp" in os.listdir("/")) != store.building
+assert real.read_text() == "real" and pathlib.Path.home()
+store.building = True
 for call in (real.read_text, real.unlink, real.touch, (real.parent / "new").mkdir):
     pytest.raises(FileNotFoundError, call)
+# The parser would quote the line from the file.
+assert pytest.raises(SyntaxError, compile, "x y", real, "exec").value.text.strip() == "x y"
 """
     inside(code, tmp_path)
     assert [path.name for path in tmp_path.iterdir()] == ["real.txt"]

@@ -79,7 +79,7 @@ def f():
     from e import g as h
     a.b.x, d.y, h.z
 try:
-    import fast
+    import redis
 except ImportError:
     pass
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ if __name__ == "__main__":
         (4, "a", "b.x", True),
         (4, "c", "y", True),
         (4, "e", "g.z", True),
-        (6, "fast", "", True),
+        (6, "redis", "", True),
     }
 
 
@@ -165,7 +165,7 @@ def test_the_cache_compiles_again_only_after_a_change_of_contents_or_engine(site
 
     def snapshot(engine, bundle):
         compiled.append(engine.name)
-        return boot.boot(None, memoryview(b"".join(bundle)))
+        return boot.compile_all(boot.Store(boot.unpack(b"".join(bundle))))
 
     def source(engine="one"):
         files = boot.unpack(b"".join(packages.archives(required("p", root), tmp_path / engine)))

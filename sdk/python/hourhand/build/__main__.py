@@ -7,15 +7,11 @@ from pathlib import Path
 
 from . import BuildError, engine, packages
 from .inside.boot import MARSHAL_VERSION, REQUEST, pack
-from .inside.refusals import check
 from .project import Project
 
 
 def build(module: str, target: str) -> None:
     project = Project(Path.cwd(), module)
-    for place, name, member, _ in project.uses:
-        if reason := check(f"{name}.{member}"):
-            raise BuildError(f"{place}: {reason}")
     installed = packages.installed()
     required = packages.required(Path("requirements.txt"), installed)
     if "componentize-py" not in installed:

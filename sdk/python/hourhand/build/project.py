@@ -9,6 +9,7 @@ from pathlib import Path
 
 from . import BuildError
 from .inside.boot import Use
+from .inside.refusals import check
 
 DATA_DIRECTORIES = ("templates", "data")
 TESTS = re.compile(r"tests?|test_.*\.py|.*_test\.py|conftest\.py")
@@ -77,8 +78,11 @@ class Project:
         bound: dict[str, tuple[str, str]] = {}
         for node, optional in nodes:
             for variable, module, member in _imports(node, name.split("/")[:-1]):
-                if not self._follow(f"{module}.{member}" if member else module) and not self._is_namespace(module):
-                    self.uses.append((f"{name}:{getattr(node, 'lineno', 0)}", module, member, optional))
+                if self._follow(f"{module}.{member}" if member else module) or self._is_namespace(module):
+                    continue
+                self.uses.append((f"{name}:{getattr(node, 'lineno', 0)}", module, member, optional))
+                if not optional:
+                    _refuse(self.uses[-1])
                     # `import a.b` binds `a`.
                     is_parent = not member and module.startswith(f"{variable}.")
                     bound[variable] = (variable if is_parent else module, member)
@@ -88,9 +92,16 @@ class Project:
                 if variable and variable in bound:
                     module, member = bound[variable]
                     self.uses.append((f"{name}:{node.lineno}", module, f"{member}.{rest}".lstrip("."), True))
+                    _refuse(self.uses[-1])
 
     def _is_namespace(self, module: str) -> bool:
         return any(path.startswith(f"/{module.partition('.')[0]}/") for path in self.imported)
+
+
+def _refuse(use: Use) -> None:
+    place, module, member, _ = use
+    if reason := check(f"{module}.{member}"):
+        raise BuildError(f"{place}: {reason}")
 
 
 def _walk(directory: Path) -> Iterator[Path]:

@@ -4,6 +4,7 @@ An archive maps absolute paths to compressed contents. The bytecode of `x.py` is
 extension, and contains the name of its package. Archives can be concatenated.
 """
 
+import errno
 import marshal
 import sys
 import warnings
@@ -17,6 +18,11 @@ PACKAGES = "/site-packages"
 REQUEST = "request"
 # The newest format of `marshal` that Python 3.10 reads.
 MARSHAL_VERSION = 4
+NOT_PACKED = "No such file or directory (the module has only the project's code, templates/ and data/)"
+FILE_EVENTS = {
+    "open",
+    *(f"os.{name}" for name in "chdir link mkdir remove rename rmdir symlink truncate utime".split()),
+}
 
 Use = tuple[str, str, str, bool]
 """The place, a module, a dotted name within it or "", and whether the code can do without the module."""
@@ -45,6 +51,7 @@ class Store:
 
     def __init__(self, files: dict[str, bytes | memoryview]) -> None:
         self.files = files
+        self.building = True
         self.directories: dict[str, set[str]] = {"/": set()}
         for path in files:
             if not path.endswith(".pyc"):
@@ -68,6 +75,14 @@ class Store:
 
     def add_bytecode(self, path: str) -> None:
         self.files[f"{path}c"] = zlib.compress(marshal.dumps(self.compile(path)), 3)
+
+    def audit(self, event: str, arguments: tuple[object, ...]) -> None:
+        """A hook for `sys.addaudithook`. The snapshot can't call WASI for a file, and C code tries that too: the parser
+        opens the file of each syntax error."""
+        if self.building and event in FILE_EVENTS:
+            raise FileNotFoundError(errno.ENOENT, NOT_PACKED, str(arguments[0]))
+        if self.building and event == "time.sleep":
+            raise RuntimeError("cannot sleep while the module is built: move the call into a handler")
 
     def finder(self, directory: str) -> "Finder":
         """A hook for `sys.path_hooks`."""
@@ -137,12 +152,17 @@ def compile_all(store: Store) -> bytes:
 def boot(engine: Any, archives: memoryview) -> bytes:
     """Prepares a module. A bundle without a request asks only for bytecode."""
     files = unpack(archives)
-    if REQUEST not in files:
-        return compile_all(Store(files))
-    request = marshal.loads(files.pop(REQUEST))
-    store = Store(engine.SOURCES | {f"{path}c": code for path, code in engine.BYTECODE.items()} | files)
+    request = files.pop(REQUEST, None)
+    if request:
+        files = engine.SOURCES | {f"{path}c": code for path, code in engine.BYTECODE.items()} | files
+    store = Store(files)
+    sys.addaudithook(store.audit)
+    if not request:
+        return compile_all(store)
+    # The bundle was copied on its way here. Zeros in the freed copy take no room in the module's file.
+    [bytearray(1 << 20) for _ in range((len(archives) >> 20) - 1)]
     sys.path[:] = ["/", "/python", PACKAGES]
     sys.path_hooks.insert(0, store.finder)
     sys.path_importer_cache.clear()
     start: Any = __import__("_hourhand.start").start
-    return start.prepare(engine, store, request)
+    return start.prepare(engine, store, marshal.loads(request))

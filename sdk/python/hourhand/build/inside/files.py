@@ -13,11 +13,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
-from .boot import Store
+from .boot import NOT_PACKED, Store
 
 HOME = "/nonexistent"
-OTHER_FUNCTIONS = "chdir link mkdir open readlink remove rename replace rmdir symlink unlink utime"
-NOT_PACKED = "No such file or directory (the module has only the project's code, templates/ and data/)"
 
 
 class Entry:
@@ -69,7 +67,7 @@ class Overlay:
     """The replacements. Each gets the absolute path, and then the arguments of the call."""
 
     def __init__(self, store: Store) -> None:
-        self.store, self.building, self.real_listdir = store, True, os.listdir
+        self.store, self.real_listdir = store, os.listdir
 
     def open(self, packed: str, file: Any, mode: str = "r", buffering: int = -1, *text: Any, **named: Any) -> Any:
         if packed in self.store.directories:
@@ -99,7 +97,7 @@ class Overlay:
         if packed not in self.store.directories:
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), packed)
         names = set(self.store.directories[packed])
-        if not self.building:
+        if not self.store.building:
             # A granted directory can have the same path.
             with suppress(OSError):
                 names.update(self.real_listdir(packed))
@@ -128,12 +126,12 @@ class Patched:
         if self.replacement and named.get("dir_fd") is None:
             if packed := self.overlay.find("." if path is None else path):
                 return self.replacement(packed, *arguments, **named)
-        if self.overlay.building:
+        if self.overlay.store.building:
             raise FileNotFoundError(errno.ENOENT, NOT_PACKED, path if path is None else str(path))
         return self.real(*arguments, **named)
 
 
-def install(store: Store) -> Overlay:
+def install(store: Store) -> None:
     import _io
     import posix
     import tokenize
@@ -147,17 +145,15 @@ def install(store: Store) -> Overlay:
 
     def access(path: Any, mode: int, **named: Any) -> bool:
         is_readable = not mode & os.W_OK and overlay.find(path) is not None
-        return is_readable or (not overlay.building and real_access(path, mode, **named))
+        return is_readable or (not store.building and real_access(path, mode, **named))
 
     for name in ("stat", "lstat", "listdir", "scandir"):
         patched = Patched(overlay, getattr(os, name), getattr(overlay, name))
         setattr(os, name, patched)
         setattr(posix, name, patched)
-    for name in OTHER_FUNCTIONS.split():
-        setattr(os, name, Patched(overlay, getattr(os, name), None))
+    os.readlink = Patched(overlay, os.readlink, None)
     os.access, os.path.expanduser = access, expanduser
     patched = Patched(overlay, open, overlay.open)
     for module, name in ((builtins, "open"), (io, "open"), (tokenize, "_builtin_open")):
         setattr(module, name, patched)
     io.open_code = _io.open_code = Patched(overlay, io.open_code, overlay.open_code)
-    return overlay

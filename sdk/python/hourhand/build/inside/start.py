@@ -20,6 +20,9 @@ LATE_IMPORTS = {
     "urllib3": "encodings.idna",
     "zoneinfo": "importlib.resources.readers tzdata.zoneinfo",
     "datetime": "_strptime",
+    "traceback": "_suggestions unicodedata",
+    "httpx": "encodings.idna",
+    "stripe": "stripe._object_classes stripe._telemetry_id",
 }
 
 
@@ -27,23 +30,26 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
     module, imported, uses = request
     imports: Any = importlib.import_module("wit_world.imports")
     gc.disable()
-    overlay = files.install(store)
+    files.install(store)
     refusals.install()
     generators = track_generators()
-    place = ""
+    place = entry = f"{module.replace('.', '/')}.py"
     try:
         runtime: Any = importlib.import_module("hourhand._runtime")
         runtime.connect(imports)
+        vars(sys).update(__stdout__=sys.stdout, __stderr__=sys.stderr)
         importlib.import_module("hourhand.http.adapters").install()
         importlib.import_module(module)
         for path in imported:
             if path[1:-3].removesuffix("/__init__").replace("/", ".") not in sys.modules:
                 store.add_bytecode(path)
-        late = [("", name, "", True) for key in LATE_IMPORTS.keys() & sys.modules for name in LATE_IMPORTS[key].split()]
+        late = [
+            (entry, name, "", True) for key in LATE_IMPORTS.keys() & sys.modules for name in LATE_IMPORTS[key].split()
+        ]
         for use in uses + sorted(late):
             place = use[0]
             preload(*use[1:])
-        place = f"{module.replace('.', '/')}.py"
+        place = entry
         declarations = runtime.declarations()
     except BaseException as error:
         raise engine.Err(explain(error, place).encode(errors="backslashreplace").decode()) from None
@@ -58,7 +64,7 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         return runtime.run(job)
 
     warm_up(runtime, imports.types)
-    overlay.building = False
+    store.building = False
     engine.Handler.handle = staticmethod(handle)
     gc.collect()
     seeds = [random.seed, *(generator.seed for generator in generators)]
@@ -111,9 +117,14 @@ def explain(error: BaseException, place: str) -> str:
     own = [frame for frame in whole.stack if not frame.filename.startswith(("/", "<"))]
     place = f"{own[-1].filename}:{own[-1].lineno}" if own else place
     reason = _why_not_imported(error)
-    if reason or not whole.stack and not isinstance(error, SyntaxError):
+    if isinstance(error, SyntaxError) and not own:
+        return f"{error.filename}:{error.lineno}: SyntaxError: {error.msg}"
+    if reason or not whole.stack:
         return f"{place}: {reason or error}"
-    return f"{place}: the code raised an exception while the module was built\n{''.join(whole.format()).rstrip()}"
+    text = "".join(whole.format()).rstrip()
+    if isinstance(error, KeyError) and "environ[" in text:
+        text += "\nEnvironment variables exist only in a job: read them inside a handler"
+    return f"{place}: the code raised an exception while the module was built\n{text}"
 
 
 def _why_not_imported(error: BaseException | None) -> str | None:
