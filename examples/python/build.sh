@@ -16,6 +16,6 @@ if [ ! -x venv/bin/python ] || [ "$wanted" != "$(cat venv/installed.txt 2>/dev/n
 fi
 case ${1:-build} in
 build) exec venv/bin/python -m hourhand.build handlers order_charge.wasm ;;
-test) shift && exec venv/bin/python -m pytest "$@" ;;
+test) shift && exec venv/bin/python -m pytest --ignore vendor "$@" ;;
 *) echo "usage: build.sh [test [ARGUMENT...]]" >&2 && exit 2 ;;
 esac

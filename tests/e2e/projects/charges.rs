@@ -19,7 +19,7 @@ const CHARGE: &str = r#"order_charge {"order": 7, "card": "pm_card_visa"}"#;
 
 #[test]
 fn the_typescript_example_charges_an_order_and_a_change_needs_no_compilation() {
-    charges("typescript", "handler.ts", ("npm test", "pass 3"), |line| format!("handler.ts:{line}:"));
+    charges("typescript", "handler.ts", ("npm test", "pass 3"), |line| format!("handler.ts:{line})"));
 }
 
 #[test]
