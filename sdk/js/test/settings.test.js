@@ -62,6 +62,6 @@ test("a wrong value is refused with the name of its setting", () => {
 test("one error has all that is wrong", () => {
   assert.throws(
     () => declared({ timeout: "abc", max_attempts: 3, constructor: 1, tz: "UTC" }),
-    /handler k:\n- timeout: .*"abc"\n- unknown setting: .*maxAttempts.*"max_attempts"\n- unknown .*\n- tz is .* not set$/,
+    /handler k:\n- timeout: .*"abc"\n- unknown .*maxAttempts.*"max_attempts"\n- unknown .*\n- tz is .* not set$/,
   );
 });

@@ -15,7 +15,7 @@ export function fakeSql(statements, answer) {
       const statement = { database, text, parameters: values.map((value) => fromValue(value, "")) };
       statements.push(statement);
       if (answer) return toRows(answer(statement));
-      const val = `database ${JSON.stringify(database)}: the test answers no statements: set the option sql of TestHost`;
+      const val = `database ${database}: the test answers no statements: set the option sql of TestHost`;
       throw thrown("refused", { tag: "denied", val });
     },
   };
