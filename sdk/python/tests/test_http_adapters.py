@@ -221,6 +221,7 @@ for http_client in (None, stripe.HTTPXClient(allow_sync_methods=True), stripe.Ur
     sent = _host.http.requests.pop()
     assert (sent.url, sent.body) == ("https://api.stripe.com/v1/customers", b"name=Ada")
 assert httpx.get("https://a.example").json()["id"] == "cus_1"
+assert "httpcore" not in sys.modules
 with pytest.raises(httpx.HTTPError, match="cannot choose a proxy"):
     httpx.get("https://a.example", proxy="http://p.example")
 with pytest.raises(httpx.HTTPError, match="client certificate"):

@@ -4,7 +4,6 @@ import io
 import os
 import sys
 from collections.abc import Iterable
-from contextlib import nullcontext
 from http import HTTPStatus
 from types import SimpleNamespace
 from typing import Any, Literal
@@ -249,25 +248,17 @@ def of_httpx(httpx: Any) -> list[Patch]:
     ]
 
 
-class _NoPool(nullcontext[None]):
-    """Takes the place of the pool of `httpcore`, whose import and TLS set-up each job would pay for."""
-
-    close = _nothing
-
-    def __init__(self, proxy_url: object, uds: object) -> None:
-        super().__init__()
-        self._proxy_url = proxy_url
-        self._uds = uds
-
-    async def aclose(self) -> None:
-        pass
-
-
 def of_httpx_without_pool(httpx: Any) -> list[Patch]:
+    """Also leaves out `httpcore`: each job would pay for its import, and its TLS setup needs the real `ssl`."""
+
     def init(transport: Any, verify: object = True, cert: object = None, *_: object, **options: Any) -> None:
         if cert:
             raise httpx.LocalProtocolError(NO_CLIENT_CERTIFICATE)
         proxy: Any = options.get("proxy")
-        transport._pool = _NoPool(proxy and httpx.URL(getattr(proxy, "url", proxy)), options.get("uds"))
+        proxy_url = proxy and httpx.URL(getattr(proxy, "url", proxy))
+        transport._pool = SimpleNamespace(_proxy_url=proxy_url, _uds=options.get("uds"), close=_nothing)
 
-    return [*of_httpx(httpx), (httpx.HTTPTransport, "__init__", init), (httpx.AsyncHTTPTransport, "__init__", init)]
+    # A handler has no event loop, but some clients create both transports.
+    inits = [(kind, "__init__", init) for kind in (httpx.HTTPTransport, httpx.AsyncHTTPTransport)]
+    blocks = [(httpx.HTTPTransport, name, getattr(httpx.BaseTransport, name)) for name in ("__enter__", "__exit__")]
+    return of_httpx(httpx) + inits + blocks
