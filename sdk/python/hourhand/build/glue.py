@@ -16,23 +16,21 @@ from typing import Any
 
 from componentize_py_types import Err
 
-LEFT_OUT = {"__pycache__", "curses", "ensurepip", "idlelib", "pydoc_data", "test", "tkinter", "turtledemo", "venv"}
+LEFT_OUT = "__pycache__ curses ensurepip idlelib pydoc_data test tkinter turtle.py turtledemo venv".split()
 # Nearly every handler needs these, so no build has to import them.
 PRELOADED = "datetime decimal importlib.machinery importlib.util json logging pathlib random urllib.parse uuid"
 INTERFACES = "environment host http jobs sql state types"
 
 
-def standard_library() -> tuple[dict[str, bytes], dict[str, bytes]]:
-    """The source and the bytecode of each module by its path, compressed."""
-    sources, bytecode = {}, {}
+def standard_library() -> dict[str, bytes]:
+    """The compressed bytecode of each module, by the path of its source. The source would add 3 MB to each module."""
+    bytecode = {}
     for directory, directories, names in os.walk("/python"):
         directories[:] = [name for name in directories if name not in LEFT_OUT and not name.startswith("config-")]
-        for path in (f"{directory}/{name}" for name in names if name.endswith(".py") and name != "turtle.py"):
+        for path in (f"{directory}/{name}" for name in names if name.endswith(".py") and name not in LEFT_OUT):
             with open(path, "rb") as file:
-                source = file.read()
-            sources[path] = zlib.compress(source, 3)
-            bytecode[path] = zlib.compress(marshal.dumps(compile(source, path, "exec", dont_inherit=True)), 3)
-    return sources, bytecode
+                bytecode[path] = zlib.compress(marshal.dumps(compile(file.read(), path, "exec", dont_inherit=True)))
+    return bytecode
 
 
 class WitWorld:
@@ -54,6 +52,6 @@ class Handler:
 
 
 sys.dont_write_bytecode = True
-SOURCES, BYTECODE = standard_library()
+BYTECODE = standard_library()
 for name in PRELOADED.split() + [f"wit_world.imports.{name}" for name in INTERFACES.split()]:
     importlib.import_module(name)

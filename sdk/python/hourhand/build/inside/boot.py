@@ -74,7 +74,7 @@ class Store:
         return compile(self.read(path), name, "exec", dont_inherit=True)
 
     def add_bytecode(self, path: str) -> None:
-        self.files[f"{path}c"] = zlib.compress(marshal.dumps(self.compile(path)), 3)
+        self.files[f"{path}c"] = zlib.compress(marshal.dumps(self.compile(path)))
 
     def audit(self, event: str, arguments: tuple[object, ...]) -> None:
         """A hook for `sys.addaudithook`. The snapshot can't call WASI for a file, and C code tries that too: the parser
@@ -154,7 +154,8 @@ def boot(engine: Any, archives: memoryview) -> bytes:
     files = unpack(archives)
     request = files.pop(REQUEST, None)
     if request:
-        files = engine.SOURCES | {f"{path}c": code for path, code in engine.BYTECODE.items()} | files
+        files |= dict.fromkeys(engine.BYTECODE, zlib.compress(b""))
+        files |= {f"{path}c": code for path, code in engine.BYTECODE.items()}
     store = Store(files)
     sys.addaudithook(store.audit)
     if not request:
