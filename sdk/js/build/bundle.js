@@ -60,7 +60,12 @@ function optionsFor(source) {
       global: "globalThis",
     },
     inject: installed.buffer ? ["hourhand:buffer"] : [],
-    supported: { "dynamic-import": false, "import-meta": false, hashbang: false, "regexp-unicode-property-escapes": false },
+    supported: {
+      "dynamic-import": false,
+      "import-meta": false,
+      hashbang: false,
+      "regexp-unicode-property-escapes": false,
+    },
     plugins: [nodeModules(installed)],
     minifyWhitespace: true,
     charset: "utf8",
@@ -86,8 +91,15 @@ function nodeModules(installed) {
         const isOptional = kind === "dynamic-import" && importer.includes("node_modules") && !SOCKETS.includes(name);
         return isOptional ? { external: true } : undefined;
       });
-      build.onResolve({ filter: /^hourhand:buffer$/ }, () => ({ path: "buffer", namespace: "hourhand", sideEffects: false }));
-      build.onLoad({ filter: /^/, namespace: "hourhand" }, () => ({ contents: 'export { Buffer } from "buffer"', resolveDir }));
+      build.onResolve({ filter: /^hourhand:buffer$/ }, () => ({
+        path: "buffer",
+        namespace: "hourhand",
+        sideEffects: false,
+      }));
+      build.onLoad({ filter: /^/, namespace: "hourhand" }, () => ({
+        contents: 'export { Buffer } from "buffer"',
+        resolveDir,
+      }));
     },
   };
 }

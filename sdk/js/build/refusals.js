@@ -6,8 +6,10 @@ import { shortName } from "./lines.js";
 import { BuildError } from "./tools.js";
 
 export const SOCKETS = ["net", "tls", "dgram", "dns", "http2", "cloudflare:sockets"];
-const NO_SOCKETS = "A handler has no sockets. Use job.sql() for a database, and fetch() for a service with an HTTP API.";
-const NO_ADDONS = "A handler cannot load machine code. Use a package in plain JavaScript, or call a service with fetch().";
+const NO_SOCKETS =
+  "A handler has no sockets. Use job.sql() for a database, and fetch() for a service with an HTTP API.";
+const NO_ADDONS =
+  "A handler cannot load machine code. Use a package in plain JavaScript, or call a service with fetch().";
 /** @type {[RegExp, string][]} */
 const ADVICE = [
   [/^https?$/, "Use fetch(), or a client that is built on it."],
@@ -100,7 +102,11 @@ export async function explainImports(esbuild, options, errors) {
 function reasonOf(missing) {
   const addon = missing.find(({ name, file }) => name.endsWith(".node") || hasAddon(file));
   if (addon) return `needs a native addon (in ${shortName(addon.file)}).\n  ${NO_ADDONS}`;
-  const needs = missing.map(({ name, file }) => ({ name: name.replace("node:", ""), file: shortName(file), given: name }));
+  const needs = missing.map(({ name, file }) => ({
+    name: name.replace("node:", ""),
+    file: shortName(file),
+    given: name,
+  }));
   const socket = needs.find(({ name }) => SOCKETS.includes(name));
   if (socket) return `needs a socket ("${socket.given}" in ${socket.file}).\n  ${NO_SOCKETS}`;
   for (const [pattern, advice] of ADVICE) {

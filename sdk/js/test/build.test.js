@@ -113,11 +113,17 @@ const PACKAGES = {
   "node_modules/shell/index.js": 'import "child_process";',
 };
 const REFUSALS = [
-  ['import "@db/driver"', /^the package @db\/driver, which handler.ts imports, needs a socket .*wire.*\n.*job\.sql[^\n]*$/],
+  [
+    'import "@db/driver"',
+    /^the package @db\/driver, which handler.ts imports, needs a socket .*wire.*\n.*job\.sql[^\n]*$/,
+  ],
   ['import "lazy"', /^the package lazy, .* needs a socket/],
   ['import "images"', /^the package images, .* needs a native addon/],
   ['import "hash"', /^the package hash, .* needs a native addon/],
-  ['import "shell"; import "hash"', /package hash, .*addon.*package shell, .* needs Node\.js \("child_process".*programs/s],
+  [
+    'import "shell"; import "hash"',
+    /package hash, .*addon.*package shell, .* needs Node\.js \("child_process".*programs/s,
+  ],
   ['\nawait import("node:fs/promises")', /^handler\.ts:2 needs Node\.js.*\n.*Import them instead/],
   ['import "node:events"', /run `npm install events`/],
   ['\n\nBuffer.from("a")', /^handler\.ts:3 uses Buffer.*\n.*npm install buffer/],
@@ -145,7 +151,8 @@ test("a Unicode property becomes a class of the same characters", () => {
 
 test("the command explains a wrong use and a missing source", () => {
   project({});
-  const run = (...words) => spawnSync(process.execPath, [join(library, "build/cli.js"), ...words], { encoding: "utf8" });
+  const run = (...words) =>
+    spawnSync(process.execPath, [join(library, "build/cli.js"), ...words], { encoding: "utf8" });
   const [wrong, missing] = [run("handler.ts"), run("handler.ts", "a.wasm")];
   assert.deepEqual([wrong.status, missing.status], [2, 1]);
   assert.match(wrong.stderr, /^usage: hourhand-build SOURCE TARGET\.wasm/);

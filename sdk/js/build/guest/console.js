@@ -2,14 +2,24 @@
 import { imports } from "./job.js";
 
 /** @type {Record<string, import("../../types/index.js").Level>} */
-const LEVELS = { error: "error", warn: "warn", log: "info", info: "info", dir: "info", table: "info", debug: "debug", trace: "trace" };
+const LEVELS = {
+  error: "error",
+  warn: "warn",
+  log: "info",
+  info: "info",
+  dir: "info",
+  table: "info",
+  debug: "debug",
+  trace: "trace",
+};
 
 /**
  * @param {unknown} value
  * @returns {string}
  */
 export function show(value) {
-  if (value instanceof Error) return `${value.stack}${value.cause instanceof Error ? `\ncaused by ${value.cause.stack}` : ""}`;
+  if (value instanceof Error)
+    return `${value.stack}${value.cause instanceof Error ? `\ncaused by ${value.cause.stack}` : ""}`;
   if (typeof value !== "object" || value === null) return String(value);
   try {
     return JSON.stringify(value, (_, inner) => {

@@ -8,6 +8,11 @@ import { Request, Response } from "./message.js";
 import { frames } from "./stack.js";
 import "./standard.js";
 
+// The engine aborts on a negative 64-bit argument of an import. Its bindings have globals of their own, and the same
+// bits pass as an unsigned number.
+const BindingsBigInt = imports.state.increment.constructor("return BigInt")();
+BindingsBigInt.asIntN = BindingsBigInt.asUintN;
+
 connect(imports);
 Object.assign(globalThis, { fetch, Request, Response });
 
