@@ -173,7 +173,8 @@ fn sql(ctx: &Context, Statement { call, database, text, parameters }: Statement)
     done.unwrap_or_else(|error| match error {
         SqlError::Refused(refused) => answer(Err::<(), _>(refused)),
         error => json!({
-            "message": error.to_string(), "sqlstate": error.sqlstate(), "code": error.code(), "constraint": error.constraint(),
+            "message": error.to_string(), "sqlstate": error.sqlstate(), "code": error.code(),
+            "constraint": error.constraint(),
         }),
     })
 }

@@ -32,8 +32,9 @@ pub(super) fn large() -> String {
 }
 
 fn cases() -> Map<String, Value> {
-    let text = fs::read_to_string(source("cases.toml")).expect("the table");
-    toml::from_str(&text.replace("LARGE", &large())).expect("a table")
+    let parts =
+        ["cases.toml", "cases_calls.toml"].map(|name| fs::read_to_string(source(name)).expect("a file"));
+    toml::from_str(&parts.concat().replace("LARGE", &large())).expect("a table")
 }
 
 /// Runs all cases with `handler test`.
