@@ -91,6 +91,14 @@ def test_streams_are_sent_and_received_whole(serve):
     assert [request.body for request in sent] == [b"xy"] * 6
 
 
+def test_the_longer_of_two_timeouts_applies(serve):
+    sent = serve(*[Answer()] * 5)
+    for timeout in ((3, 1), (1, 3), urllib3.Timeout(read=3), (3, None)):
+        requests.get(URL, timeout=timeout)
+    httpx.get(URL, timeout=httpx.Timeout(1, connect=3))
+    assert [request.timeout and request.timeout.seconds for request in sent] == [3, 3, 3, None, 3]
+
+
 def test_the_standard_library_sends(serve):
     sent = serve(Answer(302, headers={"Location": "/d"}), Answer(json=[1]), Answer(404, body="none"), Answer(201))
     with urllib.request.urlopen(URL, data=b"a=1", timeout=2) as response:

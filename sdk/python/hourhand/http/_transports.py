@@ -26,8 +26,7 @@ _PROXIES = ("all_proxy", "http_proxy", "https_proxy")
 _REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 
-def _send(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes | None, *timeouts: object) -> Response:
-    """The runner has one timeout for the whole request, so the longest of the library's applies."""
+def _send(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes | None, ms: int | None) -> Response:
     target = parse(url)
     fields: list[tuple[str, str]] = []
     for name, value in headers:
@@ -41,15 +40,20 @@ def _send(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes
         fields.append(("accept-encoding", "identity"))
     if not body:
         body = b"" if method in ("POST", "PUT", "PATCH") else None
-    seconds = [timeout for timeout in timeouts if isinstance(timeout, int | float)]
-    timeout_ms = duration_ms("timeout", max(seconds)) if len(seconds) == len(timeouts) else None
     try:
-        return exchange(method, target, fields, body, timeout_ms)
+        return exchange(method, target, fields, body, ms)
     except HttpError as error:
         if _failure(error) != "certificate":
             raise
         hint = "`verify` has no effect in a handler: the runner trusts the authorities of its machine or SSL_CERT_FILE"
         raise HttpError(error.kind, f"{error}. {hint}") from None
+
+
+def _timeout_ms(read: object, connect: object = None) -> int | None:
+    """The runner has one timeout for the whole request. Libraries have None or a marker for no timeout."""
+    if not isinstance(read, int | float):
+        return None
+    return duration_ms("timeout", max(read, connect if isinstance(connect, int | float) else 0))
 
 
 def _text(value: object) -> str:
@@ -116,7 +120,7 @@ def of_http_client(client: Any) -> list[Patch]:
         try:
             if self._tunnel_host or not f"{url}/".startswith(_url(scheme, host, port, "/")):
                 _refuse_proxy(self.host)
-            response = _send(method, url, pairs(headers), _whole(body, "latin-1"), self.timeout)
+            response = _send(method, url, pairs(headers), _whole(body, "latin-1"), _timeout_ms(self.timeout))
             self._outcome = _as_http_client(response, method)
         except HttpError as error:
             failure = _failure(error)
@@ -168,7 +172,7 @@ def of_urllib3(pools: Any) -> list[Patch]:
             if getattr(pool, "assert_fingerprint", None):
                 raise HttpError("invalid", "a handler cannot check a fingerprint: the runner verifies certificates")
             target = _url(pool.scheme, pool.host, pool.port, url)
-            response = _send(method, target, headers, body, timeout.read_timeout, timeout.connect_timeout or 0)
+            response = _send(method, target, headers, body, _timeout_ms(timeout.read_timeout, timeout.connect_timeout))
         except HttpError as error:
             why = str(error)
             raise {
@@ -224,8 +228,8 @@ def of_httpx(httpx: Any) -> list[Patch]:
             _refuse_proxy(proxy and _text(proxy.host))
             if transport._pool._uds:
                 raise HttpError("invalid", "a handler has no Unix sockets: use the server's URL")
-            headers = request.headers.raw
-            response = _send(request.method, target, headers, body, timeouts.get("read"), timeouts.get("connect") or 0)
+            timeout_ms = _timeout_ms(timeouts.get("read"), timeouts.get("connect"))
+            response = _send(request.method, target, request.headers.raw, body, timeout_ms)
         except HttpError as error:
             raise {
                 "no_connection_in_time": httpx.ConnectTimeout,
