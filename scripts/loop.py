@@ -22,6 +22,8 @@ from peers.processes import Failure, Process, run, tail
 ROOT = Path(__file__).resolve().parent.parent
 PATIENCE_S = 900
 KIND = "greet"
+# The lines of `dev` and of a runner for a new version.
+SERVED, LOADED = f"{KIND} is served by", "handler loaded"
 DEV_STORE = ("--store", "sqlite://.hourhand/dev.db")
 PAYLOAD = '{"name":"Ada"}'
 # Each version has a new word after this text, which is in the source once, and in the result.
@@ -73,7 +75,7 @@ class Project:
 
     @property
     def folder(self) -> Path:
-        return self.home / "examples" / self.language.example
+        return self.home / "project"
 
     def env(self, cache: Path) -> dict[str, str]:
         ours = {name: value for name, value in os.environ.items() if not name.startswith(("HOURHAND_", "REDIS_URL"))}
@@ -85,13 +87,12 @@ class Project:
     def create(self) -> None:
         offered = self.ask(ROOT, "handler", "new", "--help")
         template = next(name for name in self.language.templates if f"- {name}:" in offered)
-        self.folder.parent.mkdir(parents=True)
+        self.home.mkdir()
         self.ask(self.home, "handler", "new", KIND, "--lang", template, "--dir", str(self.folder))
 
     def copy_example(self) -> None:
         """The example with its library, and without the grants and settings that only its own jobs need."""
         built = shutil.ignore_patterns("node_modules", "venv", ".hourhand", "*.wasm")
-        shutil.copytree(ROOT / "sdk", self.home / "sdk", ignore=built)
         shutil.copytree(ROOT / "examples" / self.language.example, self.folder, ignore=built)
         for file in self.folder.glob("*.toml"):
             file.unlink()
@@ -104,15 +105,15 @@ class Project:
     def start(self) -> None:
         """Runs a job of the first version in `dev`, and in the runner."""
         if (self.folder / "package.json").exists():
-            run(["npm", "ci", "--no-audit", "--no-fund"], self.folder, patience_s=PATIENCE_S)
+            run(["npm", "install", "--no-audit", "--no-fund"], self.folder, patience_s=PATIENCE_S)
         self.dev = self.spawn("dev", self.folder, self.cache)
-        self.until_served(1)
+        until_logged(self.dev, SERVED, 1)
         self.until_result(self.folder, GREETING, *DEV_STORE)
         # With a copy of the cache, the runner needn't compile the first version again. It has none of the next.
         shutil.copytree(self.cache, self.home / "runner/cache")
         self.deploy(self.home / "runner")
         self.runner = self.spawn("run", self.home / "runner", self.home / "runner/cache")
-        self.runner.wait_for("handler loaded", PATIENCE_S)
+        self.runner.wait_for(LOADED, PATIENCE_S)
         self.until_result(self.home / "runner", GREETING)
         print(f"{self.name}: the first version serves", flush=True)
 
@@ -133,9 +134,6 @@ class Project:
             shutil.copyfile(file, runner / "staged")
             (runner / "staged").rename(runner / "handlers" / file.name)
 
-    def until_served(self, versions: int) -> None:
-        until_logged(self.dev, f"{KIND} is served by", versions)
-
     def job(self, folder: Path, *flags: str) -> dict[str, Any]:
         return json.loads(self.ask(folder, "enqueue", KIND, PAYLOAD, "--wait", "--json", *flags))
 
@@ -150,16 +148,18 @@ class Project:
         greeting = f"{GREETING}{secrets.token_hex(4)} "
         source = self.source()
         text = source.read_text().replace(GREETING, greeting)
-        versions = len(self.seconds[SAVE]) + 2
+        # `dev` backs off if files keep changing within a second of its last output.
+        time.sleep(1.1)
+        served, loaded = logged(self.dev, SERVED), logged(self.runner, LOADED)
         begun = time.monotonic()
         source.write_text(text)
-        self.until_served(versions)
+        until_logged(self.dev, SERVED, served + 1)
         self.until_result(self.folder, greeting, *DEV_STORE)
         self.seconds[SAVE].append(time.monotonic() - begun)
 
         begun = time.monotonic()
         self.deploy(self.home / "runner")
-        until_logged(self.runner, "handler loaded", versions)
+        until_logged(self.runner, LOADED, loaded + 1)
         self.until_result(self.home / "runner", greeting)
         self.seconds[LOAD].append(time.monotonic() - begun)
         print(f"{self.name}: saved {self.seconds[SAVE][-1]:.2f} s, loaded {self.seconds[LOAD][-1]:.2f} s", flush=True)
@@ -170,7 +170,7 @@ class Project:
         self.deploy(folder)
         begun = time.monotonic()
         with self.spawn("run", folder, folder / "cache") as runner:
-            runner.wait_for("handler loaded", PATIENCE_S)
+            runner.wait_for(LOADED, PATIENCE_S)
             first_s = time.monotonic() - begun
             job_ms = statistics.median(self.job(folder)["duration_ms"] for _ in range(jobs))
         module = next(self.folder.glob("*.wasm"))
@@ -181,11 +181,15 @@ class Project:
         )
 
 
+def logged(process: Process, text: str) -> int:
+    return process.log.read_text(errors="replace").count(text)
+
+
 def until_logged(process: Process, text: str, times: int) -> None:
     give_up = time.monotonic() + PATIENCE_S
-    while (log := process.log.read_text(errors="replace")).count(text) < times:
+    while logged(process, text) < times:
         process.check()
-        if "NOT BUILT" in log or "NOT LOADED" in log or time.monotonic() > give_up:
+        if logged(process, ": NOT ") or time.monotonic() > give_up:
             raise Failure(f"expected {text!r} {times} times in a log, which ends:\n{tail(process.log, 30)}")
         time.sleep(0.01)
 

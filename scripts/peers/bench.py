@@ -26,9 +26,9 @@ from posts import Post
 from processes import REDIS_SETTINGS, Failure, Redis, run
 from report import Measurement, percentile, summary, table
 
-FULL = {"rounds": 5, "posts": 20_000, "languages": 5_000, "distant": 100, "waiting": 2_000, "updates": 20_000,
+FULL = {"rounds": 5, "posts": 20_000, "python": 5_000, "distant": 100, "waiting": 2_000, "updates": 20_000,
         "connections": 10, "jobs": 200_000, "single": 5_000, "late": 1_000, "spread_ms": 10_000, "far": 250_000}
-QUICK = {"rounds": 1, "posts": 1_000, "languages": 200, "distant": 20, "waiting": 200, "updates": 1_000,
+QUICK = {"rounds": 1, "posts": 1_000, "python": 200, "distant": 20, "waiting": 200, "updates": 1_000,
          "connections": 10, "jobs": 10_000, "single": 500, "late": 100, "spread_ms": 1_000, "far": 10_000}
 RATES = ["https", "released", "http"]
 # The parts with a handler of the directory handlers, and the peer of each.
@@ -49,8 +49,8 @@ def options() -> argparse.Namespace:
     parser.add_argument("--jobs", type=number,
                         help=f"no-op jobs of a run; slower peers get a part of them [default: {FULL['jobs']}]")
     parser.add_argument("--posts", type=number, help=f"jobs of a run that POST [default: {FULL['posts']}]")
-    parser.add_argument("--languages", type=number,
-                        help=f"jobs of a run that POST from JavaScript or Python [default: {FULL['languages']}]")
+    parser.add_argument("--python", type=number,
+                        help=f"the same from Python; our handler with requests gets a fifth [default: {FULL['python']}]")
     parser.add_argument("--updates", type=number,
                         help=f"jobs of a run that update a row; DBOS gets a part of them [default: {FULL['updates']}]")
     parser.add_argument("--connections", type=number,
@@ -69,7 +69,7 @@ def options() -> argparse.Namespace:
     if unknown:
         parser.error(f"expected peers of {', '.join(names)}, got {', '.join(unknown)}")
     given.sizes = dict(QUICK if given.quick else FULL)
-    chosen = ("rounds", "jobs", "posts", "languages", "updates", "connections")
+    chosen = ("rounds", "jobs", "posts", "python", "updates", "connections")
     given.sizes.update({name: value for name in chosen if (value := getattr(given, name))})
     if given.sizes["connections"] % 2:
         parser.error(f"expected an even number of connections, which two workers can share, got {given.connections}")
@@ -187,14 +187,15 @@ class Bench:
                 ours[part] = [posts.built(binary, part)]
             except Failure as why:
                 self.failure(part, "not built", why)
-        rate = partial(posts.rate, post=https, count=self.sizes["languages"])
+        rate = partial(posts.rate, post=https, count=self.sizes["python"])
+        fewer = max(2, self.sizes["python"] // 5)
         for turn in range(1, self.sizes["rounds"] + 1):
-            self.rates(turn, "javascript", ours["javascript"], peers, rate, {})
+            self.rates(turn, "javascript", ours["javascript"], peers, partial(rate, count=self.sizes["posts"]), {})
             # Celery runs once, between the two handlers in Python.
             for build in ours["python"]:
                 self.turn(build, "python", turn, measure=rate)
             celery = self.rates(turn, "python", [], peers, rate, {})
-            self.rates(turn, "requests", ours["requests"], peers, rate, celery)
+            self.rates(turn, "requests", ours["requests"], peers, partial(rate, count=fewer), celery)
 
     def updating(self, binary: Path, peers: list[queues.Peer], here: dict) -> None:
         """All rounds of the jobs that update a row."""
@@ -239,7 +240,7 @@ def explain(sizes: dict, here: dict, hourhand: queues.Hourhand, peers: list[queu
     print(f"""Machine: {here['cores']} cores, {here['cpu']}, Linux {here['kernel']}; Redis {here['redis']} on the same cores, a new server for
 every measurement: {', '.join(f'{name} {value or "off"}' for name, value in REDIS_SETTINGS.items())}. Payload: {len(queues.PAYLOAD)} bytes of JSON.
 POST: {sizes['posts']:,} jobs send the payload to nginx on the same cores, whose log counts and times them; Hourhand runs between the peers.
-From JavaScript and Python: {sizes['languages']:,} such jobs over HTTPS.
+From Python: {sizes['python']:,} such jobs; our handler with requests gets a fifth of them.
 Distant: {sizes['distant']} jobs one after another, with a round trip of {posts.ROUND_TRIP_MS} ms. Waiting: {sizes['waiting']:,} requests are open at once.
 Update: {sizes['updates']:,} jobs each close an order in PostgreSQL on the same cores, with its default settings; the rows count and time them.
 The workers of a queue share {sizes['connections']} connections.
