@@ -5,6 +5,7 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use hourhand_sandbox::Format;
 
@@ -14,6 +15,8 @@ use crate::cli::handlers::local::load::Artifact;
 const SESSION: &str = ".session";
 /// Most sessions in one working directory.
 const SESSIONS_MAX: u32 = 100;
+/// The runner loads a file of this age at once. It waits a while for further writes to a new one.
+const BACKDATED: Duration = Duration::from_secs(10);
 
 /// Takes a handlers directory below `folder` for this session, and creates it if necessary. Returns the lock file too:
 /// while it is open, no other session takes the directory.
@@ -133,6 +136,8 @@ fn put(source: &Path, target: &Path) -> io::Result<bool> {
     let name = target.file_name().unwrap_or_default().to_string_lossy();
     let staged = target.with_file_name(format!(".{name}.staged"));
     fs::write(&staged, &bytes)?;
+    let file = File::options().write(true).open(&staged)?;
+    file.set_modified(file.metadata()?.modified()? - BACKDATED)?;
     fs::rename(&staged, target)?;
     Ok(true)
 }

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use hourhand_sandbox::Format;
@@ -21,6 +21,9 @@ use super::load::Artifact;
 const OUTPUT_FOLDERS: [&str; 3] = ["", "dist", "build"];
 /// Describes a project directory, for error messages.
 pub(in crate::cli) const WHAT_IS_ONE: &str = "a directory with a Cargo.toml, a package.json with a build script, or a build.sh, or with NAME.sql and NAME.toml";
+
+/// Builds call `handler snapshot` of this binary. It is read once: after an upgrade, Linux appends "(deleted)".
+static BINARY: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
 
 /// How a project is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -218,9 +221,7 @@ impl Project {
     fn run(&self, stop: &BuildStop, command: &mut Command) -> Result<Vec<Artifact>, BuildError> {
         // stdout is for the answer of this command.
         command.stdout(std::io::stderr());
-        // Builds in JavaScript and Python call `handler snapshot`. If this file was replaced, they use the PATH.
-        command
-            .envs(std::env::current_exe().ok().filter(|exe| exe.is_file()).map(|exe| ("HOURHAND_BIN", exe)));
+        command.envs(BINARY.iter().map(|binary| ("HOURHAND_BIN", binary)));
         let lacks_packages = self.tool == Tool::Npm && !self.dir.join("node_modules").exists();
         match self.wait(stop, command, |_| {}) {
             Err(BuildError::Failed { .. }) if lacks_packages => Err(BuildError::NotInstalled(self.name())),

@@ -28,6 +28,7 @@ const JS: &[File] = &package!["js":
     "build/guest/standard.js",
     "build/guest/start.js",
     "build/guest/timers.js",
+    "build/guest/warm.js",
     "build/hooks.js",
     "build/imports.d.ts",
     "build/job.wit",
