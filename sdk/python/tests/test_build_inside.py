@@ -108,4 +108,9 @@ pytest.raises(RuntimeError, threading.Thread().start).match("needs a thread")
 generators = start.track_generators()
 unseeded, seeded = random.Random(), random.Random(7)
 assert list(generators) == [unseeded]
+seeded.gauss(0, 1)
+state, repeated = seeded.getstate(), seeded.gauss(0, 1)
+seeded.setstate(state)
+start.reseed(seeded)
+assert seeded.gauss(0, 1) != repeated
 """)

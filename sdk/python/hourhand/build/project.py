@@ -137,7 +137,7 @@ def _imports(node: ast.AST, package: list[str]) -> Iterator[tuple[str, str, str]
             module = ".".join(base + ([node.module] if node.module else []))
             yield from ((alias.asname or alias.name, module, alias.name) for alias in node.names if module)
         case ast.Call(args=[ast.Constant(value=str(name))]) if _dotted(node.func).endswith("import_module"):
-            yield "", name, ""
+            yield from [] if name.startswith(".") else [("", name, "")]
         case _:
             pass
 

@@ -62,7 +62,7 @@ def install() -> None:
     import threading
 
     # The import of `selectors` would try it out, and the snapshot can't wait for anything.
-    vars(select).pop("poll", None)
+    select.__dict__.pop("poll", None)
     no_socket = _refuse(OSError, f"{SOCKET}. {USE_HTTP}")
     socket.socket.__init__ = no_socket
     for name in ("getaddrinfo", "gethostbyname", "socketpair"):

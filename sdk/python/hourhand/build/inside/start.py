@@ -24,6 +24,7 @@ LATE_IMPORTS = {
     "httpx": "encodings.idna",
     "stripe": "stripe._object_classes stripe._telemetry_id",
 }
+INSTEAD = {"pydantic_core": ", such as pydantic<2", "psycopg2": ". For a database, use job.sql"}
 
 
 def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]) -> bytes:
@@ -37,7 +38,7 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
     try:
         runtime: Any = importlib.import_module("hourhand._runtime")
         runtime.connect(imports)
-        vars(sys).update(__stdout__=sys.stdout, __stderr__=sys.stderr)
+        sys.__dict__.update(__stdout__=sys.stdout, __stderr__=sys.stderr)
         importlib.import_module("hourhand.http.adapters").install()
         importlib.import_module(module)
         for path in imported:
@@ -59,15 +60,15 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
     def handle(job: Any) -> bytes:
         for name, value in imports.environment.get_environment():
             os.environ[name] = value
-        for seed in seeds:
-            seed()
+        for generator in unseeded:
+            reseed(generator)
         return runtime.run(job)
 
     warm_up(runtime, imports.types)
     store.building = False
     engine.Handler.handle = staticmethod(handle)
     gc.collect()
-    seeds = [random.seed, *(generator.seed for generator in generators)]
+    unseeded: list[random.Random] = [vars(random)["_inst"], *generators]
     # A collection in a job would write to each page that has an object of the snapshot, and so copy it.
     gc.freeze()
     gc.enable()
@@ -84,6 +85,12 @@ def track_generators() -> weakref.WeakSet[random.Random]:
 
     random.Random.seed = seed
     return generators
+
+
+def reseed(generator: random.Random) -> None:
+    """`seed` without an argument would ask the host for 2.5 KB."""
+    super(random.Random, generator).seed(int.from_bytes(os.urandom(32), "little"))
+    vars(generator)["gauss_next"] = None
 
 
 def preload(module: str, member: str, is_optional: bool) -> None:
@@ -132,7 +139,7 @@ def _why_not_imported(error: BaseException | None) -> str | None:
     reason = None
     while isinstance(error, ImportError):
         if error.path and error.path.endswith(".so"):
-            return error.msg
+            return error.msg + INSTEAD.get(str(error.name).partition(".")[0], "")
         if isinstance(error, ModuleNotFoundError) and error.name:
             stack = [frame.filename for frame in reversed(traceback.extract_tb(error.__traceback__))]
             user = refusals.package_of([name for name in stack if not name.startswith(f"{PACKAGES}/_hourhand/")])
@@ -157,4 +164,4 @@ def warm_up(runtime: Any, types: Any) -> None:
     payload = b'{"text": "a", "list": [1, 2.5, true, null]}'
     for _ in range(50):
         runtime.attempt(handler, types.Job("1", "echo", "echo", 1, 1, 0, 0, 0, [], [], payload))
-        random.seed()
+        reseed(random.Random(0))
