@@ -34,7 +34,7 @@ export async function bundle(source) {
   const script = unmark(code.text, lines).replace(/(?<=\(\{(?:async)?)"(\.\.\/[^"]+)"(?=\()/g, (quoted, path) =>
     `"${shortName(path).slice(-path.length)}"`.padEnd(quoted.length),
   );
-  const text = Buffer.from(`${script}})(${JSON.stringify(unicodeClasses(script))})${TAIL}`);
+  const text = Buffer.from(`${script}\n})(${JSON.stringify(unicodeClasses(script))})${TAIL}`);
   return Buffer.concat([new Uint8Array(Uint32Array.of(text.length).buffer), text, lines]);
 }
 

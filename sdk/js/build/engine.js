@@ -17,6 +17,7 @@ package wasi:cli@0.2.12 {
   interface environment { get-environment: func() -> list<tuple<string, string>>; }
 }`;
 const OPTIONS = { worldName: "engine", disableFeatures: ["fetch-event"] };
+const KEPT = "random_get";
 /** How long a build waits for another one that builds the engine. */
 const WAIT_MS = 300_000;
 
@@ -28,7 +29,7 @@ export async function engine(source) {
   const compiler = findPackage("@bytecodealliance/componentize-js", source);
   const read = (/** @type {string} */ name) => fs.readFileSync(new URL(name, import.meta.url), "utf8");
   const [glue, wit] = [read("glue.js"), `${read("job.wit")}\n${WORLD}\n`];
-  const hash = createHash("sha256").update(JSON.stringify([glue, wit, compiler.version, OPTIONS]));
+  const hash = createHash("sha256").update(JSON.stringify([glue, wit, compiler.version, OPTIONS, KEPT]));
   const cache = process.env.XDG_CACHE_HOME || join(homedir(), ".cache");
   const path = join(cache, "hourhand", "engines", `javascript-${hash.digest("hex").slice(0, 16)}.wasm`);
   if (fs.existsSync(path)) return path;
@@ -74,7 +75,13 @@ function tryLock(lock) {
  * @returns {Promise<Uint8Array>}
  */
 async function compile(compiler, glue, wit) {
-  const { componentize } = await import(pathToFileURL(join(compiler, "src", "componentize.js")).href);
+  const load = (/** @type {string} */ file) => import(pathToFileURL(join(compiler, file)).href);
+  const { componentize } = await load("src/componentize.js");
+  // The compiler replaces this import with a trap, and RSA and ECDSA need it. Under another name it stays.
+  const { splicer } = await load("lib/spidermonkey-embedding-splicer.js");
+  const { stubWasi } = splicer;
+  splicer.stubWasi = (/** @type {Uint8Array} */ module, /** @type {unknown[]} */ ...rest) =>
+    renamed(stubWasi(renamed(module, KEPT, KEPT.toUpperCase()), ...rest), KEPT.toUpperCase(), KEPT);
   // The compiler leaves the paths of its input and of the working directory in the engine.
   const [before, work] = [process.cwd(), fs.realpathSync(fs.mkdtempSync(join(tmpdir(), "hourhand-")))];
   try {
@@ -85,4 +92,16 @@ async function compile(compiler, glue, wit) {
     process.chdir(before);
     fs.rmSync(work, { recursive: true, force: true });
   }
+}
+
+/**
+ * A core module with another name, of the same length, for one of its imports.
+ * @param {Uint8Array} module
+ * @param {string} from
+ * @param {string} to
+ */
+function renamed(module, from, to) {
+  const bytes = Buffer.from(module);
+  bytes.write(to, bytes.indexOf(from));
+  return bytes;
 }

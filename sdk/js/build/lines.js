@@ -45,7 +45,9 @@ export function lineTable({ sources, mappings }) {
     fields[field++] += value & 1 ? -(value >>> 1) : value >>> 1;
     value = shift = 0;
   }
+  // What follows is the end of the wrapper.
+  words.push(line, 0, sources.length, 0);
   words[0] = (words.length - 1) / 4;
-  const files = Buffer.from(JSON.stringify(sources.map(shortName)));
+  const files = Buffer.from(JSON.stringify([...sources.map(shortName), "node_modules/hourhand/"]));
   return Buffer.concat([new Uint8Array(Uint32Array.from(words).buffer), files]);
 }

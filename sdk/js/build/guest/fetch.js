@@ -27,6 +27,9 @@ export async function fetch(input, init) {
   const request = new Request(input, init);
   const { method, givenSignal: signal } = request;
   const url = parseUrl(method, request.url);
+  if (init?.body && (method === "GET" || method === "HEAD")) {
+    throw failure({ method, url }, "invalid", "expected no body with this method: set the option method");
+  }
   underWay++;
   try {
     // While this waits, the other calls of a `Promise.all` begin.
@@ -98,7 +101,8 @@ async function concurrently(sent, signal) {
     return { status: response.status, headers: () => fields, body: new Uint8Array(await response.arrayBuffer()) };
   } catch (/** @type {any} */ error) {
     signal?.throwIfAborted();
-    throw failure(sent, "connection", `${error.message} The job's log has the cause.`);
+    if (/^(Headers|Request)/.test(error.message)) throw failure(sent, "invalid", error.message);
+    throw failure(sent, "connection", "no complete response: the job's log has the cause");
   }
 }
 

@@ -1,5 +1,5 @@
 // `Request` and `Response`. The engine's own classes hold handles of the runner, which are slow to make and cannot be
-// part of a snapshot.
+// part of a snapshot. Common paths avoid iterators and callbacks, which are slow in the engine.
 /** @typedef {[string, string][]} Fields Names are in lower case. */
 /** @typedef {string | Uint8Array<ArrayBuffer> | Blob | ReadableStream<Uint8Array<ArrayBuffer>> | null} Source */
 
@@ -31,7 +31,8 @@ class Message {
     /** @type {string | null} */
     let type = null;
     if (typeof body === "string") {
-      [this.#source, type] = [body, "text/plain;charset=UTF-8"];
+      this.#source = body;
+      type = "text/plain;charset=UTF-8";
     } else if (ArrayBuffer.isView(body)) {
       this.#source = new Uint8Array(/** @type {ArrayBuffer} */ (body.buffer), body.byteOffset, body.byteLength);
     } else if (body instanceof Message) {
@@ -98,11 +99,12 @@ class Message {
   }
 
   async text() {
-    return decoder.decode(await takeBody(this));
+    const body = takeBody(this);
+    return decoder.decode(body instanceof Promise ? await body : body);
   }
 
   async json() {
-    return JSON.parse(decoder.decode(await takeBody(this)));
+    return JSON.parse(await this.text());
   }
 
   async blob() {
@@ -188,8 +190,11 @@ export class Response extends Message {
  */
 function toFields(headers) {
   if (!headers) return [];
-  const pairs = Symbol.iterator in headers ? Array.from(headers) : Object.entries(headers);
-  return pairs.map((pair) => [pair[0].toLowerCase(), String(pair[1]).trim()]);
+  const pairs = Array.isArray(headers) ? headers : Symbol.iterator in headers ? [...headers] : Object.entries(headers);
+  /** @type {Fields} */
+  const fields = [];
+  for (let at = 0; at < pairs.length; at++) fields[at] = [pairs[at][0].toLowerCase(), `${pairs[at][1]}`.trim()];
+  return fields;
 }
 
 /** @param {ReadableStream<Uint8Array>} stream */

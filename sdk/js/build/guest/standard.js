@@ -1,4 +1,4 @@
-// Standard features that the engine lacks and that packages use.
+// What packages need and the engine lacks.
 
 /** @type {Record<string, string>} From ../unicode.js. */
 // @ts-expect-error: bundle.js wraps the bundle in a function with this parameter.
@@ -24,6 +24,35 @@ if (Object.keys(classes).length > 0) {
     construct: (target, values, subclass) => Reflect.construct(target, withoutProperties(values), subclass),
   });
 }
+
+// The engine has these three, and they don't follow the standard.
+AbortSignal.prototype.throwIfAborted = function () {
+  if (this.aborted) throw this.reason;
+};
+AbortSignal.abort = (reason) => {
+  const controller = new AbortController();
+  controller.abort(reason);
+  return controller.signal;
+};
+AbortSignal.any = (signals) => {
+  const controller = new AbortController();
+  for (const signal of signals) {
+    if (signal.aborted) controller.abort(signal.reason);
+    signal.addEventListener("abort", () => controller.abort(signal.reason));
+  }
+  return controller.signal;
+};
+
+// The engine misreads a member of a JSON Web Key that is `undefined`.
+const importKey = crypto.subtle.importKey.bind(crypto.subtle);
+Object.assign(crypto.subtle, {
+  /** @type {(format: any, key: any, ...rest: [any, boolean, KeyUsage[]]) => Promise<CryptoKey>} */
+  importKey: (format, key, ...rest) =>
+    importKey(format, format === "jwk" ? JSON.parse(JSON.stringify(key)) : key, ...rest),
+});
+
+// Zod would generate code for a schema at its first use, which is in each job.
+Object.assign(globalThis, { __zod_globalConfig: { jitless: true } });
 
 URL.parse ??= (url, base) => {
   try {

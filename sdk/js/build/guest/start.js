@@ -7,6 +7,7 @@ import { current, engine, imports, needJob } from "./job.js";
 import { Request, Response } from "./message.js";
 import { frames } from "./stack.js";
 import "./standard.js";
+import { warmUp } from "./warm.js";
 
 // The engine aborts on a negative 64-bit argument of an import. Its bindings have globals of their own, and the same
 // bits pass as an unsigned number.
@@ -57,3 +58,6 @@ engine.finish = async () => {
     throw error.message;
   }
 };
+
+// Before the top-level code of the project, which must not run while there is a job.
+await warmUp();
