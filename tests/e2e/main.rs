@@ -12,6 +12,7 @@ mod examples;
 mod handlers;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod javascript_engine;
 mod jobs;
 mod languages;
 mod projects;

@@ -1,0 +1,51 @@
+import { handler } from "hourhand";
+
+const LETTERS = /^\p{Lu}[\p{L} ]+$/u;
+// The private key 1, whose public key is the base point of the curve.
+const KEY = {
+  kty: "EC",
+  crv: "P-256",
+  x: "axfR8uEsQkf4vOblY6RA8ncDfYEt6zOg9KE5RdiYwpY",
+  y: "T-NC4v4af5uO5-tKfA-eFivOM1drMV7Oy7ZAaDe_UfU",
+  ext: undefined,
+};
+const PRIVATE_KEY = { ...KEY, d: `${"A".repeat(42)}E` };
+// Packages test features like this while they load.
+const loaded = await new Response(new Request("https://example.com", { method: "POST", body: "loaded" }).body).text();
+
+const failureOf = (request: Promise<unknown>) => request.catch((error) => error.fault ?? error.name);
+
+handler("web_apis", async (url: string) => {
+  const echo = async (body: BodyInit) => (await fetch(url, { method: "POST", body })).text();
+  const silent = (signal: AbortSignal) => failureOf(fetch(`${url}silent`, { signal }));
+  const form = new FormData();
+  form.append("tea", "green");
+
+  const [beside, byTimer] = [new AbortController(), new AbortController()];
+  const ecdsa = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
+  const signed = new Uint8Array([7]);
+  const signer = await crypto.subtle.importKey("jwk", PRIVATE_KEY, ecdsa, true, ["sign"]);
+  const verifier = await crypto.subtle.importKey("jwk", KEY, ecdsa, true, ["verify"]);
+  console.warn("%s of", 2, { tea: 1n });
+  const start = performance.now();
+  return {
+    loaded,
+    letters: [LETTERS.test("Élan vital"), LETTERS.test("élan")],
+    isSigned: await crypto.subtle.verify(ecdsa, verifier, await crypto.subtle.sign(ecdsa, signer, signed), signed),
+    bodies: [await echo(new URLSearchParams({ a: "b c" })), (await echo(form)).includes("green")],
+    timeout: await silent(AbortSignal.timeout(20)),
+    aborted: await silent(AbortSignal.abort()),
+    // The first request ends only after the second one.
+    together: await Promise.all([silent(beside.signal), echo("second").finally(() => beside.abort())]),
+    byTimer: await (setTimeout(() => byTimer.abort(), 20) && silent(byTimer.signal)),
+    any: await silent(AbortSignal.any([AbortSignal.timeout(20)])),
+    clock: [start >= 0, performance.now() > start],
+  };
+});
+
+handler("late", () => {
+  setTimeout(function tick() {
+    throw new RangeError("from a timer");
+  });
+  return new Promise(() => {});
+});
