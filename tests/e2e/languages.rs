@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::{Map, Value};
+use hourhand_sandbox::{HandlerMetadata, declared_in};
 use tempfile::TempDir;
 
 use crate::harness::backing::StoreKind;
@@ -83,21 +83,13 @@ fn check(module: &Path) {
     here.manifest("cases", MANIFEST);
 
     table::check_module(&here, MODULE);
-    declares_the_same_settings_as_rust(&here);
+    assert_eq!(declared(module), declared(&guest("cases")));
     on_a_runner::check(&here);
 }
 
-fn declares_the_same_settings_as_rust(here: &Hourhand) {
-    fs::copy(guest("cases"), here.dir.path().join("rust.wasm")).expect("copy the module");
-    fs::write(here.dir.path().join("rust.toml"), MANIFEST).expect("a file");
-    let [module, rust] = [MODULE, "rust.wasm"].map(|file| here.json(&["handler", "check", file]));
-    // The order of the handlers is the linker's in Rust.
-    let by_kind = |list: &Value| -> Map<String, Value> {
-        list.as_array().expect("a list").iter().map(|each| (each["kind"].to_string(), each.clone())).collect()
-    };
-    for key in ["handlers", "gets"] {
-        let (got, expected) = (by_kind(&module[key]), by_kind(&rust[key]));
-        assert!(got.keys().eq(expected.keys()), "{}", module["kinds"]);
-        expected.iter().for_each(|(kind, settings)| assert_eq!(&got[kind], settings, "{key}"));
-    }
+/// The settings as `handler check` reads them. That command uses no cache, and would compile an engine for half a minute.
+fn declared(module: &Path) -> Vec<HandlerMetadata> {
+    let mut handlers = declared_in(&fs::read(module).expect("a module")).expect("valid settings");
+    handlers.sort_by(|a, b| a.kind.as_str().cmp(b.kind.as_str()));
+    handlers
 }
