@@ -35,6 +35,8 @@ pub(crate) const TABLE_ELEMENTS_MAX: usize = 100_000;
 pub(crate) const CORE_INSTANCES_MAX: u32 = 64;
 pub(crate) const MEMORIES_MAX: u32 = 4;
 pub(crate) const TABLES_MAX: u32 = 32;
+/// Tables of one core module.
+pub(crate) const TABLES_OF_MODULE_MAX: u32 = 4;
 /// The check at start must stop an endless loop within this time.
 const SELF_CHECK: Duration = Duration::from_secs(5);
 
@@ -177,7 +179,7 @@ fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
         .max_memories_per_component(MEMORIES_MAX)
         .max_tables_per_component(TABLES_MAX)
         .max_memories_per_module(2)
-        .max_tables_per_module(4)
+        .max_tables_per_module(TABLES_OF_MODULE_MAX)
         .table_elements(TABLE_ELEMENTS_MAX)
         .max_memory_size(config.memory_bytes_max as usize)
         .linear_memory_keep_resident(MEMORY_KEPT_BYTES)

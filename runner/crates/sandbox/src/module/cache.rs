@@ -14,9 +14,9 @@ use sha2::{Digest, Sha256};
 use wasmtime::Engine;
 
 use super::code::Code;
-use super::return_checks;
 use super::world::JOB_WIT;
 use super::wrap::WRAPPER;
+use super::{image, return_checks};
 
 const MAGIC: &[u8; 8] = b"HHCODE01";
 const HEADER_BYTES: usize = MAGIC.len() + 8 + 32;
@@ -107,7 +107,7 @@ impl CodeCache {
 pub(crate) fn engine_compatibility(engine: &Engine) -> u64 {
     let mut hasher = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut hasher);
-    (WRAPPER, JOB_WIT, return_checks::RULE).hash(&mut hasher);
+    (WRAPPER, JOB_WIT, return_checks::RULE, image::RULE).hash(&mut hasher);
     hasher.finish()
 }
 

@@ -4,7 +4,7 @@ use wasmtime::component::Component;
 use wasmtime::{Engine, Module, Precompiled, ResourcesRequired};
 
 use super::module_info::{Form, ModuleInfo};
-use super::{check, return_checks, wrap};
+use super::{check, image, return_checks, wrap};
 use crate::attempt::direct;
 use crate::{LoadError, Role};
 
@@ -20,6 +20,7 @@ impl Source {
     /// Chooses the form in which a module of this role is compiled.
     pub(crate) fn of(bytes: &[u8], info: &ModuleInfo, role: Role) -> Result<Self, LoadError> {
         match info.form {
+            Form::Component if image::is_engine(bytes) => Self::engine(bytes),
             Form::Component => Ok(Self::Component(bytes.to_vec())),
             Form::Core if check::is_plain_program(info, role) => Ok(Self::Core(bytes.to_vec())),
             Form::Core if role == Role::Handler && direct::is_possible(info) => {
@@ -28,6 +29,12 @@ impl Source {
             }
             Form::Core => wrap::core_module(bytes, info, role).map(Self::Component),
         }
+    }
+
+    /// An engine, which imports its memory.
+    pub(crate) fn engine(bytes: &[u8]) -> Result<Self, LoadError> {
+        let linked = image::linked(bytes).map(Self::Component);
+        linked.ok_or_else(|| LoadError::Compile("its core modules cannot be linked".to_owned()))
     }
 
     /// Compiles it, in the form that [`Code::deserialize`] reads.

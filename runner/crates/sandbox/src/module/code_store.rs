@@ -63,7 +63,7 @@ impl CodeStore {
     /// Whether the module loads without the compiler.
     pub(crate) fn has(&self, bytes: &[u8], sha256: &str) -> bool {
         let is_cached = |sha256: &str| self.cache.as_ref().is_some_and(|cache| cache.has(sha256));
-        let engine = || Some(sha256_of(&Separated::of(bytes)?.engine()?));
+        let engine = || Separated::of(bytes).map(|separated| sha256_of(&separated.engine()));
         is_cached(sha256)
             || engine().is_some_and(|engine| self.in_memory(&engine).is_some() || is_cached(&engine))
     }
@@ -90,9 +90,7 @@ impl CodeStore {
                 // The whole module may compile, or gives an error with the offsets of its file.
                 Err(LoadError::Compile(_))
                     if clock::monotonic().duration_since(begun) < self.compile_time_max => {}
-                Ok(None) => {}
-                Ok(Some(ready)) => return Ok(ready),
-                Err(error) => return Err(error),
+                ready => return ready,
             }
         }
         let fits = |code: &Code| self.build(code.resources_required());
@@ -102,9 +100,9 @@ impl CodeStore {
         Ok(Ready { code, image: None, build })
     }
 
-    /// The code of its engine, with its image. `None` if it has no engine.
-    pub(crate) fn of_separated(&self, separated: &Separated<'_>) -> Result<Option<Ready>, LoadError> {
-        let Some(engine) = separated.engine() else { return Ok(None) };
+    /// The code of its engine, with its image.
+    pub(crate) fn of_separated(&self, separated: &Separated<'_>) -> Result<Ready, LoadError> {
+        let engine = separated.engine();
         let build = self.build(Some(ResourcesRequired {
             num_memories: 1,
             max_initial_memory_size: None,
@@ -114,12 +112,7 @@ impl CodeStore {
         let sha256 = sha256_of(&engine);
         let (code, compile_ms) = match self.in_memory(&sha256) {
             Some(code) => (code, None),
-            None => self.compiled(
-                &engine,
-                &sha256,
-                || Ok(Source::Component(engine.clone())),
-                |_| Ok(build.clone()),
-            )?,
+            None => self.compiled(&engine, &sha256, || Source::engine(&engine), |_| Ok(build.clone()))?,
         };
         let mut engines = self.engines.lock();
         engines.retain(|_, code| code.strong_count() > 0);
@@ -128,7 +121,7 @@ impl CodeStore {
         // This needs no compile process: the only code of an image is our own.
         let image = wasmtime::Module::new(&self.engine, separated.image()).map_err(no_memory)?;
         image.initialize_copy_on_write_image().map_err(no_memory)?;
-        Ok(Some(Ready { code, image: Some(image), build: Build { compile_ms, ..build } }))
+        Ok(Ready { code, image: Some(image), build: Build { compile_ms, ..build } })
     }
 
     fn in_memory(&self, engine_sha256: &str) -> Option<Arc<Code>> {

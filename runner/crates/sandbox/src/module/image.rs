@@ -1,28 +1,34 @@
 //! Separates a large component into its code and the image of its memory.
 //!
 //! A handler in JavaScript or Python is an interpreter, with the handler's program in its memory. So its versions differ
-//! in their data alone. Without the data they are the same component, the *engine*, which is compiled once. The engine
-//! imports a core module, the *image*, which defines the memory with its contents.
+//! in their data alone. Without the data they are the same component, the *engine*, which is compiled once. Its compiled
+//! code imports a core module, the *image*, which defines the memory with its contents: see `link`.
 //!
 //! Only components of a plain shape are separated: see [`Separated::of`]. All others are compiled whole.
 
 mod binary;
-mod engine;
+mod graph;
+mod link;
+mod merge;
 
 use std::borrow::Cow;
 
-use wasm_encoder::reencode::{Reencode, ReencodeComponent};
+use wasm_encoder::reencode::{Reencode, RoundtripReencoder};
 use wasm_encoder::{self as encoder, RawSection, Section};
 
 use self::binary::{HEADER_BYTES, ITEMS_MAX, data_section, id, items, raw, reader, sections};
-use self::engine::{Engine, Shift};
+pub(crate) use self::link::linked;
 use super::module_info::{self, Form};
-use crate::limits::engine::CORE_INSTANCES_MAX;
+use crate::limits::engine::{CORE_INSTANCES_MAX, TABLES_OF_MODULE_MAX};
 
 /// The engine's import of the image.
 pub(crate) const IMAGE: &str = "hourhand-image";
 /// The engine's export that returns its whole memory.
 pub(crate) const READ_MEMORY: &str = "hourhand-read-memory";
+/// Part of the cache keys: change it with the way in which engines are linked.
+pub(crate) const RULE: u32 = 1;
+/// The last section of an engine. It makes the bytes decide how they are compiled, as their hash is the key of the code.
+const MARK: &[u8] = b"\0\x10\x0fhourhand.engine";
 /// A component with less code compiles in a moment, and most likely is no interpreter.
 const CODE_BYTES_MIN: usize = 2 << 20;
 /// An image has no gaps, so that instances can map it. It may be this many times as large as its file.
@@ -92,11 +98,7 @@ impl<'a> Separated<'a> {
                             items::<wasmparser::Table<'_>>(section.data)?.iter().map(|t| t.ty.initial),
                         );
                     }
-                    id::MEMORIES => {
-                        memories.extend(
-                            items::<wasmparser::MemoryType>(section.data)?.into_iter().map(|m| (index, m)),
-                        );
-                    }
+                    id::MEMORIES => memories.push((index, memory_of(section.data)?)),
                     _ => {}
                 }
                 (tables.len() + memories.len() < ITEMS_MAX).then_some(())?;
@@ -106,45 +108,19 @@ impl<'a> Separated<'a> {
         let owner = modules.swap_remove(index as usize);
         let data = data_of(&owner)?;
         let end = data.iter().map(|(offset, bytes)| offset + bytes.len()).max()?;
-        let fits = end as u64 <= memory.initial.saturating_mul(PAGE_BYTES as u64)
+        let fits = end as u64 <= memory.minimum.saturating_mul(PAGE_BYTES as u64)
             && end <= IMAGE_PER_FILE_MAX * bytes.len();
         let is_plain = !memory.memory64 && !memory.shared && memory.page_size_log2.is_none();
-        let memory = Shift.memory_type(memory).ok()?;
-        (code_bytes >= CODE_BYTES_MIN && fits && is_plain).then_some(Self {
-            bytes,
-            sections,
-            owner: (index, owner),
-            memory,
-            pages_imported,
-            data,
-            tables,
-        })
+        (code_bytes >= CODE_BYTES_MIN && fits && is_plain && tables.len() <= TABLES_OF_MODULE_MAX as usize)
+            .then_some(Self { bytes, sections, owner: (index, owner), memory, pages_imported, data, tables })
     }
 
-    /// The component without its data and its custom sections. `None` if it passes core modules around.
-    pub(crate) fn engine(&self) -> Option<Vec<u8>> {
+    /// The component without its data and its custom sections.
+    pub(crate) fn engine(&self) -> Vec<u8> {
         // Not the initial size: that differs between versions.
-        let memory = encoder::MemoryType { minimum: self.pages_imported, ..self.memory };
-        let mut engine = Engine::importing_image(memory);
-        let mut modules = 0;
-        for section in &self.sections {
-            engine.count(section)?;
-            match section.id {
-                id::CUSTOM => {}
-                id::MODULE if modules == self.owner.0 => {
-                    engine.add(&raw(id::MODULE, &self.owner_importing(memory)?))
-                }
-                id::CORE_INSTANCES => engine.add(&self.core_instances(section.data)?),
-                id::ALIASES => {
-                    let mut aliases = encoder::ComponentAliasSection::new();
-                    Shift.parse_component_alias_section(&mut aliases, reader(section.data)?).ok()?;
-                    engine.add(&aliases);
-                }
-                _ => engine.add(section),
-            }
-            modules += u32::from(section.id == id::MODULE);
-        }
-        Some(engine.exporting_memory())
+        let mut engine = self.rebuilt(self.pages_imported, None);
+        engine.extend(MARK);
+        engine
     }
 
     /// The core module with the memory. It has none of the component's code.
@@ -176,58 +152,42 @@ impl<'a> Separated<'a> {
 
     /// The whole component again, with other contents of its memory, and one more custom section.
     pub(crate) fn with_memory(&self, contents: &[u8], name: &str, custom: &[u8]) -> Vec<u8> {
-        let memory = encoder::MemoryType { minimum: (contents.len() / PAGE_BYTES) as u64, ..self.memory };
-        let mut owner = encoder::Module::new();
-        for section in &self.owner.1 {
-            match section.id {
-                id::MEMORIES => owner.section(encoder::MemorySection::new().memory(memory)),
-                id::DATA => owner.section(&data_section(segments(contents))),
-                id::DATA_COUNT => &mut owner,
-                _ => owner.section(section),
-            };
-        }
-        let (mut whole, mut modules) = (self.bytes[..HEADER_BYTES].to_vec(), 0);
-        for section in &self.sections {
-            let is_owner = section.id == id::MODULE && modules == self.owner.0;
-            raw(section.id, if is_owner { owner.as_slice() } else { section.data }).append_to(&mut whole);
-            modules += u32::from(section.id == id::MODULE);
-        }
+        let mut whole = self.rebuilt((contents.len() / PAGE_BYTES) as u64, Some(contents));
         encoder::CustomSection { name: Cow::from(name), data: Cow::from(custom) }.append_to(&mut whole);
         whole
     }
 
-    /// The module that defined the memory, now with an import of it.
-    fn owner_importing(&self, memory: encoder::MemoryType) -> Option<Vec<u8>> {
-        let mut module = encoder::Module::new();
+    /// Without `contents`, it has no custom sections either.
+    fn rebuilt(&self, pages: u64, contents: Option<&[u8]>) -> Vec<u8> {
+        let memory = encoder::MemoryType { minimum: pages, ..self.memory };
+        let mut owner = encoder::Module::new();
         for section in &self.owner.1 {
-            match section.id {
-                id::IMPORTS => {
-                    let mut imports = encoder::ImportSection::new();
-                    Shift.parse_import_section(&mut imports, reader(section.data)?).ok()?;
-                    module.section(imports.import(IMAGE, "memory", memory))
-                }
-                id::MEMORIES | id::DATA | id::DATA_COUNT => &mut module,
-                _ => module.section(section),
+            match (section.id, contents) {
+                (id::MEMORIES, _) => owner.section(encoder::MemorySection::new().memory(memory)),
+                (id::DATA, Some(contents)) => owner.section(&data_section(segments(contents))),
+                (id::DATA | id::DATA_COUNT, _) => &mut owner,
+                _ => owner.section(section),
             };
         }
-        Some(module.finish())
-    }
-
-    fn core_instances(&self, section: &[u8]) -> Option<encoder::InstanceSection> {
-        let mut instances = encoder::InstanceSection::new();
-        for instance in items(section)? {
-            match instance {
-                wasmparser::Instance::Instantiate { module_index, args } if module_index == self.owner.0 => {
-                    let given = args.iter().map(|arg| (arg.name, Shift.instance_index(arg.index)));
-                    let all =
-                        given.chain([(IMAGE, 0)]).map(|(name, at)| (name, encoder::ModuleArg::Instance(at)));
-                    instances.instantiate(Shift.module_index(module_index), all.collect::<Vec<_>>());
-                }
-                other => Shift.parse_instance(&mut instances, other).ok()?,
-            }
+        let (mut whole, mut modules) = (self.bytes[..HEADER_BYTES].to_vec(), 0);
+        for section in self.sections.iter().filter(|section| section.id != id::CUSTOM || contents.is_some()) {
+            let is_owner = section.id == id::MODULE && modules == self.owner.0;
+            raw(section.id, if is_owner { owner.as_slice() } else { section.data }).append_to(&mut whole);
+            modules += u32::from(section.id == id::MODULE);
         }
-        Some(instances)
+        whole
     }
+}
+
+/// Whether these bytes are to be compiled as an engine.
+pub(crate) fn is_engine(bytes: &[u8]) -> bool {
+    bytes.ends_with(MARK)
+}
+
+/// The memory of a section that defines exactly one.
+fn memory_of(section: &[u8]) -> Option<encoder::MemoryType> {
+    let [memory] = items(section)?[..] else { return None };
+    RoundtripReencoder.memory_type(memory).ok()
 }
 
 /// The data segments of the module that defines the memory. It must have imports, but none of a memory.

@@ -53,7 +53,7 @@ pub(crate) fn prepare<'a>(
     let shape = || no_engine("expected the component of an interpreter, with one memory".to_owned());
     sandbox.loader.checked(bytes)?;
     let engine = Separated::of(bytes).ok_or_else(shape)?;
-    let ready = sandbox.loader.code.of_separated(&engine)?.ok_or_else(shape)?;
+    let ready = sandbox.loader.code.of_separated(&engine)?;
     sandbox.trim_cache();
     let Ready { code, image: Some(image), .. } = ready else { return Err(shape().into()) };
     let Code::Component(component) = &*code else { return Err(shape().into()) };

@@ -11,9 +11,15 @@ pub(super) const HEADER_BYTES: usize = 8;
 pub(super) mod id {
     pub(crate) const CUSTOM: u8 = 0;
     // Of core modules.
+    pub(crate) const CORE_TYPES: u8 = 1;
     pub(crate) const IMPORTS: u8 = 2;
+    pub(crate) const CORE_FUNCTIONS: u8 = 3;
     pub(crate) const TABLES: u8 = 4;
     pub(crate) const MEMORIES: u8 = 5;
+    pub(crate) const GLOBALS: u8 = 6;
+    pub(crate) const CORE_EXPORTS: u8 = 7;
+    pub(crate) const START: u8 = 8;
+    pub(crate) const ELEMENTS: u8 = 9;
     pub(crate) const CODE: u8 = 10;
     pub(crate) const DATA: u8 = 11;
     pub(crate) const DATA_COUNT: u8 = 12;

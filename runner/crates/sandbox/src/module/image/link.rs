@@ -1,0 +1,228 @@
+//! Rewrites an engine before it is compiled: it imports its memory from the image, and its core modules become one.
+//!
+//! Python is a dozen shared libraries that fill one table. wasmtime sets each element of an imported table at each
+//! instantiation, which took half of a job's time. In one module, with constant offsets, it sets them on first use.
+//! Only instances that need an allocator of the others stay apart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wasm_encoder::reencode::{ReencodeComponent, RoundtripReencoder};
+use wasm_encoder::{self as encoder, ExportKind, RawSection};
+use wasmparser::{CanonicalFunction, ComponentAlias, ComponentExternalKind, Validator};
+
+use super::binary::{id, items, sections};
+use super::graph::{Graph, Item, Operands, Space};
+use super::merge::{kind, merged, name};
+use super::{IMAGE, READ_MEMORY, memory_of};
+
+/// The engine as the compiler gets it. `None` if it is invalid, or uses a feature that is not linked.
+pub(crate) fn linked(engine: &[u8]) -> Option<Vec<u8>> {
+    let types = Validator::new().validate_all(engine).ok()?;
+    let sections = sections(engine)?;
+    let graph = Graph::of(&sections)?;
+    let memory = graph.instances.iter().find_map(|instance| memory_of(instance.section(id::MEMORIES)?))?;
+    let mut linker = Linker::new(&graph, memory);
+    for (place, section) in sections.iter().enumerate() {
+        linker.add(place, section)?;
+    }
+    linker.main()?;
+    linker.export_memory(types.as_ref().component_type_count(), types.as_ref().component_function_count());
+    Some(linker.component.finish())
+}
+
+struct Linker<'a> {
+    graph: &'a Graph<'a>,
+    memory: encoder::MemoryType,
+    /// The items that are used outside of the module that will define them.
+    wanted: BTreeSet<Item>,
+    component: encoder::Component,
+    /// The sizes of the new component's index spaces.
+    modules: u32,
+    core_instances: u32,
+    core_items: [u32; 3],
+    canonicals: usize,
+    /// The new core instance of each old one.
+    instances: BTreeMap<usize, u32>,
+    /// The new index of each item that has one so far.
+    indexes: BTreeMap<Item, u32>,
+}
+
+impl<'a> Linker<'a> {
+    /// Begins with the image as core module 0 and core instance 0.
+    fn new(graph: &'a Graph<'a>, memory: encoder::MemoryType) -> Self {
+        let apart = graph.instances.iter().filter(|instance| !instance.is_main);
+        let imports = apart.flat_map(|instance| instance.imports.iter().flatten()).map(|(item, _)| item);
+        let mut image = encoder::ModuleType::new();
+        image.ty().function([], [encoder::ValType::I32]);
+        image.export("memory", memory.into()).export("read", encoder::EntityType::Function(0));
+        let mut types = encoder::CoreTypeSection::new();
+        types.ty().module(&image);
+        let mut component = encoder::Component::new();
+        component
+            .section(&types)
+            .section(
+                encoder::ComponentImportSection::new().import(IMAGE, encoder::ComponentTypeRef::Module(0)),
+            )
+            .section(encoder::InstanceSection::new().instantiate(0, Vec::<(&str, encoder::ModuleArg)>::new()))
+            .section(&alias(0, ExportKind::Memory, "memory"));
+        Self {
+            graph,
+            memory,
+            wanted: imports.chain(&graph.operands).copied().collect(),
+            component,
+            modules: 1,
+            core_instances: 1,
+            core_items: [0; 3],
+            canonicals: 0,
+            instances: BTreeMap::new(),
+            indexes: BTreeMap::from([(Item::Memory, 0)]),
+        }
+    }
+
+    /// Takes over a section. Indexes of the component's own items stay the same.
+    fn add(&mut self, place: usize, section: &RawSection<'_>) -> Option<()> {
+        let graph = self.graph;
+        match section.id {
+            id::CUSTOM | id::MODULE => {}
+            id::CORE_INSTANCES => {
+                for (number, instance) in graph.instances.iter().enumerate() {
+                    if instance.place == place && !instance.is_main {
+                        self.main()?;
+                        self.instantiate(&[number])?;
+                    }
+                }
+            }
+            id::ALIASES => {
+                let mut aliases = encoder::ComponentAliasSection::new();
+                for alias in items(section.data)? {
+                    if !matches!(alias, ComponentAlias::CoreInstanceExport { .. }) {
+                        matches!(alias, ComponentAlias::InstanceExport { kind, .. } if kind != ComponentExternalKind::Module)
+                            .then_some(())?;
+                        aliases.alias(RoundtripReencoder.component_alias(alias).ok()?);
+                    }
+                }
+                self.component.section(&aliases);
+            }
+            id::FUNCTIONS => {
+                items(section.data)?.into_iter().try_for_each(|function| self.define(function))?
+            }
+            _ => {
+                has_no_core_index(section)?.then_some(())?;
+                self.component.section(section);
+            }
+        }
+        Some(())
+    }
+
+    fn define(&mut self, function: CanonicalFunction) -> Option<()> {
+        let is_core = !matches!(function, CanonicalFunction::Lift { .. });
+        let functions = &self.graph.spaces[Space::Functions as usize];
+        let mut section = encoder::CanonicalFunctionSection::new();
+        Operands(|index| self.index(functions[index as usize]))
+            .parse_component_canonical(&mut section, function)
+            .ok()?;
+        self.component.section(&section);
+        if is_core {
+            self.note(Item::Canonical(self.canonicals), Space::Functions);
+            self.canonicals += 1;
+        }
+        Some(())
+    }
+
+    /// Instantiates the main module, as late as possible: its imports must be defined by then.
+    fn main(&mut self) -> Option<()> {
+        let instances = &self.graph.instances;
+        let members: Vec<usize> = (0..instances.len()).filter(|number| instances[*number].is_main).collect();
+        match members.first() {
+            Some(first) if !self.instances.contains_key(first) => self.instantiate(&members),
+            _ => Some(()),
+        }
+    }
+
+    fn instantiate(&mut self, members: &[usize]) -> Option<()> {
+        let (module, imports) = merged(self.graph, members, &self.wanted, self.memory)?;
+        let mut given = Vec::new();
+        for item in imports {
+            let kind = match item {
+                Item::Memory => ExportKind::Memory,
+                Item::Canonical(_) => ExportKind::Func,
+                Item::Defined(_, space, _) => kind(space),
+            };
+            given.push((name(item), kind, self.index(item)?));
+        }
+        let mut instances = encoder::InstanceSection::new();
+        instances
+            .export_items(given)
+            .instantiate(self.modules, [("", encoder::ModuleArg::Instance(self.core_instances))]);
+        self.component.section(&encoder::ModuleSection(&module)).section(&instances);
+        self.instances.extend(members.iter().map(|number| (*number, self.core_instances + 1)));
+        self.modules += 1;
+        self.core_instances += 2;
+        Some(())
+    }
+
+    /// The index of an item in the new component. `None` if it can't have one yet.
+    fn index(&mut self, item: Item) -> Option<u32> {
+        if let Item::Defined(number, space, _) = item
+            && !self.indexes.contains_key(&item)
+        {
+            self.main()?;
+            self.component.section(&alias(*self.instances.get(&number)?, kind(space), &name(item)));
+            self.note(item, space);
+        }
+        self.indexes.get(&item).copied()
+    }
+
+    fn note(&mut self, item: Item, space: Space) {
+        self.indexes.insert(item, self.core_items[space as usize]);
+        self.core_items[space as usize] += 1;
+    }
+
+    /// Adds [`READ_MEMORY`] to a component that has so many types and functions.
+    fn export_memory(&mut self, types: u32, functions: u32) {
+        let mut list = encoder::ComponentTypeSection::new();
+        list.defined_type().list(encoder::PrimitiveValType::U8);
+        let result = encoder::ComponentValType::Type(types);
+        list.function().params(Vec::<(&str, encoder::ComponentValType)>::new()).result(Some(result));
+        let mut lift = encoder::CanonicalFunctionSection::new();
+        lift.lift(
+            self.core_items[Space::Functions as usize],
+            types + 1,
+            [encoder::CanonicalOption::Memory(0)],
+        );
+        let mut export = encoder::ComponentExportSection::new();
+        export.export(READ_MEMORY, encoder::ComponentExportKind::Func, functions, None);
+        self.component
+            .section(&alias(0, ExportKind::Func, "read"))
+            .section(&list)
+            .section(&lift)
+            .section(&export);
+    }
+}
+
+fn alias(instance: u32, kind: ExportKind, name: &str) -> encoder::ComponentAliasSection {
+    let mut section = encoder::ComponentAliasSection::new();
+    section.alias(encoder::Alias::CoreInstanceExport { instance, kind, name });
+    section
+}
+
+/// Whether a section can be copied: it refers to no core module, and to no destructor of a resource.
+fn has_no_core_index(section: &RawSection<'_>) -> Option<bool> {
+    let is_module = |kind| kind == ComponentExternalKind::Module;
+    Some(match section.id {
+        id::TYPES => {
+            !items(section.data)?.iter().any(|ty| matches!(ty, wasmparser::ComponentType::Resource { .. }))
+        }
+        id::EXPORTS => {
+            !items::<wasmparser::ComponentExport<'_>>(section.data)?.iter().any(|e| is_module(e.kind))
+        }
+        id::INSTANCES => !items(section.data)?.iter().any(|instance| match instance {
+            wasmparser::ComponentInstance::Instantiate { args, .. } => {
+                args.iter().any(|arg| is_module(arg.kind))
+            }
+            wasmparser::ComponentInstance::FromExports(exports) => exports.iter().any(|e| is_module(e.kind)),
+        }),
+        id::COMPONENT | id::COMPONENT_IMPORTS => true,
+        _ => false,
+    })
+}
