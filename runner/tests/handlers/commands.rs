@@ -217,7 +217,7 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
         assert_failed(&run("do exit 7 why").await, Reason::Exit, "exit code 1: why");
     });
     for (bytes, form) in [(bytes(), Form::Core), (&component, Form::Component)] {
-        let inspection = inspect(Format::Wasm, "c", bytes, Limits::default().memory_bytes);
+        let inspection = inspect(Format::Wasm, "c", bytes, Limits::default().memory_bytes, None);
         assert_eq!((inspection.form, inspection.role), (Some(form), Some(Role::Command)));
         let build = inspection.build.expect("it loads");
         assert!(build.memories >= 1 && build.compile_ms.is_some(), "{build:?}");
@@ -227,7 +227,7 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
     let at: Vec<usize> =
         newer.windows(version.len()).enumerate().filter(|(_, w)| *w == version).map(|(at, _)| at).collect();
     at.iter().for_each(|at| newer[at + version.len() - 1] = b'3');
-    let refusal = inspect(Format::Wasm, "c", &newer, Limits::default().memory_bytes)
+    let refusal = inspect(Format::Wasm, "c", &newer, Limits::default().memory_bytes, None)
         .refusal
         .expect("is refused")
         .to_string();

@@ -4,18 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{JobLog, LoadError, Module, Sandbox, SandboxConfig, StopSignal, sha256_of};
+use hourhand::sandbox::{
+    Format, JobLog, LoadError, Module, Sandbox, SandboxConfig, StopSignal, inspect, sha256_of,
+};
 use wasm_encoder::{BlockType, Instruction as I, ValType};
 
 use crate::guests::{Guest, RESULT, TEXT, as_component, at, guest, job, limits, ok, put};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// A guest with as much code as an interpreter. Its job adds `step` to the first byte of its text, and returns the text.
+/// A guest with as much code as an interpreter. Its job adds `step` to the first byte of its text, and returns the text
+/// with the number of its heap's page.
 fn interpreter(step: i32) -> Guest {
     let ballast = || std::iter::repeat_n([I::I64Const(i64::MAX), I::Drop], 100_000).flatten();
     let add = [I::I32Const(TEXT), I::I32Const(TEXT), I::I32Load8U(at(0)), I::I32Const(step), I::I32Add];
-    guest(add.into_iter().chain([I::I32Store8(at(0))]).chain(ok(TEXT, 12)))
+    let page = [I::I32Const(TEXT), I::GlobalGet(0), I::I32Const(16), I::I32ShrU, I::I32Const(48), I::I32Add];
+    let stores = add.into_iter().chain([I::I32Store8(at(0))]).chain(page).chain([I::I32Store8(at(12))]);
+    guest(stores.chain(ok(TEXT, 13)))
         .import("wasi:clocks/monotonic-clock@0.2.12", "now", &[], &[ValType::I64])
         .import("hourhand:job/host@0.1.0", "is-cancelled", &[], &[ValType::I32])
         .start(ballast())
@@ -54,7 +59,10 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
     let start =
         |cache_dir| Sandbox::new(SandboxConfig { concurrency: 1, cache_dir, ..Default::default() }).unwrap();
     let version = |step, text, pages| as_component(&interpreter(step).text(text).pages(pages).build());
-    let (first, second) = (version(1, "a first text", 2), version(1, "one more try", 9));
+    let (first, mut second) = (version(1, "a first text", 2), version(1, "one more try", 9));
+    // The initial value of a variable is data too: its heap begins at 3 << 16, not at 1 << 16.
+    let heap = second.windows(7).position(|bytes| bytes == [0x7f, 1, 0x41, 0x80, 0x80, 4, 0x0b]).unwrap();
+    second[heap + 5] = 12;
     for cache_dir in [None, Some(dir.path().join("code"))] {
         let sandbox = start(cache_dir);
         assert!(!sandbox.has_code(&second, &sha256_of(&second)));
@@ -64,16 +72,18 @@ async fn versions_that_differ_in_their_data_are_compiled_once_and_share_nothing_
         assert_eq!((one.build().compile_ms.is_some(), two.build().compile_ms), (true, None));
         assert_eq!((two.build().memories, two.memory_needed()), (1, 9 << 16));
         for _ in 0..3 {
-            assert_eq!(result(&sandbox, &one).await, "b first text");
-            assert_eq!(result(&sandbox, &two).await, "pne more try");
+            assert_eq!(result(&sandbox, &one).await, "b first text1");
+            assert_eq!(result(&sandbox, &two).await, "pne more try3");
         }
     }
     let restarted = start(Some(dir.path().join("code")));
     assert_eq!(restarted.load("k", &version(1, "a third text", 3)).unwrap().build().compile_ms, None);
     assert_eq!(std::fs::read_dir(dir.path().join("code")).unwrap().count(), 1);
+    let inspection = inspect(Format::Wasm, "k", &second, 1 << 20, Some(&dir.path().join("code")));
+    assert_eq!(inspection.build.unwrap().compile_ms, None);
     let other_code = restarted.load("k", &version(2, "a first text", 2)).unwrap();
     assert!(other_code.build().compile_ms.is_some());
-    assert_eq!(result(&restarted, &other_code).await, "c first text");
+    assert_eq!(result(&restarted, &other_code).await, "c first text1");
 }
 
 #[tokio::test]
@@ -81,7 +91,7 @@ async fn a_large_component_of_another_shape_is_compiled_whole() {
     let sandbox = Sandbox::new(SandboxConfig { concurrency: 1, ..SandboxConfig::default() }).unwrap();
     let two_memories = as_component(&interpreter(1).text("a first text").second_memory().build());
     let module = sandbox.load("k", &two_memories).unwrap();
-    assert_eq!((module.build().memories, result(&sandbox, &module).await.as_str()), (2, "b first text"));
+    assert_eq!((module.build().memories, result(&sandbox, &module).await.as_str()), (2, "b first text1"));
     // The error has the offset in the file, not in the engine.
     let mut invalid = as_component(&interpreter(1).build());
     let drop = invalid.windows(2).position(|bytes| bytes == [0x1a, 0x42]).unwrap();
@@ -109,7 +119,7 @@ async fn an_engine_keeps_the_program_that_it_prepared_and_names_what_failed() {
         let module = sandbox.load("k", &made(&engine, &program, PATIENCE).unwrap()).unwrap();
         assert_eq!(module.build().compile_ms, None, "the engine was compiled for the snapshot");
         assert_eq!((module.declared()[0].kind.as_str(), module.memory_needed()), (kind, 5 << 16));
-        assert_eq!(result(&sandbox, &module).await, program);
+        assert_eq!(result(&sandbox, &module).await, program + "1");
     }
     for (program, time_max, cause) in [
         ("1", PATIENCE, "called hourhand:job/host.is-cancelled, which works only in a job"),
@@ -122,7 +132,8 @@ async fn an_engine_keeps_the_program_that_it_prepared_and_names_what_failed() {
         let error = made(&engine, program, time_max).unwrap_err();
         assert!(error.contains(cause), "{program}: {error}");
     }
-    for other in [as_component(&interpreter(0).build()), interpreter(0).build()] {
+    let snapshot = made(&engine, r#"{"kind":"a"}"#, PATIENCE).unwrap();
+    for other in [as_component(&interpreter(0).build()), interpreter(0).build(), snapshot] {
         let error = made(&other, "", PATIENCE).unwrap_err();
         assert!(error.starts_with("it is no engine: "), "{error}");
     }

@@ -11,7 +11,7 @@ use crate::guests::{TEXT, WIT, at, echo, guest, limits, ok, run};
 
 /// Describes a module for a runner with the default limits.
 fn inspect(name: &str, bytes: &[u8]) -> Inspection {
-    sandbox::inspect(sandbox::Format::Wasm, name, bytes, sandbox::Limits::default().memory_bytes)
+    sandbox::inspect(sandbox::Format::Wasm, name, bytes, sandbox::Limits::default().memory_bytes, None)
 }
 
 fn memory(memory64: bool, shared: bool) -> MemoryType {

@@ -21,7 +21,7 @@ pub(crate) mod restarts;
 
 /// The result of `handler check`, without operator limits.
 fn looked_at(path: &Path, bytes: &[u8]) -> FileCheck {
-    check_file(path, bytes, &Operator::default(), Limits::default().memory_bytes)
+    check_file(path, bytes, &Operator::default(), Limits::default().memory_bytes, None)
 }
 
 #[tokio::test]

@@ -30,9 +30,15 @@ pub struct FileCheck {
 
 /// Checks the file `path` with these bytes, and the manifest beside it, for a runner with these settings. Runs no
 /// handler. Blocking: it compiles the module.
-pub fn check_file(path: &Path, bytes: &[u8], operator: &Operator, memory_bytes_max: u64) -> FileCheck {
+pub fn check_file(
+    path: &Path,
+    bytes: &[u8],
+    operator: &Operator,
+    memory_bytes_max: u64,
+    cache_dir: Option<&Path>,
+) -> FileCheck {
     let (format, stem) = (format_of(path), stem_of(path));
-    let inspection = inspect(format, &stem, bytes, memory_bytes_max);
+    let inspection = inspect(format, &stem, bytes, memory_bytes_max, cache_dir);
     let unseen =
         || "a runner looks at *.wasm and *.sql only, and at no file whose name begins with a dot".to_owned();
     let first = module_path::of(path.parent().unwrap_or(Path::new("")), &stem);

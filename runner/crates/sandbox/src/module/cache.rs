@@ -60,6 +60,11 @@ impl CodeCache {
         Some(code)
     }
 
+    /// Counts the module's file as used now: its code is in use, but was not read from it.
+    pub(crate) fn touch(&self, sha256: &str) {
+        touch(&self.path(sha256));
+    }
+
     /// Writes the output of [`framed`] to the cache. A failure is logged, and the next start compiles again.
     pub(crate) fn put(&self, sha256: &str, framed: &[u8]) {
         match own_dir::write_whole(&self.path(sha256), framed, File::sync_all) {

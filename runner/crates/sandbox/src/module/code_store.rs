@@ -111,7 +111,10 @@ impl CodeStore {
         }))?;
         let sha256 = sha256_of(&engine);
         let (code, compile_ms) = match self.in_memory(&sha256) {
-            Some(code) => (code, None),
+            Some(code) => {
+                self.cache.iter().for_each(|cache| cache.touch(&sha256));
+                (code, None)
+            }
             None => self.compiled(&engine, &sha256, || Source::engine(&engine), |_| Ok(build.clone()))?,
         };
         let mut engines = self.engines.lock();

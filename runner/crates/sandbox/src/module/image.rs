@@ -17,6 +17,7 @@ use wasm_encoder::reencode::{Reencode, RoundtripReencoder};
 use wasm_encoder::{self as encoder, RawSection, Section};
 
 use self::binary::{HEADER_BYTES, ITEMS_MAX, data_section, id, items, raw, reader, sections};
+use self::graph::Item;
 pub(crate) use self::link::linked;
 use super::module_info::{self, Form};
 use crate::limits::engine::{CORE_INSTANCES_MAX, TABLES_OF_MODULE_MAX};
@@ -26,21 +27,31 @@ pub(crate) const IMAGE: &str = "hourhand-image";
 /// The engine's export that returns its whole memory.
 pub(crate) const READ_MEMORY: &str = "hourhand-read-memory";
 /// Part of the cache keys: change it with the way in which engines are linked.
-pub(crate) const RULE: u32 = 1;
+pub(crate) const RULE: u32 = 2;
 /// The last section of an engine. It makes the bytes decide how they are compiled, as their hash is the key of the code.
 const MARK: &[u8] = b"\0\x10\x0fhourhand.engine";
 /// A component with less code compiles in a moment, and most likely is no interpreter.
 const CODE_BYTES_MIN: usize = 2 << 20;
-/// An image has no gaps, so that instances can map it. It may be this many times as large as its file.
-const IMAGE_PER_FILE_MAX: usize = 8;
+/// An image has no gaps, so that instances can map it. It may be this many times as large as its data, or as large as
+/// the images that wasmtime makes of any module.
+const IMAGE_PER_DATA_MAX: usize = 4;
+const IMAGE_BYTES_FREE: usize = 16 << 20;
+/// A module with so few globals may point into the heap with them, as the adapter of WASI does. Their initial values
+/// count as data. The hundreds of a library are addresses of its code and constants.
+const VARIABLES_MAX: usize = 4;
+/// The type of a variable's initial value in the image.
+const INITIAL: encoder::GlobalType =
+    encoder::GlobalType { val_type: encoder::ValType::I32, mutable: false, shared: false };
 const PAGE_BYTES: usize = 64 << 10;
 
 /// A component whose memory can be taken out.
 pub(crate) struct Separated<'a> {
     bytes: &'a [u8],
     sections: Vec<RawSection<'a>>,
-    /// The core module that defines the memory: its index, and its sections.
-    owner: (u32, Vec<RawSection<'a>>),
+    /// The sections of each core module.
+    modules: Vec<Vec<RawSection<'a>>>,
+    /// The index of the one that defines the memory.
+    owner: usize,
     memory: encoder::MemoryType,
     /// The most pages that an import of the memory asks for.
     pages_imported: u64,
@@ -62,11 +73,12 @@ impl<'a> Separated<'a> {
         for section in &sections {
             match section.id {
                 id::MODULE if modules.len() < CORE_INSTANCES_MAX as usize => {
+                    (module_info::form_of(section.data)? == Form::Core).then_some(())?;
                     modules.push(binary::sections(section.data)?);
                 }
                 id::CORE_INSTANCES => {
-                    for instance in items(section.data)? {
-                        if let wasmparser::Instance::Instantiate { module_index, .. } = instance {
+                    for instance in reader(section.data)? {
+                        if let wasmparser::Instance::Instantiate { module_index, .. } = instance.ok()? {
                             instances.push(module_index);
                         }
                     }
@@ -105,14 +117,16 @@ impl<'a> Separated<'a> {
             }
         }
         let [(index, memory)] = memories[..] else { return None };
-        let owner = modules.swap_remove(index as usize);
-        let data = data_of(&owner)?;
+        let owner = index as usize;
+        let data = data_of(&modules[owner])?;
+        let data_bytes: usize = data.iter().map(|(_, bytes)| bytes.len()).sum();
         let end = data.iter().map(|(offset, bytes)| offset + bytes.len()).max()?;
         let fits = end as u64 <= memory.minimum.saturating_mul(PAGE_BYTES as u64)
-            && end <= IMAGE_PER_FILE_MAX * bytes.len();
+            && end <= IMAGE_BYTES_FREE + IMAGE_PER_DATA_MAX * data_bytes
+            && pages_imported <= memory.minimum;
         let is_plain = !memory.memory64 && !memory.shared && memory.page_size_log2.is_none();
         (code_bytes >= CODE_BYTES_MIN && fits && is_plain && tables.len() <= TABLES_OF_MODULE_MAX as usize)
-            .then_some(Self { bytes, sections, owner: (index, owner), memory, pages_imported, data, tables })
+            .then_some(Self { bytes, sections, modules, owner, memory, pages_imported, data, tables })
     }
 
     /// The component without its data and its custom sections.
@@ -139,11 +153,23 @@ impl<'a> Separated<'a> {
         types.ty().function([], [encoder::ValType::I32]);
         let mut exports = encoder::ExportSection::new();
         exports.export("memory", encoder::ExportKind::Memory, 0).export("read", encoder::ExportKind::Func, 0);
+        let mut globals = encoder::GlobalSection::new();
+        for (number, module) in self.modules.iter().enumerate() {
+            for (position, value) in variables(module) {
+                exports.export(
+                    &merge::name(Item::Initial(number, position)),
+                    encoder::ExportKind::Global,
+                    globals.len(),
+                );
+                globals.global(INITIAL, &encoder::ConstExpr::i32_const(value));
+            }
+        }
         let mut module = encoder::Module::new();
         module
             .section(&types)
             .section(encoder::FunctionSection::new().function(0))
             .section(encoder::MemorySection::new().memory(self.memory))
+            .section(&globals)
             .section(&exports)
             .section(encoder::CodeSection::new().function(&read))
             .section(&data_section([(0, &contents[..])]));
@@ -157,26 +183,72 @@ impl<'a> Separated<'a> {
         whole
     }
 
-    /// Without `contents`, it has no custom sections either.
+    /// Without `contents`, it has no custom sections either, and its variables are 0.
     fn rebuilt(&self, pages: u64, contents: Option<&[u8]>) -> Vec<u8> {
         let memory = encoder::MemoryType { minimum: pages, ..self.memory };
-        let mut owner = encoder::Module::new();
-        for section in &self.owner.1 {
-            match (section.id, contents) {
-                (id::MEMORIES, _) => owner.section(encoder::MemorySection::new().memory(memory)),
-                (id::DATA, Some(contents)) => owner.section(&data_section(segments(contents))),
-                (id::DATA | id::DATA_COUNT, _) => &mut owner,
-                _ => owner.section(section),
-            };
-        }
-        let (mut whole, mut modules) = (self.bytes[..HEADER_BYTES].to_vec(), 0);
+        let mut modules = self.modules.iter().enumerate().map(|(number, sections)| {
+            let mut module = encoder::Module::new();
+            for section in sections {
+                match (section.id, contents) {
+                    (id::GLOBALS, None) if let Some(globals) = without_values(section.data) => {
+                        module.section(&globals)
+                    }
+                    _ if number != self.owner => module.section(section),
+                    (id::MEMORIES, _) => module.section(encoder::MemorySection::new().memory(memory)),
+                    (id::DATA, Some(contents)) => module.section(&data_section(segments(contents))),
+                    (id::DATA | id::DATA_COUNT, _) => &mut module,
+                    _ => module.section(section),
+                };
+            }
+            module
+        });
+        let mut whole = self.bytes[..HEADER_BYTES].to_vec();
         for section in self.sections.iter().filter(|section| section.id != id::CUSTOM || contents.is_some()) {
-            let is_owner = section.id == id::MODULE && modules == self.owner.0;
-            raw(section.id, if is_owner { owner.as_slice() } else { section.data }).append_to(&mut whole);
-            modules += u32::from(section.id == id::MODULE);
+            let module = if section.id == id::MODULE { modules.next() } else { None };
+            raw(section.id, module.as_ref().map_or(section.data, encoder::Module::as_slice))
+                .append_to(&mut whole);
         }
         whole
     }
+}
+
+/// The globals of a section with at most [`VARIABLES_MAX`], each with its initial value if it is a variable.
+fn few_globals(section: &[u8]) -> Option<Vec<(wasmparser::Global<'_>, Option<i32>)>> {
+    let globals =
+        reader::<wasmparser::Global<'_>>(section).filter(|all| all.count() as usize <= VARIABLES_MAX)?;
+    let with_value = |global: wasmparser::Result<_>| {
+        let global: wasmparser::Global<'_> = global.ok()?;
+        let value = number(&global.init_expr).filter(|_| global.ty.mutable);
+        Some((global, value))
+    };
+    globals.into_iter().map(with_value).collect()
+}
+
+/// The variables of a module: the position of each among the globals that it defines, and its initial value.
+fn variables(module: &[RawSection<'_>]) -> Vec<(u32, i32)> {
+    let globals =
+        module.iter().find(|section| section.id == id::GLOBALS).and_then(|section| few_globals(section.data));
+    (0..)
+        .zip(globals.unwrap_or_default())
+        .filter_map(|(position, (_, value))| Some((position, value?)))
+        .collect()
+}
+
+fn without_values(section: &[u8]) -> Option<encoder::GlobalSection> {
+    let mut globals = encoder::GlobalSection::new();
+    for (global, value) in few_globals(section)? {
+        let own = RoundtripReencoder.const_expr(global.init_expr).ok()?;
+        let ty = RoundtripReencoder.global_type(global.ty).ok()?;
+        globals.global(ty, &value.map_or(own, |_| encoder::ConstExpr::i32_const(0)));
+    }
+    Some(globals)
+}
+
+/// The value of an expression that is only a number.
+fn number(expression: &wasmparser::ConstExpr<'_>) -> Option<i32> {
+    let mut operators = expression.get_operators_reader();
+    let wasmparser::Operator::I32Const { value } = operators.read().ok()? else { return None };
+    operators.is_end_then_eof().then_some(value)
 }
 
 /// Whether these bytes are to be compiled as an engine.
@@ -199,13 +271,7 @@ fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
     imported_pages(only(id::IMPORTS)?)?.is_none().then_some(())?;
     let placed = |segment: wasmparser::Data<'a>| {
         let wasmparser::DataKind::Active { memory_index: 0, offset_expr } = segment.kind else { return None };
-        let mut operators = offset_expr.get_operators_reader();
-        match (operators.read().ok()?, operators.read().ok()?) {
-            (wasmparser::Operator::I32Const { value }, wasmparser::Operator::End) => {
-                Some((value.cast_unsigned() as usize, segment.data))
-            }
-            _ => None,
-        }
+        Some((number(&offset_expr)?.cast_unsigned() as usize, segment.data))
     };
     items(only(id::DATA)?)?.into_iter().map(placed).collect()
 }

@@ -1,5 +1,9 @@
 //! Describes a module file without running it, for `hourhand handler check`.
 
+use std::path::Path;
+
+use super::cache::CodeCache;
+use super::image::Separated;
 use super::load::{Build, Loader, Module, sha256_of};
 use super::module_info::{self, Form, Role};
 use super::script::check_script;
@@ -70,8 +74,14 @@ pub fn check_sections(bytes: &[u8]) -> Result<(), LoadError> {
 }
 
 /// Describes a module for a runner whose handlers may have `memory_bytes_max`; `name` is its file name without the
-/// extension. Compiles it, and runs nothing. Blocking.
-pub fn inspect(format: Format, name: &str, bytes: &[u8], memory_bytes_max: u64) -> Inspection {
+/// extension. Compiles it, unless its engine is in `cache_dir`, and runs nothing. Blocking.
+pub fn inspect(
+    format: Format,
+    name: &str,
+    bytes: &[u8],
+    memory_bytes_max: u64,
+    cache_dir: Option<&Path>,
+) -> Inspection {
     let mut inspection = Inspection {
         sha256: sha256_of(bytes),
         size_bytes: bytes.len() as u64,
@@ -101,17 +111,25 @@ pub fn inspect(format: Format, name: &str, bytes: &[u8], memory_bytes_max: u64) 
     inspection.exports = info.exports;
     inspection.memory_bytes_initial = Some(info.memory_bytes_initial);
     inspection.producers = info.producers;
-    match try_load(name, bytes, memory_bytes_max) {
+    match try_load(name, bytes, memory_bytes_max, cache_dir) {
         Ok(module) => inspection.build = Some(module.build().clone()),
         Err(refusal) => inspection.refusal = Some(refusal),
     }
     inspection
 }
 
-fn try_load(name: &str, bytes: &[u8], memory_bytes_max: u64) -> Result<Module, LoadError> {
+fn try_load(
+    name: &str,
+    bytes: &[u8],
+    memory_bytes_max: u64,
+    cache_dir: Option<&Path>,
+) -> Result<Module, LoadError> {
     // With the same limits as in a runner: those of a pool, with one slot.
     let config = SandboxConfig { concurrency: 1, memory_bytes_max, ..SandboxConfig::default() };
     let (engine, settings) = engine::build(&config).map_err(|error| LoadError::Compile(error.to_string()))?;
-    let loader = Loader::new(&engine, settings, None, &config, true).map_err(LoadError::Compile)?;
+    // Other modules are compiled each time, to show how long a runner needs for a new version.
+    let of_engines = cache_dir.filter(|dir| dir.is_dir() && Separated::of(bytes).is_some());
+    let cache = of_engines.and_then(|dir| CodeCache::open(dir.to_owned(), &engine).ok());
+    let loader = Loader::new(&engine, settings, cache, &config, true).map_err(LoadError::Compile)?;
     loader.load(name, bytes)
 }

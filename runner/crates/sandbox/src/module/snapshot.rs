@@ -1,7 +1,7 @@
 //! Makes a handler from an engine and a program: the engine loads the program, and its memory is kept as it is then.
 //!
 //! An engine is a handler with one more export, `prepare: func(program: list<u8>) -> result<list<u8>, string>`. Only its
-//! memory is kept, so it must leave its globals and tables as it found them. It can't hold a handle of the host: no
+//! memory is kept, so it must leave its globals and tables as it found them. A start function runs again in each job. It can't hold a handle of the host: no
 //! import that returns one is answered.
 
 use std::time::Duration;
@@ -9,13 +9,14 @@ use std::time::Duration;
 use hourhand_core::clock;
 use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, Instance, Linker, Val, WasmList};
-use wasmtime::{Store, Trap, UpdateDeadline, bail};
+use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap, UpdateDeadline, bail};
 
 use super::code::Code;
 use super::code_store::Ready;
 use super::handler_metadata;
 use super::image::{IMAGE, READ_MEMORY, Separated};
 use super::module_info::HANDLERS_SECTION;
+use crate::limits::engine::TABLE_ELEMENTS_MAX;
 use crate::{LoadError, Sandbox, size};
 
 /// The most random bytes of one call.
@@ -37,7 +38,7 @@ pub struct Prepared<'a> {
     /// What `prepare` returned.
     pub answer: Vec<u8>,
     engine: Separated<'a>,
-    store: Store<()>,
+    store: Store<StoreLimits>,
     instance: Instance,
     memory_bytes_max: u64,
 }
@@ -51,7 +52,9 @@ pub(crate) fn prepare<'a>(
 ) -> Result<Prepared<'a>, SnapshotError> {
     let no_engine = |why: String| LoadError::Refused(format!("it is no engine: {why}")).tidied();
     let shape = || no_engine("expected the component of an interpreter, with one memory".to_owned());
-    sandbox.loader.checked(bytes)?;
+    if !sandbox.loader.checked(bytes)?.0.declared?.is_empty() {
+        return Err(no_engine("it has handlers already".to_owned()).into());
+    }
     let engine = Separated::of(bytes).ok_or_else(shape)?;
     let ready = sandbox.loader.code.of_separated(&engine)?;
     sandbox.trim_cache();
@@ -59,7 +62,11 @@ pub(crate) fn prepare<'a>(
     let Code::Component(component) = &*code else { return Err(shape().into()) };
 
     let _ticking = sandbox.shared.ticker.guest();
-    let mut store = Store::new(component.engine(), ());
+    let memory_bytes_max = sandbox.memory_bytes_max;
+    let limits =
+        StoreLimitsBuilder::new().memory_size(memory_bytes_max as usize).table_elements(TABLE_ELEMENTS_MAX);
+    let mut store = Store::new(component.engine(), limits.build());
+    store.limiter(|limits| limits);
     let begun = clock::monotonic();
     store.set_hostcall_fuel(usize::MAX);
     store.set_epoch_deadline(1);
@@ -75,7 +82,6 @@ pub(crate) fn prepare<'a>(
     let prepare = instance
         .get_typed_func::<(&[u8],), (Result<Vec<u8>, String>,)>(&mut store, "prepare")
         .map_err(|error| no_engine(format!("prepare: {error:#}")))?;
-    let memory_bytes_max = sandbox.memory_bytes_max;
     let (answer,) =
         prepare.call(&mut store, (program,)).map_err(|error| stopped(&error, memory_bytes_max))?;
     let answer = answer.map_err(SnapshotError::Program)?;
@@ -111,7 +117,11 @@ fn stopped(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError {
     })
 }
 
-fn linker(component: &Component, image: &wasmtime::Module, log: fn(&str)) -> wasmtime::Result<Linker<()>> {
+fn linker(
+    component: &Component,
+    image: &wasmtime::Module,
+    log: fn(&str),
+) -> wasmtime::Result<Linker<StoreLimits>> {
     let engine = component.engine();
     let mut linker = Linker::new(engine);
     linker.root().module(IMAGE, image)?;

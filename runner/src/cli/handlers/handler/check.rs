@@ -100,7 +100,7 @@ struct NeedsOut {
 impl From<&Build> for NeedsOut {
     fn from(build: &Build) -> Self {
         let Build { compile_ms, memories, tables, table_elements } = *build;
-        // `compile_ms` is always set, as a check uses no cache.
+        // Only an engine comes from the cache.
         Self { compile_ms: compile_ms.unwrap_or_default(), memories, tables, table_elements }
     }
 }
@@ -180,8 +180,9 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         is_offline: settings.databases.is_empty(),
         ..crate::setup::operator_without_secrets(settings)
     };
+    let cache_dir = config::handlers(&context.layers, &context.machine).ok().and_then(|(_, dir)| dir);
     let FileCheck { inspection, kinds, effective, refusal: error } =
-        check_file(file, &bytes, &operator, crate::setup::memory_bytes_max(settings));
+        check_file(file, &bytes, &operator, crate::setup::memory_bytes_max(settings), cache_dir.as_deref());
     let answer = CheckOut {
         file: file.display().to_string(),
         ok: error.is_none(),

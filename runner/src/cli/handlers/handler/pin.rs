@@ -191,7 +191,10 @@ impl ModuleVersions<'_> {
             return Ok(());
         }
         let memory_bytes_max = crate::setup::memory_bytes_max(context.layers.operator());
-        match inspect(found.format, self.stem(), &version.bytes, memory_bytes_max).refusal {
+        let (_, cache_dir) = crate::config::handlers(&context.layers, &context.machine)?;
+        match inspect(found.format, self.stem(), &version.bytes, memory_bytes_max, cache_dir.as_deref())
+            .refusal
+        {
             None => Ok(()),
             Some(refusal) => {
                 let name = self.call(&found.version);

@@ -7,6 +7,7 @@ use wasm_encoder::reencode::{self, Reencode, ReencodeComponent};
 use wasmparser::{CanonicalFunction, ComponentAlias, ExternalKind, TypeRef};
 
 use super::binary::{id, items, reader, sections};
+use super::variables;
 
 /// The index spaces of a core module, except that of its one memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,11 +25,15 @@ pub(super) enum Item {
     Canonical(usize),
     /// With the number of its instance, and its index there.
     Defined(usize, Space, u32),
+    /// The initial value of a variable, which the image has: the index of its module, and its position there.
+    Initial(usize, u32),
 }
 
 /// An instantiated core module.
 pub(super) struct Instance<'a> {
     pub(super) sections: Vec<RawSection<'a>>,
+    /// The initial values that it needs from the image.
+    pub(super) initials: Vec<Item>,
     /// By index space.
     pub(super) imports: [Vec<(Item, TypeRef)>; 3],
     /// The number of the section that instantiates it.
@@ -61,7 +66,8 @@ impl<'a> Graph<'a> {
                     for instance in items(section.data)? {
                         let exports = match instance {
                             wasmparser::Instance::Instantiate { module_index, args } => {
-                                graph.instantiate(modules.get(module_index as usize)?, &args, place)?
+                                let module = module_index as usize;
+                                graph.instantiate(module, sections(modules.get(module)?)?, &args, place)?
                             }
                             wasmparser::Instance::FromExports(exports) => {
                                 let item = |export: &wasmparser::Export<'a>| match space(export.kind)? {
@@ -98,12 +104,15 @@ impl<'a> Graph<'a> {
     /// Returns the exports of the new instance.
     fn instantiate(
         &mut self,
-        module: &'a [u8],
+        module: usize,
+        sections: Vec<RawSection<'a>>,
         args: &[wasmparser::InstantiationArg<'_>],
         place: usize,
     ) -> Option<HashMap<&'a str, Item>> {
+        let initials =
+            variables(&sections).iter().map(|(position, _)| Item::Initial(module, *position)).collect();
         let mut instance =
-            Instance { sections: sections(module)?, imports: Default::default(), place, is_main: false };
+            Instance { sections, initials, imports: Default::default(), place, is_main: false };
         if let Some(imports) = instance.section(id::IMPORTS) {
             for import in reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
                 let import = import.ok()?;
@@ -122,9 +131,13 @@ impl<'a> Graph<'a> {
         // A start function keeps its place in the order, and so must all that follows it.
         let has_started =
             self.instances.iter().chain([&instance]).any(|one| one.section(id::START).is_some());
+        // So must two instances that fill the same table.
+        let fills_after =
+            |other: &Instance<'_>| instance.filled_tables().any(|a| other.filled_tables().any(|b| a == b));
         instance.is_main = !has_started
+            && !self.instances.iter().any(|other| !other.is_main && fills_after(other))
             && instance.imports.iter().flatten().all(|(item, _)| match *item {
-                Item::Memory => true,
+                Item::Memory | Item::Initial(..) => true,
                 Item::Canonical(number) => !self.needs_instance[number],
                 Item::Defined(number, ..) => self.instances[number].is_main,
             });
@@ -158,6 +171,12 @@ impl<'a> Graph<'a> {
 }
 
 impl<'a> Instance<'a> {
+    /// The imported tables that its elements may go into.
+    fn filled_tables(&self) -> impl Iterator<Item = Item> {
+        let tables = self.section(id::ELEMENTS).map(|_| &self.imports[Space::Tables as usize]);
+        tables.into_iter().flatten().map(|(table, _)| *table)
+    }
+
     pub(super) fn section(&self, id: u8) -> Option<&'a [u8]> {
         self.sections.iter().find(|section| section.id == id).map(|section| section.data)
     }

@@ -8,16 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wasm_encoder::reencode::{ReencodeComponent, RoundtripReencoder};
 use wasm_encoder::{self as encoder, ExportKind, RawSection};
-use wasmparser::{CanonicalFunction, ComponentAlias, ComponentExternalKind, Validator};
+use wasmparser::{CanonicalFunction, ComponentAlias, ComponentExternalKind, Validator, WasmFeatures};
 
 use super::binary::{id, items, sections};
 use super::graph::{Graph, Item, Operands, Space};
 use super::merge::{kind, merged, name};
-use super::{IMAGE, READ_MEMORY, memory_of};
+use super::{IMAGE, INITIAL, READ_MEMORY, memory_of};
 
 /// The engine as the compiler gets it. `None` if it is invalid, or uses a feature that is not linked.
 pub(crate) fn linked(engine: &[u8]) -> Option<Vec<u8>> {
-    let types = Validator::new().validate_all(engine).ok()?;
+    let types =
+        Validator::new_with_features(WasmFeatures::default() - WasmFeatures::GC).validate_all(engine).ok()?;
     let sections = sections(engine)?;
     let graph = Graph::of(&sections)?;
     let memory = graph.instances.iter().find_map(|instance| memory_of(instance.section(id::MEMORIES)?))?;
@@ -55,6 +56,10 @@ impl<'a> Linker<'a> {
         let mut image = encoder::ModuleType::new();
         image.ty().function([], [encoder::ValType::I32]);
         image.export("memory", memory.into()).export("read", encoder::EntityType::Function(0));
+        let initials = || graph.instances.iter().flat_map(|instance| &instance.initials);
+        for item in initials() {
+            image.export(&name(*item), INITIAL.into());
+        }
         let mut types = encoder::CoreTypeSection::new();
         types.ty().module(&image);
         let mut component = encoder::Component::new();
@@ -65,7 +70,7 @@ impl<'a> Linker<'a> {
             )
             .section(encoder::InstanceSection::new().instantiate(0, Vec::<(&str, encoder::ModuleArg)>::new()))
             .section(&alias(0, ExportKind::Memory, "memory"));
-        Self {
+        let mut linker = Self {
             graph,
             memory,
             wanted: imports.chain(&graph.operands).copied().collect(),
@@ -76,7 +81,12 @@ impl<'a> Linker<'a> {
             canonicals: 0,
             instances: BTreeMap::new(),
             indexes: BTreeMap::from([(Item::Memory, 0)]),
+        };
+        for item in initials() {
+            linker.component.section(&alias(0, ExportKind::Global, &name(*item)));
+            linker.note(*item, Space::Globals);
         }
+        linker
     }
 
     /// Takes over a section. Indexes of the component's own items stay the same.
@@ -146,6 +156,7 @@ impl<'a> Linker<'a> {
             let kind = match item {
                 Item::Memory => ExportKind::Memory,
                 Item::Canonical(_) => ExportKind::Func,
+                Item::Initial(..) => ExportKind::Global,
                 Item::Defined(_, space, _) => kind(space),
             };
             given.push((name(item), kind, self.index(item)?));

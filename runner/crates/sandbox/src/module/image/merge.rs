@@ -7,6 +7,7 @@ use wasm_encoder::reencode::{self, Reencode};
 use wasm_encoder::{self as encoder, ConstExpr, Encode, Instruction};
 use wasmparser::{BinaryReader, CustomSectionReader, KnownCustom, Name};
 
+use super::INITIAL;
 use super::binary::{id, items, reader};
 use super::graph::{Graph, Instance, Item, Space};
 
@@ -55,6 +56,11 @@ pub(super) fn merged(
                 }
             }
         }
+        for item in &instance.initials {
+            add(*item, Space::Globals);
+            out.imports.import("", &name(*item), INITIAL);
+            imported.push(*item);
+        }
         renumberings.push(renumbering);
     }
     let mut spaces = Vec::new();
@@ -78,7 +84,7 @@ pub(super) fn merged(
         renumbering.indexes =
             spaces.iter().map(|all| all.iter().map(|item| indexes[item]).collect()).collect();
         (renumbering.first_element, renumbering.constants) = (out.elements.len(), constants);
-        out.add(&graph.instances[*number], &mut renumbering)?;
+        out.add(&graph.instances[*number], &mut renumbering, &indexes)?;
         constants = renumbering.constants;
     }
     for item in wanted {
@@ -116,7 +122,12 @@ struct Sections {
 }
 
 impl Sections {
-    fn add(&mut self, instance: &Instance<'_>, to: &mut Renumbering) -> Option<()> {
+    fn add(
+        &mut self,
+        instance: &Instance<'_>,
+        to: &mut Renumbering,
+        indexes: &BTreeMap<Item, u32>,
+    ) -> Option<()> {
         for section in &instance.sections {
             let data = section.data;
             match section.id {
@@ -126,7 +137,13 @@ impl Sections {
                 id::GLOBALS => {
                     let first = instance.imports[Space::Globals as usize].len() as u32;
                     for (index, global) in (first..).zip(items::<wasmparser::Global<'_>>(data)?) {
-                        let value = to.constant(&global.init_expr).ok()?;
+                        let mut value = to.constant(&global.init_expr).ok()?;
+                        let is_own =
+                            |item: &&Item| matches!(item, Item::Initial(_, at) if first + at == index);
+                        if let Some(initial) = instance.initials.iter().find(is_own) {
+                            value.clear();
+                            Instruction::GlobalGet(indexes[initial]).encode(&mut value);
+                        }
                         self.globals.global(to.global_type(global.ty).ok()?, &ConstExpr::raw(value.clone()));
                         let index = to.global_index(index).ok()?;
                         to.constants.insert(index, value);
