@@ -88,10 +88,17 @@ pub(super) fn store_flags(store: &StoreSettings) -> String {
         Some(file) => format!("sqlite://{}", file.display()),
         None => store.url.to_string(),
     };
+    let url = for_shell(url);
     match store.namespace.as_str() {
         NAMESPACE_DEFAULT => format!("--store {url}"),
         other => format!("--store {url} --namespace {other}"),
     }
+}
+
+/// A word that a shell takes as it is.
+fn for_shell(word: String) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "/:._-+@,=%".contains(c);
+    if word.chars().all(is_plain) { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// A client of a store, with a spool if the settings turn it on.
@@ -103,4 +110,15 @@ pub(super) fn client(context: &Context, store: &Arc<dyn Store>) -> Result<Client
     let client = Client::new(Arc::clone(store));
     client.set_spool(settings.on.then(|| setup::spool(&settings)));
     Ok(client)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_is_quoted_where_a_shell_would_split_it() {
+        assert_eq!(for_shell("sqlite:///a/dev.db".to_owned()), "sqlite:///a/dev.db");
+        assert_eq!(for_shell("sqlite:///ada's dir/dev.db".to_owned()), r"'sqlite:///ada'\''s dir/dev.db'");
+    }
 }

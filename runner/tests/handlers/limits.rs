@@ -190,9 +190,15 @@ fn the_limit_is_for_all_memories_and_tables_together() {
 }
 
 #[test]
-fn a_denied_growth_that_the_guest_survives_is_no_failure() {
+fn a_denied_growth_explains_a_failure_but_is_none_by_itself() {
     in_a_guest_runtime(async {
         let mut body = vec![I::I32Const(60_000), I::MemoryGrow(0), I::Drop];
+        let caught = guest([body.clone(), failure(0, 11)].concat()).text("MemoryError");
+        assert_failed(
+            &run(&caught, &limits(5_000)).await,
+            Reason::Memory,
+            "memory limit 128 MiB: MemoryError",
+        );
         body.extend(ok(0, 0));
         assert_eq!(run(&guest(body), &limits(5_000)).await.end, RunEnd::Completed(Bytes::new()));
     });

@@ -48,6 +48,12 @@ pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunE
     state.log.end();
     let end = match ended {
         Ended::Called(Ok(Ok(result))) => completed(result, limits),
+        // An interpreter turns the denied growth into an exception of the handler.
+        Ended::Called(Ok(Err(Failure::Retry(retry)))) if state.memory.denied() => RunEnd::Failed {
+            reason: Reason::Memory,
+            message: format!("memory limit {}: {}", state.memory.limit(), retry.message),
+            after_ms: retry.after_ms,
+        },
         Ended::Called(Ok(Err(failure))) => handler_said(failure),
         Ended::Called(Err(error)) => trapped(&error, state, limits),
         Ended::TimedOut => timeout(limits),

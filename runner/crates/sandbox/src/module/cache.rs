@@ -3,9 +3,10 @@
 //! There is one file for each module and engine, in a directory that only this user may write, because the code is
 //! native. A file that is damaged or belongs to another engine counts as missing, and the module is compiled again.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -67,7 +68,9 @@ impl CodeCache {
 
     /// Writes the output of [`framed`] to the cache. A failure is logged, and the next start compiles again.
     pub(crate) fn put(&self, sha256: &str, framed: &[u8]) {
-        match own_dir::write_whole(&self.path(sha256), framed, File::sync_all) {
+        let private =
+            |file: &File| file.set_permissions(Permissions::from_mode(0o600)).and_then(|()| file.sync_all());
+        match own_dir::write_whole(&self.path(sha256), framed, private) {
             Ok(()) => self.trim_to(2 * self.bytes_max),
             Err(error) => {
                 tracing::warn!(
@@ -246,7 +249,6 @@ mod tests {
 
     #[test]
     fn a_folder_that_others_may_write_is_not_trusted() {
-        use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let shared = dir.path().join("code");
         fs::create_dir(&shared).unwrap();

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -38,16 +38,17 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
     let engine =
         fs::read(&args.engine).map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
     let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-    let sandbox = load::sandbox(cache_dir, context.layers.operator(), None)?;
+    let sandbox = load::sandbox(cache_dir.clone(), context.layers.operator(), None)?;
     let program = program(sandbox.memory_bytes_max())?;
     let failed = |error| match error {
         SnapshotError::Engine(error) => CliError::usage(format!("{shown}: {error}")),
         SnapshotError::Program(text) => CliError::failed(text),
     };
     if !sandbox.has_code(&engine, &sha256_of(&engine)) {
-        note(
-            "compiling the engine: this takes up to a minute, once on this machine if it has a cache directory",
-        );
+        note(&format!(
+            "compiling the engine, which takes up to a minute: {}",
+            how_often(cache_dir.as_deref())
+        ));
     }
     let time_max = if args.output.is_some() { LOADING_MAX } else { COMPILING_MAX };
     let prepared = sandbox.prepare(&engine, &program, time_max, note).map_err(failed)?;
@@ -68,6 +69,16 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
         context.out.value(&serde_json::json!({"file": output.display().to_string(), "bytes": bytes}));
     }
     Ok(ExitCode::Done)
+}
+
+fn how_often(cache_dir: Option<&Path>) -> String {
+    match cache_dir.map(|dir| (dir.display(), own_dir::check(dir))) {
+        Some((_, Ok(_))) => "this happens once on a machine".to_owned(),
+        Some((dir, Err(error))) => {
+            format!("this happens at each build, as the cache {dir} can't be used ({error})")
+        }
+        None => "this happens at each build, as there is no cache_dir".to_owned(),
+    }
 }
 
 /// Reads the program, which must fit into the engine's memory.
