@@ -1,6 +1,7 @@
 //! What `hourhand-build` adds to the engine of JavaScript: web APIs, stacks, and checks of top-level code.
 
 use std::fs;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -29,8 +30,15 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
         assert!(parts.iter().all(|part| error.contains(part)), "{error}");
     }
 
-    let web = Web::start(|seen| match seen.target.as_str() {
+    let released = OnceLock::new();
+    let web = Web::start(move |seen| match seen.target.as_str() {
         "/silent" => Reply::Stall(Vec::new()),
+        "/held" => Reply::status(*released.wait()),
+        "/release" => Reply::status(*released.get_or_init(|| 200)),
+        "/header" => {
+            let got = seen.header("name").expect("the header").escape_default().to_string();
+            Reply::Plain(200, vec![("Got", got), ("Euro", "€".to_owned())], Vec::new())
+        }
         _ => Reply::Plain(200, Vec::new(), seen.body.clone()),
     });
     let store = StoreKind::Sqlite.start();
@@ -41,17 +49,31 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
     here.manifest("web_apis", &format!("[allow]\nhttp = ['{}']", web.url("")));
     let _runner = here.runner(&[]);
 
-    here.ok(&["enqueue", "web_apis", &json!(web.url("/")).to_string(), "--id", "apis"]);
-    let job = here.job_in("apis", "completed", SOON);
-    let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
+    let result_of = |kind: &str| -> Value {
+        here.ok(&["enqueue", kind, &json!(web.url("/")).to_string(), "--id", kind]);
+        let job = here.job_in(kind, "completed", SOON);
+        serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON")
+    };
     let expected = json!({
         "loaded": "loaded", "letters": [true, false], "isSigned": true, "bodies": ["a=b+c", true],
         "timeout": "TimeoutError", "aborted": "AbortError", "together": ["AbortError", "second"],
         "byTimer": "AbortError", "any": "TimeoutError", "clock": [true, true],
     });
-    assert_eq!(result, expected);
-    let log = here.ok(&["job", "logs", "apis"]);
-    assert!(log.contains(r#"WARN 2 of {"tea":"1"}"#), "{log}");
+    assert_eq!(result_of("web_apis"), expected);
+    let log = here.ok(&["job", "logs", "web_apis"]);
+    assert!(log.contains(r#"WARN 2 of {"tea":1}"#), "{log}");
+
+    let (abort, timeout) = ("AbortError", "TimeoutError");
+    assert_eq!(result_of("aborts"), json!([abort, timeout, timeout, "after", abort, abort, abort]));
+
+    // A header has a character for each byte.
+    let euro = "\u{e2}\u{82}\u{ac}";
+    let headers = json!([["Ada", euro], ["Zo\\u{eb}", euro], "invalid", "invalid"]);
+    let expected = json!({
+        "headers": [headers, headers], "reused": ["A", "B", "C"], "streamed": [5_000, true],
+        "used": [false, true, "TypeError"], "statics": ["OK", 307, "https://example.com/", "error"],
+    });
+    assert_eq!(result_of("messages"), expected);
 
     here.ok(&["enqueue", "late", "--id", "late", "--max-attempts", "1"]);
     here.job_in("late", "dead", SOON);

@@ -161,12 +161,16 @@ struct Statement {
 
 #[handler]
 fn sql(ctx: &Context, Statement { call, database, text, parameters }: Statement) -> Value {
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        id: i64,
+    }
     type Row = BTreeMap<String, Value>;
     let db = ctx.sql(database);
     let done = match call.as_str() {
         "execute" => db.execute(&text, parameters).map(|changed| json!(changed)),
         "query" => db.query::<Row>(&text, parameters).map(|rows| json!(rows)),
-        "one" => db.one::<Row>(&text, parameters).map(|row| json!(row)),
+        "one" => db.one::<Order>(&text, parameters).map(|row| json!(row)),
         "optional" => db.optional::<Row>(&text, parameters).map(|row| json!([row])),
         _ => db.run(&text, parameters).map(|rows| json!({"changed": rows.changed, "last_id": rows.last_id})),
     };

@@ -1,5 +1,6 @@
 // Bundles a handler with its packages and the code in guest/, as the input of the engine's `prepare`.
 import { existsSync, readFileSync } from "node:fs";
+import { STATUS_CODES } from "node:http";
 import { builtinModules } from "node:module";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -57,6 +58,7 @@ function optionsFor(source) {
       ...(installed.buffer ? marksWithoutBuffer : MARKS),
       "process.env.NODE_ENV": '"production"',
       "process.env": "__engine.env",
+      __statusTexts: JSON.stringify(STATUS_CODES),
       global: "globalThis",
     },
     inject: installed.buffer ? ["hourhand:buffer"] : [],

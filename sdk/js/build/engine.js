@@ -20,6 +20,7 @@ const OPTIONS = { worldName: "engine", disableFeatures: ["fetch-event"] };
 const KEPT = "random_get";
 /** How long a build waits for another one that builds the engine. */
 const WAIT_MS = 300_000;
+const UNUSED_MS_MAX = 30 * 86_400_000;
 
 /**
  * The path of the engine, which is built if it is missing.
@@ -32,10 +33,12 @@ export async function engine(source) {
   const hash = createHash("sha256").update(JSON.stringify([glue, wit, compiler.version, OPTIONS, KEPT]));
   const cache = process.env.XDG_CACHE_HOME || join(homedir(), ".cache");
   const path = join(cache, "hourhand", "engines", `javascript-${hash.digest("hex").slice(0, 16)}.wasm`);
-  if (fs.existsSync(path)) return path;
+  if (fs.existsSync(path)) return markedAsUsed(path);
 
   console.error("Building the JavaScript engine. This happens once on a machine, and takes about half a minute.");
-  fs.mkdirSync(dirname(path), { recursive: true });
+  // The runner keeps compiled code beside the engines, and distrusts a directory that others can write to.
+  fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+  removeUnused(dirname(path));
   const lock = `${path}.lock`;
   while (!tryLock(lock)) await sleep(200);
   try {
@@ -46,6 +49,24 @@ export async function engine(source) {
     return path;
   } finally {
     fs.rmSync(lock, { force: true });
+  }
+}
+
+/** @param {string} path */
+function markedAsUsed(path) {
+  try {
+    fs.utimesSync(path, new Date(), new Date());
+  } catch {
+    // A cache can be read-only.
+  }
+  return path;
+}
+
+/** @param {string} engines */
+function removeUnused(engines) {
+  for (const name of fs.readdirSync(engines).filter((name) => name.startsWith("javascript-"))) {
+    const used = fs.statSync(join(engines, name), { throwIfNoEntry: false })?.mtimeMs ?? Date.now();
+    if (Date.now() - used > UNUSED_MS_MAX) fs.rmSync(join(engines, name), { force: true });
   }
 }
 

@@ -4,7 +4,8 @@ import { fileURLToPath } from "node:url";
 import { OPTIONS } from "./options.js";
 import { loadEsbuild } from "./tools.js";
 
-const REQUIRE = 'import { createRequire as __create } from "node:module"; const require = __create(import.meta.url);';
+/** For CommonJS packages. Any other name could be one that the bundle declares. */
+const REQUIRE = 'const require = (await import("node:module")).createRequire(import.meta.url);';
 
 /** @type {string | undefined} */
 let entry;

@@ -1,6 +1,6 @@
 // Statements to the databases that the manifest grants. Values travel beside a statement, never in its text.
 /** @import { Answer, Database, Statement } from "../types/index.js" */
-/** @import { Imports, WitSqlError, WitValue } from "../types/runtime.js" */
+/** @import { Imports, WitRows, WitSqlError, WitValue } from "../types/runtime.js" */
 import { SqlError } from "./errors.js";
 import { asBytes, exact, fromJson, toJson } from "./values.js";
 
@@ -14,9 +14,9 @@ export class Json {
 /** @type {(host: Imports["sql"], name: string) => Database} */
 export function database(host, name) {
   /** @type {(statement: Statement, ...parameters: unknown[]) => Answer<any>} */
-  const answer = (statement, ...parameters) => send(host, name, textOf(statement), parameters);
+  const answer = (statement, ...parameters) => toAnswer(send(host, name, statement, parameters));
   return {
-    execute: (...call) => answer(...call).changed,
+    execute: (statement, ...parameters) => Number(send(host, name, statement, parameters).changed),
     query: (...call) => answer(...call).rows,
     one(...call) {
       const row = atMostOne(answer(...call).rows);
@@ -47,18 +47,27 @@ function textOf(statement) {
   return statement.map((piece, index) => (index ? `$${index}` : "") + (piece ?? statement.raw[index])).join("");
 }
 
-/** @type {(host: Imports["sql"], name: string, text: string, parameters: unknown[]) => Answer} */
-function send(host, name, text, parameters) {
+/** @type {(host: Imports["sql"], name: string, statement: Statement, parameters: unknown[]) => WitRows} */
+function send(host, name, statement, parameters) {
+  const text = textOf(statement);
   const sent = parameters.map((parameter, index) => toValue(parameter, index + 1));
-  let answer;
   try {
-    answer = host.run(name, text.toWellFormed(), sent);
+    return host.run(name, text.toWellFormed(), sent);
   } catch (/** @type {any} */ error) {
     throw error?.payload?.tag ? toError(error.payload) : error;
   }
+}
+
+/** @type {(answer: WitRows) => Answer} */
+function toAnswer(answer) {
   const { values, changed, lastId } = answer;
   /** @type {Answer["columns"]} */
   const columns = Array.from(answer.columns, ([column, type]) => [column, type]);
+  const names = columns.map(([column]) => column);
+  const twice = names.find((column, index) => names.indexOf(column) < index);
+  if (twice !== undefined && values.length > 0) {
+    throw new SqlError(`column ${JSON.stringify(twice)} is there twice: rename one with AS`);
+  }
   const rows = [];
   for (let first = 0; first < values.length; first += columns.length) {
     const cells = columns.map(([column, type], index) => [column, fromValue(values[first + index], type)]);

@@ -1,11 +1,22 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { mkdirSync, mkdtempSync, realpathSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import {
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  realpathSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  utimesSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
-import { dirname, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { after, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { bundle } from "../build/bundle.js";
+import { engine } from "../build/engine.js";
 import { locator } from "../build/guest/lines.js";
 import { BuildError, findPackage } from "../build/tools.js";
 import { unicodeClasses } from "../build/unicode.js";
@@ -60,12 +71,13 @@ test("the build takes TypeScript, paths, text, JSON, top-level await and a packa
 test("a native test has the same imports, and its stack names the source", () => {
   project({
     ...IMPORTS,
-    "handler.test.ts": `import { all } from "./handler.ts"; import { EOL } from "node:os";
+    "node_modules/old/index.js": 'module.exports = require("node:path").basename("/a/CommonJS");',
+    "handler.test.ts": `import { all } from "./handler.ts"; import { EOL } from "node:os"; import old from "old";
       interface Unused {}
-      console.log(JSON.stringify(all), EOL, new Error().stack);`,
+      console.log(JSON.stringify(all), old, EOL, new Error().stack);`,
   });
   const printed = execFileSync(process.execPath, ["--import", "hourhand/register", "handler.test.ts"]).toString();
-  assert.match(printed, /^\["for workers",1907,"<p>a page<\/p>",4507\].*handler\.test\.ts:3:/s);
+  assert.match(printed, /^\["for workers",1907,"<p>a page<\/p>",4507\] CommonJS.*handler\.test\.ts:3:/s);
 });
 
 test("the line table finds file and line, and the bundle has no directory of the machine", async () => {
@@ -147,6 +159,28 @@ test("a Unicode property becomes a class of the same characters", () => {
     const matches = (pattern) => "aZÉé-]\\^1 😀𐐀中".match(new RegExp(pattern, "gu"));
     assert.deepEqual(matches(`[${inside}]`), matches(property));
   }
+});
+
+test("the cache of engines is private, and a new engine removes those that are out of use", async () => {
+  const compiler = "node_modules/@bytecodealliance/componentize-js";
+  project({
+    [`${compiler}/package.json`]: { type: "module" },
+    [`${compiler}/src/componentize.js`]: "export const componentize = () => ({ component: new Uint8Array(1) });",
+    [`${compiler}/lib/spidermonkey-embedding-splicer.js`]: "export const splicer = {};",
+  });
+  process.env.XDG_CACHE_HOME = join(process.cwd(), "cache");
+  process.umask(0o002);
+  const engineOf = (version) => {
+    writeFileSync(`${compiler}/package.json`, JSON.stringify({ type: "module", version }));
+    return engine(join(process.cwd(), "handler.ts"));
+  };
+  const [unused, used] = [await engineOf("1"), await engineOf("2")];
+  const python = join(dirname(used), "python-1.wasm");
+  writeFileSync(python, "");
+  for (const path of [unused, used, python]) utimesSync(path, 0, 0);
+  const kept = [await engineOf("2"), await engineOf("3"), python].map((path) => basename(path));
+  assert.deepEqual(readdirSync(dirname(used)).sort(), kept.sort());
+  for (const path of ["cache", "cache/hourhand"]) assert.equal(statSync(path).mode & 0o777, 0o700);
 });
 
 test("the command explains a wrong use and a missing source", () => {

@@ -111,13 +111,19 @@ test("the job has its facts, and its methods work without it", async () => {
     assert.deepEqual([job.scheduledFor, job.traceparent], [meta["hourhand.scheduled_for"], "00-ab"]);
     assert.ok(remainingMs() > 30_000 && job.deadline > new Date());
     assert.throws(() => secret("toString"), { name: "Refused", reason: "denied" });
-    log.warn("half \ud83c", { id: 7n }, new RangeError("far"), undefined);
+    log.warn("half \ud83c", { id: 7n }, { error: new RangeError("far") }, undefined);
+    log.info("%s of", 1, new Map([[1, new Set([NaN, 2n ** 64n])]]));
+    log.error(new RangeError("far", { cause: { code: 7 } }));
     for (const percent of [-1, NaN, 33.9, 300]) progress(percent);
     return secret("key");
   });
   const run = await new TestHost(options).run(facts);
   assert.equal(run.result, "k");
-  assert.deepEqual(run.logs, [{ level: "warn", message: 'half \ufffd {"id":7} RangeError: far undefined' }]);
+  assert.match(run.logs.pop().message, /^RangeError: far\n +at .*\ncaused by \{"code":7\}$/s);
+  assert.deepEqual(run.logs, [
+    { level: "warn", message: 'half \ufffd {"id":7} {"error":"RangeError: far"} undefined' },
+    { level: "info", message: '1 of [[1,["NaN","18446744073709551616"]]]' },
+  ]);
   assert.deepEqual(
     run.progress.map(({ percent }) => percent),
     [0, 0, 33, 100],

@@ -49,3 +49,52 @@ handler("late", () => {
   });
   return new Promise(() => {});
 });
+
+// The server answers /held only after /release.
+handler("aborts", async (url: string) => {
+  const held = (signal: AbortSignal) => failureOf(fetch(`${url}held`, { method: "POST", body: "tea", signal }));
+  const late = new AbortController();
+  const first = held(late.signal);
+  for (let tick = 0; tick < 20; tick++) await null;
+  setTimeout(() => late.abort());
+  const aborted = [await first, ...(await Promise.all([1, 2].map(() => held(AbortSignal.timeout(200)))))];
+  // An attempt has four connections, so the later requests need those of the aborted ones.
+  const last = new AbortController();
+  await fetch(`${url}release`);
+  const others = [1, 2, 3].map(() => failureOf(fetch(`${url}silent`, { signal: last.signal })));
+  const after = await (await fetch(url, { method: "POST", body: "after" })).text();
+  last.abort();
+  return [...aborted, after, ...(await Promise.all(others))];
+});
+
+handler("messages", async (url: string) => {
+  const post = (body: BodyInit) => fetch(url, { method: "POST", body });
+  const header = (value: string) =>
+    failureOf(
+      fetch(`${url}header`, { headers: { name: value } }).then(({ headers }) => [
+        headers.get("got"),
+        headers.get("euro"),
+      ]),
+    );
+  const headers = async () => [await header("Ada"), await header("Zo\xc3\xab"), await header("€"), await header("a\nb")];
+  const alone = await headers();
+  const timer = setInterval(() => {}, 1_000);
+  const besideTimer = await headers();
+  clearInterval(timer);
+
+  const bytes = new Uint8Array(1);
+  const reused = [bytes, bytes.buffer, bytes].map(async (body, at) => (await post(bytes.fill(65 + at) && body)).text());
+  const response = await post("é".repeat(5_000));
+  const [copy, stream] = [response.clone(), response.body as ReadableStream];
+  const used = [response.bodyUsed];
+  let text = "";
+  for await (const piece of stream.pipeThrough(new TextDecoderStream())) text += piece;
+  const moved = Response.redirect("https://example.com", 307);
+  return {
+    headers: [alone, besideTimer],
+    reused: await Promise.all(reused),
+    streamed: [text.length, text === (await copy.text())],
+    used: [...used, response.bodyUsed, await failureOf(response.text())],
+    statics: [response.statusText, moved.status, moved.headers.get("location"), Response.error().type],
+  };
+});

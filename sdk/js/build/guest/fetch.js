@@ -3,9 +3,9 @@
 /** @import { Sent } from "./redirects.js" */
 /** @import { Fields } from "./message.js" */
 import { imports, needJob } from "./job.js";
-import { fieldsOf, join, Request, Response, takeBody } from "./message.js";
+import { encoder, fieldsOf, join, Request, Response, takeBody } from "./message.js";
 import { failure, parseUrl, redirected } from "./redirects.js";
-import { mayBlock, timeouts } from "./timers.js";
+import { afterMicrotasks, mayBlock, timeouts } from "./timers.js";
 
 /** @typedef {{ status: number, headers: () => Fields, body: Uint8Array }} Answer */
 
@@ -15,7 +15,11 @@ const EMPTY = new Uint8Array();
 /** Header fields that the runner sets. */
 const RESERVED = new Set(["connection", "content-length", "host", "keep-alive", "transfer-encoding"]);
 const WITHOUT_BODY = [204, 205, 304];
+/** @type {Record<number, string>} The runner doesn't pass on the server's own text. */
+// @ts-expect-error: bundle.js defines it.
+const STATUS_TEXTS = __statusTexts;
 
+/** Calls of `fetch`, and requests that go on after their call was aborted. */
 let underWay = 0;
 
 /**
@@ -37,13 +41,17 @@ export async function fetch(input, init) {
     /** @type {Sent} */
     let sent = { method, url, headers: fieldsOf(request).filter((field) => !RESERVED.has(field[0])), body };
     for (let followed = 0; ; followed++) {
+      // Code that is ready to run may yet abort, or set a timer that does. Other requests are spared this wait.
+      if (signal && !timeouts.has(signal) && isAlone(signal)) await afterMicrotasks();
       signal?.throwIfAborted();
-      const isAlone = underWay === 1 && mayBlock(signal);
-      const answer = isAlone ? block(sent, signal) : await concurrently(sent, signal);
+      // A header has a byte for each character, and hourhand:job/http would send UTF-8.
+      const blocks = isAlone(signal) && hasAsciiValues(sent.headers);
+      const answer = blocks ? block(sent, signal) : await unlessAborted(concurrently(sent), signal);
       const response = new Response(WITHOUT_BODY.includes(answer.status) ? null : answer.body, answer);
       const next = redirected(sent, response, request.redirect, followed);
       if (!next) {
         response.url = sent.url.href;
+        response.statusText = STATUS_TEXTS[answer.status] ?? "";
         response.redirected = followed > 0;
         return response;
       }
@@ -52,6 +60,11 @@ export async function fetch(input, init) {
   } finally {
     underWay--;
   }
+}
+
+/** @param {AbortSignal | null | undefined} signal */
+function isAlone(signal) {
+  return underWay === 1 && mayBlock(signal);
 }
 
 /**
@@ -89,21 +102,47 @@ function block(sent, signal) {
 }
 
 /**
+ * The engine cannot close a connection. It frees one only by reading the response to its end, so it gets no signal.
  * @param {Sent} sent
- * @param {AbortSignal | null | undefined} signal
  * @returns {Promise<Answer>}
  */
-async function concurrently(sent, signal) {
+async function concurrently(sent) {
+  const { method, headers, body } = sent;
+  const wrong = headers.find(([name, value]) => !/^[\w!#$%&'*+.^`|~-]+$/.test(name) || /[^\t -~\x80-\xff]/.test(value));
+  if (wrong) throw failure(sent, "invalid", `the header ${JSON.stringify(wrong[0])}: expected one line of Latin-1`);
+  underWay++;
   try {
-    const { method, headers, body } = sent;
-    const response = await engineFetch(sent.url.href, { method, headers, body, ...(signal && { signal }) });
+    const response = await engineFetch(sent.url.href, { method, headers, body });
     const fields = Array.from(response.headers);
     return { status: response.status, headers: () => fields, body: new Uint8Array(await response.arrayBuffer()) };
   } catch (/** @type {any} */ error) {
-    signal?.throwIfAborted();
     if (/^(Headers|Request)/.test(error.message)) throw failure(sent, "invalid", error.message);
     throw failure(sent, "connection", "no complete response: the job's log has the cause");
+  } finally {
+    underWay--;
   }
+}
+
+/** @type {(answer: Promise<Answer>, signal: AbortSignal | null | undefined) => Promise<Answer>} */
+function unlessAborted(answer, signal) {
+  if (!signal) return answer;
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(signal.reason);
+    signal.addEventListener("abort", abort);
+    answer.then(resolve, reject).then(() => signal.removeEventListener("abort", abort));
+  });
+}
+
+/** @param {Fields} fields */
+function hasAsciiValues(fields) {
+  let values = "";
+  for (let at = 0; at < fields.length; at++) values += fields[at][1];
+  return isAscii(values);
+}
+
+/** @param {string} text */
+function isAscii(text) {
+  return encoder.encode(text).length === text.length;
 }
 
 /**
@@ -111,7 +150,8 @@ async function concurrently(sent, signal) {
  * @returns {Fields}
  */
 function parseFields(lines) {
-  return lines
+  // `Headers` takes a character for each byte.
+  return (isAscii(lines) ? lines : unescape(encodeURIComponent(lines)))
     .split("\n")
     .slice(0, -1)
     .map((line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 1)]);

@@ -4,7 +4,8 @@
 /** @typedef {string | Uint8Array<ArrayBuffer> | Blob | ReadableStream<Uint8Array<ArrayBuffer>> | null} Source */
 
 const EngineResponse = globalThis.Response;
-const [encoder, decoder] = [new TextEncoder(), new TextDecoder()];
+export const encoder = new TextEncoder();
+const decoder = new TextDecoder();
 
 /** @type {(message: Message) => Fields} */
 export let fieldsOf;
@@ -18,11 +19,14 @@ class Message {
   #fields;
   /** @type {Headers | undefined} */
   #headers;
+  /** @type {ReadableStream<Uint8Array> | undefined} */
+  #stream;
   bodyUsed = false;
 
   /**
    * @param {unknown} body Another message lends its body.
-   * @param {HeadersInit | (() => Fields) | undefined} headers A function is called at the first use.
+   * @param {HeadersInit | (() => Fields) | undefined} headers A function is called at the first use. Only `fetch`
+   * passes one, with a body that needs no copy.
    */
   constructor(body, headers) {
     const fields = typeof headers === "function" ? headers : toFields(headers);
@@ -34,11 +38,12 @@ class Message {
       this.#source = body;
       type = "text/plain;charset=UTF-8";
     } else if (ArrayBuffer.isView(body)) {
-      this.#source = new Uint8Array(/** @type {ArrayBuffer} */ (body.buffer), body.byteOffset, body.byteLength);
+      const bytes = new Uint8Array(/** @type {ArrayBuffer} */ (body.buffer), body.byteOffset, body.byteLength);
+      this.#source = typeof fields === "function" ? bytes : bytes.slice();
     } else if (body instanceof Message) {
       this.#source = body.#copy();
     } else if (body instanceof ArrayBuffer) {
-      this.#source = new Uint8Array(body);
+      this.#source = new Uint8Array(body.slice(0));
     } else if (body instanceof Blob) {
       [this.#source, type] = [body, body.type];
     } else if (body instanceof ReadableStream) {
@@ -84,10 +89,31 @@ class Message {
   }
 
   get body() {
-    const source = this.#source;
-    if (source === null || source instanceof ReadableStream) return source;
-    this.#source = new Blob([source]).stream();
-    return this.#source;
+    if (this.#source === null) return null;
+    /** @type {ReadableStreamDefaultReader<Uint8Array> | undefined} */
+    let reader;
+    const open = () => {
+      if (this.bodyUsed) throw new TypeError("the body has been read already");
+      this.bodyUsed = true;
+      const source = this.#source ?? "";
+      return (source instanceof ReadableStream ? source : new Blob([source]).stream()).getReader();
+    };
+    this.#stream ??= new ReadableStream(
+      {
+        async pull(controller) {
+          reader ??= open();
+          const { done, value } = await reader.read();
+          if (done) controller.close();
+          else controller.enqueue(value);
+        },
+        cancel: () => {
+          this.bodyUsed = true;
+        },
+      },
+      // Nothing is read before somebody asks for it.
+      { highWaterMark: 0 },
+    );
+    return this.#stream;
   }
 
   async bytes() {
@@ -169,6 +195,15 @@ export class Response extends Message {
    */
   static json(value, init) {
     return new Response(new Blob([JSON.stringify(value)], { type: "application/json" }), init);
+  }
+
+  /** @param {string | URL} url */
+  static redirect(url, status = 302) {
+    return new Response(null, { status, headers: { location: new URL(url).href } });
+  }
+
+  static error() {
+    return Object.assign(new Response(null, { status: 0 }), { type: "error" });
   }
 
   get ok() {

@@ -51,6 +51,33 @@ Object.assign(crypto.subtle, {
     importKey(format, format === "jwk" ? JSON.parse(JSON.stringify(key)) : key, ...rest),
 });
 
+ReadableStream.prototype.values ??= async function* (/** @type {{ preventCancel?: boolean }} */ options = {}) {
+  const reader = this.getReader();
+  try {
+    for (let next = await reader.read(); !next.done; next = await reader.read()) yield next.value;
+  } finally {
+    reader.releaseLock();
+    if (!options.preventCancel) await this.cancel();
+  }
+  return undefined;
+};
+ReadableStream.prototype[Symbol.asyncIterator] ??= ReadableStream.prototype.values;
+
+class DecoderStream {
+  /** @param {ConstructorParameters<typeof TextDecoder>} settings */
+  constructor(...settings) {
+    const decoder = new TextDecoder(...settings);
+    /** @type {(text: string, controller: TransformStreamDefaultController) => void} */
+    const pass = (text, controller) => (text ? controller.enqueue(text) : undefined);
+    const { readable, writable } = new TransformStream({
+      transform: (bytes, controller) => pass(decoder.decode(bytes, { stream: true }), controller),
+      flush: (controller) => pass(decoder.decode(), controller),
+    });
+    Object.assign(this, { readable, writable, encoding: decoder.encoding });
+  }
+}
+Object.assign(globalThis, { TextDecoderStream: DecoderStream });
+
 // Zod would generate code for a schema at its first use, which is in each job.
 Object.assign(globalThis, { __zod_globalConfig: { jitless: true } });
 

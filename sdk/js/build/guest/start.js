@@ -1,7 +1,8 @@
 // Runs in the engine before the handler's own code: sets up the globals, and connects the library.
 import { toFailure } from "../../src/handler.js";
+import { show } from "../../src/log.js";
 import { connect, declarations, run } from "../../src/runtime.js";
-import { show } from "./console.js";
+import "./console.js";
 import { fetch } from "./fetch.js";
 import { current, engine, imports, needJob } from "./job.js";
 import { Request, Response } from "./message.js";

@@ -19,6 +19,13 @@ export function mayBlock(signal) {
   return [...timers.values(), ...followed].every((due) => due > deadline);
 }
 
+const NOTHING = new Blob();
+
+/** Resolves when no other code is ready to run. The engine reads a `Blob` in a task. A timer would call the runner. */
+export function afterMicrotasks() {
+  return NOTHING.stream().getReader().read();
+}
+
 /**
  * @param {string} name
  * @param {typeof setInterval} start

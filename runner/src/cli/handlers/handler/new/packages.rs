@@ -44,6 +44,7 @@ const JS: &[File] = &package!["js":
     "src/handler.js",
     "src/index.js",
     "src/job.js",
+    "src/log.js",
     "src/runtime.js",
     "src/settings.js",
     "src/sql.js",
