@@ -76,7 +76,12 @@ handler("messages", async (url: string) => {
         headers.get("euro"),
       ]),
     );
-  const headers = async () => [await header("Ada"), await header("Zo\xc3\xab"), await header("€"), await header("a\nb")];
+  const headers = async () => [
+    await header("Ada"),
+    await header("Zo\xc3\xab"),
+    await header("€"),
+    await header("a\nb"),
+  ];
   const alone = await headers();
   const timer = setInterval(() => {}, 1_000);
   const besideTimer = await headers();
