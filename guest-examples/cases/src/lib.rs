@@ -108,7 +108,7 @@ fn facts(ctx: &Context) -> Value {
 
 #[handler]
 fn environment() -> Value {
-    println!("printed é");
+    println!("printed é\nin one piece");
     json!({"mode": std::env::var("MODE").ok(), "path": std::env::var("PATH").ok()})
 }
 

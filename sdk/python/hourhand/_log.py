@@ -38,7 +38,7 @@ log = Log()
 
 
 class _Lines(io.RawIOBase):
-    """A stream whose lines go to the log."""
+    """A stream into the log. It never splits a write: the runner would not find a secret of several lines."""
 
     name = "<log>"
 
@@ -51,10 +51,10 @@ class _Lines(io.RawIOBase):
     def write(self, data: "ReadableBuffer", /) -> int:
         piece = bytes(data)
         self.rest += piece
-        if b"\n" in piece:
-            *lines, self.rest = self.rest.split(b"\n")
-            for line in lines:
-                log.info(line.decode(errors="replace"))
+        if piece.endswith(b"\n"):
+            lines, self.rest = self.rest, bytearray()
+            # The runner adds the last newline.
+            log.info(lines[:-1].decode(errors="replace"))
         return len(piece)
 
     def close(self) -> None:

@@ -106,7 +106,7 @@ def user_traceback(error: BaseException) -> str:
         part.stack[:] = [frame for frame in part.stack if not frame.filename.startswith(library)]
         parts += [cause for cause in (part.__cause__, part.__context__) if cause is not None]
         parts += getattr(part, "exceptions", None) or ()
-    return "".join(whole.format()).rstrip()
+    return "".join(whole.format()).removesuffix("\n")
 
 
 def _summary(error: BaseException) -> str:

@@ -62,7 +62,7 @@ class Database:
 
     def execute(self, statement: str, *parameters: object) -> int:
         """How many rows its INSERT, UPDATE, DELETE or MERGE matched."""
-        return self.run(statement, *parameters).changed
+        return self._send(statement, parameters).changed
 
     def query(self, statement: str, *parameters: object) -> list[Row]:
         """All its rows."""
@@ -84,15 +84,21 @@ class Database:
 
     def run(self, statement: str, *parameters: object) -> Rows:
         """The whole answer."""
-        sent = [to_value(parameter, number) for number, parameter in enumerate(parameters, 1)]
-        try:
-            answer = _host.sql.run(text("database", self.name), text("statement", statement), sent)
-        except _host.Err as error:
-            raise _to_error(error.value) from None
+        answer = self._send(statement, parameters)
         columns, values = answer.columns, iter(answer.values)
         count = len(answer.values) // max(len(columns), 1)
         rows = [{name: _from_value(next(values), type_name) for name, type_name in columns} for _ in range(count)]
+        if rows and len(rows[0]) < len(columns):
+            names = [name for name, _ in columns]
+            raise SqlError(f'column "{max(names, key=names.count)}" is there twice: rename one with AS')
         return Rows(columns, rows, answer.changed, answer.last_id)
+
+    def _send(self, statement: str, parameters: tuple[object, ...]) -> _host.Sql.Rows:
+        sent = [to_value(parameter, number) for number, parameter in enumerate(parameters, 1)]
+        try:
+            return _host.sql.run(text("database", self.name), text("statement", statement), sent)
+        except _host.Err as error:
+            raise _to_error(error.value) from None
 
 
 def _to_error(cause: _host.Sql.Error_Refused | _host.Sql.Error_Failed) -> SqlError:

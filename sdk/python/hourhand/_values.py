@@ -7,6 +7,7 @@ import re
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from itertools import accumulate
 from typing import Any
 from uuid import UUID
 
@@ -20,6 +21,10 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _MILLISECOND = timedelta(milliseconds=1)
 # The runner keeps less of a message. This bounds the copy.
 _MESSAGE_CHARACTERS_MAX = 8 << 10
+# The parser would use up the module's stack before Python notices, and that ends the attempt.
+_DEPTH_MAX = 500
+_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NO_MARKS = bytes(set(range(256)) - set(b'[{]}"'))
 
 
 def text(what: str, value: object) -> str:
@@ -87,10 +92,19 @@ def _plain(value: Any) -> object:
             return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
         # The models of pydantic 2 and 1.
         if hasattr(value, "model_dump"):
-            return value.model_dump(mode="json")
+            return value.model_dump(mode="json", by_alias=True)
         if hasattr(value, "parse_obj"):
-            return json.loads(value.json())
+            return _of_pydantic_1(value)
     raise TypeError(f"JSON has no {name}: convert it to a dict, a list, a str or a number")
+
+
+def _of_pydantic_1(model: Any) -> object:
+    def encoder(value: object) -> object:
+        """The model's own would turn a Decimal into a float."""
+        is_exact = isinstance(value, Decimal) and Decimal not in model.__config__.json_encoders
+        return _plain(value) if is_exact else model.__json_encoder__(value)
+
+    return json.loads(model.json(by_alias=True, encoder=encoder))
 
 
 def _no_constant(name: str) -> object:
@@ -106,7 +120,15 @@ def to_json(value: object) -> bytes:
     return _encode(value).encode(errors="backslashreplace")
 
 
+def _depth(data: bytes) -> int:
+    marks = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_STEPS, _NO_MARKS)
+    outside_of_strings = b"".join(marks.replace(b'""', b"").split(b'"')[::2])
+    return max(accumulate(memoryview(outside_of_strings).cast("b")), default=0)
+
+
 def from_json(data: bytes) -> Any:
+    if data.count(b"[") + data.count(b"{") > _DEPTH_MAX and (depth := _depth(data)) > _DEPTH_MAX:
+        raise ValueError(f"expected at most {_DEPTH_MAX} levels of nesting, got {depth}")
     return _decode(data.decode())
 
 

@@ -2,12 +2,15 @@
 
 import json
 import os
+import subprocess
 import sys
+import time
 import zlib
+from pathlib import Path
 
 import pytest
 
-from hourhand.build import BuildError, packages
+from hourhand.build import BuildError, engine, packages
 from hourhand.build.__main__ import build
 from hourhand.build.inside import boot
 from hourhand.build.project import Project
@@ -71,6 +74,30 @@ def test_only_imported_code_and_data_directories_are_packed(tmp_path, capsys):
     assert project.files == {f"/{name}": content.encode() for name, content in packed.items()}
     assert project.uses == []
     assert "data/account.json is left out" in capsys.readouterr().err
+
+
+def test_databases_and_links_that_lead_elsewhere_are_left_out_with_a_message(tmp_path, capsys):
+    root = tmp_path / "project"
+    write(tmp_path, dict.fromkeys(["away/a.txt", "away/shop/__init__.py", "away/shop/data/b.txt"], ""))
+    databases = {"data/shop": "SQLite format 3\0", "data/shop.db": "", "data/shop.db-wal": "", "data/shop.db-shm": ""}
+    write(root, {"handlers.py": "import shop", "texts/c.txt": "", ".env": "", "tls.key": ""} | databases)
+    followed = {"shop": "../away/shop", "templates/texts": "../texts", "templates/c.txt": "../texts/c.txt"}
+    refused = {
+        "data/file": ("../../away/a.txt", "a link to a place outside the project"),
+        "data/directory": ("../../away", "a link to a place outside the project"),
+        "data/settings": ("../.env", "a link to a hidden file"),
+        "data/loop": ("..", "a link to a directory above it"),
+        "data/broken": ("broken", "a link to nothing"),
+        "data/harmless": ("../tls.key", "a key"),
+    }
+    (root / "templates").mkdir()
+    for name, target in (followed | {name: target for name, (target, _) in refused.items()}).items():
+        (root / name).symlink_to(target)
+    packed = "/handlers.py /shop/__init__.py /shop/data/b.txt /templates/c.txt /templates/texts/c.txt"
+    assert sorted(Project(root, "handlers").files) == packed.split()
+    said = dict(line.split(" is left out, because ") for line in capsys.readouterr().err.splitlines())
+    expected = dict.fromkeys(databases, "a database") | {name: why for name, (_, why) in refused.items()}
+    assert said.keys() == expected.keys() and all(expected[name] in said[name] for name in said)
 
 
 def test_uses_have_their_place_and_whether_they_may_fail(tmp_path):
@@ -185,3 +212,57 @@ def test_the_cache_compiles_again_only_after_a_change_of_contents_or_engine(site
         os.utime(root / "p.py", ns=(before.st_atime_ns, before.st_mtime_ns))
     assert source() == source("two") == b"x = 2"
     assert compiled == ["one", "one", "two"]
+
+
+def test_the_cache_is_private_and_loses_what_is_long_unused(site, tmp_path, monkeypatch):
+    monkeypatch.setattr(packages, "snapshot", lambda engine, bundle: b"")
+    monkeypatch.setattr(engine, "_build", lambda sources, path: path.touch())
+    root, cache = site("p"), tmp_path / "cache"
+
+    def use(compiler):
+        with engine.using_cache():
+            packages.archives(required("p", root), engine.find_or_build(compiler))
+        return {path for path in cache.glob("*/*/*") if path.suffix != ".lock"}
+
+    def age():
+        for path in cache.glob("*/*/*"):
+            os.utime(path, (time.time() - 31 * 86_400,) * 2, follow_symlinks=False)
+
+    mask = os.umask(0o002)
+    try:
+        first = use("1")
+    finally:
+        os.umask(mask)
+    assert {path.stat().st_mode & 0o777 for path in (cache, cache / "hourhand")} == {0o700}
+    second = use("2") - first
+    other = cache / "hourhand/engines/javascript-1.wasm"
+    other.touch()
+    age()
+    # Nothing is new, and then another build is running.
+    assert use("1") >= second
+    running = engine.using_cache()
+    running.__enter__()
+    assert use("3") >= second
+    running.__exit__(ValueError, ValueError(), None)
+    kept = use("4")
+    assert kept >= first | {other} and not kept & second and len(first) == len(second) == 3
+
+
+def test_the_build_script_installs_again_after_a_change_of_what_pip_reads(tmp_path):
+    script = (Path(__file__).parents[3] / "examples/python/build.sh").read_text()
+    read = "more/a.txt more/b.txt pins.txt libs/mine/m.py other/o.py w-1-py3-none-any.whl linked/pyproject.toml".split()
+    ignored = "handlers.py linked/l.py libs/mine/build/m.py libs/mine/m.egg-info/x libs/mine/__pycache__/m.pyc".split()
+    lines = "-r more/a.txt # why\n--constraint=pins.txt\r\n-e ./linked[x]\n./libs/mine[x] ; os_name == 'posix'\nflask\n"
+    write(tmp_path, dict.fromkeys(read + ignored, "") | {"build.sh": script, "venv/bin/python": 'echo "$@"'})
+    write(tmp_path, {"requirements.txt": f"{lines}other @ file://{tmp_path}/other"})
+    write(tmp_path, {"more/a.txt": "-rb.txt\n", "more/b.txt": "w-1-py3-none-any.whl\n-r a.txt\n"})
+    (tmp_path / "venv/bin/python").chmod(0o755)
+
+    def pip_calls():
+        return subprocess.run(["sh", tmp_path / "build.sh"], capture_output=True, text=True, check=True).stderr
+
+    assert "--force-reinstall --no-deps w-1-py3-none-any.whl" in pip_calls()
+    for name in read + ignored:
+        with (tmp_path / name).open("a") as file:
+            file.write("# changed\n")
+        assert ("--requirement requirements.txt" in pip_calls()) == (name in read), name

@@ -4,11 +4,13 @@ import enum
 import functools
 import logging
 import sys
+import traceback
 import uuid
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 
+import pydantic
 import pytest
 
 from hourhand import Decode, Job, Permanent, Retry, Snooze, _runtime, handler, log
@@ -136,10 +138,34 @@ def test_payloads_are_json_bytes_or_parsed():
     assert (wrong.outcome, wrong.message) == ("decode", "the payload is not what k takes: KeyError: 'id'")
 
 
+def test_a_payload_that_is_nested_too_deeply_is_not_parsed():
+    assert run(lambda payload: None, b"[" * 500 + b"]" * 500).outcome == "completed"
+    assert run(lambda payload: len(payload), [{"\\": '"' + "[" * 600, "": []}] * 600).result == 600
+    deep = run(lambda payload: None, b'["\\\\",' + b'{"]":' * 500)
+    assert deep.outcome == "decode" and deep.message.endswith("expected at most 500 levels of nesting, got 501")
+
+
+def test_a_model_of_pydantic_reads_what_it_has_written():
+    class Item(pydantic.BaseModel):
+        unit_price: Decimal = pydantic.Field(alias="unitPrice")
+        tags: set[str]
+
+    class Items(pydantic.BaseModel):
+        __root__: list[Item]
+
+    class Rounded(pydantic.BaseModel, json_encoders={Decimal: round}):
+        total: Decimal
+
+    item = {"unitPrice": "12345678901234567.10", "tags": ["tea"]}
+    assert run(lambda model: model, item, payload=Item).result == item
+    assert run(lambda model: model, [item], payload=Items).result == [item]
+    assert run(lambda: Rounded(total="1.9")).result == {"total": 2}
+
+
 def test_results_are_json():
     class Model:
-        def model_dump(self, mode):
-            return {"mode": mode}
+        def model_dump(self, mode, by_alias):
+            return {"mode": mode} if by_alias else {}
 
     values = [Order(7, Decimal("1.10")), NOON, date(2030, 1, 2), uuid.UUID(int=1), Mood.GLAD, Model(), "é\ud800"]
     assert run(lambda: values).result_bytes.decode() == (
@@ -206,12 +232,26 @@ def test_print_and_logging_reach_the_log():
     assert run(talk).logs == [
         ("warn", "7"),
         ("trace", "\\ud800"),
-        ("info", "a b"),
-        ("info", "c"),
+        ("info", "a b\nc"),
         ("error", "order 7"),
         ("info", "kept"),
         ("info", "no newline"),
     ]
+
+
+@pytest.mark.parametrize("secret", ["first\nsecond", "first\nsecond\n", "first\r\nsecond\r\n"])
+def test_a_secret_of_several_lines_stays_in_one_piece_for_the_scrubber(secret):
+    def talk():
+        print(secret)
+        print("key", secret, "end")
+        print(secret, end="", file=sys.stderr, flush=True)
+        logging.error("key %s", secret)
+        traceback.print_exception(ValueError(secret))
+        raise ValueError(secret)
+
+    # As a runner writes it.
+    text = "".join(f"{line.level} {line.message}\n" for line in run(talk).logs)
+    assert text.count(secret) == text.count("second") == 6
 
 
 def test_a_module_needs_one_handler_for_each_kind(monkeypatch):

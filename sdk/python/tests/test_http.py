@@ -1,6 +1,7 @@
 """The client `job.http`."""
 
 from datetime import datetime, timedelta, timezone
+from enum import Enum
 
 import pytest
 
@@ -255,3 +256,13 @@ def test_a_failed_request_is_a_retry(kind):
     assert (run.outcome, kinds) == ("retry", [kind])
     assert run.message.endswith("GET https://a.example: why")
     assert "pass http= to TestHost" in TestHost().run(call).message
+
+
+def test_a_member_of_an_enum_is_sent_as_its_value(serve):
+    Word = Enum("Word", {"A": "a", "TYPE": "Content-Type"}, type=str)
+    Level = Enum("Level", {"HIGH": 3})
+    sent = serve(Answer())
+    values = {Word.A: Word.A, "n": [Word.A, Level.HIGH]}
+    http.post(URL, params=values, form=values, headers={Word.TYPE: Word.A})
+    assert (sent[0].url, sent[0].body) == (f"{URL}&a=a&n=a&n=3", b"a=a&n=a&n=3")
+    assert repr(sent[0].headers) == "[('Content-Type', 'a')]"

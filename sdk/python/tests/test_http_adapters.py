@@ -4,11 +4,13 @@ import asyncio
 import gzip
 import http.client
 import io
+import re
 import socket
 import subprocess
 import sys
 import urllib.request
 from datetime import timedelta
+from enum import Enum
 from pathlib import Path
 
 import httpx
@@ -17,11 +19,12 @@ import requests
 import urllib3
 
 from hourhand import HttpError, _host, handler
-from hourhand.http import adapters
+from hourhand.http import _transports, adapters
 from hourhand.http.testing import FakeHttp
 from hourhand.testing import Answer, TestHost
 
 URL = "https://a.example/b?c=1"
+UNTRUSTED = "its certificate is not one to be trusted for this name"
 
 
 @pytest.fixture(autouse=True)
@@ -126,7 +129,8 @@ def test_the_standard_library_sends(serve):
         ("denied", "denied", requests.ConnectionError, httpx.ConnectError, urllib.error.URLError),
         ("connection", "connection refused", requests.ConnectionError, httpx.ConnectError, urllib.error.URLError),
         ("connection", "the connection broke", requests.ConnectionError, httpx.ReadError, ConnectionError),
-        ("connection", "its certificate", requests.exceptions.SSLError, httpx.ConnectError, urllib.error.URLError),
+        ("connection", UNTRUSTED, requests.exceptions.SSLError, httpx.ConnectError, urllib.error.URLError),
+        ("connection", "TLS: send a certificate", requests.ConnectionError, httpx.ReadError, ConnectionError),
         ("timed_out", "no connection in time", requests.ConnectTimeout, httpx.ConnectTimeout, urllib.error.URLError),
         ("timed_out", "not done within 5 ms", requests.ReadTimeout, httpx.ReadTimeout, TimeoutError),
         ("response", "no HTTP", requests.ConnectionError, httpx.RemoteProtocolError, ConnectionError),
@@ -141,15 +145,36 @@ def test_failures_have_the_librarys_types(serve, kind, why, of_requests, of_http
             get(URL)
 
 
-def test_urllib3_repeats_a_post_only_if_it_has_not_left(serve):
+@pytest.mark.parametrize("why", ["the connection broke", "TLS: cannot decrypt peer's message", "out of reach"])
+def test_urllib3_repeats_a_post_only_if_it_has_not_left(serve, why):
     session = requests.Session()
     session.mount("https://", requests.adapters.HTTPAdapter(max_retries=urllib3.Retry(5, status_forcelist=[503])))
     serve(Answer(503), Answer(204))
     assert session.get(URL).status_code == 204
-    sent = serve(HttpError("connection", "connection refused"), HttpError("connection", "the connection broke"))
-    with pytest.raises(requests.ConnectionError, match="broke"):
+    sent = serve(HttpError("connection", "connection refused"), HttpError("connection", why))
+    with pytest.raises(requests.ConnectionError, match=why):
         session.post(URL)
     assert len(sent) == 2
+
+
+def test_the_words_for_a_request_that_has_not_left_are_the_runners():
+    source = (Path(__file__).parents[3] / "runner/crates/sandbox/src/capabilities/http/host.rs").read_text()
+    arms = re.findall(r'^ +(Error::.*) => [{\s]*\(Fault::(\w+), "(.*)"\)', source, re.MULTILINE)
+    assert [(codes, fault) for codes, fault, words in arms if words in _transports._NOT_SENT] == [
+        ("Error::ConnectionTimeout", "TimedOut"),
+        ("Error::DnsError { .. } | Error::DestinationNotFound", "Connection"),
+        ("Error::ConnectionRefused", "Connection"),
+        ("Error::TlsCertificateError", "Connection"),
+    ]
+
+
+@pytest.mark.parametrize("client", [requests.Session, lambda: httpx.Client(follow_redirects=True)])
+def test_headers_have_the_bytes_that_the_library_would_send(serve, client):
+    sent = serve(Answer(302, headers={"Location": "/ü€"}), Answer())
+    Word = Enum("Word", {"A": "a"}, type=str)
+    client().get(URL, headers={"X-Name": "ü€".encode(), "X-Word": Word.A})
+    assert sent[1].url == "https://a.example/%C3%BC%E2%82%AC"
+    assert [sent[1].header(name) for name in ("x-name", "x-word")] == ["ü€", "a"]
 
 
 @pytest.mark.parametrize(
@@ -164,6 +189,8 @@ def test_urllib3_repeats_a_post_only_if_it_has_not_left(serve):
         (lambda: through_proxy("https").open(URL), "cannot choose a proxy"),
         (lambda: through_proxy("http").open("http://p.example.example"), "cannot choose a proxy"),
         (lambda: httpx.Client(transport=httpx.HTTPTransport(uds="server.sock")).get(URL), "Unix sockets"),
+        (lambda: requests.get(URL, headers={"X-Name": "ü"}), "the header X-Name: expected ASCII, or bytes in UTF-8"),
+        (lambda: httpx.get(URL, headers={"X-Name": b"\xfc"}), "the header X-Name: expected ASCII, or bytes in UTF-8"),
         (lambda: requests.get(URL, headers={"Host": "b.example"}), "Host is the runner's"),
     ],
 )
@@ -179,7 +206,7 @@ def through_proxy(scheme):
 
 
 def test_a_certificate_error_explains_that_verify_has_no_effect(serve):
-    serve(HttpError("connection", "its certificate is not one to be trusted for this name"))
+    serve(HttpError("connection", UNTRUSTED))
     with pytest.raises(requests.exceptions.SSLError, match="`verify` has no effect"):
         requests.get(URL, verify=False)
 

@@ -167,6 +167,16 @@ def test_the_test_answers_statements():
     assert run(lambda job: job.sql("shop").query("one")).error.refusal == "denied"
 
 
+def test_two_columns_of_one_name_are_refused_where_one_would_be_lost():
+    columns = [("name", "text"), ("id", "int8"), ("id", "int8")]
+    answers = {"some": Rows(columns, [{"name": "tea", "id": 1}], 1, None), "none": Rows(columns, [], 0, None)}
+    with TestHost(sql=lambda statement: answers[statement.text]).enter() as job:
+        shop = job.sql("shop")
+        assert (shop.execute("some"), shop.query("none")) == (1, [])
+        with pytest.raises(SqlError, match='^column "id" is there twice: rename one with AS$'):
+            shop.query("some")
+
+
 def test_the_test_answers_requests():
     done = run(lambda job: job.http.post("https://a.test/b", json=1).json(), http=lambda _: Answer(json=2))
     assert (done.result, done.requests[0].url, done.requests[0].json()) == (2, "https://a.test/b", 1)

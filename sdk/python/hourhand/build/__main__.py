@@ -16,12 +16,13 @@ def build(module: str, target: str) -> None:
     required = packages.required(Path("requirements.txt"), installed)
     if "componentize-py" not in installed:
         raise BuildError("componentize-py is not installed: install the package hourhand with its extra [build]")
-    wasm = engine.find_or_build(packages.version(installed["componentize-py"]))
-    # The library goes first and alone, so that only one process compiles a new engine to machine code.
-    bundle = packages.archives([packages.library()], wasm) + packages.archives(required, wasm)
-    request = marshal.dumps((module, project.imported, project.uses), MARSHAL_VERSION)
-    own = {path: zlib.compress(content) for path, content in project.files.items()}
-    engine.snapshot(wasm, [*bundle, pack(own | {REQUEST: request})], target)
+    with engine.using_cache():
+        wasm = engine.find_or_build(packages.version(installed["componentize-py"]))
+        # The library goes first and alone, so that only one process compiles a new engine to machine code.
+        bundle = packages.archives([packages.library()], wasm) + packages.archives(required, wasm)
+        request = marshal.dumps((module, project.imported, project.uses), MARSHAL_VERSION)
+        own = {path: zlib.compress(content) for path, content in project.files.items()}
+        engine.snapshot(wasm, [*bundle, pack(own | {REQUEST: request})], target)
 
 
 def main() -> int:

@@ -5,11 +5,15 @@ import hashlib
 import os
 import subprocess
 import sys
+import time
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from . import BuildError
 
 HERE = Path(__file__).parent
+UNUSED_SECONDS_MAX = 30 * 86_400
 WORLD = """package hourhand:engine;
 world engine {
     include hourhand:job/job-handler@0.1.0;
@@ -28,8 +32,38 @@ interface environment {
 
 def cache(name: str) -> Path:
     directory = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "hourhand", name)
-    directory.mkdir(parents=True, exist_ok=True)
+    # The runner keeps compiled code here too, and distrusts a directory that others can write to.
+    for each in (*reversed(directory.parents), directory):
+        if not each.is_dir():
+            each.mkdir(0o700, exist_ok=True)
     return directory
+
+
+@contextmanager
+def using_cache() -> Generator[None]:
+    """A build that has added to the cache removes the entries that are long unused, unless another build is running."""
+    engines, packages = cache("engines"), cache("python-packages")
+    lock = os.open(packages, os.O_RDONLY)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_SH)
+        before = {*os.listdir(engines), *os.listdir(packages)}
+        yield
+        with suppress(OSError):
+            if {*os.listdir(engines), *os.listdir(packages)} - before:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                for entry in (*engines.glob("python-*"), *packages.iterdir()):
+                    if time.time() - entry.lstat().st_mtime > UNUSED_SECONDS_MAX:
+                        entry.unlink()
+    finally:
+        os.close(lock)
+
+
+def marked_as_used(entry: Path) -> Path:
+    """Marks a link and its target. A cache can be read-only."""
+    with suppress(OSError):
+        os.utime(entry)
+        os.utime(entry, follow_symlinks=False)
+    return entry
 
 
 def digest(*parts: object) -> str:
@@ -50,7 +84,7 @@ def find_or_build(compiler_version: str) -> Path:
             fcntl.flock(lock, fcntl.LOCK_EX)
             if not engine.exists():
                 _build(sources, engine)
-    return engine
+    return marked_as_used(engine)
 
 
 def _build(sources: dict[str, bytes], engine: Path) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from . import BuildError
-from .engine import HERE, cache, digest, snapshot
+from .engine import HERE, cache, digest, marked_as_used, snapshot
 from .inside.boot import PACKAGES, pack, unpack
 
 TOOLS = re.compile(r"componentize-py|hourhand|mypy|pip|pyright|pytest(-.*)?|ruff|types-.*|wheel")
@@ -150,7 +150,7 @@ def archives(packages: list[Package], engine: Path) -> list[bytes]:
         own = {f"{path}c": bytecode[f"{path}c"] for path in files if f"{path}c" in bytecode}
         _staged(archive).write_bytes(pack(files) + pack(own))
         _staged(archive).replace(archive)
-    return [link.read_bytes() for link in links]
+    return [marked_as_used(link).read_bytes() for link in links]
 
 
 def _staged(path: Path) -> Path:

@@ -4,7 +4,7 @@ import ast
 import os
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from . import BuildError
@@ -14,6 +14,7 @@ from .inside.refusals import check
 DATA_DIRECTORIES = ("templates", "data")
 TESTS = re.compile(r"tests?|test_.*\.py|.*_test\.py|conftest\.py")
 KEYS = re.compile(r".*\.(env|jks|key|p12|pfx)")
+DATABASES = re.compile(r".*(\.db|\.sqlite3?|-journal|-shm|-wal)")
 
 
 class Project:
@@ -24,13 +25,18 @@ class Project:
         self.imported: list[str] = []
         """The files that an import statement reaches. The other files of their packages are only packed."""
         self.uses: list[Use] = []
+        self._left_out: dict[str, str] = {}
+        """The reasons by the path."""
         if not all(part.isidentifier() for part in module.split(".")) or not self._source(module):
             raise BuildError(f"expected a module of the project, got {module!r}: there is no such .py file in {root}")
         self._follow(module)
         for directory in sorted({root, *((root / path[1:]).parent for path in self.files)}):
-            for name in DATA_DIRECTORIES:
-                for file in _walk(directory / name):
-                    self._add_data(file)
+            for file in self._walk(directory, lambda path: True, DATA_DIRECTORIES):
+                self._add_data(file)
+        for path, why in self._left_out.items():
+            # An import statement reaches through any link.
+            if not any(f"{file}/".startswith(f"{path}/") for file in self.imported):
+                print(f"{path[1:]} is left out, because {why}", file=sys.stderr)
 
     def _source(self, module: str) -> Path | None:
         stem = self.root.joinpath(*module.split("."))
@@ -56,16 +62,36 @@ class Project:
         return bool(files)
 
     def _add_package(self, directory: Path) -> None:
-        for file in _walk(directory):
-            if file.suffix == ".py" and not any(map(TESTS.fullmatch, file.relative_to(directory).parts)):
-                self.files.setdefault(self._path(file), file.read_bytes())
+        def is_code(path: Path) -> bool:
+            return (path.suffix == ".py" or path.is_dir()) and not TESTS.fullmatch(path.name)
+
+        for file in self._walk(directory, is_code, os.listdir(directory)):
+            self.files.setdefault(self._path(file), file.read_bytes())
 
     def _add_data(self, file: Path) -> None:
         path, content = self._path(file), file.read_bytes()
-        if KEYS.fullmatch(file.name) or b"PRIVATE KEY-----" in content:
-            print(f"{path[1:]} is left out, because it looks like a key: use job.secret instead", file=sys.stderr)
+        names = (file.name, file.resolve().name)
+        if any(map(KEYS.fullmatch, names)) or b"PRIVATE KEY-----" in content:
+            self._left_out[path] = "it looks like a key: use job.secret instead"
+        elif any(map(DATABASES.fullmatch, names)) or content.startswith(b"SQLite format 3\0"):
+            self._left_out[path] = "it looks like a database: use job.sql instead"
         else:
             self.files[path] = content
+
+    def _walk(self, directory: Path, is_wanted: Callable[[Path], bool], names: Iterable[str]) -> Iterator[Path]:
+        """The files at and below these names of a directory, without hidden ones."""
+        homes = (self.root.resolve(), directory.resolve())
+        waiting = [(directory / name, [homes[1]]) for name in sorted(names)]
+        for path, above in waiting:
+            if path.name.startswith((".", "__pycache__")) or not is_wanted(path):
+                continue
+            if path.is_symlink() and (target := _forbidden_target(path, homes, above)):
+                self._left_out[self._path(path)] = f"it is a link to {target}: replace it with a copy, or remove it"
+            elif path.is_dir():
+                chain = [*above, path.resolve()]
+                waiting += [(child, chain) for child in sorted(path.iterdir())]
+            elif path.is_file():
+                yield path
 
     def _scan(self, path: str) -> None:
         name = path[1:]
@@ -104,11 +130,17 @@ def _refuse(use: Use) -> None:
         raise BuildError(f"{place}: {reason}")
 
 
-def _walk(directory: Path) -> Iterator[Path]:
-    """The files below a directory, without hidden ones."""
-    for parent, directories, names in os.walk(directory):
-        directories[:] = sorted(name for name in directories if not name.startswith((".", "__pycache__")))
-        yield from (file for name in sorted(names) if name[0] != "." and (file := Path(parent, name)).is_file())
+def _forbidden_target(link: Path, homes: Iterable[Path], above: list[Path]) -> str | None:
+    """Describes the target of a link that the build doesn't follow."""
+    if not link.exists():
+        return "nothing"
+    target = link.resolve()
+    inside = [target.relative_to(home) for home in homes if target.is_relative_to(home)]
+    if not inside:
+        return "a place outside the project"
+    if any(part.startswith(".") for part in inside[-1].parts):
+        return "a hidden file or directory"
+    return "a directory above it" if any(parent.is_relative_to(target) for parent in above) else None
 
 
 def _nodes(node: ast.AST, optional: bool) -> Iterator[tuple[ast.AST, bool]]:

@@ -78,7 +78,7 @@ class Http:
         if params and (query := encode(params)):
             https, authority, path = target
             target = https, authority, f"{path}{'&' if '?' in path else '?'}{query}"
-        fields: list[tuple[str, str]] = [(name, value) for name, value in pairs(headers)] if headers else []
+        fields: list[tuple[str, str]] = list(pairs(headers)) if headers else []
         content, content_type = _content(json, form, body)
         if content_type and "content-type" not in [str(name).lower() for name, _ in fields]:
             fields.append(("content-type", content_type))

@@ -22,6 +22,14 @@ _Failure = Literal["no_connection_in_time", "no_response_in_time", "certificate"
 
 # The runner manages connections and frames bodies.
 _DROPPED = ("connection", "content-length", "expect", "keep-alive", "proxy-connection", "transfer-encoding")
+# The runner's words for the faults that certainly come before a request leaves. A test compares them with its source.
+# "out of reach" is not among them: a runner that loses its store also says so of a request that is under way.
+_NOT_SENT: dict[str, _Failure] = {
+    "no connection in time": "no_connection_in_time",
+    "its certificate is not one to be trusted for this name": "certificate",
+    "the name does not resolve": "not_connected",
+    "connection refused": "not_connected",
+}
 _PROXIES = ("all_proxy", "http_proxy", "https_proxy")
 _REASONS = {status.value: status.phrase for status in HTTPStatus}
 
@@ -29,8 +37,9 @@ _REASONS = {status.value: status.phrase for status in HTTPStatus}
 def _send(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes | None, ms: int | None) -> Response:
     target = parse(url)
     fields: list[tuple[str, str]] = []
-    for name, value in headers:
-        name, value = _text(name), _text(value)
+    for name, value in pairs(headers):
+        name = _text("the name of a header", name)
+        value = _text(f"the header {name}", value)
         lower = name.lower()
         is_own_host = lower == "host" and _without_port(value) == _without_port(target[1])
         if lower not in _DROPPED and not is_own_host:
@@ -56,8 +65,12 @@ def _timeout_ms(read: object, connect: object = None) -> int | None:
     return duration_ms("timeout", max(read, connect if isinstance(connect, int | float) else 0))
 
 
-def _text(value: object) -> str:
-    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+def _text(what: str, value: object) -> str:
+    """The text whose UTF-8 is what the library would send. `http.client` sends a str as Latin-1."""
+    try:
+        return (value if isinstance(value, bytes) else str(value).encode("latin-1")).decode()
+    except UnicodeError:
+        raise HttpError("invalid", f"{what}: expected ASCII, or bytes in UTF-8, as from value.encode()") from None
 
 
 def _without_port(authority: str) -> str:
@@ -96,12 +109,13 @@ def _refuse_proxy(host: str | None) -> None:
 
 def _failure(error: HttpError) -> _Failure:
     """Libraries repeat a POST only if it has not left. The runner's words show whether that is certain."""
-    why = str(error)
+    # `_send` may have added a sentence.
+    why = str(error).partition(": ")[2].partition(". ")[0]
     if error.kind == "timed_out":
-        return "no_connection_in_time" if why.endswith("no connection in time") else "no_response_in_time"
-    if error.kind == "connection" and "certificate" in why.partition(": ")[2]:
-        return "certificate"
-    if error.kind == "denied" or (error.kind == "connection" and not why.endswith("the connection broke")):
+        return _NOT_SENT.get(why, "no_response_in_time")
+    if error.kind == "connection":
+        return _NOT_SENT.get(why, "broken")
+    if error.kind == "denied":
         return "not_connected"
     return "invalid" if error.kind == "invalid" else "broken"
 
@@ -186,7 +200,9 @@ def of_urllib3(pools: Any) -> list[Patch]:
             return _as_http_client(response, method)
         if options["response_conn"]:
             pool._put_conn(connection)
-        fields = responses.HTTPHeaderDict(response.header_items)
+        # As `http.client` reads them. `requests` undoes that for a Location.
+        items = [(name, value.encode().decode("latin-1")) for name, value in response.header_items]
+        fields = responses.HTTPHeaderDict(items)
         return responses.HTTPResponse(
             io.BytesIO(response.body),
             fields,
@@ -225,7 +241,7 @@ def of_httpx(httpx: Any) -> list[Patch]:
             raise httpx.UnsupportedProtocol("a URL begins with https:// or http://")
         try:
             proxy = getattr(transport._pool, "_proxy_url", None)
-            _refuse_proxy(proxy and _text(proxy.host))
+            _refuse_proxy(proxy and _text("the proxy", proxy.host))
             if transport._pool._uds:
                 raise HttpError("invalid", "a handler has no Unix sockets: use the server's URL")
             timeout_ms = _timeout_ms(timeouts.get("read"), timeouts.get("connect"))

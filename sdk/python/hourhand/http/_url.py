@@ -1,6 +1,7 @@
 """URLs and queries. No error quotes a URL, which may contain a password."""
 
 from collections.abc import Iterable, Mapping
+from enum import Enum
 from typing import Any, cast
 from urllib.parse import quote, urljoin
 
@@ -9,7 +10,7 @@ from ._error import HttpError
 Url = tuple[bool, str, str]
 """Whether it is https, the host with the port, and the path with the query."""
 
-Scalar = str | int | float | bool | None
+Scalar = str | int | float | bool | Enum | None
 Query = Mapping[str, Scalar | Iterable[Scalar]] | Iterable[tuple[str, Scalar]]
 
 ALPHANUMERIC = "abcdefghijklmnopqrstuvwxyz0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ"
@@ -55,8 +56,14 @@ def join(url: Url, location: str) -> Url:
     return parse(urljoin(origin(url) + url[2], quote(location, _IN_PATH + "#")))
 
 
+def _plain(value: Any) -> Any:
+    return value.value if isinstance(value, Enum) else value
+
+
 def pairs(values: Mapping[str, Any] | Iterable[tuple[str, Any]]) -> Iterable[tuple[str, Any]]:
-    return cast("Mapping[str, Any]", values).items() if hasattr(values, "items") else cast("Any", values)
+    """The names and values. A member of an enum stands for its value."""
+    items = cast("Mapping[str, Any]", values).items() if hasattr(values, "items") else cast("Any", values)
+    return [(_plain(name), _plain(value)) for name, value in items]
 
 
 def encode(query: Query) -> str:
@@ -65,7 +72,9 @@ def encode(query: Query) -> str:
     for name, given in pairs(query):
         if hasattr(given, "items"):
             raise TypeError(f'{name}: a query or form has no dict. Use a name for each value, such as "{name}[key]"')
-        for value in (given,) if isinstance(given, str | bytes) or not hasattr(given, "__iter__") else given:
+        for value in (
+            (given,) if isinstance(given, str | bytes) or not hasattr(given, "__iter__") else map(_plain, given)
+        ):
             if value is not None:
                 value = str(value).lower() if isinstance(value, bool) else value
                 parts.append(f"{quote(name, '')}={quote(value if isinstance(value, bytes) else str(value), '')}")
