@@ -85,11 +85,12 @@ const NPM: [File; 7] = [
     ("fixtures/no_name.toml", template!("common/no_name.toml")),
 ];
 
-const PYTHON: [File; 7] = [
+const PYTHON: [File; 8] = [
     ("handlers.py", template!("python/handlers.py")),
     ("test_handlers.py", template!("python/test_handlers.py")),
     ("requirements.txt", template!("python/requirements")),
     ("build.sh", shared!("python/build.sh")),
+    ("pyrightconfig.json", shared!("python/pyrightconfig.json")),
     ("README.md", template!("python/README.md")),
     ("fixtures/hello.toml", template!("common/hello.toml")),
     ("fixtures/no_name.toml", template!("common/no_name.toml")),
