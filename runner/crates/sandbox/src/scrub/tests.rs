@@ -33,6 +33,19 @@ fn a_secret_is_found_however_it_is_written() {
 }
 
 #[test]
+fn each_line_of_a_value_is_found_in_texts_that_people_read() {
+    let pem = "-----BEGIN KEY-----\nAAAAfirstline\r\nBBBBsecondline\n-----END KEY-----\n";
+    let scrub = Scrub::of(&[("pem", pem), ("account", r#"{"key": "one\nCCCCinsideJSON\n"}"#)], &["/to"]);
+    scrub.learn(br#"{"to": "Ada\n12 St James Square"}"#);
+    assert_eq!(message(&scrub, &format!("a {pem}")), "a (secret pem)");
+    let indented = "| -----BEGIN KEY-----\n| AAAAfirstline\n| BBBBsecondline.";
+    assert_eq!(message(&scrub, indented), "| (secret pem)\n| (secret pem)\n| (secret pem).");
+    assert_eq!(message(&scrub, "CCCCinsideJSON | 12 St James Square."), "(secret account) | (hidden).");
+    // A replay would put the whole secret in place of a line's mark.
+    assert_eq!(scrub.marked(indented), indented);
+}
+
+#[test]
 fn the_longest_counts_and_marks_are_left_alone() {
     let all =
         Scrub::of(&[("short", "topsecret"), ("long", "topsecret-and-more"), ("odd", "secret short")], &[]);
