@@ -1,39 +1,29 @@
 #!/bin/sh
 # build.sh                     builds order_charge.wasm
 # build.sh test [ARGUMENT...]  runs pytest
-# Both first install requirements.txt into venv/, if something that it names has changed or the project has moved.
+# Both first install requirements.txt into venv/, unless it has only plain names and nothing has changed.
 set -eu
 cd "$(dirname "$0")"
 
-# Prints the paths that pip reads: a file of requirements, the files that it includes, and local packages.
-inputs() { # file, depth
-    [ -f "$1" ] && [ "$2" -lt 9 ] || return 0
-    printf '%s\n' "$1"
-    sed -E 's/[[:space:]]*([#;[].*)?$//; s|^[^/]*@ *file:|file:|; s|file:(//)?||
-        s/^ *--?([rce])(equirement|onstraint|ditable)?[ =]*/-\1/' "$1" | while read -r line || [ -n "$line" ]; do
-        case $line in
-        -[rc]/*) inputs "${line#-?}" $(($2 + 1)) ;;
-        -[rc]*) inputs "$(dirname "$1")/${line#-?}" $(($2 + 1)) ;;
-        -e*) [ ! -f "${line#-e}/pyproject.toml" ] || printf '%s\n' "${line#-e}/pyproject.toml" ;;
-        *) [ ! -e "$line" ] || printf '%s\n' "$line" ;;
-        esac
-    done
+# An option, a path, a URL or an archive names something that can change while requirements.txt stays the same.
+has_only_names() {
+    ! sed 's/#.*//; s/[[:space:]]//g' requirements.txt | grep -Fvx -e '' -e '-e./vendor/hourhand[build]' |
+        grep -Eiq '^[^a-z0-9]|[/@$\\]|\.(whl|zip|tar|t[bglx]z)'
 }
 
-wanted=$(pwd -P && inputs requirements.txt 0 | while read -r path; do
-    find -L "$path" \( -name '.[!.]*' -o -name __pycache__ -o -name '*.egg-info' -o -name venv -o -path "${path%/}/build" \) \
-        -prune -o -type f -exec cksum {} +
-done)
-if [ ! -x venv/bin/python ] || [ "$wanted" != "$(cat venv/installed.txt 2>/dev/null)" ]; then
+wanted=$(pwd -P && cksum requirements.txt vendor/hourhand/pyproject.toml)
+if [ ! -x venv/bin/python ] || [ "$wanted" != "$(cat venv/installed.txt 2>/dev/null)" ] || ! has_only_names; then
+    rm -f venv/installed.txt
     echo "Installing requirements.txt into venv/" >&2
     venv/bin/python -c 'import pip' 2>/dev/null || python3 -m venv --clear venv || {
         echo "cannot create venv/: install Python 3.10 or newer with venv (on Debian and Ubuntu: python3-venv)" >&2
         exit 1
     }
-    install() { venv/bin/python -m pip install --quiet --disable-pip-version-check "$@" >&2; }
-    # pip keeps what it has if a wheel has the same version.
-    inputs requirements.txt 0 | grep '\.whl$' | while read -r wheel; do install --force-reinstall --no-deps "$wheel"; done
-    install --requirement requirements.txt
+    pip() { venv/bin/python -m pip --quiet --disable-pip-version-check "$@" >&2; }
+    # pip would keep a local wheel that was built again with the same version.
+    wheels=$(grep -ls '"file:[^"]*\.whl"' venv/lib/*/site-packages/*/direct_url.json | sed 's|.*site-packages/||; s|-.*||')
+    for name in $wheels; do pip uninstall --yes "$name"; done
+    pip install --requirement requirements.txt
     printf '%s\n' "$wanted" >venv/installed.txt
 fi
 case ${1:-build} in

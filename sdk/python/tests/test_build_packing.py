@@ -179,6 +179,26 @@ absent; sys_platform == "win32"
         required("linked", root)
 
 
+def test_paths_in_requirements_are_read_as_pip_reads_them(site, tmp_path, monkeypatch):
+    monkeypatch.setenv("LIBS", str(tmp_path / "my libs"))
+    wheel = tmp_path / "my libs/w-1-py3-none-any.whl"
+    site("near", origin={"url": (tmp_path / "near-1-py3-none-any.whl").as_uri()})
+    root = site("w", origin={"url": wheel.as_uri()})
+    write(tmp_path, {"my libs/more reqs.txt": "w"})
+    for line, names in {
+        '-r "my libs/more reqs.txt"': ["w 1.0"],
+        "--requirement='${LIBS}/more reqs.txt'": ["w 1.0"],
+        "${LIBS}/w-1-py3-none-any.whl": ["w 1.0"],
+        "./my libs/w-1-py3-none-any.whl[x]; os_name == 'posix'": ["w 1.0"],
+        wheel.as_uri(): ["w 1.0"],
+        "near-1-py3-none-any.whl ; os_name == 'posix'": ["near 1.0"],
+        "./absent-1-py3-none-any.whl ; os_name == 'nt'": [],
+    }.items():
+        assert [package.title for package in required(line, root)] == names, line
+    with pytest.raises(BuildError, match="no installed package comes from absent:"):
+        required("./libs/absent", root)
+
+
 def test_a_package_keeps_its_data_and_only_the_name_of_an_extension(site):
     names = "p/__init__.py p/x.json p/_c.cpython-311-x86_64-linux-gnu.so p/x.pyi p/tests/t.py p.libs/a.so.1 ../bin/p"
     (package,) = required("p", site("p", files=dict.fromkeys(names.split(), "content")))
@@ -248,21 +268,27 @@ def test_the_cache_is_private_and_loses_what_is_long_unused(site, tmp_path, monk
     assert kept >= first | {other} and not kept & second and len(first) == len(second) == 3
 
 
-def test_the_build_script_installs_again_after_a_change_of_what_pip_reads(tmp_path):
+def test_the_build_script_skips_pip_only_for_unchanged_plain_names(tmp_path):
     script = (Path(__file__).parents[3] / "examples/python/build.sh").read_text()
-    read = "more/a.txt more/b.txt pins.txt libs/mine/m.py other/o.py w-1-py3-none-any.whl linked/pyproject.toml".split()
-    ignored = "handlers.py linked/l.py libs/mine/build/m.py libs/mine/m.egg-info/x libs/mine/__pycache__/m.pyc".split()
-    lines = "-r more/a.txt # why\n--constraint=pins.txt\r\n-e ./linked[x]\n./libs/mine[x] ; os_name == 'posix'\nflask\n"
-    write(tmp_path, dict.fromkeys(read + ignored, "") | {"build.sh": script, "venv/bin/python": 'echo "$@"'})
-    write(tmp_path, {"requirements.txt": f"{lines}other @ file://{tmp_path}/other"})
-    write(tmp_path, {"more/a.txt": "-rb.txt\n", "more/b.txt": "w-1-py3-none-any.whl\n-r a.txt\n"})
+    plain = "-e ./vendor/hourhand[build]\r\n\n# a/b\nflask\nMy.shop[a,b] >= 1, <2 ; os_name == 'posix'  # ./why\n"
+    python = 'echo "$@"; case $* in *--requirement*) ! grep -q no-such requirements.txt; esac'
+    write(tmp_path, {"build.sh": script, "venv/bin/python": python, "vendor/hourhand/pyproject.toml": ""})
     (tmp_path / "venv/bin/python").chmod(0o755)
 
-    def pip_calls():
-        return subprocess.run(["sh", tmp_path / "build.sh"], capture_output=True, text=True, check=True).stderr
+    def pip_calls(line=""):
+        write(tmp_path, {"requirements.txt": plain + line})
+        done = subprocess.run(["sh", tmp_path / "build.sh"], capture_output=True, text=True)
+        assert ("hourhand.build" in done.stdout) == (done.returncode == 0) == (line != "no-such")
+        return [call.partition("-check ")[2] for call in done.stderr.splitlines()[1:]]
 
-    assert "--force-reinstall --no-deps w-1-py3-none-any.whl" in pip_calls()
-    for name in read + ignored:
-        with (tmp_path / name).open("a") as file:
-            file.write("# changed\n")
-        assert ("--requirement requirements.txt" in pip_calls()) == (name in read), name
+    install = ["install --requirement requirements.txt"]
+    assert [pip_calls(), pip_calls(), pip_calls("no-such"), pip_calls()] == [install, [], install, install]
+    write(tmp_path, {"vendor/hourhand/pyproject.toml": "# changed"})
+    assert [pip_calls(), pip_calls(), pip_calls("more"), pip_calls("more")] == [install, [], install, []]
+    others = '-r "more reqs.txt"|-f wheels|-e .|.|libs/mine|file:///a%20b|a @ file:b|${MINE}|a==${V}|a-1.tar.gz'
+    for line in [*others.split("|"), "w-1-py3-none-any.whl ; os_name == 'nt'"]:
+        assert pip_calls(line) == pip_calls(line) == install, line
+    for name, url in {"my_w": "file:///my_w-1-py3-none-any.whl", "hourhand": "file:///vendor/hourhand"}.items():
+        origin = f"venv/lib/python3.11/site-packages/{name}-1.dist-info/direct_url.json"
+        write(tmp_path, {origin: json.dumps({"url": url})})
+    assert pip_calls("./my_w-1-py3-none-any.whl") == ["uninstall --yes my_w", *install]

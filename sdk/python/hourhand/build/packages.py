@@ -4,6 +4,7 @@ import csv
 import hashlib
 import os
 import re
+import shlex
 import sys
 import zlib
 from collections.abc import Iterator
@@ -90,18 +91,20 @@ def _lines(file: Path, infos: dict[str, Path]) -> Iterator[tuple[str, str]]:
     for line in file.read_text("utf-8-sig").replace("\\\n", " ").splitlines():
         line = re.sub(r"(^|\s)#.*|^\s*(-e|--editable)[\s=]*", "", line).strip()
         if included := re.fullmatch(r"(?:-r|--requirement)[\s=]*(.+)", line):
-            yield from _lines(file.parent / included[1], infos)
+            yield from _lines(file.parent / shlex.split(os.path.expandvars(included[1]))[0], infos)
         elif line.startswith("-") or not line:
             continue
-        elif REQUIREMENT.match(line) and not line.endswith((".whl", ".tar.gz", ".zip")) or " @ " in line:
+        elif (named := REQUIREMENT.match(line)) and not named[1].endswith((".whl", ".tar.gz", ".zip")) or " @ " in line:
             yield line, file.name
-        else:
-            yield _by_location(line, infos), file.name
+        elif name := _by_location(line, infos):
+            yield name, file.name
 
 
-def _by_location(line: str, infos: dict[str, Path]) -> str:
+def _by_location(line: str, infos: dict[str, Path]) -> str | None:
     """Turns a line with a path or a URL into one with a name. pip notes where such a package came from."""
-    location, bracket, extras = line.split()[0].partition("[")
+    written, has_marker, _ = line.partition("; " if "://" in line else ";")
+    written, bracket, extras = written.partition(" --")[0].strip().partition("[")
+    location = os.path.expandvars(written)
     if os.path.basename(location.rstrip("/")) == "hourhand":
         return "hourhand"
     url = Path(location).resolve().as_uri() if "://" not in location else re.sub(r"^git\+|@[^/]*$|#.*", "", location)
@@ -109,7 +112,9 @@ def _by_location(line: str, infos: dict[str, Path]) -> str:
         origin = info / "direct_url.json"
         if origin.exists() and f'"{url}"' in origin.read_text("utf-8"):
             return name + bracket + extras
-    shown = os.path.basename(url)
+    if has_marker:
+        return None
+    shown = os.path.basename(written.rstrip("/"))
     raise BuildError(f"requirements.txt: no installed package comes from {shown}: install it, or write NAME @ URL")
 
 
