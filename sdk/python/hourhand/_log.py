@@ -57,6 +57,11 @@ class _Lines(io.RawIOBase):
             log.info(lines[:-1].decode(errors="replace"))
         return len(piece)
 
+    def flush(self) -> None:
+        """Logs what was printed without a newline."""
+        if self.rest:
+            self.write(b"\n")
+
     def close(self) -> None:
         """The log stays open."""
 
@@ -64,12 +69,7 @@ class _Lines(io.RawIOBase):
 _lines = _Lines()
 output = io.TextIOWrapper(_lines, "utf-8", "backslashreplace", write_through=True)
 """Takes the place of stdout and stderr."""
-
-
-def end_line() -> None:
-    """Logs what was printed without a newline."""
-    if _lines.rest:
-        _lines.write(b"\n")
+end_line = _lines.flush
 
 
 class Records(logging.Handler):

@@ -11,7 +11,7 @@ from uuid import UUID
 
 from . import _host
 from ._failures import Reason, refused
-from ._values import text, to_json
+from ._values import from_json, text, to_json
 
 Row = dict[str, Any]
 
@@ -158,7 +158,7 @@ def _from_value(value: _host.SqlValue, type_name: str) -> object:
         case _host.sql.Value_Null():
             return None
         case _host.sql.Value_Json():
-            return json.loads(value.value)
+            return _from_json(value.value)
         case _host.sql.Value_Text() if type_name.startswith(("numeric", "decimal")) and not type_name.endswith("]"):
             try:
                 return Decimal(value.value)
@@ -182,6 +182,13 @@ def _from_element(text: str, type_name: str) -> object:
         case "bool":
             return text.startswith("t")
         case "json" | "jsonb":
-            return json.loads(text)
+            return _from_json(text)
         case _:
             return text
+
+
+def _from_json(text: str) -> object:
+    try:
+        return from_json(text.encode())
+    except ValueError as error:
+        raise SqlError(f"cannot read a column of JSON: {error}. Select it as text") from None

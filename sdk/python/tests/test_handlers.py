@@ -227,6 +227,11 @@ def test_print_and_logging_reach_the_log():
         logging.getLogger("shop").error("order %d", 7)
         logging.info("kept")
         logging.debug("dropped")
+        sys.stdout.write("d\ne")
+        sys.stdout.write("...")
+        sys.stdout.flush()
+        sys.stdout.flush()
+        log.info("flushed")
         sys.stderr.buffer.write(b"no newline")
 
     assert run(talk).logs == [
@@ -235,6 +240,8 @@ def test_print_and_logging_reach_the_log():
         ("info", "a b\nc"),
         ("error", "order 7"),
         ("info", "kept"),
+        ("info", "d\ne..."),
+        ("info", "flushed"),
         ("info", "no newline"),
     ]
 

@@ -1,5 +1,6 @@
 """What a handler does through its job, and what the fake host makes of it."""
 
+import json
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 
@@ -175,6 +176,19 @@ def test_two_columns_of_one_name_are_refused_where_one_would_be_lost():
         assert (shop.execute("some"), shop.query("none")) == (1, [])
         with pytest.raises(SqlError, match='^column "id" is there twice: rename one with AS$'):
             shop.query("some")
+
+
+def test_json_in_a_row_has_at_most_500_levels():
+    def answer(statement):
+        text = "[" * int(statement.parameters[0]) + "]" * int(statement.parameters[0])
+        value = [text] if statement.text == "jsonb[]" else Json(json.loads(text))
+        return Rows([("doc", statement.text)], [{"doc": value}], 1, None)
+
+    with TestHost(sql=answer).enter() as job:
+        for type_name, levels in {"jsonb": 500, "jsonb[]": 501}.items():
+            assert str(job.sql("shop").one(type_name, 500)["doc"]) == "[" * levels + "]" * levels
+            with pytest.raises(SqlError, match="at most 500 levels of nesting, got 501. Select it as text"):
+                job.sql("shop").one(type_name, 501)
 
 
 def test_the_test_answers_requests():
