@@ -22,10 +22,11 @@ on_both_stores! {
 
 /// Enqueues naps and waits until all of them run.
 fn naps(here: &Hourhand, count: usize, ms: u64) {
-    let payload = format!(r#"{{"ms":{ms}}}"#);
-    for n in 0..count {
-        here.ok(&["enqueue", "nap", &payload, "--id", &format!("n{n}")]);
-    }
+    // In one command: on a busy machine, the first nap could end before the last one is enqueued.
+    let nap = |n| format!(r#"{{"kind":"nap","id":"n{n}","payload":{{"ms":{ms}}}}}"#);
+    let file = here.dir.path().join("naps.ndjson");
+    std::fs::write(file, (0..count).map(nap).collect::<Vec<_>>().join("\n")).expect("a file");
+    here.ok(&["enqueue", "--ndjson", "naps.ndjson"]);
     here.counts("nap", "all run", Duration::from_secs(20), |q| q["running"] == count as u64);
 }
 
