@@ -4,7 +4,7 @@
 /** @import { Imports, WitJob } from "../types/runtime.js" */
 import { enqueue } from "./enqueue.js";
 import { describe, refusable } from "./errors.js";
-import { format } from "./log.js";
+import { line } from "./log.js";
 import { database } from "./sql.js";
 import { state } from "./state.js";
 import { toText, wrong } from "./values.js";
@@ -144,7 +144,7 @@ function log(host) {
   const at =
     (level) =>
     (...parts) =>
-      host.log(level, format(parts));
+      host.log(level, line(parts));
   return { error: at("error"), warn: at("warn"), info: at("info"), debug: at("debug"), trace: at("trace") };
 }
 

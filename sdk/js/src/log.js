@@ -2,12 +2,8 @@
 import { causes, describe, isError } from "./errors.js";
 
 /** @type {(values: unknown[]) => string} */
-export function format(values) {
-  if (values.length === 1) return show(values[0]).toWellFormed();
-  const [first = "", ...rest] = values;
-  const fill = (/** @type {string} */ place) => (rest.length > 0 ? show(rest.shift()) : place);
-  const head = typeof first === "string" && first.includes("%") ? first.replace(/%[sdifjoO]/g, fill) : show(first);
-  return [head, ...rest.map(show)].join(" ").toWellFormed();
+export function line(values) {
+  return (values.length === 1 ? show(values[0]) : values.map(show).join(" ")).toWellFormed();
 }
 
 /** @type {(value: unknown) => string} */
@@ -33,7 +29,9 @@ function plain(value) {
   if (typeof value === "bigint") return Number.isSafeInteger(Number(value)) ? Number(value) : String(value);
   if (typeof value === "number") return Number.isFinite(value) ? value : String(value);
   if (isError(value)) return describe(value);
-  return typeof value === "object" && value && Symbol.iterator in value && !Array.isArray(value)
-    ? Array.from(/** @type {Iterable<unknown>} */ (value))
-    : value;
+  if (typeof value !== "object" || !value || !(Symbol.iterator in value) || Array.isArray(value)) return value;
+  // Reading any other iterable may use it up.
+  const isCollection =
+    ArrayBuffer.isView(value) || [Map, Set, Headers, URLSearchParams].some((type) => value instanceof type);
+  return isCollection ? Array.from(/** @type {Iterable<unknown>} */ (value)) : value;
 }

@@ -46,6 +46,7 @@ test("only the test reaches a real server", async () => {
 test("redirects follow the standard", async () => {
   const bank = shop.replace("127.0.0.1", "localhost");
   const moves = { "/a/b": [307, "../c"], "/c": [303, `${bank}/d`], "/loop": [302, "/loop"] };
+  moves["/utf8"] = [302, Buffer.from("/ü€?ü").toString("latin1")];
   const http = ({ url }) => {
     const [status, location] = moves[new URL(url).pathname] ?? [200, ""];
     return new Response(null, { status, headers: { location } });
@@ -68,6 +69,7 @@ test("redirects follow the standard", async () => {
     ["GET", null, ""],
   ]);
   assert.deepEqual((await post("/a/b", "manual")).result, [307, `${shop}/a/b`, false]);
+  assert.deepEqual((await post("/utf8")).result, [200, `${shop}/%C3%BC%E2%82%AC?%C3%BC`, true]);
   assert.equal((await post("/a/b", "error")).error.fault, "response");
   assert.equal((await post("/loop")).error.fault, "response");
 });

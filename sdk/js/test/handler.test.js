@@ -112,7 +112,10 @@ test("the job has its facts, and its methods work without it", async () => {
     assert.ok(remainingMs() > 30_000 && job.deadline > new Date());
     assert.throws(() => secret("toString"), { name: "Refused", reason: "denied" });
     log.warn("half \ud83c", { id: 7n }, { error: new RangeError("far") }, undefined);
-    log.info("%s of", 1, new Map([[1, new Set([NaN, 2n ** 64n])]]));
+    log.info("/%d0%b0 %s", 1, new Map([[1, new Set([NaN, 2n ** 64n])]]));
+    const ids = new Set([7, 8]).keys();
+    log.debug(ids, { ids }, new Headers({ a: "b" }), new URLSearchParams("c=d"), Uint8Array.of(9));
+    assert.deepEqual([...ids], [7, 8]);
     log.error(new RangeError("far", { cause: { code: 7 } }));
     for (const percent of [-1, NaN, 33.9, 300]) progress(percent);
     return secret("key");
@@ -122,7 +125,8 @@ test("the job has its facts, and its methods work without it", async () => {
   assert.match(run.logs.pop().message, /^RangeError: far\n +at .*\ncaused by \{"code":7\}$/s);
   assert.deepEqual(run.logs, [
     { level: "warn", message: 'half \ufffd {"id":7} {"error":"RangeError: far"} undefined' },
-    { level: "info", message: '1 of [[1,["NaN","18446744073709551616"]]]' },
+    { level: "info", message: '/%d0%b0 %s 1 [[1,["NaN","18446744073709551616"]]]' },
+    { level: "debug", message: '{} {"ids":{}} [["a","b"]] [["c","d"]] [9]' },
   ]);
   assert.deepEqual(
     run.progress.map(({ percent }) => percent),

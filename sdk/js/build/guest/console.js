@@ -1,5 +1,5 @@
 // `console` writes to the job's log, and during the build to the terminal.
-import { format } from "../../src/log.js";
+import { line, show } from "../../src/log.js";
 import { imports } from "./job.js";
 
 /** @type {Record<string, import("../../types/index.js").Level>} */
@@ -13,6 +13,14 @@ const LEVELS = {
   debug: "debug",
   trace: "trace",
 };
+
+/** @type {(values: unknown[]) => string} */
+function format(values) {
+  if (values.length < 2 || typeof values[0] !== "string") return line(values);
+  const rest = values.slice(1);
+  const head = values[0].replace(/%[sdifjoO]/g, (place) => (rest.length > 0 ? show(rest.shift()) : place));
+  return line([head, ...rest]);
+}
 
 for (const [method, level] of Object.entries(LEVELS)) {
   Object.assign(console, { [method]: (/** @type {unknown[]} */ ...values) => imports.host.log(level, format(values)) });

@@ -52,7 +52,8 @@ export function redirected(sent, response, mode, followed) {
   if (location === null) return undefined;
   if (mode === "error") throw failure(sent, "response", 'a redirect, and the option redirect is "error"');
   if (followed === REDIRECTS_MAX) throw failure(sent, "response", `more than ${REDIRECTS_MAX} redirects`);
-  const url = parseUrl(sent.method, location, sent.url);
+  // A header has a character for each byte, and `URL` would encode each of them as UTF-8 once more.
+  const url = parseUrl(sent.method, location.replace(/[\x80-\xff]/g, escape), sent.url);
   const headers = sent.headers.filter(([name]) => url.origin === sent.url.origin || !PRIVATE.includes(name));
   const becomesGet = status === 303 ? sent.method !== "HEAD" : status < 303 && sent.method === "POST";
   if (!becomesGet) return { ...sent, url, headers };
