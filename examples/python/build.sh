@@ -5,9 +5,10 @@
 set -eu
 cd "$(dirname "$0")"
 
-# An option, a path, a URL or an archive names something that can change while requirements.txt stays the same.
+# An option other than an index, a path, a URL or an archive names something that can change while requirements.txt stays the same.
 has_only_names() {
-    ! sed 's/#.*//; s/[[:space:]]//g' requirements.txt | grep -Fvx -e '' -e '-e./vendor/hourhand[build]' |
+    ! sed -E 's/#.*//; s/[[:space:]]//g; /^--(extra-)?index-url=?https?:/d' requirements.txt |
+        grep -Fvx -e '' -e '-e./vendor/hourhand[build]' |
         grep -Eiq '^[^a-z0-9]|[/@$\\]|\.(whl|zip|tar|t[bglx]z)'
 }
 

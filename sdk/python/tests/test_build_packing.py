@@ -271,6 +271,7 @@ def test_the_cache_is_private_and_loses_what_is_long_unused(site, tmp_path, monk
 def test_the_build_script_skips_pip_only_for_unchanged_plain_names(tmp_path):
     script = (Path(__file__).parents[3] / "examples/python/build.sh").read_text()
     plain = "-e ./vendor/hourhand[build]\r\n\n# a/b\nflask\nMy.shop[a,b] >= 1, <2 ; os_name == 'posix'  # ./why\n"
+    plain += "--index-url https://packages.example.com/simple\n"
     python = 'echo "$@"; case $* in *--requirement*) ! grep -q no-such requirements.txt; esac'
     write(tmp_path, {"build.sh": script, "venv/bin/python": python, "vendor/hourhand/pyproject.toml": ""})
     (tmp_path / "venv/bin/python").chmod(0o755)
