@@ -35,6 +35,8 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
         "/silent" => Reply::Stall(Vec::new()),
         "/held" => Reply::status(*released.wait()),
         "/release" => Reply::status(*released.get_or_init(|| 200)),
+        "/large" => Reply::Plain(200, Vec::new(), vec![0; 12_000_000]),
+        "/moved" => Reply::Plain(302, vec![("Location", "/ü€".to_owned())], Vec::new()),
         "/header" => {
             let got = seen.header("name").expect("the header").escape_default().to_string();
             Reply::Plain(200, vec![("Got", got), ("Euro", "€".to_owned())], Vec::new())
@@ -68,10 +70,11 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
 
     // A header has a character for each byte.
     let euro = "\u{e2}\u{82}\u{ac}";
-    let headers = json!([["Ada", euro], ["Zo\\u{eb}", euro], "invalid", "invalid"]);
+    let headers = json!([[["Ada", euro], ["Zo\\u{eb}", euro], "invalid", "invalid"], "%C3%BC%E2%82%AC"]);
     let expected = json!({
         "headers": [headers, headers], "reused": ["A", "B", "C"], "streamed": [5_000, true],
         "used": [false, true, "TypeError"], "statics": ["OK", 307, "https://example.com/", "error"],
+        "large": 12_000_000,
     });
     assert_eq!(result_of("messages"), expected);
 

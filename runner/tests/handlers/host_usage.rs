@@ -86,6 +86,36 @@ fn what_the_host_holds_for_a_job_is_bounded_by_its_memory_limit() {
     });
 }
 
+/// Subscribes to a stream, and then `count` more times. If it `drops` the pollables, it can drop the stream too.
+fn subscriber(count: i32, drops: bool) -> Guest {
+    const STREAMS: &str = "wasi:io/streams@0.2.0";
+    let mut body = vec![I::Call(1), I::LocalTee(2), I::Call(2), I::LocalSet(3)];
+    body.extend([I::I32Const(count), I::LocalSet(1), I::Loop(BlockType::Empty), I::LocalGet(2), I::Call(2)]);
+    body.push(if drops { I::Call(3) } else { I::Drop });
+    body.extend([I::LocalGet(1), I::I32Const(1), I::I32Sub, I::LocalTee(1), I::BrIf(0), I::End]);
+    if drops {
+        body.extend([I::LocalGet(3), I::Call(3), I::LocalGet(2), I::Call(4)]);
+    }
+    body.extend(sleeping(0, true));
+    guest(body)
+        .locals(&[ValType::I32; 3])
+        .wasi("poll_oneoff", &[ValType::I32; 4])
+        .import("wasi:cli/stdin@0.2.0", "get-stdin", &[], &[ValType::I32])
+        .import(STREAMS, "[method]input-stream.subscribe", &[ValType::I32], &[ValType::I32])
+        .import("wasi:io/poll@0.2.0", "[resource-drop]pollable", &[ValType::I32], &[])
+        .import(STREAMS, "[resource-drop]input-stream", &[ValType::I32], &[])
+}
+
+#[test]
+fn the_pollables_of_a_stream_count_as_handles_and_as_one_object() {
+    in_a_guest_runtime(async {
+        let minute = limits(60_000);
+        assert_eq!(run(&subscriber(9_000, false), &minute).await.end, RunEnd::Completed("".into()));
+        assert_eq!(run(&subscriber(11_000, true), &minute).await.end, RunEnd::Completed("".into()));
+        assert_failed(&run(&subscriber(11_000, false), &minute).await, Reason::Trap, "handle limit");
+    });
+}
+
 fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();

@@ -82,9 +82,12 @@ handler("messages", async (url: string) => {
     await header("€"),
     await header("a\nb"),
   ];
-  const alone = await headers();
+  const target = async () => (await fetch(`${url}moved`)).url.slice(url.length);
+  const alone = [await headers(), await target()];
   const timer = setInterval(() => {}, 1_000);
-  const besideTimer = await headers();
+  const besideTimer = [await headers(), await target()];
+  // The engine reads 8 KiB at a time, so this takes more reads than a job may hold objects.
+  const large = (await (await fetch(`${url}large`)).arrayBuffer()).byteLength;
   clearInterval(timer);
 
   const bytes = new Uint8Array(1);
@@ -97,6 +100,7 @@ handler("messages", async (url: string) => {
   const moved = Response.redirect("https://example.com", 307);
   return {
     headers: [alone, besideTimer],
+    large,
     reused: await Promise.all(reused),
     streamed: [text.length, text === (await copy.text())],
     used: [...used, response.bodyUsed, await failureOf(response.text())],

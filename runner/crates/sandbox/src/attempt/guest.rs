@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hourhand_core::clock::{self, Monotonic};
+use wasmtime::component::Resource;
 use wasmtime_wasi::p1::WasiP1Ctx;
+use wasmtime_wasi::p2::bindings::io::poll::HostPollable;
+use wasmtime_wasi::p2::bindings::io::streams::HostInputStream;
+use wasmtime_wasi::p2::{DynInputStream, DynPollable};
 use wasmtime_wasi::{WasiCtxBuilder, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtxView, WasiHttpView};
 
@@ -54,6 +58,14 @@ pub(crate) struct GuestState {
     pub(crate) rng: Option<SeededRng>,
     /// The heap of a directly run handler. Set only while the handler may call the host.
     pub(crate) heap: Option<Arc<Heap>>,
+    subscriptions: Vec<Subscription>,
+}
+
+/// The one pollable of an input stream, and the number of handles that the guest has to it.
+struct Subscription {
+    stream: u32,
+    pollable: u32,
+    handles: usize,
 }
 
 /// The report of the guest's panic hook. The last one counts.
@@ -134,7 +146,36 @@ impl GuestState {
             command,
             rng: None,
             heap: None,
+            subscriptions: Vec::new(),
         }
+    }
+
+    /// A pollable for `stream`. The engine of JavaScript asks for one before each read, and drops none. So all handles
+    /// for a stream share one resource, and only the store's limit on handles bounds their number.
+    pub(crate) fn subscribe(
+        &mut self,
+        stream: Resource<DynInputStream>,
+    ) -> wasmtime::Result<Resource<DynPollable>> {
+        let rep = stream.rep();
+        if let Some(known) = self.subscriptions.iter_mut().find(|known| known.stream == rep) {
+            known.handles += 1;
+            return Ok(Resource::new_own(known.pollable));
+        }
+        let pollable = HostInputStream::subscribe(self.wasi.ctx().table, stream)?;
+        self.subscriptions.push(Subscription { stream: rep, pollable: pollable.rep(), handles: 1 });
+        Ok(pollable)
+    }
+
+    /// Drops a handle to any pollable. The pollable goes with its last handle.
+    pub(crate) fn drop_pollable(&mut self, pollable: u32) -> wasmtime::Result<()> {
+        if let Some(at) = self.subscriptions.iter().position(|known| known.pollable == pollable) {
+            self.subscriptions[at].handles -= 1;
+            if self.subscriptions[at].handles > 0 {
+                return Ok(());
+            }
+            self.subscriptions.swap_remove(at);
+        }
+        HostPollable::drop(self.wasi.ctx().table, Resource::new_own(pollable))
     }
 
     /// The file name of the handler's manifest.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use http::Response;
 use tokio::sync::oneshot;
 use wasmtime::StoreContextMut;
-use wasmtime::component::{Linker, Resource};
+use wasmtime::component::{Linker, Resource, ResourceType};
+use wasmtime_wasi::p2::DynPollable;
 use wasmtime_wasi_http::p2::bindings::http::types::{self, ErrorCode, HostOutgoingRequest as _, Method};
 use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtxView, WasiHttpHooks, WasiHttpView};
 
@@ -20,6 +21,8 @@ use super::target::AUTHORITY_BYTES_MAX;
 use super::{Hooks, METHOD_BYTES_MAX, PATH_BYTES_MAX, WRITE_BYTES_MAX};
 
 const TYPES: &str = "wasi:http/types@0.2.12";
+const STREAMS: &str = "wasi:io/streams@0.2.12";
+const POLL: &str = "wasi:io/poll@0.2.12";
 
 /// Adds `wasi:http`, which only components can import.
 pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
@@ -110,8 +113,14 @@ pub(super) async fn pass_on(
     pieces.send(passed.err().map(|fault| Err(fault.code))).await;
 }
 
-/// Replaces some functions of wasmtime-wasi-http.
+/// Replaces some functions of wasmtime-wasi-http, and those by which a guest waits for a body.
 fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
+    linker.instance(STREAMS)?.func_wrap("[method]input-stream.subscribe", |mut store, (stream,)| {
+        Ok((store.data_mut().subscribe(stream)?,))
+    })?;
+    linker.instance(POLL)?.resource("pollable", ResourceType::host::<DynPollable>(), |mut store, rep| {
+        store.data_mut().drop_pollable(rep)
+    })?;
     let mut types = linker.instance(TYPES)?;
     // The library's version downcasts to a type that our bodies don't fail with, so it never finds a code. A guest
     // couldn't distinguish an oversized response from a truncated one.
