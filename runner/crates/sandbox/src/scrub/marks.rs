@@ -26,7 +26,7 @@ const HIDDEN_MARGIN_MAX: usize = 4 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Parts {
     Whole,
-    /// Also a line of a value, and its beginning where a cut follows.
+    /// Also the beginning of a value, where a cut follows, and each line of a secret.
     AlsoCut,
 }
 
@@ -36,6 +36,8 @@ pub(super) struct Marks {
     values: Vec<Sought>,
     /// Whether any value begins with this byte.
     first_bytes: [bool; 256],
+    /// The lines of secrets that have several. Tracebacks and pretty-printers put their own text between them.
+    lines: Option<Box<Marks>>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -51,8 +53,6 @@ enum Kind {
     Mark,
     Secret,
     Hidden,
-    /// A line of a value that has several. Tracebacks and pretty-printers put their own text between the lines.
-    Line,
 }
 
 /// A value in a text.
@@ -75,15 +75,19 @@ struct Agreement<'a> {
 
 impl Marks {
     pub(super) fn new(secrets: &[SecretGrant], hides: bool) -> Self {
-        let mut values = Vec::new();
+        let (mut values, mut lines) = (Vec::new(), Vec::new());
         for secret in secrets {
             let mark: Arc<str> = SecretText::stand_in(&secret.name).0.into();
             values.push(Sought::new(&mark, Kind::Mark, &mark));
             values.push(Sought::new(&secret.value.0, Kind::Secret, &mark));
-            values.extend(Sought::lines(&secret.value.0, &mark));
+            lines.extend(long_lines(&secret.value.0).map(|line| Sought::new(line, Kind::Secret, &mark)));
         }
         values.extend(hides.then(|| Sought::new(HIDDEN, Kind::Mark, &HIDDEN.into())));
-        let mut marks = Self { values: Vec::new(), first_bytes: [false; 256] };
+        Self { lines: (!lines.is_empty()).then(|| Box::new(Self::of(lines))), ..Self::of(values) }
+    }
+
+    fn of(values: Vec<Sought>) -> Self {
+        let mut marks = Self { values: Vec::new(), first_bytes: [false; 256], lines: None };
         marks.add(values.into_iter());
         marks
     }
@@ -91,11 +95,7 @@ impl Marks {
     /// Adds values that `record_without` names.
     pub(super) fn hide(&mut self, values: Vec<String>) {
         let mark = HIDDEN.into();
-        self.add(
-            values.iter().flat_map(|value| {
-                Sought::lines(value, &mark).chain([Sought::new(value, Kind::Hidden, &mark)])
-            }),
-        );
+        self.add(values.into_iter().map(|value| Sought::new(&value, Kind::Hidden, &mark)));
     }
 
     fn add(&mut self, values: impl Iterator<Item = Sought>) {
@@ -110,7 +110,7 @@ impl Marks {
     /// The most bytes that one value can take up in a text. Letters and digits are never escaped.
     pub(super) fn value_bytes_max(&self) -> usize {
         let written = |byte: &u8| if byte.is_ascii_alphanumeric() { 1 } else { ESCAPE_BYTES_MAX };
-        let values = self.values.iter().filter(|value| matches!(value.kind, Kind::Secret | Kind::Hidden));
+        let values = self.values.iter().filter(|value| value.kind != Kind::Mark);
         let bytes = |value: &Sought| {
             let bytes: usize = value.bytes.iter().map(written).sum();
             if value.kind == Kind::Hidden { bytes.min(HIDDEN_MARGIN_MAX) } else { bytes }
@@ -121,6 +121,9 @@ impl Marks {
     /// `text` with a mark in place of each value; `None` if it has no value.
     pub(super) fn put(&self, text: &[u8], parts: Parts) -> Option<Vec<u8>> {
         let mut found = self.find(text, parts);
+        if let Some(lines) = self.lines.as_ref().filter(|_| parts == Parts::AlsoCut) {
+            found.extend(lines.find(text, parts).into_iter().map(|line| Found { is_cut: true, ..line }));
+        }
         if found.is_empty() {
             return None;
         }
@@ -166,7 +169,7 @@ impl Marks {
                 begin += 1;
                 continue;
             }
-            let Agreement { bytes, whole, blocks } = self.agreement(text, begin, parts);
+            let Agreement { bytes, whole, blocks } = self.agreement(text, begin);
             comparisons_left = comparisons_left.saturating_sub(bytes);
             let whole_bytes = whole.map_or(0, |value| value.bytes.len());
             let part = blocks.filter(|(bytes, _)| *bytes > whole_bytes).and_then(|(bytes, value)| {
@@ -189,15 +192,14 @@ impl Marks {
         found
     }
 
-    fn agreement(&self, text: &[u8], begin: usize, parts: Parts) -> Agreement<'_> {
+    fn agreement(&self, text: &[u8], begin: usize) -> Agreement<'_> {
         let (mut agreement, mut values) = (Agreement::default(), &self.values[..]);
         for (at, byte) in text[begin..].iter().map(|byte| folded(*byte)).enumerate() {
             values = &values[values.partition_point(|value| value.bytes.get(at) < Some(&byte))..];
             values = &values[..values.partition_point(|value| value.bytes[at] == byte)];
             let Some(shortest) = values.first() else { break };
             agreement.bytes = at + 1;
-            let is_wanted = shortest.kind != Kind::Line || parts == Parts::AlsoCut;
-            if is_wanted && shortest.bytes.len() == agreement.bytes && shortest.counts_at(text, begin) {
+            if shortest.bytes.len() == agreement.bytes && shortest.counts_at(text, begin) {
                 agreement.whole = Some(shortest);
             }
             // All URLs have the same first block.
@@ -216,16 +218,6 @@ impl Marks {
 impl Sought {
     fn new(value: &str, kind: Kind, mark: &Arc<str>) -> Self {
         Self { bytes: value.bytes().map(folded).collect(), kind, mark: Arc::clone(mark) }
-    }
-
-    /// The lines of a value that has several, also of a key inside JSON.
-    fn lines(value: &str, mark: &Arc<str>) -> impl Iterator<Item = Self> {
-        let lines = value.split('\n').flat_map(|line| line.split(r"\n"));
-        let long = lines
-            .filter(|line| line.len() < value.len())
-            .map(str::trim)
-            .filter(|line| line.len() >= BLOCK_BYTES);
-        long.map(|line| Self::new(line, Kind::Line, mark))
     }
 
     /// Whether the value, which `text` has at `begin`, gets a mark there.
@@ -250,6 +242,12 @@ impl Sought {
             && self.bytes.iter().all(is_plain)
             && after[rest..].starts_with(b"\":")
     }
+}
+
+/// The lines of a value that has several, also of a key inside JSON.
+fn long_lines(value: &str) -> impl Iterator<Item = &str> {
+    let lines = value.split('\n').flat_map(|line| line.split(r"\n")).filter(|line| line.len() < value.len());
+    lines.map(str::trim).filter(|line| line.len() >= BLOCK_BYTES)
 }
 
 /// A URL may have `+` for a space, so both count as the same.

@@ -33,16 +33,23 @@ fn a_secret_is_found_however_it_is_written() {
 }
 
 #[test]
-fn each_line_of_a_value_is_found_in_texts_that_people_read() {
+fn each_line_of_a_secret_is_found_in_texts_that_people_read() {
     let pem = "-----BEGIN KEY-----\nAAAAfirstline\r\nBBBBsecondline\n-----END KEY-----\n";
     let scrub = Scrub::of(&[("pem", pem), ("account", r#"{"key": "one\nCCCCinsideJSON\n"}"#)], &["/to"]);
     scrub.learn(br#"{"to": "Ada\n12 St James Square"}"#);
     assert_eq!(message(&scrub, &format!("a {pem}")), "a (secret pem)");
     let indented = "| -----BEGIN KEY-----\n| AAAAfirstline\n| BBBBsecondline.";
     assert_eq!(message(&scrub, indented), "| (secret pem)\n| (secret pem)\n| (secret pem).");
-    assert_eq!(message(&scrub, "CCCCinsideJSON | 12 St James Square."), "(secret account) | (hidden).");
+    // A journal keeps such a line of a hidden value in its inputs, and a replay must give the same message.
+    assert_eq!(
+        message(&scrub, "CCCCinsideJSON | 12 St James Square."),
+        "(secret account) | 12 St James Square."
+    );
     // A replay would put the whole secret in place of a line's mark.
     assert_eq!(scrub.marked(indented), indented);
+    let ruled = Scrub::of(&[("k", &format!("the first line\n{}", "-".repeat(72)))], &[]);
+    let table = format!("{}\n", "-".repeat(78)).repeat(400);
+    assert_eq!(ruled.marked(&table), table);
 }
 
 #[test]
