@@ -115,7 +115,7 @@ async fn a_folder_that_goes_is_named_and_the_store_works_once_it_is_there_again(
     let store = store(&file);
     std::fs::remove_dir(&inner).expect("removed");
     let mut wakes = store.wakes();
-    for _ in 0..2 {
+    for round in 0..2 {
         let errors = errors(&store).await;
         assert_eq!(errors.len(), 7);
         for error in errors {
@@ -125,7 +125,12 @@ async fn a_folder_that_goes_is_named_and_the_store_works_once_it_is_there_again(
         // The same if the directory is deleted while the store is open.
         std::fs::create_dir(&inner).expect("made");
         store.enqueue(&[job("a")]).await.expect("taken");
-        assert_eq!(wakes.recv().await, Some(Wake::Missed), "and the listener has found it");
+        let mut wake = wakes.recv().await;
+        // If the listener opened the first file before the enqueue, that job's signal is left over.
+        if round == 1 && matches!(wake, Some(Wake::Due { .. })) {
+            wake = wakes.recv().await;
+        }
+        assert_eq!(wake, Some(Wake::Missed), "and the listener has found it");
         std::fs::remove_dir_all(&inner).expect("removed");
     }
 }
