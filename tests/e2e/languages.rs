@@ -87,7 +87,7 @@ fn check(module: &Path) {
     on_a_runner::check(&here);
 }
 
-/// The settings as `handler check` reads them. That command uses no cache, and would compile an engine for half a minute.
+/// The settings that a module declares. The JSON of `handler check` lacks the jitter.
 fn declared(module: &Path) -> Vec<HandlerMetadata> {
     let mut handlers = declared_in(&fs::read(module).expect("a module")).expect("valid settings");
     handlers.sort_by(|a, b| a.kind.as_str().cmp(b.kind.as_str()));

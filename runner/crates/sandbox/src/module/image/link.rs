@@ -189,7 +189,7 @@ impl<'a> Linker<'a> {
         self.core_items[space as usize] += 1;
     }
 
-    /// Adds [`READ_MEMORY`] to a component that has so many types and functions.
+    /// Adds the export [`READ_MEMORY`]. `types` and `functions` are the sizes of the component's index spaces.
     fn export_memory(&mut self, types: u32, functions: u32) {
         let mut list = encoder::ComponentTypeSection::new();
         list.defined_type().list(encoder::PrimitiveValType::U8);
