@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 root=$PWD out=$PWD/target/languages
 tools=${HOURHAND_BUILD_CACHE:-${XDG_CACHE_HOME:-${HOME:?}/.cache}/hourhand-build}/languages
 mkdir -p "$out" "$tools"
-# Python packages for tests and checks, besides those of the example.
+# Python packages for tests and checks, besides those of the examples.
 PIP_TOOLS="flit_core<4 httpx==0.29.0 ruff==0.17.8"
 
 # One at a time: tests are processes of their own, and each may ask. It ends the lock taken before.
@@ -47,7 +47,7 @@ install_pip() {
     need python3 "python3 and python3-venv"
     lock pip
     home=$tools/pip
-    wanted="$(grep -ho '^[a-z].*' examples/python/requirements.txt) $(grep -o 'componentize-py==[0-9.]*' sdk/python/pyproject.toml) $PIP_TOOLS"
+    wanted="$(grep -ho '^[a-z].*' examples/python/requirements.txt examples/checkout/requirements.txt) $(grep -o 'componentize-py==[0-9.]*' sdk/python/pyproject.toml) $PIP_TOOLS"
     [ "$(cat "$home/installed" 2>/dev/null)" != "$wanted" ] || return 0
     python3 -m venv --clear "$home"
     # shellcheck disable=SC2086 # a list of packages

@@ -8,7 +8,7 @@ biome=$(scripts/npm-package.sh @biomejs/biome 2.6.11)
 tsc() {
     "$npm/node_modules/.bin/tsc" --noEmit --checkJs --strict "$@"
 }
-handlers="examples/typescript examples/python scripts/peers/handlers tests/e2e/languages tests/e2e/databases/values"
+handlers="examples/typescript examples/python examples/checkout scripts/peers/handlers tests/e2e/languages tests/e2e/databases/values"
 
 tsc --target es2022 --lib es2022,dom,dom.iterable --types '' runner/src/web/dashboard/assets/script.js
 
@@ -25,13 +25,13 @@ tsc --project "$copy"
 
 node "$pyright/index.js" --project sdk/python
 PYTHONPATH=$PWD/sdk/python node "$pyright/index.js" --pythonpath "$pip/bin/python" --pythonversion 3.11 \
-    examples/python/*.py scripts/peers/handlers tests/e2e/languages/cases.py
+    examples/python/*.py examples/checkout/*.py scripts/peers/handlers tests/e2e/languages/cases.py
 node "$pyright/index.js" --pythonversion 3.11 scripts/peers/*.py scripts/native.py scripts/loop.py
 
 # shellcheck disable=SC2086 # a list of directories
 {
     "$pip/bin/ruff" format --no-cache --config sdk/python/pyproject.toml --check sdk/python $handlers
     "$pip/bin/ruff" check --no-cache sdk/python
-    "$pip/bin/ruff" check --no-cache --config sdk/python/pyproject.toml --config 'src = ["examples/python"]' $handlers
+    "$pip/bin/ruff" check --no-cache --config sdk/python/pyproject.toml --config 'src = ["examples/python", "examples/checkout"]' $handlers
     node "$biome/bin/biome" check --error-on-warnings --indent-style=space --line-width=120 --json-formatter-enabled=false sdk/js $handlers
 }

@@ -15,6 +15,11 @@ pub fn tools(language: &str) -> PathBuf {
     all_tools().join(language)
 }
 
+/// A Python that has the packages of the examples, but not `hourhand`.
+pub fn python() -> PathBuf {
+    Path::new(succeeds(&["--tools".as_ref(), "pip".as_ref()]).trim_end()).join("bin/python")
+}
+
 /// Builds a `.ts`, `.js` or `.py` file in a temporary directory into a module beside it. The source can import
 /// `hourhand`, its neighbours, and the packages of the examples. Python needs those in a `requirements.txt` there.
 ///
