@@ -1,6 +1,6 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults fuzz soak schedules keys crossings copies canaries databases old-projects cluster newest-servers planning month many-runners scale soak-handlers mutants mutants-crossings bench bench-check bench-loop bench-peers bench-shards bench-stages bench-native cost api-load
+.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults fuzz soak schedules keys crossings copies canaries databases old-projects cluster newest-servers planning month many-runners scale soak-handlers mutants mutants-crossings bench bench-check bench-loop bench-peers bench-outbox bench-shards bench-stages bench-native cost api-load
 
 help: ## show this menu
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -146,6 +146,10 @@ bench-check: setup guests ## whether this build is slower than an earlier one: m
 bench-loop: setup ## how soon a change in JavaScript or Python shows, and what their jobs cost: make bench-loop BEFORE=path/to/an/earlier/hourhand (some five minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/loop.py "$(or $(HOURHAND_BIN),target/release/hourhand)" $(if $(BEFORE),--before "$(BEFORE)") $(BENCH)
+
+bench-outbox: setup guests ## the outbox table on each database with each store: rows/s, commit to start, and idle reads (up to three minutes)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/peers/outbox.py $(BENCH)
 
 bench-shards: setup guests build ## one queue in 1, 2 and 4 shards of a cluster: jobs/s, and the core time of its nodes (some three minutes)
 	@scripts/peers/shards.py $(ROUNDS)
