@@ -1,38 +1,33 @@
 """The interfaces of wit/job.wit for one run. They refuse most of what a runner refuses under any manifest."""
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from .. import _host
-from .._settings import DAY_MS, NAME, NAME_RULE
+from .. import _host, _rules
 from .._sql import Rows, to_value
 from .._values import instant
 from ._run import EnqueuedJob, LogLine, Progress, SentStatement
 
 SqlAnswers = Callable[[SentStatement], Sequence[Mapping[str, object]] | int | Rows]
 
-_DELAY_MS_MAX = 36525 * DAY_MS
-_CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
-_KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
-_RUNNERS_OWN = ("depth", "parent", "receipt")
 _TYPE_NAMES = {"Decimal": "numeric", "int": "int8", "float": "float8", "bool": "bool"}
 
 
-def _valid(holds: object, message: str) -> None:
-    if not holds:
-        raise _host.Err(_host.types.Refusal_Invalid(message))
+@contextmanager
+def _refusing() -> Generator[None]:
+    """Turns a broken rule into the runner's refusal."""
+    try:
+        yield
+    except ValueError as error:
+        raise _host.Err(_host.types.Refusal_Invalid(str(error))) from None
 
 
 def _within(count: int, most: int, what: str) -> None:
     if count > most:
         raise _host.Err(_host.types.Refusal_Limit(f"{what}: expected at most {most}, got {count}"))
-
-
-def _valid_text(what: str, value: str, most: int) -> None:
-    holds = 1 <= len(value.encode()) <= most and not _CONTROL.search(value)
-    _valid(holds, f"invalid {what} {value!r}: expected 1 to {most} bytes without control characters")
 
 
 class FakeHost(_host.Host):
@@ -81,17 +76,13 @@ class FakeJobs(_host.Jobs):
             meta=dict(job.meta),
             payload_bytes=job.payload,
         )
-        for name in (new.kind, new.queue):
-            _valid(re.fullmatch(NAME, name), f"invalid name {name!r}: expected {NAME_RULE}")
-        _valid_text("id", new.id, 200)
-        _valid(new.id == new.id.strip(), f"invalid id {new.id!r}: expected no white space at either end")
-        _valid(len(job.payload) <= 1 << 20, f"payload of {len(job.payload)} bytes: expected at most 1 MiB")
-        ahead_ms = job.due.value - (0 if is_delay else _host.now_ns() // 1_000_000)
-        _valid(ahead_ms <= _DELAY_MS_MAX, "due time: expected at most 100 years ahead")
-        attempts, timeout_ms = job.max_attempts, job.timeout_ms
-        _valid(attempts is None or 1 <= attempts <= 1000, f"max_attempts of {attempts}: expected 1 to 1000")
-        _valid(timeout_ms is None or 1 <= timeout_ms <= DAY_MS, f"timeout of {timeout_ms} ms: expected 1 ms to 24 h")
-        self._check_meta(new)
+        with _refusing():
+            _rules.check_name(new.kind)
+            _rules.check_name(new.queue)
+            _rules.check_id(new.id)
+            _rules.check_due(job.due.value - (0 if is_delay else _host.now_ns() // 1_000_000))
+            _rules.check_limits(job.max_attempts, job.timeout_ms)
+            _rules.check_contents(job.payload, new.meta, self.inherited)
         jobs = [*self.enqueued, new]
         _within(len(jobs), 2000, "jobs that an attempt enqueues")
         _within(sum(len(job.payload_bytes) for job in jobs), 4 << 20, "bytes of payload that an attempt enqueues")
@@ -99,33 +90,9 @@ class FakeJobs(_host.Jobs):
         new.delay, new.at = (
             (timedelta(milliseconds=job.due.value), None) if is_delay else (None, instant(job.due.value))
         )
-        new.timeout = None if timeout_ms is None else timedelta(milliseconds=timeout_ms)
+        new.timeout = None if job.timeout_ms is None else timedelta(milliseconds=job.timeout_ms)
         self.enqueued.append(new)
         return new.id
-
-    def _check_meta(self, job: EnqueuedJob) -> None:
-        size = sum(len((key + value).encode()) for key, value in job.meta.items())
-        _valid(size <= 4096, f"meta of {size} bytes: expected at most 4096")
-        _valid("" not in job.meta, "empty meta key: expected a name before the value")
-        for key, value in job.meta.items() - self.inherited.items():
-            name = key.removeprefix("hourhand.")
-            if name == key:
-                continue
-            if name in ("ordering_key", "limit_key"):
-                _valid_text(name, value, 200)
-            elif name in ("batch", "after_batch"):
-                _valid_text(name, value, 194)
-                rule = "expected no quotes, no backslashes, and no white space at either end"
-                _valid(value == value.strip() and not {'"', "\\"} & set(value), f"invalid {name} {value!r}: {rule}")
-            else:
-                known = name in ("id_until", "expires_in", "at_latest", "scheduled_for", *_RUNNERS_OWN)
-                _valid(known, f'{key}: keys that begin with "hourhand." are reserved: choose another key')
-        _valid(
-            len(_KEYS & set(job.meta)) < 2, "ordering key, limit key and after_batch: expected one of them, got more"
-        )
-        if after := job.meta.get("hourhand.after_batch"):
-            _valid(after != job.meta.get("hourhand.batch"), "a job cannot come after its own batch")
-            _valid(not job.payload_bytes, "payload of a job that comes after a batch: expected none")
 
 
 class FakeState(_host.State):
@@ -134,7 +101,8 @@ class FakeState(_host.State):
         self.touched = set[str]()
 
     def get(self, key: str) -> bytes | None:
-        _valid_text("state key", key, 256)
+        with _refusing():
+            _rules.check_text("state key", key, 256)
         _within(len(self.touched | {key}), 200, "entries of state that an attempt reads or changes")
         self.touched.add(key)
         return self.entries.get(key)
@@ -151,9 +119,11 @@ class FakeState(_host.State):
     def increment(self, key: str, by: int) -> int:
         self.get(key)
         old = self.entries.get(key, b"0")
-        _valid(re.fullmatch(b"-?[0-9]{1,19}", old), f"state entry {key!r}: expected a whole number in decimal digits")
-        new = int(old) + by
-        _valid(-(2**63) <= new < 2**63, f"state entry {key!r} would not fit into 64 bits")
+        with _refusing():
+            is_number = re.fullmatch(b"-?[0-9]{1,19}", old)
+            _rules.require(is_number, f"state entry {key!r}: expected a whole number in decimal digits")
+            new = int(old) + by
+            _rules.require(-(2**63) <= new < 2**63, f"state entry {key!r} would not fit into 64 bits")
         self.entries[key] = str(new).encode()
         return new
 

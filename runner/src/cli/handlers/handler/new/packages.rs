@@ -66,6 +66,7 @@ const PYTHON: &[File] = &package!["python":
     "hourhand/_host.py",
     "hourhand/_job.py",
     "hourhand/_log.py",
+    "hourhand/_rules.py",
     "hourhand/_runtime.py",
     "hourhand/_settings.py",
     "hourhand/_sql.py",

@@ -1,0 +1,64 @@
+"""The runner's rules for a new job, for the fakes and the clients. Each function raises `ValueError`."""
+
+import re
+from collections.abc import Mapping
+
+from ._settings import DAY_MS, NAME, NAME_RULE
+
+_DELAY_MS_MAX = 36525 * DAY_MS
+_CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
+_KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
+_RUNNERS_OWN = ("depth", "parent", "receipt")
+
+
+def require(holds: object, message: str) -> None:
+    if not holds:
+        raise ValueError(message)
+
+
+def check_text(what: str, value: str, most: int) -> None:
+    holds = 1 <= len(value.encode()) <= most and not _CONTROL.search(value)
+    require(holds, f"invalid {what} {value!r}: expected 1 to {most} bytes without control characters")
+
+
+def check_name(name: str) -> None:
+    require(re.fullmatch(NAME, name), f"invalid name {name!r}: expected {NAME_RULE}")
+
+
+def check_id(id: str) -> None:
+    check_text("id", id, 200)
+    require(id == id.strip(), f"invalid id {id!r}: expected no white space at either end")
+
+
+def check_due(ahead_ms: int) -> None:
+    require(ahead_ms <= _DELAY_MS_MAX, "due time: expected at most 100 years ahead")
+
+
+def check_limits(attempts: int | None, timeout_ms: int | None) -> None:
+    require(attempts is None or 1 <= attempts <= 1000, f"max_attempts of {attempts}: expected 1 to 1000")
+    require(timeout_ms is None or 1 <= timeout_ms <= DAY_MS, f"timeout of {timeout_ms} ms: expected 1 ms to 24 h")
+
+
+def check_contents(payload: bytes, meta: Mapping[str, str], inherited: Mapping[str, str]) -> None:
+    """`meta` also holds keys and batches. `inherited` is the metadata of the job that enqueues."""
+    require(len(payload) <= 1 << 20, f"payload of {len(payload)} bytes: expected at most 1 MiB")
+    size = sum(len((key + value).encode()) for key, value in meta.items())
+    require(size <= 4096, f"meta of {size} bytes: expected at most 4096")
+    require("" not in meta, "empty meta key: expected a name before the value")
+    for key, value in meta.items() - inherited.items():
+        name = key.removeprefix("hourhand.")
+        if name == key:
+            continue
+        if name in ("ordering_key", "limit_key"):
+            check_text(name, value, 200)
+        elif name in ("batch", "after_batch"):
+            check_text(name, value, 194)
+            rule = "expected no quotes, no backslashes, and no white space at either end"
+            require(value == value.strip() and not {'"', "\\"} & set(value), f"invalid {name} {value!r}: {rule}")
+        else:
+            known = name in ("id_until", "expires_in", "at_latest", "scheduled_for", *_RUNNERS_OWN)
+            require(known, f'{key}: keys that begin with "hourhand." are reserved: choose another key')
+    require(len(_KEYS & set(meta)) < 2, "ordering key, limit key and after_batch: expected one of them, got more")
+    if after := meta.get("hourhand.after_batch"):
+        require(after != meta.get("hourhand.batch"), "a job cannot come after its own batch")
+        require(not payload, "payload of a job that comes after a batch: expected none")

@@ -1,0 +1,48 @@
+"""The HTTP client for asyncio."""
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from ._client import Client
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _in_thread(
+    method: Callable[Concatenate[Client, P], T],
+) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
+    """A thread for each call: a few waits for results would use up the pool of `asyncio.to_thread`."""
+
+    @wraps(method)
+    async def call(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        future: Future[T] = Future()
+
+        def run() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(getattr(self.client, method.__name__)(*args, **kwargs))
+                except BaseException as error:
+                    future.set_exception(error)
+
+        threading.Thread(target=run, daemon=True).start()
+        return await asyncio.wrap_future(future)
+
+    return call
+
+
+class AsyncClient:
+    """The calls of a `Client` as coroutines. If a task is cancelled, its call still goes on until its own timeout."""
+
+    def __init__(self, client: Client | None = None) -> None:
+        self.client = client or Client()
+
+    enqueue = _in_thread(Client.enqueue)
+    enqueue_many = _in_thread(Client.enqueue_many)
+    cancel = _in_thread(Client.cancel)
+    reschedule = _in_thread(Client.reschedule)
+    result = _in_thread(Client.result)
