@@ -15,7 +15,7 @@ setup: ## install what is missing: wasm32-wasip1, and for tests redis-server, po
 build: toolchain ## build target/release/hourhand
 	cargo build --release --locked --package hourhand
 
-package: toolchain ## build a .deb and a tarball into target/package
+package: toolchain ## build a .deb, a tarball, a wheel and an npm tarball into target/package
 	@scripts/package.sh
 
 guests: toolchain ## build the example handlers into target/guests

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds what is installed without a checkout: a .deb, a tarball and SHA256SUMS.
+# Builds what is installed without a checkout: a .deb, a tarball, the packages for Python and JavaScript, and SHA256SUMS.
 #   package.sh [DIR]   into target/package, or DIR
 # HOURHAND_BIN names a binary that is built already. PACKAGE_COMPRESSION=fast is for tests, whose binary is large.
 set -eu
@@ -32,11 +32,12 @@ export SOURCE_DATE_EPOCH
 
 out=${1:-target/package}
 mkdir -p "$out"
-rm -f "$out"/*.deb "$out"/*.tar.gz "$out/SHA256SUMS"
+rm -f "$out"/*.deb "$out"/*.tar.gz "$out"/*.whl "$out"/*.tgz "$out/SHA256SUMS"
 staged=$(mktemp -d)
 trap 'rm -rf "$staged"' EXIT
 chmod 755 "$staged"
 umask 022
+scripts/package-clients.sh "$out"
 
 # The tree below usr/ is the same in both.
 usr=$staged/deb/usr
@@ -83,5 +84,5 @@ Description: delayed and scheduled jobs, each in a fresh WebAssembly sandbox
 END
 find "$staged/deb" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
 dpkg-deb --root-owner-group "-Z$deb_compression" --build "$staged/deb" "$out/hourhand_${version}_$architecture.deb" >/dev/null
-(cd "$out" && sha256sum -- *.deb *.tar.gz >SHA256SUMS)
-wc -c "$out"/*.deb "$out"/*.tar.gz "$out/SHA256SUMS" | awk '$2 != "total" { print $2 "  " $1 " bytes" }'
+(cd "$out" && sha256sum -- *.deb *.tar.gz *.whl *.tgz >SHA256SUMS)
+wc -c "$out"/*.deb "$out"/*.tar.gz "$out"/*.whl "$out"/*.tgz "$out/SHA256SUMS" | awk '$2 != "total" { print $2 "  " $1 " bytes" }'

@@ -8,7 +8,7 @@ from ._settings import DAY_MS, NAME, NAME_RULE
 _DELAY_MS_MAX = 36525 * DAY_MS
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 _KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
-_RUNNERS_OWN = ("depth", "parent", "receipt")
+_RUNNERS_OWN = ("depth", "parent", "receipt", "outbox_row")
 
 
 def require(holds: object, message: str) -> None:

@@ -133,6 +133,7 @@ if __name__ == "__main__":
         ({"handlers.py": "\nimport redis"}, "handlers.py:2: redis needs a socket.*job.state"),
         ({"handlers.py": "def f():\n from pg8000.native import X"}, "handlers.py:2: pg8000 needs a socket.*job.sql"),
         ({"handlers.py": "import mail", "mail.py": "import smtplib"}, "mail.py:1: smtplib needs a socket"),
+        ({"handlers.py": "from hourhand import client"}, "hourhand.client needs a socket.*job.enqueue"),
         ({"handlers.py": "import socket as s\ns.socket()"}, "handlers.py:2: socket.socket needs a socket"),
         ({"handlers.py": "from threading import Thread"}, "threading.Thread needs a thread"),
         ({"handlers.py": "import concurrent.futures\nconcurrent.futures.ThreadPoolExecutor"}, "needs a thread"),
@@ -151,6 +152,13 @@ def test_refusals_name_the_place_and_the_reason(tmp_path, monkeypatch, files, ex
     with pytest.raises(BuildError, match=expected):
         build("handlers", "out.wasm")
     assert not (tmp_path / "out.wasm").exists()
+
+
+def test_a_module_has_no_client_and_its_package_works_without(tmp_path):
+    files = {path[1:]: Path(source).read_text() for path, source in packages.library().files.items()}
+    assert not [path for path in files if "/client/" in path]
+    write(tmp_path, files)
+    subprocess.run([sys.executable, "-S", "-c", "import hourhand.testing"], cwd=tmp_path / "site-packages", check=True)
 
 
 def test_requirements_are_followed_with_their_extras_and_without_tools(site, tmp_path):

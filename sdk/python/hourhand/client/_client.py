@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from random import SystemRandom
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
 from .._rules import require
@@ -20,12 +20,15 @@ if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
 T = TypeVar("T")
+Result = Literal["created", "kept", "replaced", "rescheduled", "conflict", "spooled"]
 Cancelled = Literal["cancelled", "asked", "too_late", "not_found"]
 Rescheduled = Literal["rescheduled", "too_late", "not_found"]
 
 _TRY_S = 10
 _RETRY_AFTER_S_MAX = 10
+# The longest wait of one request for a result, and the time for its answer beyond that.
 _WAIT_S_MAX = 20
+_GRACE_S = 5
 
 
 @dataclass(frozen=True)
@@ -33,10 +36,17 @@ class Enqueued:
     """The runner's answer for one job."""
 
     id: str
-    result: Literal["created", "kept", "replaced", "rescheduled", "conflict", "spooled"]
+    result: Result
     """After a repeat, "kept" can mean that the first try has enqueued the job."""
     state: str
     due_at: datetime
+
+
+class Ended(NamedTuple):
+    state: Literal["completed", "dead", "cancelled"]
+    result: bytes
+    reason: str | None
+    message: str | None
 
 
 class Client:
@@ -93,15 +103,13 @@ class Client:
         Raises `JobFailed` for a dead letter or a cancelled job, and `ResultTimeout` after `timeout`.
         """
         job = self._ended(target(id, queue), duration_ms("timeout", timeout) / 1000)
-        if job["state"] != "completed":
-            error: dict[str, str] = job.get("error") or {}
-            cause = f": {error.get('reason')}: {error.get('message')}" if error else ""
-            raise JobFailed(f"job {id} is {job['state']}{cause}", id, job["state"], error.get("reason"))
-        content = base64.b64decode(job.get("result_base64") or "") or (job.get("result") or "").encode()
+        if job.state != "completed":
+            message = ": ".join(filter(None, (f"job {id} is {job.state}", job.reason, job.message)))
+            raise JobFailed(message, id, job.state, job.reason)
         try:
-            return from_json(content) if content else None
+            return from_json(job.result) if job.result else None
         except ValueError:
-            return content
+            return job.result
 
     def close(self) -> None:
         """Closes the idle connections. A later call opens a new one."""
@@ -131,7 +139,7 @@ class Client:
     def _is_safe_to_repeat(self, job: Checked) -> bool:
         """Whether the job's id certainly drops a repeat, even if the job has ended since the first try."""
         until = job.meta.get("hourhand.id_until")
-        is_taken = until is None or until.isdecimal() and int(until) / 1000 > self._timeout_s + 60
+        is_taken = until is None or until.isdecimal() and int(until) / 1000 > 2 * self._timeout_s
         return is_taken and not changes_another(job)
 
     def _cancel(self, job: Checked) -> Cancelled:
@@ -163,28 +171,33 @@ class Client:
     ) -> T:
         """Repeats a request until `read` accepts an answer."""
         deadline, pauses, maybe_done = monotonic() + self._timeout_s, _pauses(), False
+        # A repeat with little time would likely be cut off, and leave doubt.
+        last_start = deadline - min(self._timeout_s / 2, 1)
         while True:
-            answer = self._connections.exchange("POST", target, body, min(deadline, monotonic() + _TRY_S))
+            end = min(deadline, monotonic() + _TRY_S) if is_safe else deadline
+            answer = self._connections.exchange("POST", target, body, end)
             if (value := read(answer)) is not None:
                 return value
             maybe_done |= answer.maybe_done
             pause = max(next(pauses), min(answer.retry_after_s, _RETRY_AFTER_S_MAX))
-            if not answer.is_transient or (maybe_done and not is_safe) or monotonic() + pause >= deadline:
+            if not answer.is_transient or (maybe_done and not is_safe) or monotonic() + pause > last_start:
                 which = f"job {jobs[0].id}" + (f" with {len(jobs) - 1} more" if len(jobs) > 1 else "")
                 message = f"{which} {'may or may not have been' if maybe_done else 'was not'} {done}: {answer.why}"
                 raise RequestError(message, answer.status, maybe_done, [job.id for job in jobs])
             sleep(pause)
 
-    def _ended(self, job: Checked, timeout_s: float) -> dict[str, Any]:
-        """The job, once it has ended. A job that is missing may still be in the outbox table."""
+    def _ended(self, job: Checked, timeout_s: float) -> Ended:
+        """Waits for the end. A job that is missing may still be in the outbox table."""
         deadline, pauses = monotonic() + timeout_s, _pauses()
         while True:
             began = monotonic()
             wait_s = min(max(deadline - began, 0), _WAIT_S_MAX)
             target = _target(job, "result", wait=f"{round(wait_s * 1000)}ms")
-            answer = self._connections.exchange("GET", target, b"", began + wait_s + min(self._timeout_s, _TRY_S))
+            answer = self._connections.exchange("GET", target, b"", began + wait_s + _GRACE_S)
             if answer.status == 200 and answer.json.get("state") in ("completed", "dead", "cancelled"):
-                return answer.json
+                json, error = answer.json, answer.json.get("error") or dict[str, str]()
+                result = base64.b64decode(json.get("result_base64") or "") or (json.get("result") or "").encode()
+                return Ended(json["state"], result, error.get("reason"), error.get("message"))
             state = answer.json.get("state") if answer.status == 202 else None
             is_missing, left_s = _missed(answer) == "not_found", deadline - monotonic()
             if not (state or is_missing) and (left_s <= 0 or not answer.is_transient):

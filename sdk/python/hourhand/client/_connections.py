@@ -19,6 +19,7 @@ from ..http._response import parse_retry_after
 # Routers and load balancers drop idle connections, some without a notice.
 _IDLE_S_MAX = 30
 _ANSWER_BYTES_MAX = 32 << 20
+_URL = re.compile(r"(?i)https?://([\w.-]+|\[[\w:.]+\])(:[0-9]+)?(/[^?#]*)?")
 
 
 @dataclass
@@ -64,18 +65,17 @@ class Connections:
     def __init__(self, url: str, token: str, ca: str | os.PathLike[str] | None) -> None:
         self._idle: deque[tuple[socket.socket, int, float]] = deque()
         self._path = url.removeprefix("unix:") if url.startswith("unix:") else None
+        # The message doesn't show the URL, which may have a password.
+        if not self._path and not _URL.fullmatch(url):
+            raise ValueError("url: expected http(s)://HOST[:PORT][/PREFIX] or unix:PATH, without a user or a query")
         parts = urlsplit("http://localhost" if self._path else url)
-        if parts.scheme not in ("http", "https") or not parts.hostname or re.search(r"[@\s]", parts.netloc):
-            raise ValueError("url: expected http://HOST:PORT, https://HOST:PORT or unix:PATH, without a password")
-        if parts.query or parts.fragment:
-            raise ValueError("url: expected nothing after the path, got ? or #")
         if not re.fullmatch("[!-~]+", token):
             raise ValueError("token: expected what `hourhand token add` prints, as an argument or in HOURHAND_TOKEN")
         if ca is not None and parts.scheme != "https":
             raise ValueError("ca: expected a url with https:// beside it")
         self._url, self._token = url, token
         self._tls = ssl.create_default_context(cafile=ca and os.fspath(ca)) if parts.scheme == "https" else None
-        self._address = (parts.hostname, parts.port or (443 if self._tls else 80))
+        self._address = (parts.hostname or "", parts.port or (443 if self._tls else 80))
         self._prefix = quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
         self._headers = (
             f"Host: {parts.netloc.encode('idna').decode()}\r\nAuthorization: Bearer {token}\r\n"

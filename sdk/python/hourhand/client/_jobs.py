@@ -87,7 +87,7 @@ class Checked:
         """The settings as the runner reads them."""
         keys = self.keys | {name: f"{ms}ms" for name in _DURATIONS if isinstance(ms := self.keys.get(name), int)}
         if "at" in keys:
-            keys["at"] = instant(keys["at"]).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+            keys["at"] = instant(self.keys["at"]).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         return keys
 
     def json(self) -> bytes:
@@ -153,6 +153,8 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     job = Checked(keys, to_bytes(payload), not isinstance(payload, bytes | bytearray | memoryview))
     _rules.check_limits(keys.get("max_attempts"), keys.get("timeout"))
     _rules.check_contents(job.payload, job.meta, {})
+    for key in ("hourhand.parent", "hourhand.receipt"):
+        require(key not in job.meta, f"{key}: only Hourhand sets this key: leave it out")
     if "traceparent" in keys:
         _rules.check_text("traceparent", keys["traceparent"], 128)
     if "at_latest" in keys:

@@ -65,13 +65,10 @@ class Outbox(_Table):
     def _insert(self, action: Action, jobs: list[Checked]) -> list[str]:
         for portion in portions(jobs):
             if hasattr(self._connection, "execute"):
-                done = self._connection.execute(*self._arguments(action, portion))
+                _at_once(self._connection.execute(*self._arguments(action, portion)))
             else:
-                with closing(self._connection.cursor()) as cursor:
-                    done = cursor.execute(*self._arguments(action, portion))
-            if inspect.isawaitable(done):
-                getattr(done, "close", bool)()
-                raise TypeError(f"{type(self._connection).__name__} is asynchronous: use AsyncOutbox, and await it")
+                with closing(_at_once(self._connection.cursor())) as cursor:
+                    _at_once(cursor.execute(*self._arguments(action, portion)))
         return [job.id for job in jobs]
 
 
@@ -94,9 +91,25 @@ class AsyncOutbox(_Table):
 
     async def _insert(self, action: Action, jobs: list[Checked]) -> list[str]:
         for portion in portions(jobs):
-            if not hasattr(self._connection, "execute"):
-                async with self._connection.cursor() as cursor:
-                    await cursor.execute(*self._arguments(action, portion))
-            elif inspect.isawaitable(done := self._connection.execute(*self._arguments(action, portion))):
-                await done
+            if hasattr(self._connection, "execute"):
+                await _awaited(self._connection.execute(*self._arguments(action, portion)))
+            else:
+                cursor = await _awaited(self._connection.cursor())
+                try:
+                    await _awaited(cursor.execute(*self._arguments(action, portion)))
+                finally:
+                    await _awaited(cursor.close())
         return [job.id for job in jobs]
+
+
+def _at_once(value: Any) -> Any:
+    """An asynchronous driver has done nothing yet, so the row would be lost."""
+    if not inspect.isawaitable(value):
+        return value
+    if inspect.iscoroutine(value):
+        value.close()
+    raise TypeError("expected a synchronous connection, got an asynchronous one: use AsyncOutbox, and await its calls")
+
+
+async def _awaited(value: Any) -> Any:
+    return await value if inspect.isawaitable(value) else value

@@ -1,4 +1,4 @@
-"""Runs handlers under pytest or unittest, without a build.
+"""Runs handlers under pytest or unittest, without a build. `FakeClient` tests the code that enqueues their jobs.
 
 run = TestHost(attempt=2, secrets={"stripe": "sk_test"}).run(greet, {"name": "Ada"})
 assert run.result == "hello, Ada"
@@ -6,7 +6,7 @@ assert run.result == "hello, Ada"
 
 import logging
 from collections.abc import Callable, Generator, Mapping
-from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, ClassVar, TypeVar
@@ -23,7 +23,23 @@ from ..http.testing import Answer, FakeHttp, SentRequest
 from ._fakes import FakeHost, FakeJobs, FakeSql, FakeState, SqlAnswers
 from ._run import EnqueuedJob, LogLine, Outcome, Progress, Run, SentStatement
 
-__all__ = ["Answer", "EnqueuedJob", "LogLine", "Outcome", "Progress", "Run", "SentRequest", "SentStatement", "TestHost"]
+# A built module has no client.
+with suppress(ModuleNotFoundError):
+    from ..client._fake import FakeClient, FakeJob
+
+__all__ = [
+    "Answer",
+    "EnqueuedJob",
+    "FakeClient",
+    "FakeJob",
+    "LogLine",
+    "Outcome",
+    "Progress",
+    "Run",
+    "SentRequest",
+    "SentStatement",
+    "TestHost",
+]
 
 _Question = TypeVar("_Question")
 _Reply = TypeVar("_Reply")

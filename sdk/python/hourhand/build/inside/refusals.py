@@ -16,6 +16,7 @@ NEEDS = {
     "aiomysql asyncpg MySQLdb mysql.connector pg8000 psycopg pymysql": f"{SOCKET}. Use job.sql for a database",
     "aioredis pymemcache redis valkey": f"{SOCKET}. Keep data in job.state, or in a database with job.sql",
     "aiokafka amqp kafka kombu nats pika": f"{SOCKET}. Use job.enqueue, or the broker's HTTP API",
+    "hourhand.client": f"{SOCKET}. Use job.enqueue, and import the client only in the application",
     "aiosmtplib imaplib poplib smtplib": f"{SOCKET}. Use the HTTP API of a mail service",
     "aiohttp cassandra ftplib http.server.HTTPServer ldap3 paramiko pymongo.MongoClient socket.create_connection "
     "socket.create_server socket.socket socketserver websocket websockets": f"{SOCKET}. {USE_HTTP}",

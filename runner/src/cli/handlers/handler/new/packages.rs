@@ -84,6 +84,14 @@ const PYTHON: &[File] = &package!["python":
     "hourhand/build/job.wit",
     "hourhand/build/packages.py",
     "hourhand/build/project.py",
+    "hourhand/client/__init__.py",
+    "hourhand/client/_async.py",
+    "hourhand/client/_client.py",
+    "hourhand/client/_connections.py",
+    "hourhand/client/_errors.py",
+    "hourhand/client/_fake.py",
+    "hourhand/client/_jobs.py",
+    "hourhand/client/_outbox.py",
     "hourhand/http/__init__.py",
     "hourhand/http/_client.py",
     "hourhand/http/_error.py",
@@ -106,7 +114,7 @@ pub(super) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
     let files = match lang {
         Lang::Ts | Lang::Js => JS,
         Lang::Python => PYTHON,
-        Lang::Rust | Lang::Plain | Lang::Sql => &[],
+        Lang::Rust | Lang::Plain | Lang::Sql | Lang::Webhook => &[],
     };
     files.iter().map(|&(path, text)| (format!("{DIRECTORY}/{path}"), text.to_owned()))
 }

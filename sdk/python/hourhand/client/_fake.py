@@ -1,0 +1,151 @@
+"""Takes the place of the client and of the outbox table in tests."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
+from typing import Literal
+
+from .._values import instant, to_bytes
+from ..testing._run import EnqueuedJob
+from ._client import Cancelled, Client, Ended, Enqueued, Rescheduled, Result
+from ._errors import RequestError, ResultTimeout
+from ._jobs import Checked, changes_another, target
+from ._outbox import Action, AsyncOutbox, Outbox
+
+
+@dataclass
+class FakeJob(EnqueuedJob):
+    state: Literal["waiting", "completed", "cancelled", "dead"] = "waiting"
+    result_bytes: bytes = field(default=b"", repr=False)
+    message: str | None = None
+    """Why it is dead."""
+
+
+class FakeClient(Client):
+    """Checks jobs as a client does, and keeps them in `jobs`. No job runs, and `result` never waits."""
+
+    def __init__(self, *, answer: Callable[[FakeJob], object] | None = None) -> None:
+        """`answer` gives the result when `result` asks for a waiting job. If it raises, the job is dead."""
+        self.jobs: list[FakeJob] = []
+        self.outbox: Outbox = _Outbox(self._apply)
+        """Its calls take effect at once: it has no transaction."""
+        self.async_outbox: AsyncOutbox = _AsyncOutbox(self._apply)
+        self._answer = answer
+
+    def complete(self, id: str, result: object = None, *, queue: str | None = None) -> None:
+        """Ends a waiting job with this result."""
+        job = self._waiting(target(id, queue))
+        job.state, job.result_bytes = "completed", to_bytes(result)
+
+    def fail(self, id: str, message: str, *, queue: str | None = None) -> None:
+        """Makes a waiting job a dead letter."""
+        job = self._waiting(target(id, queue))
+        job.state, job.message = "dead", message
+
+    def close(self) -> None:
+        pass
+
+    def _find(self, id: str, queue: str | None) -> FakeJob | None:
+        found = [job for job in self.jobs if job.id == id and queue in (None, job.queue)]
+        if len({job.queue for job in found}) > 1:
+            raise RequestError(f"job {id} is in several queues: name the queue", 409, False, [id])
+        return found[-1] if found else None
+
+    def _waiting(self, wanted: Checked) -> FakeJob:
+        job = self._find(wanted.id, wanted.keys.get("queue"))
+        if job is None or job.state != "waiting":
+            raise ValueError(f"job {wanted.id}: expected a waiting job, got {f'a {job.state} one' if job else 'none'}")
+        return job
+
+    def _apply(self, action: Action, jobs: list[Checked]) -> list[str]:
+        for job in jobs:
+            {"enqueue": self._add, "cancel": self._cancel, "reschedule": self._reschedule}[action](job)
+        return [job.id for job in jobs]
+
+    def _enqueue(self, jobs: list[Checked], is_list: bool) -> list[Enqueued]:
+        done = [self._add(job) for job in jobs]
+        if not is_list and done[0].result == "conflict":
+            raise RequestError(f"job {done[0].id} was not enqueued: its id is taken", 409, False, [done[0].id])
+        return done
+
+    def _add(self, checked: Checked) -> Enqueued:
+        new, on_conflict = _fake_job(checked), checked.keys.get("on_conflict", "keep")
+        job = self._find(new.id, new.queue)
+        result: Result = "kept" if on_conflict == "keep" else "conflict"
+        is_free = job and (changes_another(checked) or job.meta.get("hourhand.id_until") in ("started", "ended"))
+        if job is None or (job.state != "waiting" and is_free):
+            job, result = new, "created"
+            self.jobs.append(new)
+        elif on_conflict == "replace" and job.kind == new.kind:
+            result = "replaced"
+            vars(job).update(vars(new))
+        elif on_conflict == "reschedule" and job.kind == new.kind:
+            job.delay, job.at, result = new.delay, new.at, "rescheduled"
+        now = datetime.now(timezone.utc)
+        due_at = job.at or now + (job.delay or timedelta())
+        state = job.state if job.state != "waiting" else "scheduled" if due_at > now else "ready"
+        return Enqueued(job.id, result, state, due_at)
+
+    def _cancel(self, job: Checked) -> Cancelled:
+        found = self._find(job.id, job.keys.get("queue"))
+        if found and found.state in ("waiting", "cancelled"):
+            found.state = "cancelled"
+            return "cancelled"
+        return "too_late" if found else "not_found"
+
+    def _reschedule(self, job: Checked) -> Rescheduled:
+        found = self._find(job.id, job.keys.get("queue"))
+        if found and found.state == "waiting":
+            found.delay, found.at = _due(job)
+            return "rescheduled"
+        return "too_late" if found else "not_found"
+
+    def _ended(self, job: Checked, timeout_s: float) -> Ended:
+        found = self._find(job.id, job.keys.get("queue"))
+        if found and found.state == "waiting" and self._answer:
+            try:
+                found.state, found.result_bytes = "completed", to_bytes(self._answer(found))
+            except AssertionError:
+                raise
+            except Exception as error:
+                found.state, found.message = "dead", str(error)
+        if found is None or found.state == "waiting":
+            raise ResultTimeout(f"job {job.id} {'is waiting' if found else 'does not exist'}", job.id)
+        return Ended(found.state, found.result_bytes, None if found.message is None else "permanent", found.message)
+
+
+class _Outbox(Outbox):
+    def __init__(self, apply: Callable[[Action, list[Checked]], list[str]]) -> None:
+        self._apply = apply
+
+    def _insert(self, action: Action, jobs: list[Checked]) -> list[str]:
+        return self._apply(action, jobs)
+
+
+class _AsyncOutbox(AsyncOutbox):
+    def __init__(self, apply: Callable[[Action, list[Checked]], list[str]]) -> None:
+        self._apply = apply
+
+    async def _insert(self, action: Action, jobs: list[Checked]) -> list[str]:
+        return self._apply(action, jobs)
+
+
+def _due(job: Checked) -> tuple[timedelta | None, datetime | None]:
+    keys = job.keys
+    return (None, instant(keys["at"])) if "at" in keys else (timedelta(milliseconds=keys.get("delay", 0)), None)
+
+
+def _fake_job(job: Checked) -> FakeJob:
+    keys, (delay, at) = job.keys, _due(job)
+    return FakeJob(
+        id=job.id,
+        kind=keys["kind"],
+        queue=keys.get("queue", keys["kind"]),
+        priority=keys.get("priority", "normal"),
+        delay=delay,
+        at=at,
+        max_attempts=keys.get("max_attempts"),
+        timeout=timedelta(milliseconds=keys["timeout"]) if "timeout" in keys else None,
+        meta=job.meta,
+        payload_bytes=job.payload,
+    )
