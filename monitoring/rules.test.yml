@@ -139,6 +139,52 @@ tests:
               summary: 'Runner a cannot use database shop'
               description: 'Its jobs wait, and use no attempts. `hourhand doctor` names the cause.'
 
+  - name: rows that wait in an outbox, but not an old row that passes through, nor one stalled runner of two
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_outbox_oldest_row_age_seconds{job="hourhand", instance="a", database="shop"}', values: '0+60x3' }
+      - { series: 'hourhand_outbox_oldest_row_age_seconds{job="hourhand", instance="a", database="blog"}', values: '0 0 0 900' }
+      - { series: 'hourhand_outbox_oldest_row_age_seconds{job="hourhand", instance="a", database="mail"}', values: '0+60x3' }
+      - { series: 'hourhand_outbox_oldest_row_age_seconds{job="hourhand", instance="b", database="mail"}', values: '0x3' }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: HourhandOutboxLate
+        exp_alerts:
+          - exp_labels: { severity: critical, job: hourhand, database: shop }
+            exp_annotations:
+              summary: 'A row has waited for 3m 0s in the outbox of database shop'
+              description: 'Its jobs are not enqueued yet, and none is lost. `hourhand doctor` names the cause.'
+
+  - name: an outbox that no runner can read, but not one that another runner drains
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_outbox_up{job="hourhand", instance="a", database="shop"}', values: '1 0 0 0' }
+      - { series: 'hourhand_outbox_up{job="hourhand", instance="a", database="blog"}', values: '1 0 0 0' }
+      - { series: 'hourhand_outbox_up{job="hourhand", instance="b", database="blog"}', values: '1 1 1 1' }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: HourhandOutboxUnreadable
+        exp_alerts:
+          - exp_labels: { severity: critical, job: hourhand, database: shop }
+            exp_annotations:
+              summary: 'No runner can read the outbox of database shop'
+              description: 'Its jobs are not enqueued yet, and none is lost. `hourhand doctor` names the cause.'
+
+  - name: refused rows, once for all runners
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_outbox_refused_rows{job="hourhand", instance="a", database="shop"}', values: '0 2 0' }
+      - { series: 'hourhand_outbox_refused_rows{job="hourhand", instance="b", database="shop"}', values: '0 2 0' }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: HourhandOutboxRefusedRows
+        exp_alerts:
+          - exp_labels: { severity: warning, job: hourhand, database: shop }
+            exp_annotations:
+              summary: 'The outbox of database shop has refused rows: 2'
+              description: '`hourhand outbox list` shows why. Then use `hourhand outbox retry` or `hourhand outbox delete`.'
+      - { eval_time: 2m, alertname: HourhandOutboxRefusedRows }
+
   - name: a slow store
     interval: 1m
     input_series:

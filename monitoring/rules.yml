@@ -77,6 +77,33 @@ groups:
           summary: 'Runner {{ $labels.instance }} cannot use database {{ $labels.database }}'
           description: 'Its jobs wait, and use no attempts. `hourhand doctor` names the cause.'
 
+      - alert: HourhandOutboxLate
+        # One runner that drains is enough. A row can be old when it appears, as after a retry.
+        expr: min by (job, database) (hourhand_outbox_oldest_row_age_seconds) > 30
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A row has waited for {{ $value | humanizeDuration }} in the outbox of database {{ $labels.database }}'
+          description: 'Its jobs are not enqueued yet, and none is lost. `hourhand doctor` names the cause.'
+
+      - alert: HourhandOutboxUnreadable
+        expr: max by (job, database) (hourhand_outbox_up) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'No runner can read the outbox of database {{ $labels.database }}'
+          description: 'Its jobs are not enqueued yet, and none is lost. `hourhand doctor` names the cause.'
+
+      - alert: HourhandOutboxRefusedRows
+        expr: max by (job, database) (hourhand_outbox_refused_rows) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The outbox of database {{ $labels.database }} has refused rows: {{ $value }}'
+          description: '`hourhand outbox list` shows why. Then use `hourhand outbox retry` or `hourhand outbox delete`.'
+
       - alert: HourhandStoreSlow
         expr: histogram_quantile(0.9, sum by (job, le) (rate(hourhand_store_round_trip_seconds_bucket[5m]))) > 0.1
         for: 5m
