@@ -1,4 +1,4 @@
-// Jobs that a handler enqueues.
+// Jobs that a handler enqueues. The client reads its arguments in the same way.
 /** @import { EnqueueOptions, Handler } from "../types/index.js" */
 /** @import { Imports, WitNewJob } from "../types/runtime.js" */
 import { refusable } from "./errors.js";
@@ -11,20 +11,26 @@ const RESERVED = /** @type {const} */ ([
   ["batch", "hourhand.batch"],
   ["afterBatch", "hourhand.after_batch"],
 ]);
-const OPTIONS = ["delay", "at", "id", "idUntil", "queue", "priority", "maxAttempts", "timeout", "meta"].concat(
+export const OPTIONS = ["delay", "at", "id", "idUntil", "queue", "priority", "maxAttempts", "timeout", "meta"].concat(
   RESERVED.map(([option]) => option),
 );
 
 /** @type {(jobs: Imports["jobs"], kind: string | Handler, payload: unknown, options?: EnqueueOptions) => string} */
 export function enqueue(jobs, kind, payload, options = {}) {
   checkKeys("options of enqueue", options, OPTIONS);
+  const job = toNewJob(kind, payload, options);
+  return refusable(() => jobs.enqueue(job));
+}
+
+/** @type {(kind: string | Handler, payload: unknown, options: EnqueueOptions) => WitNewJob} */
+export function toNewJob(kind, payload, options) {
   const { id, queue, priority = "normal", maxAttempts, timeout } = options;
   if (!["high", "normal", "low"].includes(priority)) throw wrong("priority", '"high", "normal" or "low"', priority);
   // The bindings would cut any other number to 32 bits. The runner checks the range.
   if (maxAttempts !== undefined && maxAttempts !== maxAttempts >>> 0) {
     throw wrong("maxAttempts", "a whole number from 1 to 1000", maxAttempts);
   }
-  const job = {
+  return {
     kind: toText(typeof kind === "object" ? kind?.kind : kind, "the kind of a job"),
     queue: queue === undefined ? undefined : toText(queue, "queue"),
     id: id === undefined ? undefined : toText(id, "id"),
@@ -35,13 +41,12 @@ export function enqueue(jobs, kind, payload, options = {}) {
     meta: metaOf(options),
     payload: toBytes(payload),
   };
-  return refusable(() => jobs.enqueue(job));
 }
 
 /** @type {(options: EnqueueOptions) => WitNewJob["due"]} */
-function dueOf({ delay, at }) {
+export function dueOf({ delay, at }) {
   if (at === undefined) return { tag: "in", val: delay === undefined ? 0n : BigInt(toMs(delay, "delay")) };
-  if (delay !== undefined) throw new TypeError("options of enqueue: expected delay or at, got both");
+  if (delay !== undefined) throw new TypeError("due time: expected delay or at, got both");
   const ms = at instanceof Date ? at.getTime() : at;
   if (!Number.isFinite(ms)) throw wrong("at", "a valid Date, or milliseconds since 1970", ms);
   return { tag: "at", val: BigInt(toMs(ms, "at")) };

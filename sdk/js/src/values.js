@@ -55,6 +55,23 @@ export function readJson(bytes) {
   return fromJson(decoder.decode(bytes));
 }
 
+/** @type {(bytes: Uint8Array) => unknown} */
+export function readUnlessEmpty(bytes) {
+  return bytes.length > 0 ? readAny(bytes) : undefined;
+}
+
+/**
+ * Bytes that are not JSON stay bytes.
+ * @type {(bytes: Uint8Array) => unknown}
+ */
+export function readAny(bytes) {
+  try {
+    return readJson(bytes);
+  } catch {
+    return bytes;
+  }
+}
+
 /**
  * JSON, with a BigInt as a number that has all its digits.
  * @type {(value: unknown) => string}

@@ -1,15 +1,19 @@
 // Tests for the type checker. Nothing runs this file.
 import type * as api from "hourhand";
 import { handler, type Job, Retry, type Schema } from "hourhand";
+import type * as clientApi from "hourhand/client";
+import { Client, Outbox, type SyncOutbox } from "hourhand/client";
 import type * as runtimeApi from "hourhand/runtime";
 import type * as testingApi from "hourhand/testing";
-import { TestHost } from "hourhand/testing";
+import { FakeClient, TestHost } from "hourhand/testing";
+import * as clientSource from "../src/client/index.js";
 import * as source from "../src/index.js";
 import * as runtimeSource from "../src/runtime.js";
 import * as testingSource from "../src/testing/index.js";
 
 // The source has what the declarations promise.
 source satisfies typeof api;
+clientSource satisfies typeof clientApi;
 runtimeSource satisfies typeof runtimeApi;
 testingSource satisfies typeof testingApi;
 
@@ -71,3 +75,44 @@ is<{ closed: number }>()(run.result);
 run.outcome === "failed";
 // @ts-expect-error: an answer is a Response
 new TestHost({ http: () => ({ status: 200 }) });
+
+interface Kinds {
+  mail: { to: string };
+  report: undefined;
+}
+const client = new Client<Kinds>();
+await new Client({ fetch }).enqueue("any", 1, { id: "x", onConflict: "replace", signal: AbortSignal.timeout(1) });
+await client.enqueue("mail", { to: "ada" });
+await client.enqueue("report");
+await client.enqueue(close, { id: "7" });
+await client.enqueueMany([{ kind: "mail", payload: { to: "ada" }, delay: "1h" }, { kind: "report" }]);
+is<number>()(await client.result<number>("x"));
+is<unknown>()(await client.result("x"));
+// @ts-expect-error: no such kind
+client.enqueue("male", { to: "ada" });
+// @ts-expect-error: not the payload of this kind
+client.enqueue("mail", { to: 7 });
+// @ts-expect-error: not the payload of this handler
+new Client().enqueue(close, { id: 7 });
+// @ts-expect-error: the payload is missing
+client.enqueueMany([{ kind: "mail" }]);
+// @ts-expect-error: no due time
+client.reschedule("x", {});
+
+declare const prisma: {
+  $executeRaw(query: TemplateStringsArray | { sql: string }, ...values: unknown[]): Promise<number>;
+};
+declare const sqlite: {
+  prepare(text: string): { run(...values: string[]): { changes: number } };
+  exec(text: string): void;
+};
+is<Promise<string>>()(new Outbox<Kinds>((...query) => prisma.$executeRaw(...query)).enqueue("report"));
+is<string>()(new Outbox<Kinds>(sqlite).enqueue("report"));
+is<string[]>()(new Outbox((strings, ...values) => sqlite.prepare(strings.join("?")).run(...values)).enqueueMany([]));
+// @ts-expect-error: not a connection
+new Outbox("postgres://localhost");
+
+const fake = new FakeClient<Kinds>({ answer: (job) => job.payload });
+fake satisfies Client<Kinds>;
+fake.outbox satisfies Outbox<Kinds>;
+fake.syncOutbox satisfies SyncOutbox<Kinds>;

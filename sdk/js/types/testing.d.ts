@@ -1,3 +1,4 @@
+import type { AnyKinds, Client, Outbox, SyncOutbox, Target } from "./client.js";
 import type { Duration, Handler, Job, Level, Priority, Row } from "./index.js";
 
 /**
@@ -93,4 +94,31 @@ export interface EnqueuedJob {
   timeoutMs?: number;
   /** With the keys and batches, such as `"hourhand.ordering_key"`. */
   meta: Record<string, string>;
+}
+
+/**
+ * Takes the place of a `Client`, and of an `Outbox`, in the tests of an application. It checks jobs as they do, and
+ * follows `onConflict`. It has no clock and no transactions: a job waits until the test ends it, and `result` throws
+ * `ResultTimeout` at once for a job that waits.
+ */
+export class FakeClient<Kinds = AnyKinds> extends Client<Kinds> {
+  constructor(options?: FakeClientOptions);
+  /** All jobs as they are now, in the order of their enqueue. */
+  readonly jobs: FakeJob[];
+  /** Its calls apply to `jobs` at once. */
+  readonly outbox: Outbox<Kinds>;
+  readonly syncOutbox: SyncOutbox<Kinds>;
+  /** Ends a waiting job with this result. */
+  complete(id: string, result?: unknown, options?: Target): void;
+  /** Makes a waiting job a dead letter. */
+  fail(id: string, message: string, options?: Target): void;
+}
+
+export interface FakeClientOptions {
+  /** Gives the result of a waiting job when `result` asks for it. To make the job a dead letter, throw. */
+  answer?: (job: FakeJob) => unknown;
+}
+
+export interface FakeJob extends EnqueuedJob {
+  state: "waiting" | "completed" | "dead" | "cancelled";
 }

@@ -1,15 +1,18 @@
 // A host for tests that run natively. The API and its documentation are in types/testing.d.ts.
 /** @import { Job as JobApi } from "../../types/index.js" */
 /** @import { Imports, WitFailure, WitJob } from "../../types/runtime.js" */
-/** @import { EnqueuedJob, TestOptions, TestRun } from "../../types/testing.js" */
+/** @import { TestOptions, TestRun } from "../../types/testing.js" */
 /** @import { Declaration } from "../settings.js" */
-/** @import { NewJob } from "./rules.js" */
+/** @import { NewJob } from "../checks.js" */
+import { thrown } from "../checks.js";
 import { Handler, toFailure, toResult } from "../handler.js";
 import { Job } from "../job.js";
-import { asBytes, checkKeys, readJson, toBytes, toMs, wrong } from "../values.js";
+import { asBytes, checkKeys, readAny, readUnlessEmpty, toBytes, toMs, wrong } from "../values.js";
 import { withFetch } from "./fetch.js";
-import { fakeJobs, fakeState, thrown } from "./rules.js";
+import { fakeJobs, fakeState, toEnqueued } from "./rules.js";
 import { fakeSql } from "./sql.js";
+
+export { FakeClient } from "./client.js";
 
 const JOB_OPTIONS = ["id", "kind", "queue", "attempt", "maxAttempts", "timeout", "backoff", "dueAt", "meta"];
 const OPTIONS = [...JOB_OPTIONS, "traceparent", "state", "secrets", "cancelledAfter", "http", "sql"];
@@ -47,7 +50,7 @@ export class TestHost {
       ...ending,
       ...fake.seen,
       enqueued: isCompleted ? fake.jobs.map(toEnqueued) : [],
-      state: Object.fromEntries(Array.from(entries, ([key, bytes]) => [key, read(bytes)])),
+      state: Object.fromEntries(Array.from(entries, ([key, bytes]) => [key, readAny(bytes)])),
     };
     const get = () => {
       if (isCompleted) return result;
@@ -129,32 +132,4 @@ function endingOf({ tag: outcome, val }) {
   if (typeof val === "string") return { outcome, message: val, afterMs: undefined };
   if (typeof val === "bigint") return { outcome, message: undefined, afterMs: Number(val) };
   return { outcome, message: val.message, afterMs: val.afterMs === undefined ? undefined : Number(val.afterMs) };
-}
-
-/** @type {(job: NewJob) => EnqueuedJob} */
-function toEnqueued({ id, kind, queue, payload, priority, due, maxAttempts, timeoutMs, meta }) {
-  /** @type {EnqueuedJob} */
-  const job = { id, kind, queue, payload: readUnlessEmpty(payload), priority, meta: Object.fromEntries(meta) };
-  if (due.tag === "at") job.at = new Date(Number(due.val));
-  else if (due.val > 0) job.delayMs = Number(due.val);
-  if (maxAttempts !== undefined) job.maxAttempts = maxAttempts;
-  if (timeoutMs !== undefined) job.timeoutMs = Number(timeoutMs);
-  return job;
-}
-
-/** @type {(bytes: Uint8Array) => unknown} */
-function readUnlessEmpty(bytes) {
-  return bytes.length > 0 ? read(bytes) : undefined;
-}
-
-/**
- * Bytes that are not JSON stay bytes.
- * @type {(bytes: Uint8Array) => unknown}
- */
-function read(bytes) {
-  try {
-    return readJson(bytes);
-  } catch {
-    return bytes;
-  }
 }

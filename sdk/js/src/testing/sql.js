@@ -1,9 +1,10 @@
 // Answers statements in place of a database.
 /** @import { Imports, WitRows } from "../../types/runtime.js" */
 /** @import { SentStatement, SqlAnswer, TestOptions } from "../../types/testing.js" */
+
+import { thrown } from "../checks.js";
 import { fromValue, Json, toValue } from "../sql.js";
 import { wrong } from "../values.js";
-import { thrown } from "./rules.js";
 
 /**
  * Appends to `statements`.

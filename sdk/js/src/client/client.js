@@ -1,0 +1,159 @@
+// The client of the HTTP API.
+/** @import { Abortable, ClientOptions, DueOptions, Enqueued, JobOptions, NewJob, Target } from "../../types/client.js" */
+/** @import { Cancelled, Rescheduled, ResultOptions } from "../../types/client.js" */
+/** @import { Handler } from "../../types/index.js" */
+/** @import { Change, CheckedJob } from "./calls.js" */
+/** @import { Answer } from "./http.js" */
+import { KIB } from "../checks.js";
+import { checkKeys, readUnlessEmpty, toMs } from "../values.js";
+import { checkedJob, checkedJobs, checkedReschedule, checkedTarget, dueKeys } from "./calls.js";
+import { JobFailed, ResultTimeout } from "./errors.js";
+import { Http, pause } from "./http.js";
+
+/** The limits of one request. A larger payload gets a request of its own. */
+const JOBS_MAX = 250;
+const PAYLOAD_BYTES_MAX = 256 * KIB;
+/** The longest wait of one request for a result, and the time for its answer beyond that. */
+const WAIT_MS_MAX = 20_000;
+const GRACE_MS = 5_000;
+
+export class Client {
+  #http;
+
+  /** @param {ClientOptions} options */
+  constructor(options = {}) {
+    this.#http = new Http(options);
+  }
+
+  /** @type {(kind: string | Handler, payload?: unknown, options?: JobOptions & Abortable) => Promise<Enqueued>} */
+  async enqueue(kind, payload, options = {}) {
+    const job = checkedJob(kind, payload, options, ["signal"]);
+    const { json } = await this.#http.send({
+      ids: [job.id],
+      method: "POST",
+      path: () => "/v1/jobs",
+      body: job.json,
+      isAnswer: (status, json) => status < 300 && json.due_at,
+      isUnsafe: this.#isUnsafe(job),
+      signal: options.signal,
+    });
+    return enqueuedOf(json);
+  }
+
+  /** @type {(jobs: Iterable<NewJob>, options?: Abortable) => Promise<Enqueued[]>} */
+  async enqueueMany(jobs, options = {}) {
+    checkKeys("options of enqueueMany", options, ["signal"]);
+    const checked = checkedJobs(jobs);
+    const ids = checked.map((job) => job.id);
+    /** @type {Enqueued[]} */
+    const enqueued = [];
+    for (const part of split(checked)) {
+      const { json } = await this.#http.send({
+        ids,
+        method: "POST",
+        path: () => "/v1/jobs",
+        body: `[${part.map((job) => job.json).join(",")}]`,
+        isAnswer: (status, json) => status < 300 && json.items?.length === part.length,
+        isUnsafe: part.some((job) => this.#isUnsafe(job)),
+        maybeDone: enqueued.length > 0,
+        signal: options.signal,
+      });
+      enqueued.push(...json.items.map(enqueuedOf));
+    }
+    return enqueued;
+  }
+
+  /** @type {(id: string, options?: Target & Abortable) => Promise<Cancelled>} */
+  async cancel(id, options = {}) {
+    const { json } = await this.#change("cancel", checkedTarget("cancel", id, options, ["signal"]), options);
+    // An earlier call, or a try whose answer was lost, may have cancelled the job.
+    if (json.state === "cancelled") return "cancelled";
+    return json.result === "conflict" ? "too_late" : json.result;
+  }
+
+  /** @type {(id: string, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
+  async reschedule(id, options) {
+    const { status } = await this.#change("reschedule", checkedReschedule(id, options, ["signal"]), options);
+    return status === 200 ? "rescheduled" : status === 404 ? "not_found" : "too_late";
+  }
+
+  /** @type {(id: string, options?: ResultOptions) => Promise<any>} */
+  async result(id, options = {}) {
+    const target = checkedTarget("result", id, options, ["timeout", "signal"]);
+    const end = performance.now() + toMs(options.timeout ?? "30s", "timeout");
+    const leftMs = () => Math.max(0, Math.ceil(end - performance.now()));
+    for (let everyMs = 50; ; everyMs = Math.min(2 * everyMs, 500)) {
+      const next = performance.now() + everyMs;
+      const { status, json, afterMs } = await this.#http.send({
+        ids: [id],
+        method: "GET",
+        path: () => pathOf("result", target, { wait: `${Math.min(leftMs(), WAIT_MS_MAX)}ms` }),
+        // The job may be a row of the outbox table that no runner has sent yet.
+        isAnswer: (status, json) => (status < 300 ? json.state : json.result === "not_found" && status === 404),
+        timeMs: leftMs() + GRACE_MS,
+        waitMs: WAIT_MS_MAX,
+        signal: options.signal,
+      });
+      if (status === 200) return resultOf(id, json);
+      if (leftMs() === 0) throw new ResultTimeout(id, json.state ?? undefined);
+      await pause(Math.min(Math.max(next - performance.now(), afterMs), leftMs()), options.signal);
+    }
+  }
+
+  /** @type {(action: string, change: Change, options: Abortable) => Promise<Answer>} */
+  #change(action, change, { signal }) {
+    return this.#http.send({
+      ids: [change.id],
+      method: "POST",
+      path: () => pathOf(action, change, change.due && dueKeys(change.due)),
+      // An unknown route has the status 404 too, and an id in several queues 409.
+      isAnswer: (status, json) => (status === 200 ? json.id : ["not_found", "conflict"].includes(json.result)),
+      signal,
+    });
+  }
+
+  /**
+   * Whether a repeat can make a second job, because the first job has run and freed its id meanwhile.
+   * @type {(job: CheckedJob) => boolean}
+   */
+  #isUnsafe({ onConflict, meta }) {
+    const isShort = meta.some(([key, value]) => key === "hourhand.id_until" && !(+value > 2 * this.#http.timeoutMs));
+    return isShort || onConflict === "replace" || onConflict === "reschedule";
+  }
+}
+
+/** @type {(action: string, target: Change, parameters?: Record<string, string>) => string} */
+function pathOf(action, { id, queue }, parameters) {
+  // URLs drop these segments from their path, also if they are percent-encoded.
+  const isDots = id === "." || id === "..";
+  const query = String(new URLSearchParams({ ...(isDots && { id }), ...(queue && { queue }), ...parameters }));
+  return `/v1/jobs/${isDots ? "-" : encodeURIComponent(id)}/${action}${query && "?"}${query}`;
+}
+
+/** @type {(jobs: CheckedJob[]) => CheckedJob[][]} */
+function split(jobs) {
+  /** @type {CheckedJob[][]} */
+  const parts = [];
+  let bytes = Infinity;
+  for (const job of jobs) {
+    bytes += job.payload.length;
+    if (bytes > PAYLOAD_BYTES_MAX || parts[parts.length - 1].length === JOBS_MAX) {
+      parts.push([]);
+      bytes = job.payload.length;
+    }
+    parts[parts.length - 1].push(job);
+  }
+  return parts;
+}
+
+/** @type {(json: any) => Enqueued} */
+function enqueuedOf({ id, result, state, due_at }) {
+  return { id, result, state, dueAt: new Date(due_at) };
+}
+
+/** @type {(id: string, job: any) => unknown} */
+function resultOf(id, { state, error, result, result_base64 }) {
+  if (state !== "completed") throw new JobFailed(id, state, error);
+  const bytes = result_base64 ? Buffer.from(result_base64, "base64") : Buffer.from(result ?? "");
+  return readUnlessEmpty(new Uint8Array(bytes));
+}

@@ -1,0 +1,157 @@
+// Takes the place of the client and the outbox in tests.
+/** @import { Abortable, DueOptions, Enqueued, JobOptions, NewJob, Target } from "../../types/client.js" */
+/** @import { Cancelled, Rescheduled, ResultOptions } from "../../types/client.js" */
+/** @import { Handler } from "../../types/index.js" */
+/** @import { FakeClientOptions, FakeJob } from "../../types/testing.js" */
+/** @import { Change, CheckedJob } from "../client/calls.js" */
+import { checkedJob, checkedJobs, checkedReschedule, checkedTarget } from "../client/calls.js";
+import { JobFailed, RequestError, ResultTimeout } from "../client/errors.js";
+import { Rows } from "../client/outbox.js";
+import { describe } from "../errors.js";
+import { checkKeys, readUnlessEmpty, toBytes, toMs } from "../values.js";
+import { toEnqueued } from "./rules.js";
+
+/** @typedef {{job: CheckedJob, state: FakeJob["state"], result?: unknown, message?: string}} Entry */
+
+export class FakeClient {
+  /** @type {Entry[]} */
+  #entries = [];
+  #answer;
+  syncOutbox = new Rows((_, rows) => this.#apply(rows));
+  outbox = new Rows(async (_, rows) => this.#apply(rows));
+
+  /** @param {FakeClientOptions} options */
+  constructor(options = {}) {
+    checkKeys("options of FakeClient", options, ["answer"]);
+    this.#answer = options.answer;
+  }
+
+  get jobs() {
+    return this.#entries.map(shown);
+  }
+
+  /** @type {(kind: string | Handler, payload?: unknown, options?: JobOptions & Abortable) => Promise<Enqueued>} */
+  async enqueue(kind, payload, options = {}) {
+    const job = checkedJob(kind, payload, options, ["signal"]);
+    checkAborted([job.id], options);
+    const enqueued = this.#add(job);
+    if (enqueued.result === "conflict") throw conflict(job.id, `its id is taken in queue ${job.queue}`);
+    return enqueued;
+  }
+
+  /** @type {(jobs: Iterable<NewJob>, options?: Abortable) => Promise<Enqueued[]>} */
+  async enqueueMany(jobs, options = {}) {
+    checkKeys("options of enqueueMany", options, ["signal"]);
+    const checked = checkedJobs(jobs);
+    const ids = checked.map((job) => job.id);
+    checkAborted(ids, options);
+    return checked.map((job) => this.#add(job));
+  }
+
+  /** @type {(id: string, options?: Target & Abortable) => Promise<Cancelled>} */
+  async cancel(id, options = {}) {
+    checkAborted([id], options);
+    const entry = this.#change(checkedTarget("cancel", id, options, ["signal"]));
+    return !entry ? "not_found" : entry.state === "cancelled" ? "cancelled" : "too_late";
+  }
+
+  /** @type {(id: string, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
+  async reschedule(id, options) {
+    checkAborted([id], options);
+    const entry = this.#change(checkedReschedule(id, options, ["signal"]));
+    return !entry ? "not_found" : entry.state === "waiting" ? "rescheduled" : "too_late";
+  }
+
+  /** @type {(id: string, options?: ResultOptions) => Promise<any>} */
+  async result(id, options = {}) {
+    const entry = this.#find(checkedTarget("result", id, options, ["timeout", "signal"]));
+    toMs(options.timeout ?? 0, "timeout");
+    checkAborted([id], options);
+    if (entry?.state === "waiting" && this.#answer) {
+      try {
+        Object.assign(entry, completed(await this.#answer(shown(entry))));
+      } catch (error) {
+        Object.assign(entry, { state: "dead", message: describe(error) });
+      }
+    }
+    if (!entry || entry.state === "waiting") throw new ResultTimeout(id, entry?.state);
+    if (entry.state === "completed") return entry.result;
+    const { state, message } = entry;
+    throw new JobFailed(id, state, message === undefined ? null : { reason: "permanent", message });
+  }
+
+  /** @type {(id: string, result?: unknown, options?: Target) => void} */
+  complete(id, result, options = {}) {
+    Object.assign(this.#waiting(checkedTarget("complete", id, options)), completed(result));
+  }
+
+  /** @type {(id: string, message: string, options?: Target) => void} */
+  fail(id, message, options = {}) {
+    Object.assign(this.#waiting(checkedTarget("fail", id, options)), { state: "dead", message });
+  }
+
+  /** @type {(rows: (CheckedJob | Change)[]) => void} */
+  #apply(rows) {
+    for (const row of rows) "json" in row ? this.#add(row) : this.#change(row);
+  }
+
+  /** @type {(job: CheckedJob) => Enqueued} */
+  #add(job) {
+    const { id, onConflict, due } = job;
+    let entry = this.#find(job);
+    const isWaiting = entry?.state === "waiting";
+    const isFreed = entry?.job.meta.some(([key, value]) => key === "hourhand.id_until" && !(+value > 0));
+    /** @type {Enqueued["result"]} */
+    let result = onConflict === "keep" ? "kept" : "conflict";
+    const changes = onConflict === "replace" || onConflict === "reschedule";
+    if (!entry || (!isWaiting && (changes || isFreed))) {
+      entry = { job, state: "waiting" };
+      this.#entries.push(entry);
+      result = "created";
+    } else if (changes && entry.job.kind === job.kind) {
+      entry.job = onConflict === "replace" ? job : { ...entry.job, due };
+      result = onConflict === "replace" ? "replaced" : "rescheduled";
+    }
+    const { tag, val } = entry.job.due;
+    const dueAt = new Date(Number(val) + (tag === "in" ? Date.now() : 0));
+    const waits = dueAt.getTime() > Date.now() ? "scheduled" : "ready";
+    return { id, result, state: entry.state === "waiting" ? waits : entry.state, dueAt };
+  }
+
+  /** @type {(change: Change) => Entry | undefined} */
+  #change(change) {
+    const entry = this.#find(change);
+    if (entry?.state !== "waiting") return entry;
+    if (change.due) entry.job = { ...entry.job, due: change.due };
+    else entry.state = "cancelled";
+    return entry;
+  }
+
+  /** @type {(target: Change) => Entry | undefined} */
+  #find({ id, queue }) {
+    const found = this.#entries.filter(({ job }) => job.id === id && job.queue === (queue ?? job.queue));
+    if (new Set(found.map(({ job }) => job.queue)).size > 1) throw conflict(id, "it is in several queues: name one");
+    return found.at(-1);
+  }
+
+  /** @type {(target: Change) => Entry} */
+  #waiting(target) {
+    const entry = this.#find(target);
+    if (entry?.state === "waiting") return entry;
+    throw new Error(`job ${target.id}: expected a waiting job, got ${entry ? `a ${entry.state} one` : "none"}`);
+  }
+}
+
+/** @type {(entry: Entry) => FakeJob} */
+const shown = ({ job, state }) => ({ ...toEnqueued(job), state });
+
+/** @type {(result: unknown) => Partial<Entry>} */
+const completed = (result) => ({ state: "completed", result: readUnlessEmpty(toBytes(result)) });
+
+/** @type {(id: string, why: string) => RequestError} */
+const conflict = (id, why) => new RequestError(`status 409: ${why}`, { ids: [id], status: 409, maybeDone: false });
+
+/** @type {(ids: string[], options: Abortable | undefined) => void} */
+function checkAborted(ids, { signal } = {}) {
+  if (signal?.aborted) throw new RequestError("the call was aborted", { ids, maybeDone: false, cause: signal.reason });
+}
