@@ -9,7 +9,7 @@ toolchain:
 	@scripts/setup.sh build
 	@scripts/compiled.sh take
 
-setup: ## install what is missing: wasm32-wasip1, and for tests redis-server, postgresql, pgbouncer, mariadb-server, sqlite3, jq, python3-venv, openssl, faketime, nodejs, npm, php-cli, chromium, chromium-driver
+setup: ## install what is missing: wasm32-wasip1, and for tests redis-server, postgresql, pgbouncer, mariadb-server, sqlite3, jq, python3-venv, openssl, faketime, nodejs, npm, php-cli, default-jdk-headless, chromium, chromium-driver
 	@scripts/setup.sh tests
 
 build: toolchain ## build target/release/hourhand

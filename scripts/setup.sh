@@ -63,8 +63,9 @@ python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3
 # What handlers in TypeScript are built with.
 command -v node >/dev/null 2>&1 || missing="$missing nodejs"
 command -v npm >/dev/null 2>&1 || missing="$missing npm"
-# What examples/enqueue/enqueue.php runs on.
+# What enqueue.php and Enqueue.java in examples/enqueue run on.
 command -v php >/dev/null 2>&1 || missing="$missing php-cli"
+command -v javac >/dev/null 2>&1 || missing="$missing default-jdk-headless"
 # The browser that tests the dashboard, with fonts by what it depends on. Ubuntu has it only as a snap, which can't use the tests' directories:
 # there, the tests use a chromedriver on the PATH with its browser, and without one they print that they were not tried.
 if ! command -v chromedriver >/dev/null 2>&1; then

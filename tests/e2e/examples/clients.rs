@@ -17,8 +17,14 @@ use crate::harness::inputs::languages::{language, tools};
 use crate::harness::servers::web::{Reply, Web};
 
 /// Each program with the order that it enqueues here.
-const PROGRAMS: [(&str, u64); 5] =
-    [("enqueue.py", 1), ("enqueue.mjs", 2), ("enqueue.go", 3), ("enqueue.php", 4), ("enqueue.sh", 5)];
+const PROGRAMS: [(&str, u64); 6] = [
+    ("enqueue.py", 1),
+    ("enqueue.mjs", 2),
+    ("enqueue.go", 3),
+    ("enqueue.php", 4),
+    ("enqueue.sh", 5),
+    ("Enqueue.java", 6),
+];
 
 fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/enqueue").join(name)
@@ -54,9 +60,14 @@ fn run_all(url: &str, token: &str) -> Vec<(u64, Output)> {
             Some("py") => Command::new("python3"),
             Some("mjs") => Command::new("node"),
             Some("php") => Command::new("php"),
+            Some("java") => Command::new("java"),
             Some("sh") => Command::new("sh"),
             _ => Command::new(go),
         };
+        if name.ends_with(".java") {
+            // These halve the processor time of a short program.
+            command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+        }
         if !name.ends_with(".go") {
             command.arg(source(name));
         }
