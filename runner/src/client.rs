@@ -48,11 +48,13 @@ mod deliver;
 mod drain;
 #[cfg(all(test, feature = "runner"))]
 mod fake;
-mod prefetched;
+pub(crate) mod prefetched;
 mod prepare;
 #[cfg(all(test, feature = "runner"))]
 mod tests;
 
+#[cfg(feature = "runner")]
+pub(crate) use self::drain::due_on_arrival;
 pub use self::drain::{DrainError, Drained};
 
 /// How long a store may be silent before a job goes to the spool. A reply may take longer while data keeps arriving.

@@ -28,6 +28,7 @@ use crate::setup;
 mod canaries;
 mod claim;
 mod liveness;
+mod outbox;
 mod process;
 mod run;
 mod schedules;
@@ -139,7 +140,7 @@ impl Runner {
         canary_keeper::read_first(&core.link, &core.executor.served).await;
         let (spool, spool_wanted) = watch::channel(reload::drained(&settings.spool));
         let Loops { mut serving, mut completer, idle } =
-            core.start_loops(outcomes, spool_wanted, &status, &loops);
+            core.start_loops(&settings, outcomes, spool_wanted, &status, &loops);
         if let Some(hang_up) = hang_up {
             let monitored = loops.enter("hang-up");
             serving.spawn(reload::reload_at(

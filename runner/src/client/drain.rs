@@ -281,7 +281,7 @@ impl Drain<'_> {
 }
 
 /// Makes an overdue job due when the store gets it. An earlier due time would put it before a job that the store took late.
-fn due_on_arrival(mut job: NewJob) -> NewJob {
+pub(crate) fn due_on_arrival(mut job: NewJob) -> NewJob {
     let expires_in = reserved::value(&job.meta, META_EXPIRES).and_then(|ms| ms.parse::<u64>().ok());
     // A job that is due only after its deadline would not expire.
     if expires_in.is_some_and(|ms| ms <= job.age_ms) {

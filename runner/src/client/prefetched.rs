@@ -26,7 +26,7 @@ const RECALLS_AT_ONCE: usize = 16;
 ///
 /// One call meets a job in one state. So if one event for an id must be repeated, all later ones that change the job are
 /// repeated too, in their order.
-pub(super) async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
+pub(crate) async fn enqueue(store: &dyn Store, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
     let mut answers = store.enqueue(jobs).await?;
     let mut left: Vec<usize> =
         (0..jobs.len().min(answers.len())).filter(|n| may_be_prefetched(&jobs[*n], &answers[*n])).collect();

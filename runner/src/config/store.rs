@@ -37,6 +37,11 @@ pub struct StoreUrl {
 }
 
 impl StoreUrl {
+    /// Whether it names a Redis Cluster.
+    pub fn is_cluster(&self) -> bool {
+        self.text.split_once("://").is_some_and(|(scheme, _)| scheme.ends_with("+cluster"))
+    }
+
     /// Parses a URL. White space at either end is no part of it.
     ///
     /// # Errors

@@ -23,6 +23,7 @@ use super::liveness::contact::Contact;
 use super::liveness::heartbeat::Heartbeat;
 use super::liveness::session::Session;
 use super::liveness::store_link::StoreLink;
+use super::outbox::OutboxDrainer;
 use super::process::starting::{self, Started};
 use super::process::stopping::Stopping;
 use super::process::systemd::Reported;
@@ -89,7 +90,7 @@ impl Core {
         let session = Arc::new(Session::new(starting::new_session()?, Contact::new(settings.lease)));
         let lock = Arc::new(SessionLock::new(&settings.state_dir, &session.id));
         lock.take(&identity);
-        let link = Arc::new(StoreLink::new(store.clone(), status.metrics.clone()));
+        let link = Arc::new(StoreLink::new(store.clone(), status));
         let served = Arc::new(Served::new(registry, settings));
         let in_flight = Arc::new(InFlight::new(settings.concurrency as usize));
         let counted = in_flight.clone();
@@ -147,6 +148,7 @@ impl Core {
     /// Spawns the loops. `spool` holds the spool that the runner drains, if any.
     pub(super) fn start_loops(
         &self,
+        settings: &RunSettings,
         outcomes: OutcomeReceiver,
         spool: watch::Receiver<Option<Spool>>,
         status: &RunnerStatus,
@@ -194,6 +196,11 @@ impl Core {
         let drainer =
             SpoolDrainer::new(link(), heartbeat(), shutdown(), spool_waits.clone(), monitored("spool"));
         serving.spawn(drainer.run(spool));
+        let mut sources = vec![spool_waits];
+        for drainer in OutboxDrainer::all(settings, &self.link, &self.heartbeat) {
+            sources.push(drainer.may_have_rows.clone());
+            serving.spawn(drainer.run(shutdown(), monitored("outbox")));
+        }
         serving.spawn(self.lock.clone().follow(self.heartbeat.store_names(), monitored("store-name")));
         let completer =
             Completer::new(link(), next_due(), heartbeat(), executor(), shutdown(), monitored("settle"));
@@ -205,7 +212,7 @@ impl Core {
                 session: session(),
                 in_flight: in_flight(),
                 next_due: next_due(),
-                spool_waits,
+                sources,
             },
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use super::reserved::{self, META_DEPTH, META_PARENT, META_RECEIPT};
+use super::reserved::{self, META_DEPTH, META_PARENT, RUNNERS_OWN};
 use super::{EnqueuedJob, recorder};
 use crate::enqueue::NewJob;
 use crate::spans::whole_milliseconds;
@@ -91,8 +91,7 @@ impl Jobs {
 
     fn check_meta(&self, meta: &[(String, String)]) -> Result<(), Refused> {
         let own = META_DEPTH.len() + "1".len() + META_PARENT.len() + self.parent.len();
-        let given =
-            meta.iter().filter(|(key, _)| key != META_DEPTH && key != META_PARENT && key != META_RECEIPT);
+        let given = meta.iter().filter(|(key, _)| !RUNNERS_OWN.contains(&key.as_str()));
         let bytes = own + given.map(|(key, value)| key.len() + value.len()).sum::<usize>();
         if bytes > META_BYTES_MAX {
             return Err(invalid(format!("meta of {bytes} bytes: expected at most {META_BYTES_MAX}")));

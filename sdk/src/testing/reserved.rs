@@ -4,9 +4,10 @@
 use crate::enqueue::NewJob;
 
 /// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
+pub(super) const RUNNERS_OWN: [&str; 4] =
+    [META_DEPTH, META_PARENT, "hourhand.receipt", "hourhand.outbox_row"];
 pub(super) const META_DEPTH: &str = "hourhand.depth";
 pub(super) const META_PARENT: &str = "hourhand.parent";
-pub(super) const META_RECEIPT: &str = "hourhand.receipt";
 const META_BATCH: &str = "hourhand.batch";
 const META_AFTER_BATCH: &str = "hourhand.after_batch";
 /// A job has one of these at most.
@@ -32,7 +33,7 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
     let is_text = |bytes_max| (1..=bytes_max).contains(&value.len()) && !value.contains(char::is_control);
     let ms = value.parse::<u64>().ok();
     let (is_valid, expected) = match name {
-        "depth" | "parent" | "receipt" => return Ok(()),
+        "depth" | "parent" | "receipt" | "outbox_row" => return Ok(()),
         "ordering_key" | "limit_key" => (is_text(KEY_BYTES_MAX), "1 to 200 bytes without control characters"),
         "batch" | "after_batch" => (
             is_text(BATCH_BYTES_MAX) && !value.contains(['"', '\\']) && value.trim() == value,

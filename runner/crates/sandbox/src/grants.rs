@@ -6,11 +6,13 @@ mod narrowing;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 pub use crate::capabilities::http::connect::certificate::ClientCertificate;
 pub use crate::capabilities::http::grant::{HttpGrant, HttpRule, private_networks};
 pub use crate::capabilities::http::origin::{Origin, Scheme};
-pub use crate::capabilities::jobs::grant::{EnqueueGrant, EnqueueRule};
+pub use crate::capabilities::http::webhook::{WebhookGrant, WebhookUrl};
+pub use crate::capabilities::jobs::grant::{EnqueueGrant, EnqueueRule, kind_covers, kind_patterns};
 pub use crate::capabilities::sql::grant::{SqlRule, database_name};
 pub use crate::capabilities::state::grant::{StateGrant, StateRule};
 pub use narrowing::{Narrowing, common};
@@ -36,6 +38,8 @@ pub struct Grants {
     pub dirs: Vec<DirGrant>,
     /// JSON pointers to the values that the handler may read, but not show in its texts: `record_without`.
     pub hidden: Vec<String>,
+    /// Where a webhook handler posts its jobs; `None` for other handlers.
+    pub webhook: Option<Arc<WebhookGrant>>,
 }
 
 /// A text that is never printed.

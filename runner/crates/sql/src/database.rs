@@ -86,7 +86,7 @@ struct Health {
 }
 
 impl Database {
-    fn new(settings: Arc<Settings>) -> Self {
+    pub(crate) fn new(settings: Arc<Settings>) -> Self {
         let database = Self { settings, pool: Pool::new(1), health: Mutex::default() };
         drop(database.address());
         database

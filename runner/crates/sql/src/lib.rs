@@ -10,6 +10,7 @@ mod error;
 mod grant;
 mod mask;
 mod mysql;
+pub mod outbox;
 mod pool;
 mod postgres;
 pub mod receipts;

@@ -7,6 +7,7 @@ use hourhand_core::names::Name;
 use hourhand_util::secret_source::SecretSource;
 
 use crate::Address;
+use crate::outbox::Outbox;
 
 /// The settings of one database.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,6 +24,8 @@ pub struct Settings {
     pub keep_receipts: Duration,
     /// How long a transaction may wait for its next statement.
     pub idle_timeout: Duration,
+    /// Whether runners drain its outbox table, and how.
+    pub outbox: Option<Outbox>,
 }
 
 /// The source of a URL. It is read again for each new connection.
@@ -63,6 +66,7 @@ impl Settings {
             receipts: true,
             keep_receipts: Duration::from_secs(2 * 86_400),
             idle_timeout: Duration::from_secs(10),
+            outbox: None,
         }
     }
 

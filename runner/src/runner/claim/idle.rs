@@ -28,20 +28,20 @@ pub(crate) struct IdleWatch {
     pub(crate) session: Arc<Session>,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) next_due: Arc<NextDue>,
-    /// Jobs may wait in the spool that this runner drains, and the store may still take them.
-    pub(crate) spool_waits: Arc<AtomicBool>,
+    /// For the spool and each outbox table that this runner drains: whether jobs may still come from there.
+    pub(crate) sources: Vec<Arc<AtomicBool>>,
 }
 
 impl IdleWatch {
-    /// Resolves once no job that this runner serves is scheduled, ready or running anywhere, nor waits in the
-    /// spool that it drains.
+    /// Resolves once no job that this runner serves is scheduled, ready or running anywhere, nor waits in a
+    /// spool or an outbox table that it drains.
     pub(crate) async fn idle(self) {
         self.next_due.served.registry.settled().await;
         let mut looked = monotonic();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let looks_again = monotonic().duration_since(looked) >= LOOK_AGAIN_EVERY;
-            let may_come = self.spool_waits.load(SeqCst) || !self.link.slots.looked.load(SeqCst);
+            let may_come = self.sources.iter().any(|has_jobs| has_jobs.load(SeqCst)) || !self.link.slots.looked.load(SeqCst);
             if !may_come && matches!(self.has_nothing_left(looks_again).await, Ok(true)) {
                 tracing::info!("no jobs left");
                 return;

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hourhand_core::job::reserved::{self, META_RECEIPT};
+use hourhand_core::job::reserved::{self, META_OUTBOX_ROW, META_RECEIPT};
 use hourhand_core::job::{Due, Job, JobView, NewJob, Priority, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_handlers::schedule::Slot;
@@ -19,11 +19,14 @@ const FORMAT: u32 = 1;
 /// The key of a job. It stays the same in each attempt and each copy of the job, unlike its record number. The payload
 /// is part of it, because a replaced job may keep its time of enqueue.
 pub(crate) fn key_of(namespace: &Name, job: &Job) -> Key {
-    // After a loss of data, the runner enqueues a child or the job of a slot again, at another time.
+    // After a loss of data, the runner enqueues a child, or the job of a slot or a row, again, at another time.
     let origin = match (reserved::value(&job.meta, META_RECEIPT), Slot::of(&job.id, &job.meta)) {
         (Some(origin), _) => format!("child {origin}"),
         (None, Some(slot)) => format!("slot {}", slot.slot_ms),
-        (None, None) => format!("enqueued {}", job.enqueued_ms),
+        (None, None) => match reserved::value(&job.meta, META_OUTBOX_ROW) {
+            Some(row) => format!("row {row}"),
+            None => format!("enqueued {}", job.enqueued_ms),
+        },
     };
     let parts = [namespace.as_str(), job.queue.as_str(), job.kind.as_str(), job.id.as_str(), &origin];
     let part =

@@ -34,6 +34,9 @@ pub const META_OVERLAP: &str = "hourhand.overlap";
 pub const META_PARENT: &str = "hourhand.parent";
 /// Metadata of a child of a job with a receipt. It takes the place of the time of enqueue in the key of the child's own receipt.
 pub const META_RECEIPT: &str = "hourhand.receipt";
+/// Metadata of a job from an outbox table: `DATABASE/SEQ/CREATED`. It shows that a row has been sent, and takes the place of
+/// the time of enqueue in the key of the job's receipt.
+pub const META_OUTBOX_ROW: &str = "hourhand.outbox_row";
 /// Metadata of a job that the dashboard of an earlier version made from another one: `queue/id`.
 pub const META_EDITED_FROM: &str = "hourhand.edited_from";
 
@@ -47,7 +50,7 @@ enum SetBy {
     Hourhand,
 }
 
-const RESERVED: [(&str, SetBy); 15] = [
+const RESERVED: [(&str, SetBy); 16] = [
     (META_ORDERING_KEY, SetBy::Anyone(key::check)),
     (META_LIMIT_KEY, SetBy::Anyone(key::check)),
     (META_BATCH, SetBy::Anyone(key::check_batch)),
@@ -61,6 +64,7 @@ const RESERVED: [(&str, SetBy); 15] = [
     (META_OVERLAP, SetBy::Hourhand),
     (META_PARENT, SetBy::Hourhand),
     (META_RECEIPT, SetBy::Hourhand),
+    (META_OUTBOX_ROW, SetBy::Hourhand),
     (META_EDITED_FROM, SetBy::Hourhand),
     (META_BATCHES, SetBy::Hourhand),
 ];

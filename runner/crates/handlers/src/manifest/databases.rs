@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_sandbox::grants::database_name;
+use hourhand_sandbox::grants::{database_name, kind_patterns};
+use hourhand_sql::outbox::Outbox;
 use hourhand_sql::{Settings, UrlSource};
 use hourhand_util::document::Item;
 use hourhand_util::secret_source::SecretSource;
 
 use super::CONCURRENCY_MAX;
 
-const KEEP_RECEIPTS_MS: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
+const KEEP_SENT_ROWS: Duration = Duration::from_secs(3_600);
+const KEEP_MS: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 /// MySQL counts this timeout in whole seconds.
 const IDLE_TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1_000..=3_600_000;
 
@@ -36,10 +38,11 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
         }),
     });
     let duration = |key, bounds| keys.take(key, |item| item.duration_ms(bounds)).map(Duration::from_millis);
-    let keep_receipts = duration("keep_receipts", KEEP_RECEIPTS_MS);
+    let keep_receipts = duration("keep_receipts", KEEP_MS);
     let idle_timeout = duration("idle_timeout", IDLE_TIMEOUT_MS);
     let connections = keys.take("connections", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let receipts = keys.take("receipts", |item| item.boolean());
+    let outbox = keys.take("outbox", outbox);
     let has_url = keys.item("url").is_some();
     keys.end();
     if !has_url {
@@ -48,9 +51,23 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
     let default = Settings::new(name, url?);
     Some(Settings {
         connections,
+        outbox,
         receipts: receipts.unwrap_or(default.receipts),
         keep_receipts: keep_receipts.unwrap_or(default.keep_receipts),
         idle_timeout: idle_timeout.unwrap_or(default.idle_timeout),
         ..default
     })
+}
+
+fn outbox(item: Item<'_>) -> Option<Outbox> {
+    let keys = item.keys("a table with kinds, as in outbox = { kinds = [\"order_*\"] }")?;
+    let (kinds, queues) = (keys.take("kinds", kind_patterns), keys.take("queues", kind_patterns));
+    let keep =
+        keys.take("keep", |item| item.duration_ms(KEEP_MS)).map_or(KEEP_SENT_ROWS, Duration::from_millis);
+    let has_kinds = keys.item("kinds").is_some();
+    keys.end();
+    if !has_kinds {
+        return item.wrong("expected kinds, the kinds that rows may name, such as [\"order_*\"], got none");
+    }
+    Some(Outbox { kinds: kinds?, queues: queues.unwrap_or_else(|| vec!["*".to_owned()]), keep })
 }

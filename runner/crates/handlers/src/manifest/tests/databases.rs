@@ -31,6 +31,7 @@ fn databases_have_their_settings_and_defaults() {
         receipts: false,
         keep_receipts: Duration::from_secs(3_600),
         idle_timeout: Duration::from_secs(2),
+        outbox: None,
     };
     assert_eq!(*databases[&name("all")], all);
 }

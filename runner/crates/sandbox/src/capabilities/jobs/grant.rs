@@ -100,7 +100,8 @@ impl EnqueueRule {
     }
 }
 
-fn kind_patterns(item: Item<'_>) -> Option<Vec<String>> {
+/// Reads a list of kinds, each a name or `prefix*`.
+pub fn kind_patterns(item: Item<'_>) -> Option<Vec<String>> {
     let kinds = item.list("a list of kinds such as [\"order_notify\", \"report_*\"]", |entry| {
         entry.parsed("a kind in quotes, or a beginning and a star", kind_pattern)
     })?;
@@ -119,7 +120,7 @@ pub(crate) fn kind_pattern(text: &str) -> Result<String, String> {
 }
 
 /// Whether `pattern` matches every kind that `other` matches.
-fn kind_covers(pattern: &str, other: &str) -> bool {
+pub fn kind_covers(pattern: &str, other: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => other.starts_with(prefix),
         None => pattern == other,

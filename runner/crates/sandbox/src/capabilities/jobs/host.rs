@@ -254,14 +254,15 @@ impl EnqueuedJobs {
     }
 
     /// The metadata that the guest supplied, plus depth and parent. The guest can't set those two, or it could build an endless chain.
-    /// Nor does it pass on its own receipt, with which the next job of a chain would count as written.
+    /// Nor does it pass on its own receipt or outbox row, with which the next job of a chain would count as written.
     fn meta_of_child(
         &self,
         given: Vec<(String, String)>,
         depth: u32,
     ) -> Result<Vec<(String, String)>, String> {
         let mut meta = given;
-        meta.retain(|(key, _)| ![META_DEPTH, META_PARENT, reserved::META_RECEIPT].contains(&key.as_str()));
+        let own = [META_DEPTH, META_PARENT, reserved::META_RECEIPT, reserved::META_OUTBOX_ROW];
+        meta.retain(|(key, _)| !own.contains(&key.as_str()));
         reserved::check_given(&meta, &self.parent.reserved)?;
         meta.push((META_DEPTH.to_owned(), depth.to_string()));
         meta.push((META_PARENT.to_owned(), self.parent.place.clone()));

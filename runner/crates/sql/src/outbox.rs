@@ -1,0 +1,267 @@
+//! The table `hourhand_outbox`, in which the application's transactions enqueue, cancel and reschedule jobs.
+//!
+//! No statement here may make an insert wait. So reads lock nothing, and a write names its rows by their primary key.
+
+mod drain;
+mod text;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+
+pub use self::drain::Drain;
+use self::text::Text;
+pub use self::text::schema;
+use crate::database::{Database, in_time, own, own_bounds};
+use crate::driver::Query;
+use crate::pool::Seat;
+use crate::{Dialect, Error, Rows, Settings, Value};
+
+/// The most bytes of a job that come with its row.
+const START_BYTES: usize = 8 << 10;
+/// Rows are counted up to this number.
+pub const COUNT_MAX: u64 = 100_000;
+
+/// The setting `outbox` of a database.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Outbox {
+    /// The kinds that rows may name: exact names, or `prefix*`.
+    pub kinds: Vec<String>,
+    /// The same for queues.
+    pub queues: Vec<String>,
+    /// How long a sent row stays, so that it can be sent again.
+    pub keep: Duration,
+}
+
+/// The column `state`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    /// The store does not have it yet.
+    Waiting = 0,
+    /// The store has it.
+    Sent = 1,
+    /// It is wrong, and waits for an operator.
+    Refused = 2,
+    /// A sent cancel or reschedule that stays beyond its time, because it may be meant for a refused row.
+    Held = 3,
+}
+
+/// A row.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Row {
+    /// Its number.
+    pub seq: i64,
+    /// The column `action`.
+    pub action: String,
+    /// The column `job`, or its start.
+    pub job: Vec<u8>,
+    /// Whether `job` may be only the start.
+    pub is_cut: bool,
+    /// When it was inserted, in milliseconds since 1970 on the database's clock.
+    pub created_ms: u64,
+    /// When it was read, on that clock.
+    pub read_ms: u64,
+    /// When it was read, on this machine.
+    pub read: Monotonic,
+    /// Why it was refused.
+    pub error: Option<String>,
+}
+
+impl Row {
+    /// The time since its insert. Never too long, although both times are cut to milliseconds.
+    pub fn age(&self) -> Duration {
+        Duration::from_millis(self.read_ms.saturating_sub(self.created_ms + 1)) + self.read.elapsed()
+    }
+}
+
+/// The table of one database. It has a connection of its own, so that it never waits for jobs.
+pub struct Table(Database);
+
+impl Table {
+    /// The table of this database. It connects when it is used.
+    pub fn new(settings: Arc<Settings>) -> Self {
+        Self(Database::new(settings))
+    }
+
+    /// The settings of its database.
+    pub fn settings(&self) -> &Settings {
+        self.0.settings()
+    }
+
+    async fn connect(&self) -> Result<Session, Error> {
+        let mut seat = self.0.seat(0).await;
+        self.0.connect(&mut seat).await.map_err(Error::Unavailable)?;
+        let text = Text(self.0.dialect().map_err(Error::Unavailable)?);
+        Ok(Session { seat, text, used: None })
+    }
+
+    /// Checks the table's columns, and the user's rights. Changes nothing.
+    ///
+    /// # Errors
+    /// The cause, and what to do.
+    pub async fn check(&self) -> Result<(), Error> {
+        let mut session = self.connect().await?;
+        let checked = session.check().await;
+        session.roll_back().await;
+        checked.map_err(|error| match error {
+            Error::Failed(_) | Error::Invalid(_) => Error::Invalid(format!(
+                "cannot use the table hourhand_outbox: {error}: create it as `hourhand database schema {}` prints it; \
+                 the runner must be allowed to select, update and delete",
+                self.0.name()
+            )),
+            other => other,
+        })
+    }
+
+    /// The age of the first waiting row.
+    ///
+    /// # Errors
+    /// Those of a driver, as for all that follow.
+    pub async fn oldest(&self) -> Result<Option<Duration>, Error> {
+        let mut session = self.connect().await?;
+        let ages = numbers(&session.read(&session.text.oldest()).await?);
+        Ok(ages.first().map(|ms| Duration::from_millis(u64::try_from(*ms).unwrap_or(0))))
+    }
+
+    /// The number of rows in a state, up to [`COUNT_MAX`].
+    pub async fn count(&self, state: State) -> Result<u64, Error> {
+        let counts = numbers(&self.connect().await?.read(&text::count(state)).await?);
+        Ok(counts.first().map_or(0, |count| count.unsigned_abs()))
+    }
+
+    /// Up to `limit` rows in a state, in order, after the row `after`.
+    pub async fn list(&self, state: State, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
+        self.connect().await?.rows(&text::in_state(state, after), limit).await
+    }
+
+    /// Lets these refused rows wait again. Returns how many of them were refused.
+    pub async fn retry(&self, rows: &[i64]) -> Result<u64, Error> {
+        self.change_refused(rows, |text| text.update("state = 0, error = null", rows)).await
+    }
+
+    /// Deletes these refused rows. Returns how many of them were refused.
+    pub async fn delete(&self, rows: &[i64]) -> Result<u64, Error> {
+        self.change_refused(rows, |text| text.delete(rows)).await
+    }
+
+    async fn change_refused(&self, rows: &[i64], change: impl Fn(Text) -> String) -> Result<u64, Error> {
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        let mut session = self.connect().await?;
+        let changed = session.write(&format!("{} and state = 2", change(session.text)), &[]).await?.changed;
+        session.commit().await.map(|()| changed)
+    }
+
+    /// Takes the right to send rows, which one runner has at a time. `None` if another has it.
+    pub async fn drain(&self) -> Result<Option<Drain>, Error> {
+        Drain::begin(self.connect().await?, self.settings()).await
+    }
+}
+
+/// One use of the connection. Dropping it with an open transaction closes the connection.
+struct Session {
+    seat: Seat,
+    text: Text,
+    /// When the last statement of the open transaction was sent.
+    used: Option<Monotonic>,
+}
+
+impl Session {
+    /// Reads, in the transaction if one is open.
+    async fn read(&mut self, text: &str) -> Result<Rows, Error> {
+        match self.used {
+            Some(_) => self.write(text, &[]).await,
+            None => own(&mut self.seat, text, &[], true).await,
+        }
+    }
+
+    /// Runs a statement in the transaction, which the first one begins.
+    async fn write(&mut self, text: &str, parameters: &[Value]) -> Result<Rows, Error> {
+        let query = Query { text, parameters, bounds: own_bounds() };
+        match self.used.replace(monotonic()) {
+            Some(_) => in_time(self.seat.run(query)).await,
+            None => in_time(self.seat.begin(None, query)).await,
+        }
+    }
+
+    async fn commit(&mut self) -> Result<(), Error> {
+        match self.used.take() {
+            Some(_) => in_time(self.seat.commit(None)).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn roll_back(&mut self) {
+        if self.used.take().is_some() {
+            drop(in_time(self.seat.rollback()).await);
+        }
+    }
+
+    async fn rows(&mut self, which: &str, limit: usize) -> Result<Vec<Row>, Error> {
+        let answer = self.read(&self.text.rows(which, START_BYTES + 1, limit)).await?;
+        let (read, mut values) = (monotonic(), answer.values.into_iter());
+        let text = |value| String::from_utf8_lossy(&bytes(value)).into_owned();
+        let mut next = || {
+            let (seq, action, job) = (number(&values.next()?), text(values.next()?), bytes(values.next()?));
+            let mut time = || values.next().map(|ms| u64::try_from(number(&ms)).unwrap_or(0));
+            let (created_ms, read_ms) = (time()?, time()?);
+            let error = values.next().filter(|error| *error != Value::Null).map(text);
+            // Without a time, as an ORM may write it, the row counts as new.
+            let read_ms = if created_ms == 0 { 0 } else { read_ms };
+            Some(Row { seq, action, is_cut: job.len() > START_BYTES, job, created_ms, read_ms, read, error })
+        };
+        Ok(std::iter::from_fn(&mut next).collect())
+    }
+
+    async fn check(&mut self) -> Result<(), Error> {
+        self.rows("false", 1).await?;
+        let times = self.read("select created_at, sent_at from hourhand_outbox where false").await?;
+        let expected = match self.text.0 {
+            Dialect::Postgres => "timestamptz",
+            Dialect::Mysql => "timestamp",
+            // A write would take the lock of the whole file.
+            Dialect::Sqlite => return Ok(()),
+        };
+        // Other types keep the local time of the application's session, so delays would be off by hours.
+        if let Some((column, got)) = times.columns.iter().find(|(_, got)| got != expected) {
+            return Err(Error::Invalid(format!("expected the type {expected} for {column}, got {got}")));
+        }
+        if self.text.0 == Dialect::Mysql {
+            let engine = self.read(text::ENGINE).await?.values.pop().map(bytes).unwrap_or_default();
+            if !engine.eq_ignore_ascii_case(b"InnoDB") {
+                let got = String::from_utf8_lossy(&engine);
+                return Err(Error::Invalid(format!(
+                    "expected the engine InnoDB, which can roll back, got {got}"
+                )));
+            }
+        }
+        let update = self.text.update("state = 0, sent_at = null, error = null", &[0]);
+        for statement in [update, self.text.delete(&[0])] {
+            self.write(&format!("{statement} and false"), &[]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// 0 for `NULL`.
+fn number(value: &Value) -> i64 {
+    match value {
+        Value::Integer(number) => *number,
+        Value::Boolean(is_true) => (*is_true).into(),
+        _ => 0,
+    }
+}
+
+fn numbers(rows: &Rows) -> Vec<i64> {
+    rows.values.iter().map(number).collect()
+}
+
+fn bytes(value: Value) -> Vec<u8> {
+    match value {
+        Value::Text(text) | Value::Json(text) => text.into_bytes(),
+        Value::Bytes(bytes) => bytes,
+        _ => Vec::new(),
+    }
+}

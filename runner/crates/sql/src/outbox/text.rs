@@ -1,0 +1,178 @@
+//! The statements on the outbox table, in each dialect. They contain numbers, but never the text of a row.
+
+use super::{COUNT_MAX, State};
+use crate::Dialect;
+
+/// The statements that create the table.
+pub fn schema(dialect: Dialect) -> &'static str {
+    match dialect {
+        Dialect::Postgres => {
+            "create table hourhand_outbox (
+  seq        bigint generated always as identity primary key,
+  action     varchar(16) not null default 'enqueue',
+  job        text not null,
+  created_at timestamptz not null default clock_timestamp(),
+  state      smallint not null default 0,
+  sent_at    timestamptz,
+  error      text
+);
+create index hourhand_outbox_state on hourhand_outbox (state, seq);
+create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
+"
+        }
+        Dialect::Mysql => {
+            "create table hourhand_outbox (
+  seq        bigint not null auto_increment primary key,
+  action     varchar(16) not null default 'enqueue',
+  job        mediumtext not null,
+  created_at timestamp(3) not null default current_timestamp(3),
+  state      smallint not null default 0,
+  sent_at    timestamp(3) null,
+  error      text,
+  index hourhand_outbox_state (state, seq),
+  index hourhand_outbox_sent_at (sent_at)
+) engine = InnoDB, character set = utf8mb4;
+"
+        }
+        Dialect::Sqlite => {
+            "create table hourhand_outbox (
+  seq        integer primary key autoincrement,
+  action     text not null default 'enqueue',
+  job        text not null,
+  created_at text not null default (strftime('%Y-%m-%d %H:%M:%f', 'now')),
+  state      integer not null default 0,
+  sent_at    text,
+  error      text
+);
+create index hourhand_outbox_state on hourhand_outbox (state, seq);
+create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
+"
+        }
+    }
+}
+
+pub(super) const ENGINE: &str = "select engine from information_schema.tables where table_schema = database() and table_name = 'hourhand_outbox'";
+
+/// The rows in a state, in order. PostgreSQL takes `state = 0 order by seq` for a reason to read all sent rows by the
+/// primary key, once its statistics have seen a backlog.
+pub(super) fn in_state(state: State, after: Option<i64>) -> String {
+    let (state, after) = (state as u8, after.map_or(String::new(), |seq| format!(" and seq > {seq}")));
+    format!("state between {state} and {state}{after} order by state, seq")
+}
+
+pub(super) fn count(state: State) -> String {
+    format!("select count(*) from ({}) counted", seqs(&in_state(state, None), COUNT_MAX))
+}
+
+pub(super) fn seqs(which: &str, limit: impl std::fmt::Display) -> String {
+    format!("select seq from hourhand_outbox where {which} limit {limit}")
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Text(pub(super) Dialect);
+
+impl Text {
+    /// Answers with whether this session now has the lock, and with the time. The lock ends with the transaction.
+    pub(super) fn lock(self) -> String {
+        let lock = match self.0 {
+            // A plan for the empty table must not be used for the full one.
+            Dialect::Postgres => {
+                "set_config('enable_seqscan', 'off', true) is not null \
+                 and pg_try_advisory_xact_lock(1215264114, 'hourhand_outbox'::regclass::oid::int4)"
+            }
+            // All databases of a server share its locks, whose names have at most 64 characters.
+            Dialect::Mysql => "get_lock(concat('hourhand_outbox.', crc32(database())), 0)",
+            Dialect::Sqlite => "1",
+        };
+        format!("select {lock}, {}", self.now_ms())
+    }
+
+    pub(super) fn oldest(self) -> String {
+        let (now, created) = (self.now_ms(), self.ms("created_at"));
+        format!(
+            "select {now} - {created} from hourhand_outbox where {} limit 1",
+            in_state(State::Waiting, None)
+        )
+    }
+
+    pub(super) fn rows(self, which: &str, job_length: usize, limit: usize) -> String {
+        let (action, job) = (self.start_of("action", 40), self.start_of("job", job_length));
+        let (created, now) = (self.ms("created_at"), self.now_ms());
+        format!(
+            "select seq, {action}, {job}, {created}, {now}, error from hourhand_outbox where {which} limit {limit}"
+        )
+    }
+
+    pub(super) fn job(self, seq: i64, length: usize) -> String {
+        format!("select {} from hourhand_outbox where seq = {seq}", self.start_of("job", length))
+    }
+
+    /// The sent rows on one side of a time. The sum keeps the server from using the index of states.
+    pub(super) fn sent(self, side: char, ms: u64) -> String {
+        format!("sent_at {side} {} and state + 0 = 1 order by sent_at", self.time(ms))
+    }
+
+    pub(super) fn update(self, set: &str, rows: &[i64]) -> String {
+        format!("update {} set {set} where {}", self.table(), self.among(rows))
+    }
+
+    pub(super) fn delete(self, rows: &[i64]) -> String {
+        // Only this form of MySQL's statement takes a hint.
+        let target = if self.0 == Dialect::Mysql { "hourhand_outbox " } else { "" };
+        format!("delete {target}from {} where {}", self.table(), self.among(rows))
+    }
+
+    pub(super) fn placeholder(self) -> &'static str {
+        if self.0 == Dialect::Postgres { "$1" } else { "?" }
+    }
+
+    pub(super) fn time(self, ms: u64) -> String {
+        let seconds = format!("{}.{:03}", ms / 1_000, ms % 1_000);
+        match self.0 {
+            Dialect::Postgres => format!("to_timestamp({seconds})"),
+            Dialect::Mysql => format!("from_unixtime({seconds})"),
+            Dialect::Sqlite => format!("strftime('%Y-%m-%d %H:%M:%f', {seconds}, 'unixepoch')"),
+        }
+    }
+
+    /// MySQL would scan a small table, and wait there for the rows of open transactions.
+    fn table(self) -> &'static str {
+        if self.0 == Dialect::Mysql { "hourhand_outbox force index (primary)" } else { "hourhand_outbox" }
+    }
+
+    fn among(self, rows: &[i64]) -> String {
+        let list = rows.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
+        match self.0 {
+            Dialect::Postgres => format!("seq = any('{{{list}}}')"),
+            Dialect::Mysql | Dialect::Sqlite => format!("seq in ({list})"),
+        }
+    }
+
+    /// So many characters of a column. SQLite's text need not be UTF-8, so there they are bytes.
+    fn start_of(self, column: &str, length: usize) -> String {
+        match self.0 {
+            Dialect::Postgres => format!("substr({column}::text, 1, {length})"),
+            Dialect::Mysql => format!("substr({column}, 1, {length})"),
+            Dialect::Sqlite => format!("substr(cast({column} as blob), 1, {length})"),
+        }
+    }
+
+    fn now_ms(self) -> String {
+        self.ms(match self.0 {
+            Dialect::Postgres => "clock_timestamp()",
+            Dialect::Mysql => "now(3)",
+            Dialect::Sqlite => "'now'",
+        })
+    }
+
+    /// A time in milliseconds since 1970.
+    fn ms(self, time: &str) -> String {
+        match self.0 {
+            Dialect::Postgres => {
+                format!("case when isfinite({time}) then floor(extract(epoch from {time}) * 1000)::int8 end")
+            }
+            Dialect::Mysql => format!("cast(floor(unix_timestamp({time}) * 1000) as signed)"),
+            Dialect::Sqlite => format!("cast(round((julianday({time}) - 2440587.5) * 86400000) as integer)"),
+        }
+    }
+}

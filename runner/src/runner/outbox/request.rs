@@ -1,0 +1,157 @@
+//! What a row of an outbox table asks for. No IO.
+
+use std::time::Duration;
+
+use hourhand_core::clock::{self, Monotonic, monotonic};
+use hourhand_core::job::reserved::{self, META_EXPIRES, META_OUTBOX_ROW};
+use hourhand_core::job::{AGE_MS_MAX, Due, Job, Key, NewJob};
+use hourhand_core::names::{JobId, Name};
+use hourhand_sandbox::grants::kind_covers;
+use hourhand_sql::outbox::{Outbox, Row};
+use sha2::{Digest, Sha256};
+
+use crate::client::due_on_arrival;
+use crate::json::job_in::{self, Target};
+
+/// The longest `job`, in bytes. The largest payload fits in base64, with the largest metadata.
+pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
+
+/// A valid row.
+pub(super) struct Request {
+    pub(super) origin: Origin,
+    /// The id of its job.
+    pub(super) id: JobId,
+    pub(super) action: Action,
+    /// Its age, and when it had that.
+    age: (Duration, Monotonic),
+}
+
+pub(super) enum Action {
+    /// With whether the row names the id.
+    Enqueue(Box<NewJob>, bool),
+    Cancel(Target),
+    Reschedule(Target, Due),
+}
+
+/// Names a row. A number alone comes again in a table that was emptied or restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub(super) seq: i64,
+    created_ms: u64,
+}
+
+impl Request {
+    /// # Errors
+    /// Why the row is refused.
+    pub(super) fn read(row: &Row, database: &Name, rules: &Outbox) -> Result<Self, String> {
+        if row.is_cut {
+            return Err(format!("job: expected at most {ROW_BYTES_MAX} bytes (2 MiB), got more"));
+        }
+        let (origin, age) = (Origin { seq: row.seq, created_ms: row.created_ms }, (row.age(), monotonic()));
+        let inserted_ms = clock::wall_ms().saturating_sub(age.0.as_millis() as u64);
+        let target = || {
+            let target = job_in::parse_target(&row.job, inserted_ms)?;
+            check(rules, target.kind.as_ref(), target.queue.as_ref()).map(|()| target)
+        };
+        let (id, action) = match row.action.as_str() {
+            "enqueue" => {
+                let mut job = job_in::parse(&row.job, inserted_ms, &source(database))?;
+                check(rules, Some(&job.kind), Some(&job.queue))?;
+                let is_named = job.id.is_some();
+                let id = job.id.clone().map_or_else(|| id_of(row), Ok)?;
+                job.id = Some(id.clone());
+                job.meta
+                    .push((META_OUTBOX_ROW.to_owned(), format!("{database}/{}/{}", row.seq, row.created_ms)));
+                job.validate()?;
+                (id, Action::Enqueue(Box::new(job), is_named))
+            }
+            "cancel" => target().map(|target| (target.id.clone(), Action::Cancel(target)))?,
+            "reschedule" => {
+                let target = target()?;
+                let due = target.due.ok_or("delay: expected delay or at for a reschedule, got neither")?;
+                (target.id.clone(), Action::Reschedule(target, due))
+            }
+            other => {
+                return Err(format!("action: expected enqueue, cancel or reschedule, got {other:?}"));
+            }
+        };
+        Ok(Self { origin, id, action, age })
+    }
+
+    pub(super) fn makes_a_named_job(&self) -> bool {
+        matches!(self.action, Action::Enqueue(_, true))
+    }
+
+    fn age_ms(&self) -> u64 {
+        (self.age.0 + self.age.1.elapsed()).as_millis() as u64
+    }
+
+    /// A due time that counts from the insert, for a call of the store that is made now.
+    pub(super) fn due_now(&self, due: Due) -> Due {
+        if let Due::In(ms) = due { Due::In(ms.saturating_sub(self.age_ms())) } else { due }
+    }
+
+    /// The job as the store gets it now. `offset_ms` turns a time of the database into one of the store.
+    pub(super) fn job_now(&self, job: &NewJob, offset_ms: i64) -> NewJob {
+        let (mut job, age_ms) = (job.clone(), self.age_ms());
+        job.age_ms = age_ms.min(AGE_MS_MAX);
+        let excess_ms = age_ms - job.age_ms;
+        if let Some((_, text)) = job.meta.iter_mut().find(|(key, _)| excess_ms > 0 && key == META_EXPIRES) {
+            *text = text.parse::<u64>().map_or(1, |ms| ms.saturating_sub(excess_ms).max(1)).to_string();
+        }
+        let is_ordered = matches!(job.key(), Some(Key::Ordering(_))) && self.origin.created_ms > 0;
+        // The jobs of a key run by their due times. With an age, those would vary with the time that each call takes.
+        job.due = match job.due {
+            Due::In(0) if is_ordered => Due::At(0),
+            Due::In(ms) if is_ordered => {
+                Due::At(self.origin.created_ms.saturating_add_signed(offset_ms) + ms)
+            }
+            Due::In(ms) => Due::In(ms.saturating_sub(excess_ms)),
+            at => at,
+        };
+        if is_ordered { due_on_arrival(job) } else { job }
+    }
+
+    /// Whether this row or a later one has made the job. The row then leaves it alone.
+    pub(super) fn is_overtaken_by(&self, job: &Job, database: &Name) -> bool {
+        let origin = |text: &str| {
+            let mut parts = text.split('/');
+            let is_here = parts.next()? == database.as_str();
+            Some((
+                is_here,
+                Origin { seq: parts.next()?.parse().ok()?, created_ms: parts.next()?.parse().ok()? },
+            ))
+        };
+        reserved::value(&job.meta, META_OUTBOX_ROW).and_then(origin).is_some_and(|(is_here, other)| {
+            other == self.origin
+                || is_here && other.seq > self.origin.seq && other.created_ms >= self.origin.created_ms
+        })
+    }
+}
+
+/// Who has enqueued or changed a job, in its history.
+pub(super) fn source(database: &Name) -> String {
+    format!("outbox:{database}")
+}
+
+/// The id for a row without one. It has no name of a database, which an operator may change.
+fn id_of(row: &Row) -> Result<JobId, String> {
+    let hash = Sha256::new().chain_update(row.created_ms.to_le_bytes()).chain_update(&row.job).finalize();
+    let digits: String = hash[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+    JobId::new(&format!("row-{}-{digits}", row.seq)).map_err(|error| error.to_string())
+}
+
+/// Checks that the setting `outbox` lists a kind and a queue.
+pub(super) fn check(rules: &Outbox, kind: Option<&Name>, queue: Option<&Name>) -> Result<(), String> {
+    for (key, listed, name) in [("kind", &rules.kinds, kind), ("queue", &rules.queues, queue)] {
+        if let Some(name) =
+            name.filter(|name| !listed.iter().any(|pattern| kind_covers(pattern, name.as_str())))
+        {
+            let listed = listed.join(", ");
+            return Err(format!(
+                "{key}: got {name}: add it to outbox.{key}s in hourhand.toml; expected one of {listed}"
+            ));
+        }
+    }
+    Ok(())
+}
