@@ -49,13 +49,17 @@ class Server(socketserver.ThreadingTCPServer):
                 self.process_request(*self.get_request())
 
 
+class UnixServer(Server):
+    address_family = socket.AF_UNIX
+
+
 @contextmanager
-def serving(*answers, tls=None):
+def serving(*answers, tls=None, path=None):
     """An answer can also be a function of the request. With "refuse", the port is taken, but nothing listens."""
-    with Server(("127.0.0.1", 0), Handler, bind_and_activate=False) as server:
+    with (UnixServer if path else Server)(path or ("127.0.0.1", 0), Handler, bind_and_activate=False) as server:
         server.server_bind()
         server.answers, server.seen = answers, []
-        server.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_address[1]}"
+        server.url = f"unix:{path}" if path else f"{'https' if tls else 'http'}://127.0.0.1:{server.server_address[1]}"
         if answers != ("refuse",):
             server.server_activate()
             if tls:

@@ -91,6 +91,16 @@ def test_https_needs_a_trusted_certificate_for_the_host(tmp_path):
     assert (len(server.seen), connections(server)) == (2, 1)
 
 
+def test_the_environment_can_name_a_unix_socket(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with serving(created, path="api #1.sock") as server:
+        monkeypatch.setenv("HOURHAND_URL", server.url)
+        monkeypatch.setenv("HOURHAND_TOKEN", "secret\n")
+        assert Client().enqueue("a", id="x").id == "x"
+    [request] = server.seen
+    assert (request.target, request.headers["Authorization"]) == ("/v1/jobs", "Bearer secret")
+
+
 @pytest.mark.parametrize(
     ("url", "token", "names"),
     [

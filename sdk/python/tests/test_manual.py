@@ -1,9 +1,13 @@
-"""The code of docs/handlers-python.md works."""
+"""The code of docs/handlers-python.md and docs/clients.md works."""
 
 import re
+import sqlite3
 import sys
+from contextlib import closing
 from pathlib import Path
 from types import ModuleType
+
+from hourhand.testing import FakeClient
 
 PAGE = Path(__file__).parents[3] / "docs/handlers-python.md"
 
@@ -17,3 +21,17 @@ def test_the_tests_of_the_page_pass_with_its_handlers(monkeypatch):
     assert tests
     for test in tests:
         test()
+
+
+def test_the_examples_of_the_clients_work(monkeypatch):
+    fake = FakeClient(answer=lambda job: job.payload)
+    monkeypatch.setattr("hourhand.client.Client", lambda: fake)
+    names = {}
+    for block in re.findall("```python\n(.*?)```", PAGE.with_name("clients.md").read_text(), re.DOTALL):
+        exec(block, names)
+    assert names["invoice"] == {"order": 7}
+    names["test_a_paid_order_is_not_closed"]()
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript("create table orders (id, state); create table hourhand_outbox (action, job)")
+        names["place_order"](db, 7)
+        assert not db.in_transaction and db.execute("select action from hourhand_outbox").fetchall() == [("enqueue",)]

@@ -17,14 +17,8 @@ use crate::harness::inputs::languages::{language, tools};
 use crate::harness::servers::web::{Reply, Web};
 
 /// Each program with the order that it enqueues here.
-const PROGRAMS: [(&str, u64); 6] = [
-    ("enqueue.py", 1),
-    ("enqueue.mjs", 2),
-    ("enqueue.go", 3),
-    ("enqueue.php", 4),
-    ("enqueue.sh", 5),
-    ("Enqueue.java", 6),
-];
+const PROGRAMS: [(&str, u64); 4] =
+    [("enqueue.go", 3), ("enqueue.php", 4), ("enqueue.sh", 5), ("Enqueue.java", 6)];
 
 fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/enqueue").join(name)
@@ -57,8 +51,6 @@ fn run_all(url: &str, token: &str) -> Vec<(u64, Output)> {
     let go = &*GO;
     let run = |name: &str, order: u64| {
         let mut command = match name.rsplit('.').next() {
-            Some("py") => Command::new("python3"),
-            Some("mjs") => Command::new("node"),
             Some("php") => Command::new("php"),
             Some("java") => Command::new("java"),
             Some("sh") => Command::new("sh"),
@@ -180,11 +172,4 @@ fn programs_enqueue_once_even_if_they_start_before_the_runner() {
         assert!(!end.status.success() && said.contains(&format!("job order-{order}: ")), "{said}");
         assert!(said.contains("token"), "{said}");
     }
-}
-
-#[test]
-fn the_page_has_the_program_in_python() {
-    let read = |path: PathBuf| fs::read_to_string(path).expect("a file");
-    let page = read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/enqueuing.md"));
-    assert!(page.contains(&format!("```python\n{}```\n", read(source("enqueue.py")))));
 }

@@ -195,9 +195,7 @@ class Client:
             target = _target(job, "result", wait=f"{round(wait_s * 1000)}ms")
             answer = self._connections.exchange("GET", target, b"", began + wait_s + _GRACE_S)
             if answer.status == 200 and answer.json.get("state") in ("completed", "dead", "cancelled"):
-                json, error = answer.json, answer.json.get("error") or dict[str, str]()
-                result = base64.b64decode(json.get("result_base64") or "") or (json.get("result") or "").encode()
-                return Ended(json["state"], result, error.get("reason"), error.get("message"))
+                return _end_of(job.id, answer.json)
             state = answer.json.get("state") if answer.status == 202 else None
             is_missing, left_s = _missed(answer) == "not_found", deadline - monotonic()
             if not (state or is_missing) and (left_s <= 0 or not answer.is_transient):
@@ -210,6 +208,17 @@ class Client:
             sleep(min(pause, left_s))
 
 
+def _end_of(id: str, job: dict[str, Any]) -> Ended:
+    result = base64.b64decode(job.get("result_base64") or "") or (job.get("result") or "").encode()
+    match job.get("history"):
+        # The note says why the record has no result. None would pass for an empty one.
+        case [*_, {"event": "completed", "message": str(note)}] if not result:
+            raise RequestError(f"job {id} has completed, but {note}", 200, False, [id])
+        case _:
+            error: dict[str, str] = job.get("error") or {}
+            return Ended(job["state"], result, error.get("reason"), error.get("message"))
+
+
 def _pauses() -> Iterator[float]:
     """In seconds, with jitter. The shared generator of `random` is left to the application."""
     pause = 0.1
@@ -220,8 +229,10 @@ def _pauses() -> Iterator[float]:
 
 def _target(job: Checked, action: str, **more: str) -> str:
     query = job.written() | more
+    segment = quote(query.pop("id"), safe="")
     # Proxies drop these two from a path.
-    segment = "-" if job.id in (".", "..") else quote(query.pop("id"), safe="")
+    if segment in (".", ".."):
+        segment, query = "-", {"job": job.id} | query
     return f"/v1/jobs/{segment}/{action}?{urlencode(query)}".removesuffix("?")
 
 

@@ -153,12 +153,10 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     job = Checked(keys, to_bytes(payload), not isinstance(payload, bytes | bytearray | memoryview))
     _rules.check_limits(keys.get("max_attempts"), keys.get("timeout"))
     _rules.check_contents(job.payload, job.meta, {})
-    for key in ("hourhand.parent", "hourhand.receipt"):
+    for key in ("hourhand.parent", "hourhand.receipt", "hourhand.outbox_row"):
         require(key not in job.meta, f"{key}: only Hourhand sets this key: leave it out")
     if "traceparent" in keys:
         _rules.check_text("traceparent", keys["traceparent"], 128)
-    if "at_latest" in keys:
-        require(changes_another(job), 'at_latest: expected on_conflict "replace" or "reschedule" beside it')
     if "expires_in" in keys:
         require(keys["expires_in"] > max(_ahead_ms(keys), 0), "expires_in: expected longer than until the job is due")
     return job
