@@ -89,6 +89,13 @@ impl Table {
         self.0.settings()
     }
 
+    /// Logs out, so that the server logs no aborted connection.
+    pub async fn close(self) {
+        let mut seat = self.0.seat(0).await;
+        seat.reuse().await;
+        seat.disconnect().await;
+    }
+
     async fn connect(&self) -> Result<Session, Error> {
         let mut seat = self.0.seat(0).await;
         self.0.connect(&mut seat).await.map_err(Error::Unavailable)?;
