@@ -38,7 +38,7 @@ function assertHas(actual, expected) {
   for (const key of Object.keys(expected)) assertHas(actual[key], expected[key]);
 }
 
-describe("calls", { concurrency: true }, () => {
+describe("calls", { concurrency: 8 }, () => {
   for (const { name, call: method, args, answers, tries, request, returns, error, timeout_ms } of cases.calls) {
     test(name, async (t) => {
       const seen = [];
@@ -97,12 +97,12 @@ test("many jobs are split by number and by size, and an error names all", async 
 });
 
 test("errors before the request is sent leave no doubt", async () => {
-  const codes = ["ECONNREFUSED", "ENOTFOUND", "DEPTH_ZERO_SELF_SIGNED_CERT", "never"];
-  const client = clientWith(async () => {
-    throw new TypeError("fetch failed", { cause: Object.assign(new Error("no"), { code: codes.shift() }) });
-  });
+  const error = (keys) => Object.assign(new Error("no"), keys);
+  const unreachable = new AggregateError([error({ code: "ENETUNREACH", syscall: "connect" })]);
+  const causes = [unreachable, error({ code: "ENOTFOUND" }), error({ code: "DEPTH_ZERO_SELF_SIGNED_CERT" }), "never"];
+  const client = clientWith(() => Promise.reject(new TypeError("fetch failed", { cause: causes.shift() })));
   await assert.rejects(client.enqueue("a", 1, { id: "x", onConflict: "replace" }), { maybeDone: false });
-  assert.deepEqual(codes, ["never"]);
+  assert.deepEqual(causes, ["never"]);
 });
 
 test("a signal ends a call before, during and between its tries", async () => {

@@ -125,7 +125,7 @@ export interface Enqueued {
 export type Cancelled = "cancelled" | "asked" | "too_late" | "not_found";
 export type Rescheduled = "rescheduled" | "too_late" | "not_found";
 
-/** The runner rejected a request, or gave no answer. */
+/** The runner rejected a request, gave no answer, or no longer has a result. */
 export class RequestError extends Error {
   constructor(
     why: string,

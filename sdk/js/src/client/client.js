@@ -7,7 +7,7 @@
 import { KIB } from "../checks.js";
 import { checkKeys, readUnlessEmpty, toMs } from "../values.js";
 import { checkedJob, checkedJobs, checkedReschedule, checkedTarget, dueKeys } from "./calls.js";
-import { JobFailed, ResultTimeout } from "./errors.js";
+import { JobFailed, RequestError, ResultTimeout } from "./errors.js";
 import { Http, pause } from "./http.js";
 
 /** The limits of one request. A larger payload gets a request of its own. */
@@ -16,6 +16,11 @@ const PAYLOAD_BYTES_MAX = 256 * KIB;
 /** The longest wait of one request for a result, and the time for its answer beyond that. */
 const WAIT_MS_MAX = 20_000;
 const GRACE_MS = 5_000;
+/**
+ * The `result` of the problems that are ordinary answers to a cancel or a reschedule, and the client's word for each.
+ * @type {Record<string, any>}
+ */
+const WORDS = { not_found: "not_found", conflict: "too_late", rescheduled: "rescheduled" };
 
 export class Client {
   #http;
@@ -68,13 +73,13 @@ export class Client {
     const { json } = await this.#change("cancel", checkedTarget("cancel", id, options, ["signal"]), options);
     // An earlier call, or a try whose answer was lost, may have cancelled the job.
     if (json.state === "cancelled") return "cancelled";
-    return json.result === "conflict" ? "too_late" : json.result;
+    return WORDS[json.result] ?? json.result;
   }
 
   /** @type {(id: string, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
   async reschedule(id, options) {
-    const { status } = await this.#change("reschedule", checkedReschedule(id, options, ["signal"]), options);
-    return status === 200 ? "rescheduled" : status === 404 ? "not_found" : "too_late";
+    const { status, json } = await this.#change("reschedule", checkedReschedule(id, options, ["signal"]), options);
+    return status === 200 ? "rescheduled" : WORDS[json.result];
   }
 
   /** @type {(id: string, options?: ResultOptions) => Promise<any>} */
@@ -107,7 +112,7 @@ export class Client {
       method: "POST",
       path: () => pathOf(action, change, change.due && dueKeys(change.due)),
       // An unknown route has the status 404 too, and an id in several queues 409.
-      isAnswer: (status, json) => (status === 200 ? json.id : ["not_found", "conflict"].includes(json.result)),
+      isAnswer: (status, json) => (status === 200 ? json.id : Object.hasOwn(WORDS, json.result)),
       signal,
     });
   }
@@ -126,7 +131,7 @@ export class Client {
 function pathOf(action, { id, queue }, parameters) {
   // URLs drop these segments from their path, also if they are percent-encoded.
   const isDots = id === "." || id === "..";
-  const query = String(new URLSearchParams({ ...(isDots && { id }), ...(queue && { queue }), ...parameters }));
+  const query = String(new URLSearchParams({ ...(isDots && { job: id }), ...(queue && { queue }), ...parameters }));
   return `/v1/jobs/${isDots ? "-" : encodeURIComponent(id)}/${action}${query && "?"}${query}`;
 }
 
@@ -152,8 +157,13 @@ function enqueuedOf({ id, result, state, due_at }) {
 }
 
 /** @type {(id: string, job: any) => unknown} */
-function resultOf(id, { state, error, result, result_base64 }) {
+function resultOf(id, { state, error, result, result_base64, history }) {
   if (state !== "completed") throw new JobFailed(id, state, error);
   const bytes = result_base64 ? Buffer.from(result_base64, "base64") : Buffer.from(result ?? "");
+  // The history explains a result that was not kept.
+  const { event, message } = history?.at(-1) ?? {};
+  if (bytes.length === 0 && event === "completed" && message) {
+    throw new RequestError(`it has completed, but ${message}`, { ids: [id], status: 200, maybeDone: false });
+  }
   return readUnlessEmpty(new Uint8Array(bytes));
 }

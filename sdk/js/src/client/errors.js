@@ -8,7 +8,7 @@ export class RequestError extends Error {
    */
   constructor(why, { ids, status, maybeDone, ...options }) {
     const jobs = ids.length === 1 ? `job ${ids[0]}` : `job ${ids[0]} and ${ids.length - 1} more`;
-    super(`${jobs}: ${why} (${maybeDone ? "the change may have been made" : "nothing was changed"})`, options);
+    super(`${jobs}: ${why} (${maybeDone ? "the change may have been made" : "the call changed nothing"})`, options);
     this.ids = ids;
     this.status = status;
     this.maybeDone = maybeDone;

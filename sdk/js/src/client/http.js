@@ -1,5 +1,6 @@
 // Sends a request to the HTTP API, and repeats it while that is safe and there is time.
 /** @import { ClientOptions } from "../../types/client.js" */
+import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { causes, describe } from "../errors.js";
 import { checkKeys, toMs, wrong } from "../values.js";
@@ -61,6 +62,8 @@ export class Http {
   async send(call) {
     const { ids, signal, timeMs = this.timeoutMs } = call;
     if (signal !== undefined && !(signal instanceof AbortSignal)) throw wrong("signal", "an AbortSignal", signal);
+    // Many calls can share one signal, and each removes its listener.
+    if (signal) setMaxListeners(Infinity, signal);
     const end = performance.now() + timeMs;
     let maybeDone = call.maybeDone ?? false;
     for (let pauseMs = 100; !signal?.aborted; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
@@ -102,9 +105,13 @@ export class Http {
       const answer = { status: response.status, json, afterMs };
       return isAnswer(answer.status, json) ? answer : failureOf(answer);
     } catch (cause) {
-      const has = (/** @type {RegExp} */ code) => causes(cause).some((error) => code.test(Object(error).code));
-      const why = `no answer from ${this.#url}: ${describe(cause)}`;
-      return { why, cause, maybeDone: !has(UNCONNECTED) && !has(UNTRUSTED), mayPass: !has(UNTRUSTED) };
+      // A host with several addresses gives an error for each.
+      const errors = causes(cause).flatMap((error) => Object(error).errors ?? Object(error));
+      const isUntrusted = errors.some(({ code }) => UNTRUSTED.test(code));
+      const isUnsent =
+        isUntrusted || errors.some(({ code, syscall }) => syscall === "connect" || UNCONNECTED.test(code));
+      const why = `no answer from ${this.#url}: ${describe(errors.at(-1))}`;
+      return { why, cause, maybeDone: !isUnsent, mayPass: !isUntrusted };
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener("abort", abort);
