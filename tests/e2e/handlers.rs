@@ -14,3 +14,4 @@ pub(crate) mod replays;
 pub(crate) mod scrubbing;
 pub(crate) mod soak_handlers;
 pub(crate) mod tls;
+mod webhooks;

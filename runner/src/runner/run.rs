@@ -9,3 +9,4 @@ pub(crate) mod run_job;
 pub(crate) mod sql_run;
 pub(crate) mod start_check;
 pub(crate) mod timer;
+mod webhook_key;

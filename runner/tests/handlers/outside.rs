@@ -131,6 +131,7 @@ impl Outside {
             dirs: vec![DirGrant { host, guest: "/data".to_owned(), writable: true }],
             env: Vec::new(),
             hidden: Vec::new(),
+            webhook: None,
             certificates: Vec::new(),
             secrets: vec![SecretGrant {
                 name: WORD.to_owned(),

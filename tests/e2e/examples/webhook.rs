@@ -77,7 +77,7 @@ for call in json.load(open("calls.json")):
 "#;
 
 /// Fails unless a library of Standard Webhooks accepts all these calls.
-fn assert_verified(here: &Hourhand, calls: &[Seen]) {
+pub(crate) fn assert_verified(here: &Hourhand, calls: &[Seen]) {
     assert!(!calls.is_empty());
     let calls = calls.iter().map(|seen| json!({"body": text(&seen.body), "headers": seen.headers}));
     fs::write(here.dir.path().join("calls.json"), Value::from_iter(calls).to_string()).expect("a file");

@@ -42,10 +42,10 @@ fn assert_scrubbed(way: &str, text: &str, marks: &[&str]) {
 }
 
 /// Reads what no command prints as it is stored.
-struct Stored(Arc<dyn Store>, Runtime);
+pub(super) struct Stored(Arc<dyn Store>, Runtime);
 
 impl Stored {
-    fn open(backing: &Backing) -> Self {
+    pub(super) fn open(backing: &Backing) -> Self {
         let (runtime, namespace) = (Runtime::new().unwrap(), Name::new("hourhand").unwrap());
         let entered = runtime.enter();
         let store: Arc<dyn Store> = match backing {
@@ -60,7 +60,7 @@ impl Stored {
         Self(store, runtime)
     }
 
-    fn journal(&self, queue: &str, id: &str) -> String {
+    pub(super) fn journal(&self, queue: &str, id: &str) -> String {
         let job = JobRef { queue: Name::new(queue).unwrap(), id: JobId::new(id).unwrap() };
         let stored = eventually("a journal", LONG, || self.1.block_on(self.0.journal(&job, None)).unwrap());
         String::from_utf8(stored.journal.to_vec()).unwrap()

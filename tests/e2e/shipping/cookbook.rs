@@ -1,4 +1,4 @@
-//! The cookbook's recipe for closing orders, typed as it stands, on real servers.
+//! The cookbook's recipes for closing orders and for calling an application, typed as they stand, on real servers.
 
 use std::fs;
 
@@ -6,6 +6,7 @@ use super::pages::blocks;
 use super::readme::Newcomer;
 use crate::commands::cli::text;
 use crate::harness::servers::database::{Database, DatabaseKind};
+use crate::harness::servers::redis_server::free_port;
 
 /// Follows the recipe, without the steps for the other server. `usual_port` is the server's port on the page.
 fn closes_the_unpaid_order(mut newcomer: Newcomer, database: &Database, usual_port: u16, other: &str) {
@@ -26,6 +27,33 @@ fn closes_the_unpaid_order(mut newcomer: Newcomer, database: &Database, usual_po
     }
     assert_eq!(database.admin("select id, state from orders order by id"), "7\tclosed\n8\tpaid");
     assert_eq!(database.admin("select count(*) from hourhand_receipts"), "2");
+}
+
+#[test]
+fn the_application_takes_a_signed_job_and_nothing_else() {
+    let mut newcomer = Newcomer::with_the_source();
+    newcomer.ports.push((8018, free_port()));
+    let mut printed = String::new();
+    for block in blocks("docs/cookbook.md", Some("Call your application")) {
+        if block.language == "text" {
+            assert_eq!(printed.trim_end(), block.text());
+            continue;
+        }
+        let output = newcomer.runs(&block.text());
+        assert!(output.status.success(), "{}\n{}", block.text(), text(&output.stderr));
+        printed = text(&output.stdout);
+    }
+    // What the page doesn't show: a good signature with another body, or with an old timestamp.
+    let output = newcomer.runs(
+        r#"python3 -c '
+from app import *
+def headers(age):
+    stamp = str(int(time.time()) - age)
+    mac = base64.b64encode(hmac.digest(KEY, f"a.{stamp}.1".encode(), "sha256")).decode()
+    return {"Webhook-Id": "a", "Webhook-Timestamp": stamp, "Webhook-Signature": f"v1,\xe9 v1,{mac}"}
+print([is_signed(headers(age), body) for age, body in [(0, b"1"), (0, b"2"), (900, b"1"), (-900, b"1")]])'"#,
+    );
+    assert_eq!(text(&output.stdout).trim(), "[True, False, False, False]", "{}", text(&output.stderr));
 }
 
 #[test]

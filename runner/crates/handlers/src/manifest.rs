@@ -14,6 +14,7 @@ mod rollout;
 mod secret;
 #[cfg(test)]
 mod tests;
+mod webhook;
 
 use std::collections::BTreeSet;
 
@@ -33,6 +34,7 @@ pub use effective::{Effective, effective, effective_of, kinds};
 pub use fleet::Fleet;
 pub use operator::{Operator, OperatorLimits, OperatorSettings};
 pub use rollout::Record;
+pub use webhook::Webhook;
 
 /// The largest manifest, in bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 256 << 10;
@@ -84,6 +86,8 @@ pub struct Manifest {
     pub record_without: Vec<String>,
     /// What the handlers may reach.
     pub allow: Allow,
+    /// Where its jobs are posted, if the manifest is a handler by itself.
+    pub webhook: Option<Webhook>,
 }
 
 /// Overrides of a [`Retention`]. `None` keeps the value of the runner's settings.
@@ -182,6 +186,12 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
     let document = Document::new(shown, text);
     let keys = document.keys(&table);
     let retention = keys.take("retention", read_retention).unwrap_or_default();
+    let webhook = keys.take("webhook", webhook::read);
+    let origin = webhook.as_ref().map(|webhook| &webhook.url.origin);
+    let mut allow = keys.take("allow", |item| allow::read(item, origin)).unwrap_or_default();
+    if let Some(origin) = origin {
+        allow.http.targets = Some(vec![origin.clone()]);
+    }
     let manifest = Manifest {
         file: shown.to_owned(),
         kinds: keys.take("kinds", read_kinds),
@@ -199,7 +209,8 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
         ramp: keys.take("canary", rollout::read_ramp),
         record: keys.take("record", rollout::read_record).unwrap_or_default(),
         record_without: keys.take("record_without", rollout::read_without).unwrap_or_default(),
-        allow: keys.take("allow", allow::read).unwrap_or_default(),
+        allow,
+        webhook,
     };
     keys.end();
     document.problems().or(manifest)

@@ -71,7 +71,10 @@ impl Survey {
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
-            stems.extend(file_check::stem(&name).or_else(|| pins::stem(&name)).map(str::to_owned));
+            // Most manifests are no handlers by themselves.
+            let module =
+                file_check::stem(&name).filter(|_| module_path::all(&dir.join(&*name)).next().is_some());
+            stems.extend(module.or_else(|| pins::stem(&name)).map(str::to_owned));
         }
         // An error is ignored here, because `kept` reports it.
         stems.extend(versions.as_ref().and_then(|versions| versions.stems().ok()).unwrap_or_default());
@@ -134,9 +137,9 @@ impl Survey {
 
     /// Describes a stored version. If its manifest is unknown, the one in the directory applies.
     pub fn found(&self, stem: &str, stored: &StoredVersion) -> FoundVersion {
-        let manifest = match &stored.manifest {
+        let manifest = match stored.applied_manifest() {
             StoredManifest::Unknown => self.manifest_in_folder(stem),
-            own => own.clone(),
+            own => own,
         };
         let parsed = match &manifest {
             StoredManifest::None => Ok(None),
@@ -220,7 +223,7 @@ pub fn find_module(
     stems.into_iter().find_map(|stem| {
         let file = module_path::of(dir, &stem);
         let found = pins::find(&file, sha256, versions, MODULE_BYTES_MAX).ok()?;
-        let manifest = match found.manifest {
+        let manifest = match found.applied_manifest() {
             StoredManifest::Text(text) => Some(text),
             StoredManifest::None => None,
             StoredManifest::Unknown => {

@@ -14,3 +14,4 @@ mod random;
 pub(crate) mod run;
 mod script;
 pub(crate) mod stop;
+mod webhook;

@@ -28,7 +28,8 @@ use self::limits::limiter::Meter;
 use self::limits::ticker::Ticker;
 use self::limits::{engine, kernel};
 use self::module::cache::CodeCache;
-use self::module::load::Loader;
+use self::module::load::{Entry, Loader};
+use self::module::script::Script;
 
 pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, RunReport};
@@ -210,14 +211,15 @@ impl Sandbox {
         self.loader.load(name, bytes)
     }
 
-    /// Like `load`, for a file of either format.
+    /// Like `load`, for a file of any format.
     ///
     /// # Errors
     /// [`LoadError`] with the cause and the fix.
     pub fn load_as(&self, format: Format, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
         match format {
             Format::Wasm => self.load(name, bytes),
-            Format::Sql => Module::of_script(name, bytes),
+            Format::Sql => Ok(Module::native(name, bytes, Entry::Script(Script::parse(bytes)?))),
+            Format::Webhook => Ok(Module::native(name, bytes, Entry::Webhook)),
         }
     }
 

@@ -21,6 +21,7 @@ use super::executor::Executor;
 use super::executor::Slot;
 use super::retry_policy::{Attempt, backoff_fact, outcome_of, retried_on_stable, unkept};
 use super::sql_run::SqlRun;
+use super::webhook_key;
 use crate::runner::canaries::shadows::{ShadowOf, ShadowRun};
 use crate::runner::canaries::versions::{CanaryRun, Version};
 use crate::runner::random_unit;
@@ -63,7 +64,13 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
 
 async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Settlement {
     let Version { handler, is_trial, counted_as, shadow } = version;
-    let (kind, limits, guest_job) = (&job.job.kind, limits(job, &handler), guest_job(job, &handler));
+    let (kind, limits, mut guest_job) = (&job.job.kind, limits(job, &handler), guest_job(job, &handler));
+    if handler.grants.webhook.is_some() {
+        let Some(key) = Box::pin(webhook_key::of(executor, job)).await else {
+            return executor.policy.release(job);
+        };
+        guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
+    }
     let is_recorded = shadow.is_some() || handler.record != Record::Off;
     let recorder = is_recorded.then(|| Recorder::record(&handler.sha256, &guest_job)).flatten();
     // Boxed, so that the future of a job without databases stays small.

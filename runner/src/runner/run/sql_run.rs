@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::effects::Effects;
+use hourhand_core::job::JobView;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{RunReport, Stop, enqueued_again};
@@ -184,6 +185,16 @@ impl SqlRun {
     }
 }
 
+/// Reads a running job from the store, with its history.
+pub(super) async fn views_of(executor: &Executor, job: &ActiveJob) -> Result<Vec<JobView>, String> {
+    let (store, queue) = (Arc::clone(&executor.link.store), job.job.queue.clone());
+    // A newer job may have its id.
+    let name = lasting_name(&job.job.id, job.current_lease().record);
+    // Not on the guests' threads: they may all be computing when the store answers.
+    let finding = executor.state.io.spawn(async move { store.find(Some(&queue), &name).await });
+    finding.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
 fn dead(reason: Reason, message: String, report: RunReport) -> RunReport {
     RunReport { end: RunEnd::Permanent { reason, message }, effects: None, ..report }
 }
@@ -200,12 +211,7 @@ impl hourhand_sql::Job for SqlJob {
 
     async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, String> {
         let Some(written) = Written::read(outcome) else { return Ok(false) };
-        let (store, queue) = (Arc::clone(&self.executor.link.store), self.job.job.queue.clone());
-        // A newer job may have its id.
-        let name = lasting_name(&self.job.job.id, self.job.current_lease().record);
-        // Not on the guests' threads: they may all be computing when the store answers.
-        let finding = self.executor.state.io.spawn(async move { store.find(Some(&queue), &name).await });
-        let views = finding.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let views = views_of(&self.executor, &self.job).await?;
         Ok(views.iter().any(|view| written.is_of_an_earlier_life(view, self.job.taken_ms)))
     }
 }

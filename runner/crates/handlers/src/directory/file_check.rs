@@ -15,6 +15,9 @@ use crate::files::module_path;
 use crate::manifest::{self, Effective, Manifest, Operator};
 use crate::versions::candidate::{served_stem, stable_of, stable_stem, without_stable};
 
+const NO_WEBHOOK: &str =
+    "it has no table [webhook], so it is no handler by itself: name its .wasm or .sql file";
+
 /// The result of checking a module file as a runner would.
 #[derive(Debug)]
 pub struct FileCheck {
@@ -39,11 +42,16 @@ pub fn check_file(
 ) -> FileCheck {
     let (format, stem) = (format_of(path), stem_of(path));
     let inspection = inspect(format, &stem, bytes, memory_bytes_max, cache_dir);
-    let unseen =
-        || "a runner looks at *.wasm and *.sql only, and at no file whose name begins with a dot".to_owned();
+    let unseen = || {
+        "a runner looks at *.wasm, *.sql and *.toml only, and at no file whose name begins with a dot"
+            .to_owned()
+    };
     let first = module_path::of(path.parent().unwrap_or(Path::new("")), &stem);
     let is_ignored = format_of(&first) != format && first.exists();
     let refusal = refused_unread(format, &stem, bytes.len() as u64, MODULE_BYTES_MAX)
+        .or_else(|| {
+            (format == Format::Webhook && !module_path::is_webhook(path)).then(|| NO_WEBHOOK.to_owned())
+        })
         .or_else(|| inspection.refusal.as_ref().map(ToString::to_string))
         .or_else(|| Format::of_file(path).is_none().then(unseen))
         .or_else(|| is_ignored.then(|| module_path::ignored_for(&first)));
@@ -130,16 +138,17 @@ pub(crate) fn kinds_of(
     let declared = match format {
         Format::Wasm => declared_in(bytes),
         Format::Sql => check_script(bytes).map(|()| Vec::new()),
+        Format::Webhook => Ok(Vec::new()),
     };
     let declared = declared.map_err(|error| error.to_string())?;
-    check_database(format, stem, manifest)?;
+    check_format(format, stem, manifest)?;
     manifest::kinds(served_stem(stem), &declared, manifest).map_err(|error| error.to_string())
 }
 
 /// The limits and grants of the kinds of a module.
 ///
 /// # Errors
-/// Those of [`manifest::effective_of`], and a `.sql` handler without exactly one database.
+/// Those of [`manifest::effective_of`], a `.sql` handler without exactly one database, and a module with `[webhook]`.
 pub(crate) fn effective_of(
     format: Format,
     stem: &str,
@@ -148,7 +157,7 @@ pub(crate) fn effective_of(
     manifest: Option<&Manifest>,
     operator: &Operator,
 ) -> Result<Vec<(Name, Effective)>, Problems> {
-    check_database(format, stem, manifest).map_err(Problems::one)?;
+    check_format(format, stem, manifest).map_err(Problems::one)?;
     let all = manifest::effective_of(kinds, declared, manifest, operator)?;
     match all.iter().find(|(_, effective)| format == Format::Sql && effective.grants.sql.is_empty()) {
         Some((_, effective)) => Err(Problems::one(format!(
@@ -159,14 +168,20 @@ pub(crate) fn effective_of(
     }
 }
 
-/// The statements of a `.sql` handler name no database, so its manifest must name exactly one.
-fn check_database(format: Format, stem: &str, manifest: Option<&Manifest>) -> Result<(), String> {
+/// Whether the manifest suits the format. The statements of a `.sql` handler name no database, so its manifest must name
+/// exactly one.
+fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Result<(), String> {
     let named =
         manifest.and_then(|manifest| manifest.allow.sql.databases.as_ref()).map_or(0, |all| all.len());
     let file =
         || manifest.map_or_else(|| format!("{}.toml", served_stem(stem)), |manifest| manifest.file.clone());
     match (format, named) {
-        (Format::Wasm, _) | (Format::Sql, 1) => Ok(()),
+        (Format::Wasm | Format::Sql, _) if manifest.is_some_and(|it| it.webhook.is_some()) => Err(format!(
+            "{} has [webhook], and there is also the module {}: remove one of the two",
+            file(),
+            format.file_name(stem)
+        )),
+        (Format::Wasm | Format::Webhook, _) | (Format::Sql, 1) => Ok(()),
         (Format::Sql, 0) => Err(format!(
             "a .sql handler needs a database: add [allow] sql = {{ NAME = \"write\" }} to {}. If the file is no \
              handler, move it to another directory",

@@ -190,7 +190,7 @@ fn restore(shared: &Shared, order: &RestoreOrder) -> Result<Option<Restored>, Re
                 .map_err(|error| format!("{whose}{error}"))?,
         ),
     };
-    let manifest = match stored.manifest {
+    let manifest = match stored.applied_manifest() {
         pins::StoredManifest::Unknown => RestoredManifest::Directory,
         pins::StoredManifest::None => RestoredManifest::Own(None),
         pins::StoredManifest::Text(text) => {

@@ -1,17 +1,38 @@
-//! Finds the module file of a name: `NAME.wasm` or `NAME.sql`.
+//! Finds the module file of a name: `NAME.wasm`, `NAME.sql`, or else a `NAME.toml` with `[webhook]`.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use hourhand_sandbox::Format;
 
+use super::read;
 use super::scan::PathState;
+use crate::manifest::MANIFEST_BYTES_MAX;
+use crate::schedule::SCHEDULES_FILE;
 
 /// The module files that differ from `file` only in their extension, with their states. Only the first one counts.
 ///
 /// A `.wasm` file comes first, so that an unrelated `.sql` file of the same name can't stop a handler.
 pub(crate) fn all(file: &Path) -> impl Iterator<Item = (PathState, PathBuf)> {
-    let paths = Format::ALL.into_iter().map(|format| file.with_extension(format.extension()));
-    paths.map(|path| (PathState::at(&path), path)).filter(|(state, _)| *state != PathState::Missing)
+    let found = |format: Format| {
+        let path = file.with_extension(format.extension());
+        Some((PathState::at(&path), path)).filter(|(state, _)| *state != PathState::Missing)
+    };
+    match [Format::Wasm, Format::Sql].map(found) {
+        [None, None] => [found(Format::Webhook).filter(|(_, path)| is_webhook(path)), None],
+        modules => modules,
+    }
+    .into_iter()
+    .flatten()
+}
+
+/// Whether this manifest has the table `[webhook]`. Blocking.
+pub fn is_webhook(manifest: &Path) -> bool {
+    let mut bytes = Vec::new();
+    // A schedule may have that name.
+    !manifest.ends_with(SCHEDULES_FILE)
+        && read::open(manifest).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)).is_ok()
+        && Format::of_stored(&bytes) == Format::Webhook
 }
 
 /// The module file of the name `stem` in `dir`. It need not exist.

@@ -1,5 +1,5 @@
-//! One scan of the handlers directory. It reads names, the metadata of modules and manifests, and pins. It reads no
-//! other contents, and looks at no other files.
+//! One scan of the handlers directory. It reads names, the metadata of modules and manifests, pins, and manifests
+//! without a module, which may be webhooks. It reads no other contents, and looks at no other files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};

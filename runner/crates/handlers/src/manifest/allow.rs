@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, SqlRule, StateRule};
+use hourhand_sandbox::grants::{DirGrant, EnqueueRule, HttpRule, Origin, SqlRule, StateRule};
 use hourhand_util::document::Item;
 use hourhand_util::secret_source::{absolute, variable};
 
@@ -11,19 +11,31 @@ use super::{Allow, EnvAsk, EnvValue, secret};
 /// The longest value of a variable, in bytes.
 const ENV_VALUE_BYTES_MAX: usize = 32 << 10;
 
-pub(crate) fn read(item: Item<'_>) -> Option<Allow> {
+/// `webhook` is the target of the manifest's `[webhook]`.
+pub(crate) fn read(item: Item<'_>, webhook: Option<&Origin>) -> Option<Allow> {
     let keys = item.keys("a table, as in [allow]")?;
     let http = HttpRule::read(&keys);
     let state = StateRule::of_manifest(&keys);
+    let targets = webhook.map_or(http.targets(), std::slice::from_ref);
     let allow = Allow {
         env: keys.take("env", env).unwrap_or_default(),
-        secrets: keys.take("secrets", |item| secret::read(item, http.targets())).unwrap_or_default(),
+        secrets: keys.take("secrets", |item| secret::read(item, targets)).unwrap_or_default(),
         sql: SqlRule::of_manifest(&keys, &state),
         state,
         enqueue: EnqueueRule::of_manifest(&keys),
         dirs: keys.take("dirs", dirs).unwrap_or_default(),
         http,
     };
+    if webhook.is_some() {
+        for key in ["dirs", "enqueue", "env", "http", "sql", "state"] {
+            keys.take(key, |item| item.wrong::<()>("remove it: a [webhook] only posts to its url"));
+        }
+        if allow.secrets.iter().any(|ask| ask.readable) {
+            let message =
+                "expected a header or a certificate for each: a [webhook] has no code that reads a secret";
+            keys.take("secrets", |item| item.wrong::<()>(message));
+        }
+    }
     keys.end();
     Some(allow)
 }

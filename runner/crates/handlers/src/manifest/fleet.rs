@@ -39,7 +39,7 @@ pub(crate) fn read(item: Item<'_>) -> Option<Fleet> {
     let keys = item.keys("a table, as in [fleet]")?;
     let kind = limits(&keys, &item)?;
     let dead_keeps_key = keys.take("on_dead", |item| {
-        item.parsed("\"continue\" or \"hold\"", |text| match text {
+        item.parsed("\"continue\" or \"hold\"", |text| match &*text.trim().to_ascii_lowercase() {
             "continue" => Ok(false),
             "hold" => Ok(true),
             _ => Err(format!("expected \"continue\" or \"hold\", got {text:?}")),

@@ -16,8 +16,8 @@ impl Layers<'_> {
     pub(crate) fn grants(&mut self, manifest: &Manifest) -> Grants {
         let (allow, limits, asks) = (&manifest.allow, &self.operator.limits, self.asks);
         let ceiling = &limits.allow;
-        let http =
-            allow.http.grant(&ceiling.http, &limits.private, asks.http.as_deref(), &mut self.narrowing);
+        let private = limits.private.as_deref().unwrap_or_default();
+        let http = allow.http.grant(&ceiling.http, private, asks.http.as_deref(), &mut self.narrowing);
         let env = self.env(allow);
         let (mut secrets, mut certificates) = (Vec::new(), Vec::new());
         for ask in &allow.secrets {
@@ -25,7 +25,7 @@ impl Layers<'_> {
             certificates.extend(self.certificate(ask, value.as_ref(), &http));
             secrets.extend(self.secret(ask, value, &http));
         }
-        let grants = Grants {
+        let mut grants = Grants {
             env,
             secrets,
             certificates,
@@ -34,8 +34,10 @@ impl Layers<'_> {
             sql: self.sql(allow),
             dirs: allow.dirs.iter().filter(|dir| self.dir(dir)).cloned().collect(),
             hidden: manifest.record_without.clone(),
+            webhook: None,
             http,
         };
+        self.add_webhook(manifest, &mut grants);
         for name in self.asks.secrets.iter().flatten() {
             if !allow.secrets.iter().any(|ask| ask.name == *name) {
                 self.narrowing.ungranted("allow.secrets", &format!("the secret {name}"));
@@ -103,7 +105,7 @@ impl Layers<'_> {
     }
 
     /// `None` if the secret is not granted. Its value is `None` for commands that run no jobs.
-    fn value_of(&mut self, ask: &SecretAsk) -> Option<Option<SecretText>> {
+    pub(super) fn value_of(&mut self, ask: &SecretAsk) -> Option<Option<SecretText>> {
         let name = &ask.name;
         let stand_in = self.operator.stands_in.then(|| SecretText::stand_in(name));
         let value = self.operator.secrets.get(name).map(|value| value.clone().or_else(|| stand_in.clone()));

@@ -35,8 +35,8 @@ pub struct OperatorLimits {
     pub concurrency: Option<u32>,
     /// The cap on attempts. It also applies to jobs that set their own number.
     pub attempts: Option<u32>,
-    /// Private networks that HTTP requests may reach.
-    pub private: Vec<IpNet>,
+    /// Private networks that HTTP requests may reach. Without the list, modules reach none, and webhooks the usual ones.
+    pub private: Option<Vec<IpNet>>,
     /// Variables of the runner that manifests may pass on.
     pub env: Vec<String>,
     /// Directories that manifests may grant, including their subdirectories.
@@ -163,7 +163,7 @@ pub fn read_limits(item: Item<'_>) -> Option<OperatorLimits> {
         log_bytes: keys.take("logs", super::read_logs),
         concurrency: keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX)),
         attempts: keys.take("attempts", |item| item.whole_u32(1..=MAX_ATTEMPTS_MAX)),
-        private: keys.take("private", private_networks).unwrap_or_default(),
+        private: keys.take("private", private_networks),
         env: keys
             .take("env", |item| {
                 item.list("a list of variables of the runner", |entry| {

@@ -45,7 +45,7 @@ pub(crate) fn read_ramp(item: Item<'_>) -> Option<Ramp> {
 }
 
 pub(crate) fn read_record(item: Item<'_>) -> Option<Record> {
-    item.parsed("\"off\", \"failures\" or \"all\"", |text| match text {
+    item.parsed("\"off\", \"failures\" or \"all\"", |text| match &*text.trim().to_ascii_lowercase() {
         "off" => Ok(Record::Off),
         "failures" => Ok(Record::Failures),
         "all" => Ok(Record::All),

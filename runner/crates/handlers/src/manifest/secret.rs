@@ -44,7 +44,7 @@ pub(crate) fn read(item: Item<'_>, http: &[Origin]) -> Option<Vec<SecretAsk>> {
     Some(asks)
 }
 
-fn readable(name: String, item: &Item<'_>) -> SecretAsk {
+pub(super) fn readable(name: String, item: &Item<'_>) -> SecretAsk {
     SecretAsk {
         name,
         readable: true,
@@ -145,7 +145,7 @@ fn one_use(item: Item<'_>, http: &[Origin]) -> Option<Use> {
     Some(Use::Header(Injection { to: to?, header: header?, format }))
 }
 
-fn header(text: &str) -> Result<String, String> {
+pub(super) fn header(text: &str) -> Result<String, String> {
     let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     let lower = text.to_ascii_lowercase();
     if text.is_empty() || text.len() > HEADER_BYTES_MAX || !text.bytes().all(token) {

@@ -221,7 +221,7 @@ fn each_mistake_names_file_line_key_and_what_is_allowed() {
         ("logs = '1B'", "expected 1KiB to 1MiB"),
         ("concurrency = 0", "expected a whole number from 1 to 4096, got 0"),
         ("concurrency = -1", "got -1"),
-        ("concurrency = '4'", "expected a whole number from 1 to 4096, got a text"),
+        ("concurrency = 'four'", "expected a whole number from 1 to 4096, got a text"),
         ("weight = 101", "expected a whole number from 1 to 100, got 101"),
         ("kinds = []", "expected one kind or more"),
         ("kinds = 'a'", "expected a list of kinds, got a text"),

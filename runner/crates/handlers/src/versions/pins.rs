@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use hourhand_sandbox::Format;
 use hourhand_util::own_dir;
 use hourhand_util::text::{self, TextReader};
 
@@ -48,7 +49,7 @@ pub fn pin_file(dir: &Path, stem: &str) -> PathBuf {
     dir.join(format!("{stem}.pin"))
 }
 
-/// The copy of the pinned module. It has this name in either format.
+/// The copy of the pinned module. It has this name in every format.
 pub fn copy_file(dir: &Path, stem: &str) -> PathBuf {
     dir.join(format!(".{stem}.pinned.wasm"))
 }
@@ -69,6 +70,15 @@ pub struct StoredVersion {
     pub bytes: Vec<u8>,
     /// Its manifest.
     pub manifest: StoredManifest,
+}
+
+impl StoredVersion {
+    /// The manifest that applies. A webhook is its own, whatever is stored with it.
+    pub(crate) fn applied_manifest(&self) -> StoredManifest {
+        let own =
+            (Format::of_stored(&self.bytes) == Format::Webhook).then(|| text::decoded(&self.bytes).ok());
+        own.flatten().map_or_else(|| self.manifest.clone(), StoredManifest::Text)
+    }
 }
 
 /// The manifest of a stored version.

@@ -24,7 +24,7 @@ use super::command::Command;
 use super::guest::{self, Bounds, GuestState};
 use super::log::JobLog;
 use super::stop::{Stop, StopSignal};
-use super::{preview1, script};
+use super::{preview1, script, webhook};
 use crate::capabilities::Capabilities;
 use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
 use crate::capabilities::files::{self as dirs, calls as file_calls};
@@ -74,6 +74,8 @@ pub struct GuestJob {
 impl GuestJob {
     /// The fact that has the backoff after this attempt, in milliseconds.
     pub const BACKOFF_FACT: &str = "backoff_ms";
+    /// The fact that identifies the job over all its attempts, in hex digits. Only webhook handlers get it.
+    pub const KEY_FACT: &str = "key";
 }
 
 /// The result of a run.
@@ -147,7 +149,7 @@ impl Sandbox {
         };
         let memory = JobMemory::new(Arc::clone(meter), limits.memory_bytes);
         let command = match module.entry() {
-            Entry::Handler(_) | Entry::Direct(_) | Entry::Script(_) => None,
+            Entry::Handler(_) | Entry::Direct(_) | Entry::Script(_) | Entry::Webhook => None,
             Entry::Command(_) | Entry::Program(_) => Some(Command::new(
                 module.name(),
                 &job,
@@ -324,6 +326,8 @@ async fn call(
         }
         Entry::Program(program) => Err(preview1::run(program, store).await),
         Entry::Script(steps) => script::run(store.data_mut(), steps, job, limits.output_bytes).await,
+        // Boxed, so that the future of other jobs stays small.
+        Entry::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits.output_bytes)).await,
     }
 }
 

@@ -21,6 +21,7 @@ mod request_error;
 mod send;
 mod target;
 mod wasi;
+pub(crate) mod webhook;
 
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use wasmtime_wasi_http::WasiHttpCtx;
 
+use crate::Format;
 use crate::attempt::log::JobLog;
 use crate::capabilities::Linkers;
 use crate::capabilities::outside::Outside;
@@ -104,7 +106,8 @@ impl GuestHttp {
 
     /// Memory and connections that its requests hold.
     pub(crate) fn held(&self) -> Held {
-        let connections_min = self.current.is_under_way().into();
+        let is_webhook = self.hooks.module.format() == Format::Webhook;
+        let connections_min = (is_webhook || self.current.is_under_way()).into();
         self.hooks.calls.as_ref().map_or_else(Held::default, |(calls, _)| calls.held(connections_min))
     }
 

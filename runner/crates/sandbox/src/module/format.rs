@@ -1,6 +1,9 @@
-//! The two formats of a handler's file: a WebAssembly module, or SQL statements.
+//! The formats of a handler's file: a WebAssembly module, SQL statements, or a manifest with `[webhook]`.
 
 use std::path::Path;
+
+use hourhand_util::document::Document;
+use hourhand_util::text;
 
 /// What a handler's file contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,17 +12,17 @@ pub enum Format {
     Wasm,
     /// SQL statements, which the runner sends itself.
     Sql,
+    /// A manifest with the table `[webhook]`. It is both the module and the manifest of its handler.
+    Webhook,
 }
 
 impl Format {
-    /// All formats, by precedence among files of one name.
-    pub const ALL: [Self; 2] = [Self::Wasm, Self::Sql];
-
     /// The extension of its files, without the dot.
     pub fn extension(self) -> &'static str {
         match self {
             Self::Wasm => "wasm",
             Self::Sql => "sql",
+            Self::Webhook => "toml",
         }
     }
 
@@ -28,15 +31,29 @@ impl Format {
         format!("{stem}.{}", self.extension())
     }
 
-    /// The format of a file, by its name; `None` for a file that runners ignore.
+    /// The format of a file, by its name; `None` for a file that runners ignore. Whether a manifest really is a
+    /// webhook depends on its contents.
     pub fn of_file(path: &Path) -> Option<Self> {
         let is_hidden = path.file_name()?.as_encoded_bytes().starts_with(b".");
         let extension = path.extension().filter(|_| !is_hidden)?;
-        Self::ALL.into_iter().find(|format| extension == format.extension())
+        [Self::Wasm, Self::Sql, Self::Webhook].into_iter().find(|format| extension == format.extension())
     }
 
     /// The format of a version that is stored by its hash, without the name of its file.
     pub fn of_stored(bytes: &[u8]) -> Self {
-        if bytes.starts_with(super::file_type::MAGIC) { Self::Wasm } else { Self::Sql }
+        match bytes {
+            _ if bytes.starts_with(super::file_type::MAGIC) => Self::Wasm,
+            _ if has_webhook(bytes) => Self::Webhook,
+            _ => Self::Sql,
+        }
     }
+}
+
+/// Whether this is a manifest with `[webhook]`. An invalid one counts too, so that a typo doesn't remove its handler.
+fn has_webhook(bytes: &[u8]) -> bool {
+    let text = text::decoded(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
+    let is_header = |line: &str| line.split('#').next().unwrap_or(line).trim() == "[webhook]";
+    let has_key =
+        || Document::table(&text, "").is_ok_and(|all| all.keys().any(|key| key.get_ref() == "webhook"));
+    text.contains("webhook") && (text.lines().any(is_header) || has_key())
 }

@@ -96,8 +96,10 @@ pub fn inspect(
         build: None,
         refusal: None,
     };
-    if format == Format::Sql {
-        return Inspection { refusal: check_script(bytes).err(), ..inspection };
+    match format {
+        Format::Wasm => {}
+        Format::Sql => return Inspection { refusal: check_script(bytes).err(), ..inspection },
+        Format::Webhook => return inspection,
     }
     let info = match file_type::looks_like_wasm(bytes).and_then(|()| module_info::read(bytes)) {
         Ok(info) => info,

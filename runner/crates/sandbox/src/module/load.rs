@@ -105,6 +105,8 @@ pub(crate) enum Entry {
     Program(Program),
     /// The statements of a `.sql` file.
     Script(Script),
+    /// A request to the application. The grants have its URL.
+    Webhook,
 }
 
 /// How the code was compiled, and what it needs of the pool.
@@ -121,10 +123,10 @@ pub struct Build {
 }
 
 impl Module {
-    /// Loads a `.sql` handler, which needs no compiler.
-    pub(crate) fn of_script(name: &str, bytes: &[u8]) -> Result<Self, LoadError> {
-        Ok(Self(Arc::new(Loaded {
-            entry: Entry::Script(Script::parse(bytes)?),
+    /// A handler that the runner executes itself, and that needs no compiler.
+    pub(crate) fn native(name: &str, bytes: &[u8], entry: Entry) -> Self {
+        Self(Arc::new(Loaded {
+            entry,
             _code: None,
             name: name.to_owned(),
             declared: Vec::new(),
@@ -133,12 +135,16 @@ impl Module {
             memory_needed: AtomicU64::new(0),
             files_needed: AtomicU64::new(0),
             imports_http: false,
-        })))
+        }))
     }
 
     /// The format of its file.
     pub fn format(&self) -> Format {
-        if matches!(self.0.entry, Entry::Script(_)) { Format::Sql } else { Format::Wasm }
+        match self.0.entry {
+            Entry::Script(_) => Format::Sql,
+            Entry::Webhook => Format::Webhook,
+            _ => Format::Wasm,
+        }
     }
 
     /// The metadata of its handlers; may be empty.

@@ -116,9 +116,7 @@ impl HandlersFolder {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
             let ours = self.files.values().any(|files| files.contains(&path));
-            let handler = Format::of_file(&path).is_some()
-                || path.extension().is_some_and(|extension| extension == "toml");
-            if handler && !ours {
+            if Format::of_file(&path).is_some() && !ours {
                 remove(&path)?;
             }
         }

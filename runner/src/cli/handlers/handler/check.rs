@@ -1,5 +1,6 @@
 //! `handler check`: checks whether a module would load, and what it serves and needs. It is loaded as in a runner.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use hourhand_core::names::Name;
@@ -7,6 +8,7 @@ use hourhand_handlers::manifest::{Effective, Operator};
 use hourhand_handlers::survey::Survey;
 use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{FileCheck, RegistryConfig, Versions, check_file};
+use hourhand_sandbox::grants::SecretText;
 use hourhand_sandbox::{Asks, Build, Form, Format, HandlerMetadata, Role};
 use serde::Serialize;
 
@@ -24,7 +26,7 @@ struct CheckOut<'a> {
     error: Option<String>,
     sha256: &'a str,
     size_bytes: u64,
-    /// `core`, `component`, `sql`, or `null` if it is none of them.
+    /// `core`, `component`, `sql`, `webhook`, or `null` if it is none of them.
     form: Option<&'static str>,
     /// `handler`, `command`, or `null` if it is neither.
     role: Option<&'static str>,
@@ -63,6 +65,7 @@ struct FiresOut<'a> {
     cron: &'a str,
     tz: &'a str,
     words: String,
+    warnings: Vec<String>,
 }
 
 impl<'a> From<&'a (Name, Effective)> for GetsOut<'a> {
@@ -82,6 +85,10 @@ impl<'a> From<&'a (Name, Effective)> for GetsOut<'a> {
                 cron: &schedule.cron,
                 tz: &schedule.tz,
                 words: schedule.times().map(|times| times.in_words()).unwrap_or_default(),
+                warnings: schedule
+                    .times()
+                    .map(|times| times.surprises(hourhand_core::clock::wall_ms(), None))
+                    .unwrap_or_default(),
             }),
             grants_in_short: in_short(&effective.grants),
         }
@@ -176,13 +183,27 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
     let bytes = read(file)?;
     let settings = context.layers.operator();
     // Settings without any database are most likely not those of a runner.
-    let operator = Operator {
+    let mut operator = Operator {
         is_offline: settings.databases.is_empty(),
         ..crate::setup::operator_without_secrets(settings)
     };
+    let is_webhook = Format::of_file(file) == Some(Format::Webhook);
+    // The secret is most of what can be wrong with a webhook. The runner's environment may have one that is missing here.
+    let mut unread = BTreeMap::new();
+    for (name, (source, _)) in settings.secrets.iter().filter(|_| is_webhook) {
+        match source.read() {
+            Ok(text) => _ = operator.secrets.insert(name.clone(), Some(SecretText(text))),
+            Err(why) => {
+                _ = unread.insert(name, format!("a runner does not start without the secret {name}: {why}"))
+            }
+        }
+    }
     let cache_dir = config::handlers(&context.layers, &context.machine).ok().and_then(|(_, dir)| dir);
     let FileCheck { inspection, kinds, effective, refusal: error } =
         check_file(file, &bytes, &operator, crate::setup::memory_bytes_max(settings), cache_dir.as_deref());
+    let mut notes = in_its_way(context, file, &kinds);
+    let secrets = effective.iter().flat_map(|(_, effective)| &effective.grants.secrets);
+    notes.extend(secrets.filter_map(|secret| unread.remove(&secret.name)));
     let answer = CheckOut {
         file: file.display().to_string(),
         ok: error.is_none(),
@@ -191,6 +212,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         size_bytes: inspection.size_bytes,
         form: match inspection.form {
             _ if Format::of_file(file) == Some(Format::Sql) => Some("sql"),
+            _ if is_webhook => Some("webhook"),
             Some(Form::Core) => Some("core"),
             Some(Form::Component) => Some("component"),
             None => None,
@@ -208,7 +230,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         imports: &inspection.imports,
         exports: &inspection.exports,
         producers: &inspection.producers,
-        notes: in_its_way(context, file, &kinds),
+        notes,
     };
     if context.out.json() {
         context.out.value(&answer);
@@ -274,6 +296,7 @@ fn read(file: &Path) -> Result<Vec<u8>, CliError> {
 fn runs_as(answer: &CheckOut<'_>) -> String {
     match (answer.role, answer.interface) {
         _ if answer.form == Some("sql") => "statements, with :names from the payload".to_owned(),
+        _ if answer.form == Some("webhook") => "a signed POST to the application".to_owned(),
         (Some("command"), _) => "command (payload on stdin, result on stdout, exit code)".to_owned(),
         (_, Some(version)) => format!("handler of hourhand:job@{version}"),
         _ => "nothing".to_owned(),
@@ -329,8 +352,9 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
         if let Some(fleet) = &gets.limits.fleet {
             fields.push(("all runners", format!("{}: {fleet}", gets.kind)));
         }
-        if let Some(FiresOut { cron, tz, words }) = &gets.schedule {
+        if let Some(FiresOut { cron, tz, words, warnings }) = &gets.schedule {
             fields.push(("fires", format!("{}: {words} ({cron}, {tz})", gets.kind)));
+            fields.extend(warnings.iter().map(|text| ("warning", text.clone())));
         }
         fields.extend(gets.notes.iter().map(|text| ("note", text.clone())));
     }

@@ -110,6 +110,7 @@ fn say_next(lang: Lang, dir: &Path) {
         // The Python project's build script installs its dependencies.
         Lang::Python => "",
         Lang::Sql => "# before `hourhand dev`: name your database in hourhand.toml, as README.md shows",
+        Lang::Webhook => "export WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)",
     };
     note("next:");
     note(&format!("  cd {}", dir.display()));

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
-use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status};
+use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook};
 use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Format, Proxy, Sandbox, SandboxConfig};
 use tempfile::TempDir;
 
@@ -212,9 +212,9 @@ pub(in crate::cli) fn check_module(file: &Path) -> Result<Format, CliError> {
     if !facts.is_file() {
         return Err(CliError::usage(format!("cannot read {shown}: not a file")));
     }
-    Format::of_file(file).ok_or_else(|| {
+    Format::of_file(file).filter(|format| *format != Format::Webhook || is_webhook(file)).ok_or_else(|| {
         CliError::usage(format!(
-            "{shown}: runners load only *.wasm and *.sql, and no file whose name starts with a dot"
+            "{shown}: runners load only *.wasm, *.sql and *.toml with [webhook], and no file whose name starts with a dot"
         ))
     })
 }

@@ -1,7 +1,7 @@
 //! Builds the project of a handler, and finds its modules.
 //!
 //! A project is a Rust crate or workspace (`Cargo.toml`), an npm project (`package.json` with `scripts.build`), or has
-//! a script `build.sh`. A directory with `.sql` handlers is a project that needs no build.
+//! a script `build.sh`. A directory with `.sql` handlers or webhooks is a project that needs no build.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -11,6 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use hourhand_handlers::is_webhook;
 use hourhand_sandbox::Format;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -20,7 +21,7 @@ use super::load::Artifact;
 /// Directories in which npm projects and scripts leave their modules.
 const OUTPUT_FOLDERS: [&str; 3] = ["", "dist", "build"];
 /// Describes a project directory, for error messages.
-pub(in crate::cli) const WHAT_IS_ONE: &str = "a directory with a Cargo.toml, a package.json with a build script, or a build.sh, or with NAME.sql and NAME.toml";
+pub(in crate::cli) const WHAT_IS_ONE: &str = "a directory with a Cargo.toml, a package.json with a build script, or a build.sh, or with NAME.sql and NAME.toml, or with a NAME.toml that has [webhook]";
 
 /// Builds call `handler snapshot` of this binary. It is read once: after an upgrade, Linux appends "(deleted)".
 static BINARY: LazyLock<Option<PathBuf>> = LazyLock::new(|| std::env::current_exe().ok());
@@ -31,8 +32,8 @@ enum Tool {
     Cargo,
     Npm,
     Script,
-    /// `.sql` handlers are only copied.
-    Sql,
+    /// `.sql` handlers and webhooks are only copied.
+    Copy,
 }
 
 /// A directory that can be built.
@@ -146,8 +147,8 @@ impl Project {
             Tool::Npm
         } else if dir.join("build.sh").is_file() {
             Tool::Script
-        } else if !sql_handlers_in(dir).is_empty() {
-            Tool::Sql
+        } else if !native_handlers_in(dir).is_empty() {
+            Tool::Copy
         } else {
             return None;
         };
@@ -166,7 +167,7 @@ impl Project {
             Tool::Cargo => "cargo",
             Tool::Npm => "npm",
             Tool::Script => "build.sh",
-            Tool::Sql => "no compiler",
+            Tool::Copy => "no compiler",
         }
     }
 
@@ -179,7 +180,7 @@ impl Project {
             Tool::Cargo => self.cargo(stop)?,
             Tool::Npm => self.run(stop, Command::new("npm").args(["run", "--silent", "build"]))?,
             Tool::Script => self.run(stop, Command::new("sh").arg("build.sh"))?,
-            Tool::Sql => sql_handlers_in(&self.dir),
+            Tool::Copy => native_handlers_in(&self.dir),
         };
         if artifacts.is_empty() {
             return Err(BuildError::NoModule(self.no_module()));
@@ -196,7 +197,9 @@ impl Project {
             Tool::Npm | Tool::Script => {
                 format!("{}: no *.wasm in it, nor in its dist or build", self.dir.display())
             }
-            Tool::Sql => format!("{}: no NAME.sql with a NAME.toml in it", self.dir.display()),
+            Tool::Copy => {
+                format!("{}: no NAME.sql with a NAME.toml in it, and no webhook", self.dir.display())
+            }
         }
     }
 
@@ -305,9 +308,12 @@ fn modules_of(message: &Value, dir: &Path) -> Vec<Artifact> {
     modules.map(|module| Artifact::with_manifest_in(module, manifest_dir)).collect()
 }
 
-/// The `.sql` files in `dir` that have a manifest. Others, such as a schema, are no handlers.
-fn sql_handlers_in(dir: &Path) -> Vec<Artifact> {
-    modules_in(Format::Sql, dir, dir).into_iter().filter(|artifact| artifact.manifest.is_some()).collect()
+/// The `.sql` files in `dir` that have a manifest, and the webhooks. Other files, such as a schema, are no handlers.
+fn native_handlers_in(dir: &Path) -> Vec<Artifact> {
+    let scripts = modules_in(Format::Sql, dir, dir).into_iter().filter(|it| it.manifest.is_some());
+    scripts
+        .chain(modules_in(Format::Webhook, dir, dir).into_iter().filter(|it| is_webhook(&it.module)))
+        .collect()
 }
 
 /// The modules in `folder`, with their manifests in `manifests`.

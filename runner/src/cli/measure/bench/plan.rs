@@ -146,10 +146,10 @@ impl Plan {
 impl Measured {
     async fn load(context: &Context, file: Option<&Path>, kind: Option<&Name>) -> Result<Self, CliError> {
         let Some(file) = file else { return Self::built_in(NO_OP.to_vec()) };
-        if check_module(file)? == hourhand_sandbox::Format::Sql {
+        if check_module(file)? != hourhand_sandbox::Format::Wasm {
             let shown = file.display();
             return Err(CliError::usage(format!(
-                "{shown}: expected a .wasm file: the benchmark has no database"
+                "{shown}: expected a .wasm file: the benchmark has no database and no application"
             )));
         }
         let artifact = Artifact::with_manifest_in(file.to_owned(), file.parent().unwrap_or(Path::new("")));

@@ -23,6 +23,8 @@ pub(super) enum Lang {
     Plain,
     /// A file of SQL statements, which needs no compiler
     Sql,
+    /// A manifest that posts each job to your application
+    Webhook,
 }
 
 /// A file in the templates directory.
@@ -102,6 +104,12 @@ const SQL: [File; 3] = [
     ("fixtures/unpaid.toml", template!("sql/unpaid.toml")),
 ];
 
+const WEBHOOK: [File; 3] = [
+    ("hourhand.toml", template!("webhook/hourhand.toml")),
+    ("README.md", template!("webhook/README.md")),
+    ("fixtures/done.toml", template!("webhook/done.toml")),
+];
+
 /// The files of a new project: paths and texts.
 pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
     let files: &[&[File]] = match lang {
@@ -111,15 +119,19 @@ pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
         Lang::Js => &[&[JS_HANDLER], &NPM],
         Lang::Python => &[&PYTHON],
         Lang::Sql => &[&SQL],
+        Lang::Webhook => &[&WEBHOOK],
     };
     // The manifest has the name of the module.
     let module = match lang {
         Lang::Rust | Lang::Plain => &values.names.identifier,
-        Lang::Ts | Lang::Js | Lang::Python | Lang::Sql => &values.names.kind,
+        Lang::Ts | Lang::Js | Lang::Python | Lang::Sql | Lang::Webhook => &values.names.kind,
     };
     let manifest = format!("{module}.toml");
-    let settings =
-        if lang == Lang::Sql { template!("sql/manifest.toml") } else { template!("common/manifest.toml") };
+    let settings = match lang {
+        Lang::Sql => template!("sql/manifest.toml"),
+        Lang::Webhook => template!("webhook/manifest.toml"),
+        _ => template!("common/manifest.toml"),
+    };
     let common = [(".gitignore", template!("common/gitignore")), (&manifest, settings)];
     let all = files.concat().into_iter().chain(common);
     all.map(|(path, text)| (filled(path, lang, values), filled(text, lang, values)))

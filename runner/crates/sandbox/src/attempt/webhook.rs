@@ -1,0 +1,105 @@
+//! Runs a webhook handler: posts the job to the application, and turns the response into an outcome.
+
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hourhand_core::clock;
+use hourhand_util::units::rfc3339;
+use http::header::{DATE, RETRY_AFTER};
+use http::{HeaderMap, HeaderName, StatusCode};
+use serde::de::IgnoredAny;
+use serde_json::json;
+
+use super::bindings::hourhand::job::types::{Failure, Retry};
+use super::guest::GuestState;
+use super::run::Called;
+use crate::capabilities::http::webhook::Post;
+use crate::{GuestJob, sha256_of};
+
+/// How much of a failure's response goes into its message, in bytes.
+const SHOWN_BYTES: usize = 500;
+/// How much longer than the backoff `Retry-After` can make a job wait, in milliseconds. The SDK has the same bound.
+const BEYOND_BACKOFF_MS_MAX: u64 = 2 * 3_600_000;
+
+pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, output_bytes: usize) -> Called {
+    let retry = |message, after_ms| Ok(Err(Failure::Retry(Retry { message, after_ms })));
+    let Some(to) = guest.capabilities.grants().webhook.clone() else {
+        return retry(format!("{} needs a table [webhook]", guest.manifest()), None);
+    };
+    let fact = |name| job.facts.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
+    // A trial has no store, and so no key.
+    let of_trial = || sha256_of(format!("{}/{}/{}", job.queue, job.enqueued_ms, job.id).as_bytes());
+    let id = format!("msg_{:.32}", fact(GuestJob::KEY_FACT).map_or_else(of_trial, str::to_owned));
+    let post = Post { to: &to, id: &id, traceparent: fact("traceparent"), body: body(job).into() };
+    let (head, answer) = match post.send(guest, output_bytes).await? {
+        Ok(response) => response.into_parts(),
+        Err(why) => return retry(format!("POST {}: {why}", to.url), None),
+    };
+    let status = head.status;
+    if status.is_success() {
+        // The application has done the work, so a bad body must not repeat the job.
+        let Some(why) = answer.cut else { return Ok(Ok(answer.bytes)) };
+        guest.log.line("WARN", &format!("the response's body is not kept as the result: {why}"));
+        return Ok(Ok(Vec::new()));
+    }
+    let text = guest.log.scrub().message(String::from_utf8_lossy(&answer.bytes).into_owned(), SHOWN_BYTES);
+    let mut message = format!("POST {}: status {}{}", to.url, status.as_u16(), advice(status));
+    for (place, word) in text.split_whitespace().enumerate() {
+        message.extend([if place == 0 { ": " } else { " " }, word]);
+    }
+    if is_final(status) {
+        return Ok(Err(Failure::Permanent(message)));
+    }
+    let backoff: u64 = fact(GuestJob::BACKOFF_FACT).and_then(|ms| ms.parse().ok()).unwrap_or(0);
+    let bounded = |ms: u64| ms.clamp(backoff, backoff.saturating_add(BEYOND_BACKOFF_MS_MAX));
+    retry(message, retry_after_ms(&head.headers).map(bounded))
+}
+
+/// Whether the application rejects this job itself, so that no retry can help.
+///
+/// 401, 403 and 404 are about the deployment: a secret in rotation, or a route that is not there yet. They hit every job
+/// of the kind, and pass once the deployment is done. If they don't, the jobs become dead letters after their attempts.
+fn is_final(status: StatusCode) -> bool {
+    status.is_client_error() && !matches!(status.as_u16(), 401 | 403 | 404 | 408 | 425 | 429)
+}
+
+fn advice(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        300..=399 => " (redirects are not followed: set webhook.url to the final URL)",
+        401 | 403 => " (check that the application has the same secret, and needs no login or CSRF token)",
+        _ => "",
+    }
+}
+
+/// The job as a JSON object. A payload that is JSON is its last value, byte for byte.
+fn body(job: &GuestJob) -> Vec<u8> {
+    let meta: BTreeMap<&str, &str> = job.meta.iter().map(|(key, value)| (&**key, &**value)).collect();
+    let head = json!({
+        "kind": job.kind, "id": job.id, "queue": job.queue, "attempt": job.attempt, "max_attempts": job.max_attempts,
+        "enqueued_at": rfc3339(job.enqueued_ms), "meta": meta,
+    });
+    let mut body = head.to_string();
+    body.pop();
+    match std::str::from_utf8(&job.payload) {
+        Ok("") => body.push_str(",\"payload\":null}"),
+        Ok(text) if serde_json::from_str::<IgnoredAny>(text).is_ok() => {
+            body.extend([",\"payload\":", text, "}"]);
+        }
+        _ => body.extend([",\"payload_base64\":\"", &BASE64_STANDARD.encode(&job.payload), "\"}"]),
+    }
+    body.into_bytes()
+}
+
+/// The wait that `Retry-After` asks for. A date counts from the response's own `Date`, because clocks differ.
+fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
+    let text = |name: HeaderName| Some(headers.get(name)?.to_str().ok()?.trim());
+    let ms_of = |date: &str| {
+        let time = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;
+        u64::try_from(time.as_millisecond()).ok()
+    };
+    let asked = text(RETRY_AFTER)?;
+    if let Ok(seconds) = asked.parse::<u64>() {
+        return Some(seconds.saturating_mul(1_000));
+    }
+    Some(ms_of(asked)?.saturating_sub(text(DATE).and_then(ms_of).unwrap_or_else(clock::wall_ms)))
+}

@@ -1,0 +1,184 @@
+//! The request of a webhook handler: where it goes, its signature by Standard Webhooks, and its response.
+
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};
+use bytes::Bytes;
+use hourhand_core::clock;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use http_body_util::{BodyExt, Full};
+use ring::hmac;
+
+use super::PATH_BYTES_MAX;
+use super::body::Outgoing;
+use super::send::{self, ResponseBody};
+use super::target::Target;
+use crate::attempt::guest::GuestState;
+use crate::grants::{Origin, SecretText};
+use crate::limits::host_usage;
+
+/// The shortest signing key, in bytes.
+const KEY_BYTES_MIN: usize = 16;
+
+/// The URL of a webhook.
+#[derive(Debug, Clone, PartialEq)]
+pub struct WebhookUrl {
+    uri: Uri,
+    /// Its scheme, host and port.
+    pub origin: Origin,
+}
+
+impl WebhookUrl {
+    /// Parses an absolute URL.
+    ///
+    /// # Errors
+    /// What is wrong with it. The message doesn't quote the URL, which may contain a token.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let wrong = |why: &str| format!("expected a URL such as \"https://shop.example.com/jobs\": {why}");
+        let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
+        if text.len() > PATH_BYTES_MAX || !text.bytes().all(is_plain) {
+            return Err(wrong("it may have 16 KiB; percent-encode spaces, # and characters beyond ASCII"));
+        }
+        let uri: Uri = text.parse().map_err(|error| wrong(&format!("{error}")))?;
+        let origin = Target::of(&uri).map_err(|why| wrong(&why))?.origin();
+        if origin.host.contains('*') {
+            return Err(wrong("its host is one name, without *"));
+        }
+        Ok(Self { uri, origin })
+    }
+}
+
+/// Without the query, which may contain a token.
+impl std::fmt::Display for WebhookUrl {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}{}", self.origin, self.uri.path())
+    }
+}
+
+/// What a webhook handler posts its jobs to.
+#[derive(Debug, Clone, PartialEq)]
+pub struct WebhookGrant {
+    /// The URL.
+    pub url: WebhookUrl,
+    /// Further headers, with names in lower case.
+    pub headers: Vec<(String, String)>,
+    /// The secrets that sign each request. Commands that send nothing have none.
+    pub secrets: Vec<SecretText>,
+}
+
+impl WebhookGrant {
+    /// The headers that the runner sets.
+    pub const HEADERS: [&str; 5] =
+        ["content-type", "traceparent", "webhook-id", "webhook-signature", "webhook-timestamp"];
+
+    /// The signing key in a secret.
+    ///
+    /// # Errors
+    /// What the secret is instead, without its value.
+    pub fn key(secret: &SecretText) -> Result<Vec<u8>, String> {
+        let wrong = |got: &str| {
+            format!(
+                "expected whsec_ and at least {KEY_BYTES_MIN} bytes in base64, got {got}: make one with \
+                 `echo whsec_$(openssl rand -base64 32)`"
+            )
+        };
+        let text = secret.0.strip_prefix("whsec_").ok_or_else(|| wrong("a secret without whsec_"))?;
+        let key = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
+        match key.map_err(|_| wrong("other text after whsec_"))? {
+            key if key.len() < KEY_BYTES_MIN => Err(wrong("a shorter key")),
+            key => Ok(key),
+        }
+    }
+
+    fn signature(&self, id: &str, body: &[u8]) -> Signature {
+        let seconds = clock::wall_ms() / 1_000;
+        let signed = |key: Vec<u8>| {
+            let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &key));
+            mac.update(format!("{id}.{seconds}.").as_bytes());
+            mac.update(body);
+            format!("v1,{}", BASE64_STANDARD.encode(mac.sign()))
+        };
+        let all: Vec<String> = self.secrets.iter().flat_map(Self::key).map(signed).collect();
+        Signature { seconds, list: all.join(" ") }
+    }
+}
+
+/// An extension of a request. Only the network turns it into headers, so no journal has a valid signature.
+#[derive(Clone)]
+pub(super) struct Signature {
+    seconds: u64,
+    list: String,
+}
+
+impl Signature {
+    pub(super) fn add_to(self, headers: &mut HeaderMap) {
+        headers.insert("webhook-timestamp", self.seconds.into());
+        if let Ok(list) = HeaderValue::try_from(self.list) {
+            headers.insert("webhook-signature", list);
+        }
+    }
+}
+
+/// One request.
+pub(crate) struct Post<'a> {
+    pub(crate) to: &'a WebhookGrant,
+    pub(crate) id: &'a str,
+    pub(crate) traceparent: Option<&'a str>,
+    pub(crate) body: Bytes,
+}
+
+/// The body of a response, as far as it was read.
+pub(crate) struct Received {
+    pub(crate) bytes: Vec<u8>,
+    /// Why the rest is missing.
+    pub(crate) cut: Option<String>,
+}
+
+impl Post<'_> {
+    /// Sends the request, and reads at most `bytes_max` of the response's body. Once the status has come, no failure
+    /// hides it. The inner error is why no response came, and the outer one a limit of the runner.
+    pub(crate) async fn send(
+        self,
+        guest: &mut GuestState,
+        bytes_max: usize,
+    ) -> wasmtime::Result<Result<Response<Received>, String>> {
+        let hooks = &mut guest.capabilities.http.hooks;
+        let (job, io) = (Arc::clone(&hooks.calls().0), hooks.io());
+        let _held = job.hold_bytes(self.body.len());
+        guest.usage.count_soon();
+        host_usage::after_call(guest)?;
+
+        let mut request = Request::post(&self.to.url.uri)
+            .header(CONTENT_TYPE, "application/json")
+            .header(CONTENT_LENGTH, self.body.len())
+            .header("webhook-id", self.id)
+            .extension(self.to.signature(self.id, &self.body));
+        let further = self.to.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        for (name, value) in further.chain(self.traceparent.map(|value| ("traceparent", value))) {
+            request = request.header(name, value);
+        }
+        let body = Full::new(self.body).map_err(|never| match never {}).boxed_unsync();
+        let request = request.body(Outgoing::new(body, io))?;
+        let (head, mut body) = match send::send(Arc::clone(&job), request, None).await {
+            Ok(response) => response.into_parts(),
+            Err(error) => return Ok(Err(error.why)),
+        };
+        let mut bytes = Vec::new();
+        let read = tokio::time::timeout(job.remaining(), read(&mut body, &mut bytes, bytes_max)).await;
+        let cut = read.unwrap_or_else(|_| Err("it did not end within the job's timeout".to_owned())).err();
+        body.leave();
+        Ok(Ok(Response::from_parts(head, Received { bytes, cut })))
+    }
+}
+
+async fn read(body: &mut ResponseBody, bytes: &mut Vec<u8>, bytes_max: usize) -> Result<(), String> {
+    while let Some(frame) = body.frame().await.map_err(|error| error.why)? {
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if bytes.len() > bytes_max {
+            bytes.truncate(bytes_max);
+            return Err(format!("it is over the output limit of {bytes_max} bytes"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,321 @@
+//! Handlers that are a manifest with `[webhook]`: their requests, what each response does to a job, and their versions.
+
+use std::fs::{self, File};
+use std::time::{Duration, SystemTime};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hourhand::handlers::sha256_of;
+use serde_json::{Value, json};
+
+use super::scrubbing::Stored;
+use crate::commands::cli::text;
+use crate::examples::webhook::{assert_verified, first_retry};
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::guests::guest;
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::web::{Reply, Seen, Web};
+use crate::harness::waiting::eventually;
+
+const LONG: Duration = Duration::from_secs(120);
+const SECRETS: [(&str, &str); 4] = [
+    ("key", "whsec_+/8gYSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3cgISE="),
+    ("old", "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI"),
+    ("token", "the-token-of-a-gateway"),
+    ("short", "whsec_aHVzaA=="),
+];
+
+on_both_stores! {
+    a_job_keeps_its_webhook_id_and_no_other_job_has_it
+}
+
+/// Writes the settings: all secrets, and this text.
+fn settings(here: &Hourhand, more: &str) {
+    let mut text = format!("{more}\n[secrets]\n");
+    for (name, value) in SECRETS {
+        let file = here.dir.path().join(name);
+        fs::write(&file, value).unwrap();
+        text += &format!("{name} = {{ file = '{}' }}\n", file.display());
+    }
+    fs::write(here.dir.path().join("hourhand.toml"), text).unwrap();
+}
+
+/// Moves a file in. It is old, so a runner reads it at once. Returns its hash.
+fn put(here: &Hourhand, name: &str, bytes: impl AsRef<[u8]>) -> String {
+    let staged = here.handlers().join(".staged");
+    fs::write(&staged, &bytes).unwrap();
+    File::options().write(true).open(&staged).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    fs::rename(staged, here.handlers().join(name)).unwrap();
+    sha256_of(bytes.as_ref())
+}
+
+fn table(url: &str) -> String {
+    format!("[webhook]\nurl = '{url}'\nsecret = 'key'\n")
+}
+
+fn job_of(seen: &Seen) -> Value {
+    serde_json::from_slice(&seen.body).unwrap()
+}
+
+#[test]
+fn the_request_is_signed_and_the_response_decides() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let wait = |status, value: &str| {
+        let date = ("Date", "Sun, 06 Nov 1994 08:00:00 GMT".to_owned());
+        Reply::Plain(status, vec![("Retry-After", value.to_owned()), date], Vec::new())
+    };
+    let web = Web::start(move |seen| match job_of(seen)["id"].as_str().unwrap() {
+        "large" => Reply::text("x".repeat(2_000)),
+        "cut" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+        "stalls" => Reply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
+        "silent" => Reply::Stall(Vec::new()),
+        "closes" => Reply::Close,
+        "soon" => wait(429, "0"),
+        "later" => wait(503, "1800"),
+        "date" => wait(503, "Sun, 06 Nov 1994 08:40:00 GMT"),
+        "never" => wait(429, "18446744073709551615"),
+        "nonsense" => wait(429, "-1"),
+        id => match id.parse() {
+            Ok(status) => {
+                let body = format!("no\n  {} {}", SECRETS[2].1, "y".repeat(900));
+                Reply::Plain(status, vec![("Location", "/moved".to_owned())], body.into_bytes())
+            }
+            Err(_) => Reply::text(r#"{"closed": true}"#),
+        },
+    });
+    settings(&here, "");
+    let manifest = format!(
+        "output = '1KiB'\nrecord = 'all'\nrecord_without = ['/pin']\nretry = {{ base = '10m', jitter = 0 }}\n\
+         [webhook]\nurl = '{}'\nsecret = ['old', 'key']\nheaders = {{ X-Tenant = 'shop' }}\n\
+         [allow.secrets]\ntoken = {{ to = '{}', header = 'authorization', format = 'Bearer {{}}' }}\n",
+        web.url("/jobs?code=hush"),
+        web.url("")
+    );
+    put(&here, "hook.toml", manifest);
+    let _runner = here.runner(&[]);
+
+    let retried =
+        [301, 302, 307, 308, 401, 403, 404, 408, 425, 429, 500, 503].map(|status| status.to_string());
+    let dead = ["400", "409", "410", "422"];
+    let minutes =
+        [("soon", 10), ("later", 30), ("date", 40), ("never", 130), ("nonsense", 10), ("closes", 10)];
+    let ids = retried.iter().map(String::as_str).chain(dead).chain(minutes.map(|(id, _)| id));
+    let mut jobs: Vec<Value> =
+        ids.chain(["large", "cut"]).map(|id| json!({"kind": "hook", "id": id})).collect();
+    jobs.push(json!({"kind": "hook", "id": "silent", "timeout": "500ms"}));
+    jobs.push(json!({"kind": "hook", "id": "stalls", "timeout": "3s"}));
+    jobs.push(json!({"kind": "hook", "id": "bytes", "payload_base64": "/wA="}));
+    let (id, payload) = ("é. \"7\"", " {\"n\": 1.10,  \"big\": 12345678901234567890123, \"pin\": 987}\n");
+    let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    jobs.push(json!({
+        "kind": "hook", "id": id, "queue": "q", "meta": {"a": "b"}, "traceparent": trace,
+        "payload_base64": BASE64_STANDARD.encode(payload),
+    }));
+    fs::write(here.dir.path().join("jobs.json"), json!(jobs).to_string()).unwrap();
+    here.ok(&["enqueue", "--ndjson", "jobs.json"]);
+
+    assert_eq!(here.job_in(id, "completed", LONG)["result"], r#"{"closed": true}"#);
+    let sent = |id: &str| web.seen().into_iter().find(|seen| job_of(seen)["id"] == id).unwrap();
+    let (seen, job) = (sent(id), job_of(&sent(id)));
+    assert!(text(&seen.body).ends_with(&format!(",\"payload\":{payload}}}")), "{job}");
+    let fields = ["kind", "queue", "attempt", "max_attempts", "meta"].map(|key| job[key].clone());
+    assert_eq!(json!(fields), json!(["hook", "q", 1, 5, {"a": "b"}]));
+    assert_eq!(job["enqueued_at"], here.job(id)["enqueued_at"]);
+    let headers = ["content-type", "traceparent", "x-tenant", "authorization"].map(|name| seen.header(name));
+    assert_eq!(headers, ["application/json", trace, "shop", "Bearer the-token-of-a-gateway"].map(Some));
+
+    for status in &retried {
+        let (message, seconds) = first_retry(&here, status);
+        assert!(message.starts_with(&format!("POST {}: status {status}", web.url("/jobs"))), "{message}");
+        assert_eq!(seconds, 600);
+    }
+    for status in dead {
+        let job = here.job_in(status, "dead", LONG);
+        let message = job["error"]["message"].as_str().unwrap();
+        assert!(
+            message.contains(&format!("{status}: no (secret token) yyy")) && message.len() < 700,
+            "{message}"
+        );
+    }
+    for (id, minutes) in minutes.into_iter().chain([("silent", 10)]) {
+        assert_eq!(first_retry(&here, id).1, minutes * 60, "{id}");
+    }
+    for id in ["large", "cut", "stalls"] {
+        assert_eq!(here.job_in(id, "completed", LONG)["result"], Value::Null);
+        assert!(here.ok(&["job", "logs", id]).contains("is not kept as the result"), "{id}");
+    }
+    here.job_in("bytes", "completed", LONG);
+    let (bytes, empty) = (job_of(&sent("bytes")), job_of(&sent("cut")));
+    assert_eq!((&bytes["payload_base64"], bytes.get("payload")), (&json!("/wA="), None));
+    assert_eq!(empty.get("payload"), Some(&Value::Null));
+
+    let all = web.seen();
+    assert!(all.iter().all(|seen| seen.method == "POST" && seen.target == "/jobs?code=hush"));
+    // The library reads the file `key`. Either secret verifies each request.
+    assert_verified(&here, &all);
+    for id in [id, "date", "large", "422"] {
+        assert_eq!(here.json(&["job", "replay", id])["same"], true, "{id}");
+    }
+    fs::write(here.dir.path().join("key"), SECRETS[1].1).unwrap();
+    assert_verified(&here, &all);
+    let journal = Stored::open(&store).journal("q", id);
+    assert!(journal.contains("webhook-id") && !journal.contains("webhook-signature"), "{journal}");
+    assert!(!journal.contains(" 987}") && !journal.contains(":987"), "{journal}");
+    let sent_once = |id: &str| web.seen().iter().filter(|seen| job_of(seen)["id"] == id).count() == 1;
+    assert!([id, "date", "large", "422"].into_iter().all(sent_once), "a replay sends nothing");
+}
+
+fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let web = Web::start(|seen| match job_of(seen) {
+        job if job["payload"] == "bad" => Reply::status(422),
+        job => Reply::status(if job["attempt"] == 1 { 503 } else { 204 }),
+    });
+    settings(&here, "");
+    put(&here, "hook.toml", format!("retry.base = '1ms'\n{}", table(&web.url("/"))));
+    let _runner = here.runner(&[]);
+    // The one id of all requests that this command leads to.
+    let id_after = |args: &[&str], queue: &str, state: &str| {
+        let before = web.seen().len();
+        here.ok(args);
+        eventually(state, LONG, || {
+            (here.json(&["job", "show", "j", "--queue", queue])["state"] == state).then_some(())
+        });
+        let seen = web.seen().split_off(before);
+        let id = seen[0].header("webhook-id").unwrap().to_owned();
+        assert!(seen.iter().all(|seen| seen.header("webhook-id") == Some(&id)), "{seen:?}");
+        assert_eq!(seen.len(), if state == "dead" { 1 } else { 2 });
+        id
+    };
+    let retry = ["job", "retry", "j", "--queue", "hook"];
+    let again = |payload| ["enqueue", "hook", payload, "--id", "j", "--on-conflict", "replace"];
+    let mut ids = vec![
+        id_after(&again("1"), "hook", "completed"),
+        id_after(&retry, "hook", "completed"),
+        id_after(&retry, "hook", "completed"),
+        id_after(&again("1"), "hook", "completed"),
+        id_after(&["job", "edit", "j", "2", "--retry"], "hook", "completed"),
+        id_after(&["enqueue", "hook", "1", "--id", "j", "--queue", "other"], "other", "completed"),
+        id_after(&again("\"bad\""), "hook", "dead"),
+    ];
+    assert_eq!(ids[6], id_after(&retry, "hook", "dead"));
+    let all = ids.clone();
+    ids.sort();
+    ids.dedup();
+    assert_eq!(ids.len(), all.len(), "{all:?}");
+}
+
+#[test]
+fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let web = Web::start(|seen| Reply::text(&seen.target[1..]));
+    let deploy = |name: &str, version: &str| put(&here, name, table(&web.url(&format!("/{version}"))));
+    settings(&here, "");
+    put(&here, "echo.toml", table(&web.url("/0")).replace("'key'", "'lost'"));
+    put(&here, "stray.toml", "[allow.secrets]\nwebhook = 'read'");
+    put(&here, "schedules.toml", "[webhook]\nkind = 'echo'\ncron = '0 0 1 1 *'\n");
+    here.ok(&["enqueue", "echo", "--id", "early"]);
+    let runner = here.runner(&[]);
+    let logs = |text: &str| eventually(text, LONG, || runner.log().contains(text).then_some(()));
+    // The module `echo` returns this payload.
+    let version = || here.json(&["enqueue", "echo", "module", "--wait"])["result"].clone();
+    let serves = |wanted: &str| eventually(wanted, LONG, || (version() == wanted).then_some(()));
+    let succeeds =
+        |args: &[&str]| eventually(args[1], LONG, || here.run(args).status.success().then_some(()));
+
+    logs("got lost");
+    let listed = text(&here.run(&["handler", "list"]).stdout);
+    assert!(
+        listed.contains("got lost") && !listed.contains("stray") && !listed.contains("schedules"),
+        "{listed}"
+    );
+    let one = deploy("echo.toml", "1");
+    assert_eq!(here.job_in("early", "completed", LONG)["attempt"], 1);
+    deploy("echo.toml", "2");
+    serves("2");
+    put(&here, "echo.toml", "[webhook]\nurl = '");
+    logs("echo.toml:2: not valid TOML");
+    assert_eq!(version(), "2");
+    // A pin without copies, as if written by hand.
+    put(&here, "echo.pin", &one);
+    serves("1");
+    here.ok(&["handler", "unpin", "echo"]);
+
+    put(&here, "echo.wasm", fs::read(guest("echo")).unwrap());
+    deploy("echo.toml", "3");
+    logs("echo.toml has [webhook], and there is also the module echo.wasm");
+    put(&here, "echo.toml", "timeout = '9s'");
+    serves("module");
+    succeeds(&["handler", "rollback", "echo", "--to", &one]);
+    serves("1");
+    here.ok(&["handler", "unpin", "echo"]);
+    deploy("echo.toml", "4");
+    fs::remove_file(here.handlers().join("echo.wasm")).unwrap();
+    serves("4");
+
+    deploy("echo.next.toml", "5");
+    succeeds(&["handler", "canary", "echo", "--shadow"]);
+    eventually("the shadow differs", LONG, || {
+        assert_eq!(version(), "4");
+        (here.json(&["handler", "canary", "echo"])["shadow"]["different"].as_u64()? > 0).then_some(())
+    });
+    assert!(web.seen().iter().all(|seen| seen.target != "/5"), "a shadow sends nothing");
+    here.ok(&["handler", "canary", "echo", "--percent", "100"]);
+    serves("5");
+}
+
+#[test]
+fn check_names_what_is_wrong_and_the_ceiling_rules() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let web = Web::start(|_| Reply::text("done"));
+    let good = table(&web.url("/"));
+    let said = |args: &[&str]| {
+        let output = here.run(args);
+        (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
+    };
+    let with_secret = |secret| good.replace("'key'", secret);
+    for (ceiling, manifest, expected) in [
+        ("", "timeout = '1s'".to_owned(), "it has no table [webhook]"),
+        ("", "webhook = {}".to_owned(), "got no url and no secret"),
+        ("", table("shop/jobs"), "webhook.url: expected a URL"),
+        ("", table("http://ada:hunter2@localhost/"), "put credentials into a header"),
+        ("", table("https://*.localhost/"), "its host is one name"),
+        ("", with_secret("{ env = 'KEY' }"), "the name of a secret that hourhand.toml defines"),
+        ("", with_secret("'whsec_hunter2'"), "got a secret itself"),
+        ("", with_secret("[]"), "expected 1 to 4 secrets"),
+        ("", with_secret("'token'"), "got a secret without whsec_"),
+        ("", with_secret("'short'"), "got a shorter key"),
+        ("", format!("{good}headers = {{ Webhook-Id = 'a' }}"), "which the runner sets"),
+        ("", format!("{good}headers = {{ a = \"b\\nc\" }}"), "expected printable ASCII"),
+        ("", format!("{good}[allow]\nstate = true"), "allow.state: remove it"),
+        ("", format!("{good}[allow]\nsecrets = ['token']"), "no code that reads a secret"),
+        ("ceiling.allow.http = []", good.clone(), "is not allowed by [ceiling.allow] http"),
+        ("ceiling.allow.secrets = ['old']", good.clone(), "key is not allowed by [ceiling.allow] secrets"),
+    ] {
+        settings(&here, ceiling);
+        here.manifest("hook", &manifest);
+        let (code, said) = said(&["handler", "check", "handlers/hook.toml"]);
+        assert!(code == 2 && said.contains(expected) && !said.contains("hunter2"), "{manifest}: {said}");
+    }
+    let run = ["handler", "run", "handlers/hook.toml"];
+    for ceiling in ["ceiling.private = []", "ceiling.allow.http = ['http://*:*']"] {
+        settings(&here, ceiling);
+        assert!(said(&run).1.contains("127.0.0.1 is not public"), "{ceiling}");
+    }
+    assert_eq!(web.connections(), 0);
+    settings(&here, "");
+    assert!(here.ok(&run).contains("done"));
+    fs::remove_file(here.dir.path().join("key")).unwrap();
+    let checked = here.json(&["handler", "check", "handlers/hook.toml"]);
+    assert_eq!((&checked["form"], &checked["kinds"]), (&json!("webhook"), &json!(["hook"])));
+    assert!(checked["notes"][0].as_str().unwrap().contains("without the secret key"), "{checked}");
+
+    here.ok(&["handler", "new", "order.close", "--lang", "webhook"]);
+    let mut test = here.command(&["handler", "test"]);
+    let tested = test.current_dir(here.dir.path().join("order.close")).env("WEBHOOK_SECRET", SECRETS[0].1);
+    let tested = tested.output().unwrap();
+    assert!(tested.status.success(), "{tested:?}");
+}
