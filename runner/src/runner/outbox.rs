@@ -136,6 +136,10 @@ impl OutboxDrainer {
         self.losses.look(&self.link, &self.name).await;
         let has_work = has_rows || self.losses.is_in_doubt();
         self.may_have_rows.store(has_work, SeqCst);
+        if has_work && self.link.health.is_failing() {
+            // A runner that is cut off from the store must not keep the others from their turns while it waits.
+            Mark::read(&*self.link.store, &self.name).await?;
+        }
         let mut has_more = false;
         if has_work && let Some(mut drain) = self.table.drain().await? {
             let counts;
