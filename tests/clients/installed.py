@@ -1,4 +1,4 @@
-"""Uses the installed package against a runner that has the handlers `echo` and `terse`, and drains OUTBOX_DB."""
+"""Uses the installed package against a runner that has the handler `echo`, and drains the outbox table in OUTBOX_DB."""
 
 import os
 import sqlite3
@@ -34,7 +34,7 @@ assert jobs.cancel("py-none") == jobs.reschedule("py-none", delay=0) == "not_fou
 jobs.enqueue("echo", id=many[1].id, queue="py", delay="1h")
 assert error_of(RequestError, jobs.cancel, many[1].id).status == 409
 assert error_of(RequestError, Client(f"{os.environ['HOURHAND_URL']}/wrong").cancel, "py-none").status == 404
-large = jobs.enqueue("terse", "x" * 5000)
+large = jobs.enqueue("echo", "x" * 5000)
 assert "was not kept" in str(error_of(RequestError, jobs.result, large.id, timeout="2m"))
 
 db = sqlite3.connect(os.environ["OUTBOX_DB"], timeout=60)
