@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 from ._settings import DAY_MS, NAME, NAME_RULE
 
-_DELAY_MS_MAX = 36525 * DAY_MS
+DELAY_MS_MAX = 36525 * DAY_MS
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 _KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
 _RUNNERS_OWN = ("depth", "parent", "receipt", "outbox_row")
@@ -31,7 +31,7 @@ def check_id(id: str) -> None:
 
 
 def check_due(ahead_ms: int) -> None:
-    require(ahead_ms <= _DELAY_MS_MAX, "due time: expected at most 100 years ahead")
+    require(ahead_ms <= DELAY_MS_MAX, "due time: expected at most 100 years ahead")
 
 
 def check_limits(attempts: int | None, timeout_ms: int | None) -> None:

@@ -120,7 +120,7 @@ def test_wrong_settings_are_named_and_not_shown(url, token, names):
 
 
 def test_many_jobs_are_split_and_an_error_says_how_far_they_came():
-    jobs = [{"kind": "a", "id": str(n), "payload": b"x" * (200_000 if n > 250 else 1)} for n in range(254)]
+    jobs = [{"kind": "a", "id": str(n), "payload": b"x" * (150_000 if n > 250 else 1)} for n in range(254)]
     refused = {"status": 403, "json": {"detail": "Bearer secret may not"}}
     with serving(created, created, created, refused) as server, pytest.raises(RequestError) as raised:
         Client(server.url, "secret").enqueue_many(iter(jobs))

@@ -132,7 +132,7 @@ class Client:
             except (KeyError, TypeError, ValueError):
                 return None
 
-        body = b",".join(job.json() for job in jobs)
+        body = b",".join(job.json for job in jobs)
         is_safe = all(map(self._is_safe_to_repeat, jobs))
         return self._change("enqueued", jobs, "/v1/jobs", read, b"[%s]" % body if is_list else body, is_safe)
 
@@ -156,7 +156,12 @@ class Client:
 
     def _reschedule(self, job: Checked) -> Rescheduled:
         def read(answer: Answer) -> Rescheduled | None:
-            return "rescheduled" if answer.status == 200 and "state" in answer.json else _missed(answer)
+            match answer.status, answer.json:
+                # With 404, the job has ended since, and its record is gone.
+                case (200, {"state": _}) | (404, {"result": "rescheduled"}):
+                    return "rescheduled"
+                case _:
+                    return _missed(answer)
 
         return self._change("rescheduled", [job], _target(job, "reschedule"), read)
 

@@ -5,6 +5,7 @@ import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cached_property
 from typing import Any, Literal, TypedDict
 
 from .. import _host, _rules
@@ -13,7 +14,7 @@ from .._rules import require
 from .._values import Duration, duration_ms, instant, instant_ms, text, to_bytes, to_json, whole
 
 _JOBS_AT_ONCE = 250
-_PAYLOAD_BYTES_AT_ONCE = 256 << 10
+_BYTES_AT_ONCE = 256 << 10
 
 
 class JobOptions(TypedDict, total=False):
@@ -90,6 +91,7 @@ class Checked:
             keys["at"] = instant(self.keys["at"]).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         return keys
 
+    @cached_property
     def json(self) -> bytes:
         if not self.payload:
             return to_json(self.written())
@@ -111,7 +113,9 @@ def _value(name: str, value: Any) -> object:
     if name == "max_attempts":
         return whole(name, value, 0, 2**32 - 1)
     if name == "meta":
-        return {text("key of meta", key): text(f"meta {key}", each) for key, each in dict(value).items()}
+        if not hasattr(value, "items"):
+            raise TypeError(f"meta: expected a dict, got {type(value).__name__}")
+        return {text("key of meta", key): text(f"meta {key}", each) for key, each in value.items()}
     return text(name, value)
 
 
@@ -158,7 +162,8 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     if "traceparent" in keys:
         _rules.check_text("traceparent", keys["traceparent"], 128)
     if "expires_in" in keys:
-        require(keys["expires_in"] > max(_ahead_ms(keys), 0), "expires_in: expected longer than until the job is due")
+        is_in_time = max(_ahead_ms(keys), 0) < keys["expires_in"] <= _rules.DELAY_MS_MAX
+        require(is_in_time, "expires_in: expected longer than until the job is due, and at most 100 years")
     return job
 
 
@@ -182,10 +187,10 @@ def portions(jobs: Iterable[Checked]) -> Iterator[list[Checked]]:
     portion: list[Checked] = []
     size = 0
     for job in jobs:
-        size += len(job.payload)
-        if portion and (len(portion) == _JOBS_AT_ONCE or size > _PAYLOAD_BYTES_AT_ONCE):
+        size += len(job.json)
+        if portion and (len(portion) == _JOBS_AT_ONCE or size > _BYTES_AT_ONCE):
             yield portion
-            portion, size = [], len(job.payload)
+            portion, size = [], len(job.json)
         portion.append(job)
     if portion:
         yield portion

@@ -32,9 +32,9 @@ class _Table:
 
     def _arguments(self, action: Action, jobs: list[Checked]) -> tuple[object, ...]:
         """The arguments of `execute`. The jobs are parameters, and never part of the statement."""
-        texts = {f"job{number}": job.json().decode() for number, job in enumerate(jobs, 1)}
+        texts = {f"job{number}": job.json.decode() for number, job in enumerate(jobs, 1)}
         placeholder = _PLACEHOLDERS.get(self._package, "%s")
-        rows = ", ".join(f"('{action}', {placeholder.format(number + 1)})" for number in range(len(jobs)))
+        rows = ", ".join(f"('{action}', {placeholder.format(number)})" for number in range(1, len(jobs) + 1))
         statement = f"insert into hourhand_outbox (action, job) values {rows}"
         if self._package == "sqlalchemy":
             return importlib.import_module("sqlalchemy").text(statement), texts
