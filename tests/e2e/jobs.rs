@@ -3,6 +3,7 @@
 pub(crate) mod cancelling;
 pub(crate) mod effects;
 pub(crate) mod exactly_once;
+pub(crate) mod expressions;
 pub(crate) mod first_job;
 pub(crate) mod fixed_ids;
 pub(crate) mod keys;

@@ -33,7 +33,7 @@ fn a_check_tells_a_command_from_a_handler_and_what_each_needs() {
     }
     here.install("tick", "tick");
     let tick = here.json(&["handler", "check", "handlers/tick.wasm"]);
-    let fires = json!({"cron": "@every 10s", "tz": "UTC", "words": "every 10s"});
+    let fires = json!({"cron": "@every 10s", "tz": "UTC", "words": "every 10s", "warnings": []});
     assert_eq!((&tick["gets"][0]["schedule"], &echo["gets"][0]["schedule"]), (&fires, &json!(null)));
 }
 

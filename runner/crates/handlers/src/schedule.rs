@@ -25,7 +25,7 @@ pub use overlap::LeftOut;
 pub use record::{CLOCK_MS, Declared, LastRun, Origin, Record, Upheld};
 pub use slots::{is_missed, unseen};
 pub use spent::Spent;
-pub use times::Times;
+pub use times::{Times, zone_data};
 pub use wanted::{Wanted, Wrong};
 
 /// The file in a directory of handlers that has schedules.

@@ -143,10 +143,10 @@ fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
     let (mut wanted, mut is_fine) = (Wanted::default(), true);
     for key in Wanted::KEYS {
         let value = keys.take(key, |item| {
-            let read = if key == "payload" {
-                payload(&item)
-            } else {
-                item.text("a text in quotes").map(str::to_owned)
+            let read = match (key, item.value()) {
+                ("payload", _) => payload(&item),
+                ("cron" | "until", DeValue::Datetime(time)) => Some(time.to_string()),
+                _ => item.text("a text in quotes").map(str::to_owned),
             };
             is_fine &= read.is_some();
             read

@@ -56,7 +56,8 @@ pub(crate) enum CronCommand {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Expressions: \"0 2 * * *\" (minute, hour, day, month, weekday), the same with seconds first, \
-                        \"@daily\", \"@every 30s\", or a single time such as \"2026-12-31 18:00\"."
+                        \"@daily\", \"@every 30s\", or a single time such as \"2026-12-31 18:00\". The forms of Kubernetes, Spring, \
+                        Quartz and AWS work too."
 )]
 pub(crate) struct AddArgs {
     /// Name of the schedule
@@ -83,7 +84,7 @@ pub(crate) struct AddArgs {
     /// Start each job up to so much later, by chance
     #[arg(long, value_name = "DURATION")]
     jitter: Option<String>,
-    /// Last moment at which it fires
+    /// Last moment or day on which it fires
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
 }
@@ -213,6 +214,7 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     for surprise in &warnings {
         note(&format!("warning: {surprise}"));
     }
+    note_translation(&args.cron, &times);
     let name = args.name.as_str();
     context.out.answer(&ScheduleAnswer { name, result, warnings }, &format!("{name} {result}"));
     if is_paused {
@@ -230,6 +232,12 @@ fn times_of(schedule: &Schedule) -> Result<Times, CliError> {
     schedule.times().map_err(CliError::failed)
 }
 
+fn note_translation(written: &str, times: &Times) {
+    if written.trim() != times.expression() {
+        note(&format!("read as {:?} in {}", times.expression(), times.zone()));
+    }
+}
+
 fn note_paused(name: &Name) {
     note(&format!("{name} is paused and does not fire: hourhand cron resume {name}"));
 }
@@ -241,6 +249,7 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
         tz: &'a str,
         words: String,
         items: Vec<crate::json::schedule_out::SlotOut>,
+        warnings: &'a [String],
     }
     let from_ms = match &args.from {
         Some(text) => hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?,
@@ -260,23 +269,24 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
             (record.schedule.cron.clone(), times_of(&record.schedule)?, record.schedule.until_ms, spent)
         }
         _ => {
-            let tz = args.tz.as_deref().unwrap_or("UTC");
-            let times = Times::parse(&args.what, tz).map_err(|(key, error)| match key {
+            let times = Times::parse(&args.what, args.tz.as_deref()).map_err(|(key, error)| match key {
                 "tz" => flag("--tz", &error),
                 _ => CliError::usage(error),
             })?;
+            note_translation(&args.what, &times);
             (args.what.clone(), times, None, Spent::default())
         }
     };
     let items = slots(&times, from_ms, args.count as usize, until_ms, &spent);
+    let warnings = &times.surprises(from_ms, until_ms);
     if context.out.json() {
-        context.out.value(&Next { cron: &cron, tz: times.zone(), words: times.in_words(), items });
+        context.out.value(&Next { cron: &cron, tz: times.zone(), words: times.in_words(), items, warnings });
     } else if items.is_empty() {
         note("it fires no more");
     } else {
         items.iter().for_each(|slot| context.out.line(&format!("{}  {}", slot.at, slot.local)));
     }
-    for surprise in times.surprises(from_ms, until_ms) {
+    for surprise in warnings {
         note(&format!("warning: {surprise}"));
     }
     Ok(())

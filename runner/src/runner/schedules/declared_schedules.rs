@@ -363,12 +363,17 @@ fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Warns of the new and changed schedules whose settings work against each other.
+/// Warns of the new and changed schedules whose settings work against each other, or whose times may surprise.
 fn log_surprises(told: &BTreeMap<Name, Option<Entry>>, before: &BTreeMap<Name, Option<Entry>>) {
     let new = told.iter().filter(|(name, entry)| before.get(*name) != Some(*entry));
-    let surprises = new.filter_map(|(name, entry)| Some((name, entry.as_ref()?.schedule.surprise()?)));
-    for (name, why) in surprises.take(10) {
+    let new = new.filter_map(|(name, entry)| Some((name, &entry.as_ref()?.schedule)));
+    for (name, why) in new.clone().filter_map(|(name, new)| Some((name, new.surprise()?))).take(10) {
         tracing::warn!(schedule = %name, why, "the settings of a schedule work against each other");
+    }
+    let of_times = |schedule: &Schedule| Some(schedule.times().ok()?.surprises(wall_ms(), schedule.until_ms));
+    let surprises = new.filter_map(|(name, new)| Some((name, of_times(new).filter(|all| !all.is_empty())?)));
+    for (name, why) in surprises.take(100) {
+        tracing::warn!(schedule = %name, why = why.join("; "), "a schedule may fire at unexpected times");
     }
 }
 

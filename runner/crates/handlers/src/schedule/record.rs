@@ -28,6 +28,9 @@ pub struct Record {
     pub paused: bool,
     /// Every slot up to this time has its job, or is skipped for good. In milliseconds since 1970.
     pub settled_ms: u64,
+    /// The last slot that has its job, with the zone's offset in seconds by the data of the runner that planned it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned: Option<(u64, i32)>,
     /// When a runner last planned its slots, in milliseconds since 1970.
     #[serde(default)]
     pub looked_ms: u64,
@@ -122,6 +125,7 @@ impl Record {
             origin,
             paused: false,
             settled_ms: now_ms,
+            planned: None,
             looked_ms: now_ms,
             waiting: Vec::new(),
             started_ms: None,
@@ -191,8 +195,12 @@ impl Record {
             .schedule
             .times()
             .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
+        self.spend_planned(&times);
         let Plan { withdrawn, slots, waiting, settled_ms, wake_ms, spent } =
             plan(&self, name, &times, now_ms, away);
+        if settled_ms > self.settled_ms.max(now_ms) {
+            self.planned = times.fixed_offset_s(settled_ms).map(|offset_s| (settled_ms, offset_s));
+        }
         let lane = self.lane();
         (self.waiting, self.settled_ms, self.looked_ms, self.spent) = (waiting, settled_ms, now_ms, spent);
         let mut change = self.written(name, version, wake_ms);
@@ -200,6 +208,13 @@ impl Record {
         let job_of = |slot| self.schedule.job_of(name, &times, slot, self.followed.moved_to(slot));
         change.jobs.extend(slots.into_iter().filter_map(job_of));
         Ok(change)
+    }
+
+    /// By other time zone data, the time of the day that was planned last may come later. It must not get a second job.
+    fn spend_planned(&mut self, times: &Times) {
+        let Some((slot, then_s)) = self.planned.filter(|(slot, _)| *slot == self.settled_ms) else { return };
+        let later_s = times.fixed_offset_s(slot).map_or(0, |now_s| then_s.saturating_sub(now_s));
+        self.spent.add(slot + 1, slot + (u64::try_from(later_s).unwrap_or(0) * 1_000).min(REMEMBERED_MS));
     }
 
     /// The change that replaces, pauses or resumes the schedule. It withdraws jobs that are due later, and enqueues those of

@@ -25,7 +25,7 @@ pub struct Wanted {
     pub overlap: Option<String>,
     /// A duration.
     pub jitter: Option<String>,
-    /// A time: with an offset, or in the zone.
+    /// A time, with an offset or in the zone, or a day.
     pub until: Option<String>,
 }
 
@@ -76,8 +76,8 @@ impl Wanted {
             Some(text) => Name::new(text).map_err(|error| wrong(key)(error.to_string())),
             None => Ok(otherwise.clone()),
         };
-        let tz = self.tz.clone().unwrap_or_else(|| "UTC".to_owned());
-        let times = Times::parse(&text(&self.cron), &tz).map_err(|(key, message)| wrong(key)(message))?;
+        let times = Times::parse(&text(&self.cron), self.tz.as_deref())
+            .map_err(|(key, message)| wrong(key)(message))?;
         let kind = named_part("kind", &self.kind, name)?;
         let payload = text(&self.payload);
         // As the store keeps it: in JSON, a line break is two characters.
@@ -98,7 +98,7 @@ impl Wanted {
             return Err(wrong("jitter")(format!("expected at most 24h, got {}", text(&self.jitter))));
         }
         Ok(Schedule {
-            cron: text(&self.cron).trim().to_owned(),
+            cron: times.expression().to_owned(),
             tz: times.zone().to_owned(),
             queue: named_part("queue", &self.queue, &kind)?,
             kind,
@@ -115,7 +115,7 @@ impl Wanted {
             until_ms: self
                 .until
                 .as_deref()
-                .map(|text| times.moment_ms(text))
+                .map(|text| times.end_ms(text))
                 .transpose()
                 .map_err(wrong("until"))?,
             scope: None,

@@ -230,6 +230,14 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
 }
 
 #[test]
+fn every_name_of_windows_has_a_zone() {
+    for line in include_str!("windows_zones.txt").lines().skip(1) {
+        let (windows, zone) = line.split_once('=').expect(line);
+        assert_eq!(times("@daily", windows).zone(), zone);
+    }
+}
+
+#[test]
 fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
     let (key, message) = Times::parse("@daily", &"x".repeat(3_000_000)).unwrap_err();
     assert_eq!(
