@@ -8,6 +8,7 @@ pub(crate) mod dead;
 pub(crate) mod enqueue;
 pub(crate) mod exit;
 pub(crate) mod find;
+pub(crate) mod follow;
 pub(crate) mod queues;
 pub(crate) mod schedules;
 pub(crate) mod search;

@@ -219,6 +219,10 @@ fn text_of(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
     let got = match value {
         DeValue::String(text) => return Ok(text.trim().to_owned()),
         DeValue::Integer(number) if !list => return Ok(number.to_string()),
+        DeValue::Float(number) if !list => match hourhand_util::units::whole_digits(number.as_str()) {
+            Some(digits) => return Ok(digits.to_owned()),
+            None => sort_of(value),
+        },
         DeValue::Array(items) if list => {
             let texts: Option<Vec<&str>> = items.iter().map(|i| i.get_ref().as_str()).collect();
             match texts {

@@ -52,13 +52,41 @@ pub(super) fn fields<'a>(text: &'a [u8], keys: Keys) -> Result<Fields<'a>, Strin
     }
     let text = std::str::from_utf8(text)
         .map_err(|e| format!("not UTF-8 at byte {}: expected one JSON object", e.valid_up_to() + 1))?;
+    if text.trim_ascii().is_empty() {
+        return Err("expected one JSON object, got nothing".to_owned());
+    }
     // serde would quote all of it, at up to six times its size.
     if text.trim_ascii_start().starts_with('"') {
         return Err(format!("expected one JSON object, got the text {}", shown(text.trim_ascii())));
     }
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let fields = deserializer.deserialize_map(Object(keys)).and_then(|f| deserializer.end().map(|()| f));
-    fields.map_err(|e| format!("expected one JSON object: {}", without_line(&e)))?
+    fields.map_err(|e| format!("expected one JSON object: {}{}", without_line(&e), cause(text.as_bytes())))?
+}
+
+/// A hint for a syntax error, if the text has something outside its strings that people take for JSON. Empty otherwise.
+pub(crate) fn cause(text: &[u8]) -> &'static str {
+    const CAUSES: [(&[&str], &str); 6] = [
+        (&["#", "//", "/*"], ": JSON has no comments: delete them"),
+        (&["NaN", "Infinity"], ": JSON has no NaN or Infinity: write null, or a text in quotes"),
+        (&["None", "True", "False", "undefined"], ": JSON writes null, true and false"),
+        (&["'"], ": JSON has double quotes"),
+        (&["}\r{", "}\r\r{"], ": the lines end in CR alone: save them with LF or CRLF"),
+        (&["}\n{", "}\r\n{"], ": write several jobs as an array"),
+    ];
+    let (mut rest, mut in_string) = (text, false);
+    while let Some((byte, after)) = rest.split_first() {
+        let begins = |start: &&str| rest.starts_with(start.as_bytes());
+        if !in_string
+            && (byte.is_ascii_alphabetic() || b"#/'}".contains(byte))
+            && let Some((_, cause)) = CAUSES.iter().find(|(starts, _)| starts.iter().any(begins))
+        {
+            return cause;
+        }
+        in_string ^= *byte == b'"';
+        rest = if in_string && *byte == b'\\' { after.get(1..).unwrap_or_default() } else { after };
+    }
+    ""
 }
 
 /// A key. A known one needs no allocation.

@@ -1,22 +1,19 @@
 //! Parses a job from JSON, such as a line of NDJSON.
 //!
 //! The keys are named like the options of `enqueue`. The payload is the text of the JSON value, byte for byte, with its
-//! white space and repeated keys. Unknown keys, repeated keys and wrong types are errors. `null` means "not given", but
-//! a payload of `null` is the text `null`.
+//! white space and repeated keys. Unknown and repeated keys are errors. `null` means "not given", but a payload of `null`
+//! is the text `null`. A value of another type is accepted if it has one meaning, such as a number as an id.
 
-use std::collections::HashSet;
-use std::fmt;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use hourhand_core::job::{Due, IdUntil, Key as JobKey, META_BYTES_MAX, NewJob, PAYLOAD_BYTES_MAX, reserved};
+use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::words;
 use hourhand_util::units;
-use serde::de::{Deserializer as _, MapAccess, Visitor};
-use serde_json::value::RawValue;
 
+use self::values::{label, meta, parsed, payload, string};
 use super::fields::{fields, shown};
+
+mod values;
 
 /// All keys, in the order of messages.
 pub const KEYS: [&str; 20] = [
@@ -42,11 +39,6 @@ pub const KEYS: [&str; 20] = [
     "after_batch",
 ];
 
-/// The most JSON text of a word, a duration or a time, in bytes.
-const WORD_BYTES_MAX: usize = 1 << 10;
-/// The most JSON text of `meta`, in bytes: the largest valid one fits with escapes and indentation.
-const META_TEXT_BYTES_MAX: usize = 32 * META_BYTES_MAX;
-
 /// Parses a job. `now_ms` is the current time since 1970, and `source` says who enqueues.
 ///
 /// # Errors
@@ -61,10 +53,10 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     let mut job = NewJob { source: source.to_owned(), ..NewJob::new(kind) };
 
     if let Some(raw) = given("queue") {
-        job.queue = Name::new(&string("queue", raw)?).map_err(|e| format!("queue: {e}"))?;
+        job.queue = Name::new(&label("queue", raw)?).map_err(|e| format!("queue: {e}"))?;
     }
     if let Some(raw) = given("id") {
-        job.id = Some(JobId::new(&string("id", raw)?).map_err(|e| format!("id: {e}"))?);
+        job.id = Some(JobId::new(&label("id", raw)?).map_err(|e| format!("id: {e}"))?);
     }
     if let Some(raw) = given("on_conflict") {
         job.on_conflict = parsed("on_conflict", raw, str::parse)?;
@@ -76,11 +68,12 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
         job.priority = parsed("priority", raw, str::parse)?;
     }
     if let Some(raw) = given("timeout") {
-        job.timeout_ms = Some(parsed("timeout", raw, units::duration_ms)?);
+        job.timeout_ms = Some(parsed("timeout", raw, units::rounded_ms)?);
     }
     if let Some(raw) = given("max_attempts") {
+        let number = parsed("max_attempts", raw, units::whole).ok().and_then(|number| number.try_into().ok());
         let number =
-            raw.parse().map_err(|_| format!("max_attempts: expected a whole number, got {}", shown(raw)))?;
+            number.ok_or_else(|| format!("max_attempts: expected a whole number, got {}", shown(raw)))?;
         job.max_attempts = Some(number);
     }
     if let Some(raw) = given("traceparent") {
@@ -91,26 +84,26 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     }
     job.due = due(given("delay"), given("at"), now_ms)?;
     if let Some(raw) = given("expires_in") {
-        let ms = parsed("expires_in", raw, units::duration_ms)?;
+        let ms = parsed("expires_in", raw, units::rounded_ms)?;
         job = job.expiring_in(ms, now_ms).map_err(|e| format!("expires_in: {e}, got {}", shown(raw)))?;
     }
     if let Some(raw) = given("ordering_key") {
-        job = job.with_key(JobKey::Ordering(&string("ordering_key", raw)?));
+        job = job.with_key(JobKey::Ordering(&label("ordering_key", raw)?));
     }
     if let Some(raw) = given("limit_key") {
         if given("ordering_key").is_some() {
             return Err("limit_key: expected either ordering_key or limit_key, got both".to_owned());
         }
-        job = job.with_key(JobKey::Limit(&string("limit_key", raw)?));
+        job = job.with_key(JobKey::Limit(&label("limit_key", raw)?));
     }
     if let Some(raw) = given("after_batch") {
         if job.key().is_some() {
             return Err("after_batch: expected no ordering_key or limit_key beside it".to_owned());
         }
-        job = job.with_key(JobKey::AfterBatch(&string("after_batch", raw)?));
+        job = job.with_key(JobKey::AfterBatch(&label("after_batch", raw)?));
     }
     if let Some(raw) = given("batch") {
-        job = job.in_batch(&string("batch", raw)?);
+        job = job.in_batch(&label("batch", raw)?);
     }
     for key in ["id_until", "at_latest"] {
         if given(key).is_some() && job.id.is_none() {
@@ -121,11 +114,41 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
         job = job.id_until(parsed("id_until", raw, id_until)?);
     }
     if let Some(raw) = given("at_latest") {
-        job = job.at_latest(parsed("at_latest", raw, units::duration_ms)?);
+        job = job.at_latest(parsed("at_latest", raw, units::rounded_ms)?);
     }
     job.payload = payload(field("payload"), given("payload_base64"))?;
     job.validate()?;
     Ok(job)
+}
+
+/// The job that a cancel or a reschedule is for, and its new due time.
+pub(crate) struct Target {
+    pub(crate) id: JobId,
+    pub(crate) kind: Option<Name>,
+    pub(crate) queue: Option<Name>,
+    pub(crate) due: Option<Due>,
+}
+
+/// Parses a target. The other keys of a job are ignored, so that the JSON of an enqueue also cancels its job.
+///
+/// # Errors
+/// When the target is wrong. The message names the key.
+pub(crate) fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
+    let fields = fields(text, &KEYS)?;
+    let given = |key: &str| {
+        fields.iter().find(|(name, raw)| *name == key && raw.get() != "null").map(|(_, raw)| raw.get())
+    };
+    let id = given("id").ok_or_else(|| "id: expected the id of the job, got none".to_owned())?;
+    let name = |key: &str| {
+        given(key).map(|raw| Name::new(&label(key, raw)?).map_err(|e| format!("{key}: {e}"))).transpose()
+    };
+    let (delay, at) = (given("delay"), given("at"));
+    Ok(Target {
+        id: JobId::new(&label("id", id)?).map_err(|e| format!("id: {e}"))?,
+        kind: name("kind")?,
+        queue: name("queue")?,
+        due: delay.or(at).map(|_| due(delay, at, now_ms)).transpose()?,
+    })
 }
 
 /// Parses an edit of a job: its new payload, and whether to retry it.
@@ -149,9 +172,9 @@ pub(crate) fn parse_edit(text: &[u8]) -> Result<(Bytes, bool), String> {
 /// How long others may not have an id: `started`, `ended` or a duration.
 pub(crate) fn id_until(text: &str) -> Result<IdUntil, String> {
     match text {
-        "started" => Ok(IdUntil::Started),
-        "ended" => Ok(IdUntil::Ended),
-        _ => units::duration_ms(text)
+        _ if words::is(text, "started") => Ok(IdUntil::Started),
+        _ if words::is(text, "ended") => Ok(IdUntil::Ended),
+        _ => units::rounded_ms(text)
             .map(IdUntil::For)
             .map_err(|error| format!("expected started, ended or a duration: {error}")),
     }
@@ -167,84 +190,12 @@ fn due(delay: Option<&str>, at: Option<&str>, now_ms: u64) -> Result<Due, String
     }
 }
 
-fn payload(text: Option<&str>, base64: Option<&str>) -> Result<Bytes, String> {
-    match (text, base64) {
-        (None, None) => Ok(Bytes::new()),
-        (Some(_), Some(_)) => {
-            Err("payload_base64: expected either payload or payload_base64, got both".to_owned())
-        }
-        (Some(raw), None) if raw.len() > PAYLOAD_BYTES_MAX => Err(too_large("payload", raw.len())),
-        (Some(raw), None) => Ok(Bytes::copy_from_slice(raw.as_bytes())),
-        (None, Some(raw)) => {
-            let text = string("payload_base64", raw)?;
-            // Four characters are three bytes: do not decode a payload that is too large.
-            if text.len() / 4 * 3 > PAYLOAD_BYTES_MAX + 2 {
-                return Err(too_large("payload_base64", text.len() / 4 * 3));
-            }
-            let bytes = BASE64.decode(&text).map_err(|e| {
-                format!("payload_base64: expected base64 with the standard alphabet and padding: {e}")
-            })?;
-            Ok(bytes.into())
-        }
-    }
-}
-
-fn too_large(key: &str, bytes: usize) -> String {
-    format!("{key}: payload of {bytes} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)")
-}
-
-fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
-    struct Pairs;
-    impl<'de> Visitor<'de> for Pairs {
-        type Value = Vec<(String, &'de RawValue)>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut pairs = Vec::new();
-            while let Some(pair) = map.next_entry()? {
-                pairs.push(pair);
-            }
-            Ok(pairs)
-        }
-    }
-    if raw.len() > META_TEXT_BYTES_MAX {
-        return Err(format!("meta of {} bytes: expected at most {META_BYTES_MAX}", raw.len()));
-    }
-    let pairs = serde_json::Deserializer::from_str(raw)
-        .deserialize_map(Pairs)
-        .map_err(|_| format!("meta: expected an object of texts, got {}", shown(raw)))?;
-    let mut keys = HashSet::with_capacity(pairs.len());
-    if let Some((key, _)) = pairs.iter().find(|(key, _)| !keys.insert(key)) {
-        return Err(format!("meta: expected each key once, got {:?} twice", shown(key)));
-    }
-    let mut meta = Vec::with_capacity(pairs.len());
-    for (key, value) in pairs {
-        let value = string("meta", value.get()).map_err(|e| format!("{e} for {:?}", shown(&key)))?;
-        meta.push((key, value));
-    }
-    reserved::check_given(&meta, &[]).map_err(|e| format!("meta: {e}"))?;
-    Ok(meta)
-}
-
-/// The text of a JSON string.
-fn string(key: &str, raw: &str) -> Result<String, String> {
-    serde_json::from_str(raw).map_err(|_| format!("{key}: expected a text in quotes, got {}", shown(raw)))
-}
-
-fn parsed<T>(key: &str, raw: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
-    if raw.len() > WORD_BYTES_MAX {
-        return Err(format!("{key}: expected at most {WORD_BYTES_MAX} bytes, got {}", shown(raw)));
-    }
-    parse(&string(key, raw)?).map_err(|e| format!("{key}: {e}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hourhand_core::job::{OnConflict, Priority};
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD as BASE64;
+    use hourhand_core::job::{OnConflict, PAYLOAD_BYTES_MAX, Priority};
 
     const NOW: u64 = 1_790_000_000_000;
 
@@ -327,22 +278,22 @@ mod tests {
             (r#"{"kind":""}"#, "kind: invalid name"),
             (r#"{"kind":"k","queue":"a*"}"#, "queue: invalid name"),
             (r#"{"kind":"k","id":" 7"}"#, "id: invalid id"),
-            (r#"{"kind":"k","id":7}"#, "id: expected a text"),
+            (r#"{"kind":"k","id":7.5}"#, "id: expected a text"),
             (r#"{"kind":"k","on_conflict":"keep"}"#, "on_conflict: expected an id beside it"),
             (r#"{"kind":"k","id":"7","on_conflict":"maybe"}"#, "on_conflict: invalid value"),
-            (r#"{"kind":"k","delay":5}"#, "delay: expected a text in quotes, got 5"),
+            (r#"{"kind":"k","delay":5}"#, "as in 5s"),
             (r#"{"kind":"k","delay":"5"}"#, "as in 5s"),
             (r#"{"kind":"k","delay":"-1s"}"#, "negative"),
             (r#"{"kind":"k","delay":"1s","at":"2026-12-01T09:00:00Z"}"#, "either delay or at"),
             (r#"{"kind":"k","at":"1969-12-31T23:59:59Z"}"#, "before 1970"),
-            (r#"{"kind":"k","priority":1}"#, "priority: expected a text"),
-            (r#"{"kind":"k","max_attempts":"5"}"#, "max_attempts: expected a whole number"),
-            (r#"{"kind":"k","max_attempts":5.0}"#, "max_attempts: expected a whole number"),
+            (r#"{"kind":"k","priority":1}"#, "priority: invalid priority"),
+            (r#"{"kind":"k","max_attempts":"five"}"#, "max_attempts: expected a whole number"),
+            (r#"{"kind":"k","max_attempts":5.5}"#, "max_attempts: expected a whole number"),
             (r#"{"kind":"k","max_attempts":-1}"#, "max_attempts: expected a whole number"),
             (r#"{"kind":"k","max_attempts":0}"#, "max_attempts of 0"),
             (r#"{"kind":"k","timeout":"0s"}"#, "timeout of 0 ms"),
             (r#"{"kind":"k","meta":["a"]}"#, "meta: expected an object of texts"),
-            (r#"{"kind":"k","meta":{"a":1}}"#, r#"meta: expected a text in quotes, got 1 for "a""#),
+            (r#"{"kind":"k","meta":{"a":[1]}}"#, r#"meta: expected a text in quotes, got [1] for "a""#),
             (r#"{"kind":"k","meta":{"a":"1","a":"2"}}"#, r#"got "a" twice"#),
             (r#"{"kind":"k","meta":{"":"1"}}"#, "empty meta key"),
             (r#"{"kind":"k","meta":{"hourhand.schedule":"s"}}"#, "meta: hourhand.schedule: only Hourhand"),

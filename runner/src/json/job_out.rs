@@ -156,6 +156,11 @@ impl<'a> JobOut<'a> {
     pub fn without_payload(self) -> Self {
         Self { payload: PayloadOut::Text(None), result: ResultOut::Text(None), ..self }
     }
+
+    /// Without the payload, for readers who may see only the result.
+    pub(crate) fn with_result_only(self) -> Self {
+        Self { payload: PayloadOut::Text(None), ..self }
+    }
 }
 
 impl<'a> From<&'a Failure> for FailureOut<'a> {

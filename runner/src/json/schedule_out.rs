@@ -7,6 +7,8 @@ use hourhand_util::units::rfc3339;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
+use super::fields::cause;
+
 /// How many of its next times an answer about one schedule has.
 const NEXT: usize = 5;
 
@@ -167,6 +169,7 @@ struct ScheduleIn {
     /// `null` is a value, as for jobs.
     #[serde(default, deserialize_with = "any_value")]
     payload: Option<Box<RawValue>>,
+    payload_text: Option<String>,
     missed: Option<String>,
     overlap: Option<String>,
     jitter: Option<String>,
@@ -186,10 +189,15 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
     if text.trim_ascii_start().starts_with(b"\"") {
         return Err("expected a schedule as one JSON object, got a text".to_owned());
     }
-    let schedule: ScheduleIn = serde_json::from_slice(text)
-        .map_err(|error| cut_short(format!("expected a schedule as one JSON object: {error}")))?;
-    let ScheduleIn { name, cron, tz, kind, queue, payload, missed, overlap, jitter, until } = schedule;
+    let schedule: ScheduleIn = serde_json::from_slice(text).map_err(|error| {
+        cut_short(format!("expected a schedule as one JSON object: {error}{}", cause(text)))
+    })?;
+    let ScheduleIn { name, cron, tz, kind, queue, payload, payload_text, missed, overlap, jitter, until } =
+        schedule;
     let name = Name::new(&name).map_err(|error| format!("name: {error}"))?;
-    let payload = payload.map(|payload| payload.get().to_owned());
+    if payload.is_some() && payload_text.is_some() {
+        return Err("payload_text: expected either payload or payload_text, got both".to_owned());
+    }
+    let payload = payload_text.or(payload.map(|payload| payload.get().to_owned()));
     Ok((name, Wanted { cron, tz, kind, queue, payload, missed, overlap, jitter, until }))
 }

@@ -10,10 +10,12 @@ use crate::config::SpoolSettings;
 use crate::observe::metrics::Metrics;
 
 mod claim_health;
+mod ends;
 mod reporter;
 
 pub(crate) use claim_health::READY_FOR;
 pub use claim_health::{ClaimHealth, NotReady};
+pub(crate) use ends::Ends;
 pub use reporter::Reporter;
 
 /// Made before the runner starts. Clones show the same runner.
@@ -25,6 +27,8 @@ pub struct RunnerStatus {
     pub metrics: Arc<Metrics>,
     /// Whether it reports what is wrong with the store.
     pub reporter: Arc<Reporter>,
+    /// Signals the ends of jobs to requests that wait for them.
+    pub(crate) ends: Arc<Ends>,
     /// The settings of the spool, once they were read again.
     pub(crate) spool: watch::Sender<Option<SpoolSettings>>,
     /// Its store, once that is opened, and a runtime on which its calls run.
@@ -49,6 +53,7 @@ impl Default for RunnerStatus {
             claims: Arc::default(),
             metrics: Arc::default(),
             reporter: Arc::default(),
+            ends: Arc::default(),
             spool: watch::Sender::new(None),
             opened: watch::Sender::new(None),
             registry: Arc::default(),

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock;
-use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::job::{JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{BATCH_MAX, Change, ChangeJobs, Edit, JobIds, JobRef, Operate, StoreError, Verdict};
 use hourhand_util::units::rfc3339;
@@ -16,6 +16,10 @@ use super::exit::{CliError, ExitCode};
 use super::find::{
     find_same, locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded,
 };
+
+mod reschedule;
+
+pub(crate) use reschedule::reschedule;
 
 /// How long a runner may take to release a prefetched job.
 const GIVE_BACK_MAX: Duration = Duration::from_secs(1);
@@ -31,7 +35,7 @@ pub(crate) struct Answer<'a> {
     queue: Option<Name>,
     result: &'static str,
     /// The state of the job now. `null` if there is no such job, or its state is unknown.
-    state: Option<&'static str>,
+    pub(crate) state: Option<&'static str>,
     /// How long the id stays taken after the record was removed.
     id_taken_until: Option<String>,
     /// What the caller may not expect of a change that was made.
@@ -223,31 +227,6 @@ async fn settle<'a>(
     };
     answer.queue = Some(place.queue);
     Ok(answer)
-}
-
-/// Changes the due time of a waiting job. Returns the job; `None` if it has ended since, and its record is gone.
-///
-/// # Errors
-/// When there is no such job, its state does not allow it, or the store fails.
-pub(crate) async fn reschedule(
-    store: &dyn Operate,
-    place: &JobRef,
-    due: Due,
-    by: &str,
-) -> Result<Option<JobView>, CliError> {
-    let JobRef { queue, id } = place;
-    let unsure = |error| CliError::unsure(error, id.as_str(), "rescheduled");
-    match change_released(store, place, Change::Reschedule(due), by).await.map_err(unsure)? {
-        Verdict::Done => {}
-        Verdict::Asked => return Err(CliError::conflict(format!("{id}: its runner did not release it"))),
-        Verdict::NotFound => return Err(not_found(store, Some(queue), id).await?),
-        Verdict::Conflict(state) => {
-            return Err(CliError::conflict(format!("{id} is {state}: only a waiting job has a due time")));
-        }
-    }
-    let found = store.find(Some(queue), id).await;
-    let views = found.map_err(|error| CliError::from(error).and(&format!("{id} has been rescheduled")))?;
-    Ok(views.into_iter().next())
 }
 
 /// Gives a job another payload. It keeps its id, its key and its place.

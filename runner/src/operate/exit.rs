@@ -73,6 +73,25 @@ impl CliError {
     }
 }
 
+/// Why a job was not changed.
+pub(crate) struct Refusal {
+    pub(crate) error: CliError,
+    /// The state of the job, if that is the cause.
+    pub(crate) state: Option<hourhand_core::job::State>,
+}
+
+impl From<CliError> for Refusal {
+    fn from(error: CliError) -> Self {
+        Self { error, state: None }
+    }
+}
+
+impl From<Refusal> for CliError {
+    fn from(refusal: Refusal) -> Self {
+        refusal.error
+    }
+}
+
 impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)

@@ -20,7 +20,7 @@ impl Since {
     /// When the text has another form.
     pub(crate) fn read(text: Option<&str>) -> Result<Self, String> {
         let Some(text) = text else { return Ok(Self::Always) };
-        if let Ok(ms) = units::duration_ms(text) {
+        if let Ok(ms) = units::rounded_ms(text) {
             return Ok(Self::Ago(ms));
         }
         units::instant_ms(text).map(Self::At).map_err(|_| {

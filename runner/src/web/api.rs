@@ -10,7 +10,7 @@ use std::time::Duration;
 use hourhand_store::Store;
 use hourhand_store::store_view::StoreView;
 use parking_lot::RwLock;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use self::access::{limits, origin, sign_in, tokens};
 use crate::client::{Client, Spool};
@@ -23,6 +23,7 @@ pub(crate) mod body;
 pub(crate) mod call;
 mod connections;
 mod dispatch;
+mod idempotency;
 mod openapi;
 mod patient;
 pub(crate) mod pinned;
@@ -43,6 +44,8 @@ pub use tls::Certificate;
 
 /// Requests that are worked on at once. More are refused.
 const REQUESTS_MAX: usize = 256;
+/// Requests that wait for a job at once, beside those. More are answered without waiting.
+const WAITING_MAX: usize = 256;
 /// Pages of jobs that are made at once. More wait.
 const PAGES_MAX: usize = 4;
 /// Bytes of all bodies that are being read or worked on, and of all answers until they are sent, in KiB.
@@ -60,6 +63,10 @@ pub struct Api {
     pub(crate) origin: origin::OriginCheck,
     rate: limits::RateLimit,
     requests: Arc<Semaphore>,
+    waiting: Arc<Semaphore>,
+    /// Ends the waits for jobs.
+    stopping: watch::Sender<bool>,
+    keys: idempotency::RecentKeys,
     bodies: Arc<Semaphore>,
     /// In KiB, as `bodies`.
     answers: Arc<Semaphore>,
@@ -95,6 +102,9 @@ impl Api {
             origin: origin::OriginCheck::new(host, &settings.hosts),
             rate: limits::RateLimit::new(settings.rate),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            stopping: watch::Sender::new(false),
+            keys: idempotency::RecentKeys::default(),
             bodies: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
             answers: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
             pages: Semaphore::new(PAGES_MAX),

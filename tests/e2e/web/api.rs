@@ -294,7 +294,14 @@ fn the_openapi_document_says_what_the_server_does() {
     for (kind, id) in [("echo", "1"), ("boom", "2")] {
         here.ok(&["enqueue", kind, "{}", "--id", id, "--max-attempts", "1"]);
     }
-    fs::write(here.dir.path().join("openapi.json"), local.get("/openapi.json").text).expect("a file");
+    // Its jobs have no handlers, so each wait would take all of its time.
+    let mut document = local.get("/openapi.json").json();
+    for (path, method) in [("/v1/jobs", "post"), ("/v1/jobs/{id}/result", "get")] {
+        let parameters = document["paths"][path][method]["parameters"].as_array_mut().expect("parameters");
+        let wait = parameters.iter_mut().find(|parameter| parameter["name"] == "wait").expect("wait");
+        wait["schema"] = json!({"type": "string", "enum": ["0", "1ms"]});
+    }
+    fs::write(here.dir.path().join("openapi.json"), document.to_string()).expect("a file");
     let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/schemathesis.sh"))
         .args(["run", "openapi.json", "--url", &format!("http://{}", local.address)])
         .args(["--max-examples", small_or_full("5", "20")])

@@ -258,8 +258,16 @@ impl<'a> Item<'a> {
 
     pub fn whole(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
         let what = format!("a whole number from {} to {}", bounds.start(), bounds.end());
-        let DeValue::Integer(number) = self.value else { return self.expected(&what) };
-        let value = u64::from_str_radix(number.as_str(), number.radix()).ok();
+        let (value, number) = match self.value {
+            DeValue::Integer(number) => {
+                (u64::from_str_radix(number.as_str(), number.radix()).ok(), number.to_string())
+            }
+            DeValue::Float(number) => (units::whole(number.as_str()).ok(), number.to_string()),
+            DeValue::String(text) if units::whole(text).is_ok() => {
+                (units::whole(text).ok(), text.to_string())
+            }
+            _ => return self.expected(&what),
+        };
         match value.filter(|value| bounds.contains(value)) {
             Some(value) => Some(value),
             None => self.wrong(&format!("expected {what}, got {number}")),
@@ -324,6 +332,7 @@ impl<'a> Item<'a> {
         let text = match self.value {
             DeValue::String(text) => text.to_string(),
             DeValue::Integer(number) if number.radix() == 10 => number.to_string(),
+            DeValue::Float(number) if units::whole(number.as_str()).is_ok() => number.to_string(),
             _ => return self.expected("a text in quotes or a whole number"),
         };
         match units::limit(&text, parse) {

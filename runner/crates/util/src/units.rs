@@ -1,24 +1,18 @@
 //! Parses and prints durations, sizes and times.
 //!
-//! A duration has numbers with units, the largest first: `3s`, `500ms`, `1h30m`, `1.5h`. Units are `y` (365.25 days),
-//! `w`, `d`, `h`, `m`, `s`, `ms`. A size is a number with a unit: `64MiB`, `1.5GiB`, `10MB`. Only `0` needs no unit. A
-//! time is RFC 3339 with an offset. All arithmetic is exact: no input overflows, is rounded or becomes negative.
+//! A duration has numbers with units, the largest first: `3s`, `500ms`, `1h30m`, `1.5h`. A size is a number with a unit:
+//! `64MiB`, `1.5GiB`, `10MB`. Only `0` needs no unit. A time is RFC 3339 with an offset. No input overflows or becomes
+//! negative, and only the times and durations of jobs are rounded.
 
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::words;
 
 use crate::problems::cut_short;
 
-/// Units of durations, the largest first, in milliseconds.
-const DURATION_UNITS: [(&str, u64); 7] = [
-    ("y", 31_557_600_000),
-    ("w", 604_800_000),
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("m", 60_000),
-    ("s", 1_000),
-    ("ms", 1),
-];
+mod duration;
+
+use duration::rough_ms;
+pub use duration::{duration_ms, rounded_ms};
 
 /// Stands in messages for a date that RFC 3339 cannot express.
 const BEYOND: &str = "beyond all calendars";
@@ -35,51 +29,6 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("GB", 1_000_000_000),
     ("TB", 1_000_000_000_000),
 ];
-
-/// Parses a duration, in milliseconds.
-///
-/// # Errors
-/// When the text is not a duration.
-pub fn duration_ms(text: &str) -> Result<u64, String> {
-    let fail = |hint: &str| {
-        Err(cut_short(format!("expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}")))
-    };
-    if text == "0" {
-        return Ok(0);
-    }
-    if text.starts_with('-') {
-        return fail(": it cannot be negative");
-    }
-    if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) {
-        return fail(&format!(": it needs a unit, as in {text}s or {text}ms"));
-    }
-    let mut rest = text;
-    let mut total: u64 = 0;
-    let mut units = DURATION_UNITS.as_slice();
-    while !rest.is_empty() {
-        let Some((number, after)) = split_number(rest) else { return fail("") };
-        let end = after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len());
-        let (unit, tail) = after.split_at(end);
-        let Some(at) = units.iter().position(|(name, _)| *name == unit) else {
-            let known = DURATION_UNITS.iter().any(|(name, _)| *name == unit);
-            return fail(if known {
-                ": larger units come first, each once"
-            } else {
-                ": units are y w d h m s ms"
-            });
-        };
-        let ms = match number.times(units[at].1) {
-            Ok(ms) => ms,
-            Err(Unfit::TooFine) => return fail(": it is finer than a millisecond"),
-            Err(Unfit::TooLarge) => return fail(": it is too long"),
-        };
-        let Some(sum) = total.checked_add(ms) else { return fail(": it is too long") };
-        total = sum;
-        units = &units[at + 1..];
-        rest = tail;
-    }
-    if text.is_empty() { fail("") } else { Ok(total) }
-}
 
 /// Parses a size, in bytes.
 ///
@@ -114,16 +63,20 @@ pub fn limit(text: &str, parse: impl Fn(&str) -> Result<u64, String>) -> Result<
     parse(text).map(Some).map_err(|e| format!("{e} (or none for no limit)"))
 }
 
-/// Parses a whole number.
+/// Parses a whole number, also one such as `3.0`.
 pub fn whole(text: &str) -> Result<u64, String> {
-    let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    digits
-        .then(|| text.parse().ok())
-        .flatten()
-        .ok_or_else(|| cut_short(format!("expected a whole number of 0 or more, got {text:?}")))
+    let number = whole_digits(text).and_then(|digits| digits.parse().ok());
+    number.ok_or_else(|| cut_short(format!("expected a whole number of 0 or more, got {text:?}")))
 }
 
-/// Parses the delay of a job, in milliseconds. `now_ms` (since 1970) is used to show the resulting date in a message.
+/// The digits of a whole number of any length, without a fraction of zeros.
+pub fn whole_digits(text: &str) -> Option<&str> {
+    let (digits, zeros) = text.split_once('.').unwrap_or((text, "0"));
+    let is_whole = digits.bytes().all(|b| b.is_ascii_digit()) && zeros.bytes().all(|b| b == b'0');
+    (is_whole && !digits.is_empty() && !zeros.is_empty()).then_some(digits)
+}
+
+/// Parses the delay of a job, in milliseconds, rounded up. `now_ms` (since 1970) is used to show the resulting date in a message.
 ///
 /// # Errors
 /// When the text is not a duration, or over 100 years.
@@ -133,7 +86,7 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
         let date = date.unwrap_or_else(|| BEYOND.to_owned());
         cut_short(format!("expected a delay of at most 100 years, got {text:?}: that is {date}"))
     };
-    match duration_ms(text) {
+    match rounded_ms(text) {
         Ok(ms) if ms > DELAY_MS_MAX => Err(too_far(Some(ms))),
         Ok(ms) => Ok(ms),
         // Too large for exact numbers, or with an exponent.
@@ -142,14 +95,6 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
             _ => Err(message),
         },
     }
-}
-
-/// The approximate milliseconds of a duration that [`duration_ms`] refuses.
-fn rough_ms(text: &str) -> Option<f64> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let (_, unit) = DURATION_UNITS.iter().find(|(name, _)| *name == &text[number.len()..])?;
-    number.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'E' | b'+')).then_some(())?;
-    Some(number.parse::<f64>().ok()? * *unit as f64)
 }
 
 /// Parses the due time of a job, in milliseconds since 1970, rounded up. A time in the past means now.
@@ -213,10 +158,8 @@ pub fn instant_ms(text: &str) -> Result<u64, String> {
     if is_leap_second(text) {
         return fail(": it is a leap second: write the second before or after it");
     }
-    // jiff also takes annotations (`...Z[Europe/Paris]`), which RFC 3339 does not have.
-    if !text.contains('[')
-        && let Ok(stamp) = text.parse::<jiff::Timestamp>()
-    {
+    // jiff also takes Java's `…+01:00[Europe/Paris]`, where the offset counts.
+    if let Ok(stamp) = text.parse::<jiff::Timestamp>().or_else(|error| joined(text).ok_or(error)?.parse()) {
         let ns = stamp.as_nanosecond();
         if ns < 0 {
             return fail(": it is before 1970");
@@ -227,6 +170,20 @@ pub fn instant_ms(text: &str) -> Result<u64, String> {
         return fail(": it needs an offset, Z for UTC or as in +02:00");
     }
     fail("")
+}
+
+/// A time with a space before its offset, without that space.
+fn joined(text: &str) -> Option<String> {
+    match text.splitn(6, ' ').collect::<Vec<_>>()[..] {
+        // A `+` in a URL arrives as a space.
+        [time, offset] if time.contains('T') => Some(format!("{time}+{offset}")),
+        // Ruby's `to_s`, and Go's `String`, which goes on with the name of the zone and the monotonic clock.
+        [day, time, "UTC"] => Some(format!("{day}T{time}Z")),
+        [day, time, offset, ref rest @ ..] if offset.starts_with(['+', '-']) && rest.len() <= 2 => {
+            Some(format!("{day}T{time}{offset}"))
+        }
+        _ => None,
+    }
 }
 
 /// `ms` since 1970 as RFC 3339 in UTC with milliseconds. `None` after the year 9999.
@@ -281,7 +238,8 @@ impl Decimal {
     }
 }
 
-/// Splits off the number at the start of `text`. It has at most 18 digits, so that later products do not overflow.
+/// Splits off the number at the start of `text`. It gets at most 18 digits, so that later products do not overflow:
+/// a longer fraction is rounded up.
 fn split_number(text: &str) -> Option<(Decimal, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, rest) = text.split_at(end);
@@ -290,10 +248,11 @@ fn split_number(text: &str) -> Option<(Decimal, &str)> {
         Some(parts) => parts,
         None => (number, ""),
     };
-    if whole.is_empty() || whole.len() + part.len() > 18 || part.contains('.') {
+    if whole.is_empty() || whole.len() > 18 || part.contains('.') {
         return None;
     }
-    let digits = format!("{whole}{part}").parse().ok()?;
+    let (part, more) = part.split_at(part.len().min(18 - whole.len()));
+    let digits = format!("{whole}{part}").parse::<u128>().ok()? + u128::from(more.bytes().any(|b| b != b'0'));
     Some((Decimal { digits, places: part.len() as u32 }, rest))
 }
 
@@ -302,59 +261,6 @@ mod tests {
     use super::*;
 
     const NOW: u64 = 1_790_000_000_000;
-
-    #[test]
-    fn durations_are_exact() {
-        for (text, ms) in [
-            ("0", 0),
-            ("0s", 0),
-            ("3s", 3_000),
-            ("500ms", 500),
-            ("30m", 1_800_000),
-            ("1h30m", 5_400_000),
-            ("2d", 172_800_000),
-            ("1.5h", 5_400_000),
-            ("0.001s", 1),
-            ("2147483648ms", 2_147_483_648),
-            ("4294972296ms", 4_294_972_296),
-            ("1w", 604_800_000),
-            ("10y", 315_576_000_000),
-            ("1d2h3m4s5ms", 93_784_005),
-        ] {
-            assert_eq!(duration_ms(text), Ok(ms), "{text}");
-        }
-    }
-
-    #[test]
-    fn what_is_no_duration_is_refused_with_the_reason() {
-        for (text, hint) in [
-            ("", "expected a duration"),
-            ("5", "it needs a unit, as in 5s"),
-            ("-1s", "negative"),
-            ("-0.5s", "negative"),
-            ("NaN", "expected"),
-            ("inf", "expected"),
-            ("Infinity", "expected"),
-            ("1e3", "units are"),
-            ("1e18s", "units are"),
-            ("1.s", "expected"),
-            (".5s", "expected"),
-            ("1.2.3s", "expected"),
-            ("1 s", "units are"),
-            ("+1s", "expected"),
-            ("1m1h", "larger units come first"),
-            ("1s1s", "larger units come first"),
-            ("1H", "units are"),
-            ("0.5ms", "finer than a millisecond"),
-            ("99999999999999999y", "too long"),
-            ("9999999999999999999s", "expected"),
-            ("١s", "expected"),
-            ("3s\n", "expected"),
-        ] {
-            let message = duration_ms(text).expect_err(text);
-            assert!(message.contains(hint), "{text:?}: {message}");
-        }
-    }
 
     #[test]
     fn sizes_are_exact() {
@@ -404,7 +310,7 @@ mod tests {
             ("0001-01-01T00:00:00Z", "before 1970"),
             ("2026-12-01T09:00:00", "needs an offset"),
             ("2026-12-01", "needs an offset"),
-            ("2026-12-01T09:00:00Z[Europe/Paris]", "expected an instant"),
+            ("2026-12-01T09:00:00[Europe/Paris]", "needs an offset"),
             ("2026-02-30T09:00:00Z", "expected an instant"),
             ("tomorrow", "expected an instant"),
             ("", "expected an instant"),

@@ -3,13 +3,11 @@
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use hourhand_core::clock;
-use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, awaited, reserved};
+use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, reserved};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::checks::unique_id;
 use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
 use hourhand_util::units;
 use serde::Serialize;
@@ -25,7 +23,8 @@ use crate::json::job_in::id_until;
 use crate::json::job_out::{EnqueuedOut, JobOut};
 use crate::operate::enqueue::{conflict, unsure};
 use crate::operate::exit::{CliError, ExitCode, flag};
-use crate::operate::find::{find_matching, find_same, removed_job, state_word};
+use crate::operate::find::{removed_job, state_word};
+use crate::operate::follow::{Followed, make_awaited};
 
 mod items;
 pub(in crate::cli) mod lines;
@@ -156,20 +155,15 @@ const SINGLE: [&str; 17] = [
     "meta",
 ];
 
-/// The first and the longest pause between two reads of a job with `--wait`.
-const LOOK_PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
-
 /// Runs `enqueue`.
 pub(crate) async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, CliError> {
     let of_batch = InBatch { name: args.batch.as_deref(), then: args.then.as_ref() };
     if let Some(path) = &args.ndjson {
         return ndjson::run(context, path, args.from_line.unwrap_or(1), of_batch).await;
     }
-    let source = context.machine.source();
-    let mut job = new_job(args, if args.wait { awaited(&source) } else { source })?;
-    if args.wait && job.id.is_none() {
-        // The store remembers the final state of a job with a chosen id, even after its record is removed.
-        job.id = Some(unique_id("wait-")?);
+    let mut job = new_job(args, context.machine.source())?;
+    if args.wait {
+        make_awaited(&mut job)?;
     }
     let store = context.store_or_new()?;
     let client = client(context, &store)?;
@@ -230,7 +224,7 @@ fn say_spooled(
 fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     // clap requires a kind without --ndjson.
     let kind = args.kind.clone().ok_or_else(|| CliError::usage("expected a KIND"))?;
-    let timeout = args.timeout.as_deref().map(units::duration_ms).transpose();
+    let timeout = args.timeout.as_deref().map(units::rounded_ms).transpose();
     let mut keys = HashSet::new();
     if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
         return Err(flag("--meta", &format!("expected each key once, got {key:?} twice")));
@@ -249,7 +243,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
         ..NewJob::new(kind)
     };
     if let Some(text) = &args.expires_in {
-        let ms = units::duration_ms(text).map_err(|e| flag("--expires-in", &e))?;
+        let ms = units::rounded_ms(text).map_err(|e| flag("--expires-in", &e))?;
         job = job
             .expiring_in(ms, clock::wall_ms())
             .map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
@@ -258,7 +252,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
         job = job.id_until(until);
     }
     if let Some(text) = &args.at_latest {
-        job = job.at_latest(units::duration_ms(text).map_err(|e| flag("--at-latest", &e))?);
+        job = job.at_latest(units::rounded_ms(text).map_err(|e| flag("--at-latest", &e))?);
     }
     let ordering = args.ordering_key.as_deref().map(Key::Ordering);
     if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
@@ -320,26 +314,13 @@ async fn finished(
     job: &NewJob,
     answer: &Enqueued,
 ) -> Result<Option<JobView>, CliError> {
-    let mut seen: Option<JobView> = None;
-    // The job may have finished, and a job that it enqueued may have taken its id. That job has another `source`.
-    // The comparison is by prefix, as a spool appends to our `source`.
-    let is_ours = |view: &JobView| {
-        answer.disposition != Disposition::Created || view.job.source.starts_with(&job.source)
-    };
-    let (mut pause, pause_max) = LOOK_PAUSES;
-    let mut outage = Outage::new();
+    let (mut job, mut outage) = (Followed::enqueued(job, answer), Outage::new());
     loop {
-        let looked = match &seen {
-            Some(seen) => find_same(store, seen).await,
-            None => find_matching(store, &job.queue, &answer.id, is_ours).await,
-        };
-        if let Some(view) = outage.bridge(looked)? {
-            if view.as_ref().is_none_or(|view| view.state.is_finished()) {
-                return Ok(view);
-            }
-            seen = view;
+        if let Some(view) = outage.bridge(job.read(store).await)?
+            && view.as_ref().is_none_or(|view| view.state.is_finished())
+        {
+            return Ok(view);
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 3 / 2).min(pause_max);
+        tokio::time::sleep(job.pause()).await;
     }
 }

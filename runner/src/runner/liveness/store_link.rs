@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::store_health::StoreHealth;
 use crate::observe::metrics::Metrics;
+use crate::observe::status::{Ends, RunnerStatus};
 use crate::runner::schedules::slot_runs::SlotRuns;
 use crate::runner::shared::run_counts::RunCounts;
 
@@ -15,15 +16,17 @@ pub(crate) struct StoreLink {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) health: StoreHealth,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) ends: Arc<Ends>,
     pub(crate) runs: RunCounts,
     pub(crate) slots: SlotRuns,
     clock: Mutex<ClockTracker>,
 }
 
 impl StoreLink {
-    pub(crate) fn new(store: Arc<dyn Store>, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(store: Arc<dyn Store>, status: &RunnerStatus) -> Self {
+        let (metrics, ends) = (Arc::clone(&status.metrics), Arc::clone(&status.ends));
         let (health, runs, slots) = (StoreHealth::default(), RunCounts::default(), SlotRuns::default());
-        Self { store, health, metrics, runs, slots, clock: Mutex::default() }
+        Self { store, health, metrics, ends, runs, slots, clock: Mutex::default() }
     }
 
     /// Records a reading of the store's clock, in microseconds since 1970, from a call that was sent at `asked` and has just

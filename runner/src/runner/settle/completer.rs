@@ -181,6 +181,7 @@ impl Completer {
             match self.settle(&mut settlements).await {
                 Ok(answers) => {
                     self.link.health.succeeded("settle");
+                    self.link.ends.signal(jobs.iter().map(|job| &job.job.id));
                     self.log_conflicts(&settlements, &answers);
                     let rejected = rejected(settlements, &answers);
                     if rejected.is_empty() || !self.was_restored_since(restored).await {

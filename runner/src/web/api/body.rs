@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use hourhand_util::text::not_utf8;
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;
 use tokio::sync::OwnedSemaphorePermit;
@@ -21,10 +22,36 @@ const BODY_WITHIN: Duration = Duration::from_secs(10);
 const DISCARDED_MAX: usize = 32 << 20;
 const DISCARD_FOR: Duration = Duration::from_secs(1);
 
+/// Reads a body of JSON in UTF-8, without a byte order mark. Many clients name another charset for plain ASCII, so the bytes decide.
+///
+/// # Errors
+/// As for [`read`], and when the bytes show another encoding that the request names.
+pub(super) async fn read_json(
+    api: &Api,
+    headers: &HeaderMap,
+    body: &mut Body,
+) -> Result<(Bytes, OwnedSemaphorePermit), Problem> {
+    let (bytes, room) = read(api, headers, body, "application/json").await?;
+    let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let charset = kind.to_ascii_lowercase().split_once("charset=").map(|(_, name)| name.replace('"', ""));
+    let got = match (&bytes[..], charset) {
+        ([0xef, 0xbb, 0xbf, ..], _) => return Ok((bytes.slice(3..), room)),
+        ([0x1f, 0x8b, ..], _) => not_utf8(&bytes),
+        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..], _) => {
+            "expected UTF-8, got UTF-16: send the body in UTF-8".to_owned()
+        }
+        (_, Some(name)) if !name.starts_with("utf-8") && std::str::from_utf8(&bytes).is_err() => {
+            format!("expected UTF-8, got the charset {name}: send the body in UTF-8")
+        }
+        _ => return Ok((bytes, room)),
+    };
+    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, got))
+}
+
 /// Reads a body of this content type. Returns it with its part of the shared memory.
 ///
 /// # Errors
-/// When the type is another one, the body is too large or too slow, or other bodies have all memory.
+/// When the type is another one, the body is compressed, the body is too large or too slow, or other bodies have all memory.
 pub(crate) async fn read(
     api: &Api,
     headers: &HeaderMap,
@@ -38,6 +65,15 @@ pub(crate) async fn read(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             format!("expected the header `Content-Type: {wanted}`, got {kind:?}"),
         ));
+    }
+    let mut encodings =
+        headers.get_all(CONTENT_ENCODING).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+    // Some clients put their charset here.
+    if let Some(name) =
+        encodings.find(|name| !["", "identity", "utf-8", "utf8"].contains(&&*name.to_ascii_lowercase()))
+    {
+        let detail = format!("expected a body without Content-Encoding, got {name:?}: send it uncompressed");
+        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }
     let take = |kib: usize| {
         let room = Arc::clone(&api.bodies).try_acquire_many_owned(kib as u32);

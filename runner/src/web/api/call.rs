@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use hourhand_core::clock::monotonic;
+use hourhand_core::clock::{Monotonic, monotonic};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use super::access::tokens::{Caller, Role};
-use super::body::{discard, read};
+use super::body::{discard, read_json};
 use super::query::Query;
 use super::routes::{Needs, Route};
 use super::{Api, BODIES_KIB_MAX, OpenedStore, Problem, REQUEST_TIMEOUT};
@@ -29,11 +30,16 @@ pub(crate) struct Call {
     pub(super) api: Arc<Api>,
     /// `None` for routes that need no token.
     caller: Option<Caller>,
-    headers: HeaderMap,
+    pub(super) headers: HeaderMap,
     /// The last part of the path that names something.
     pub(super) name: Option<String>,
     pub(super) query: Query,
     pub(super) body: Bytes,
+    /// The body's part of the shared memory.
+    room: Option<OwnedSemaphorePermit>,
+    /// Its place among the requests. The answer keeps it until it is sent.
+    place: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    pub(super) began: Monotonic,
 }
 
 /// An answer.
@@ -100,6 +106,19 @@ impl Call {
         matches!(timeout(PROBE_WITHIN, caller_of(&self.api, &self.headers)).await, Ok(Ok(_)))
     }
 
+    /// # Errors
+    /// When the token was revoked while the request waited.
+    pub(super) async fn check_token_again(&self) -> Result<(), Problem> {
+        caller_of(&self.api, &self.headers).await.map(drop)
+    }
+
+    /// Frees the body, and moves the request to a place among those that wait. False if there is none.
+    pub(super) fn begin_waiting(&mut self) -> bool {
+        (self.body, self.room) = (Bytes::new(), None);
+        let place = Arc::clone(&self.api.waiting).try_acquire_owned();
+        place.map(|place| *self.place.lock() = Some(place)).is_ok()
+    }
+
     pub(super) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
         self.api.store()
     }
@@ -137,7 +156,8 @@ pub(super) async fn answer(
     let answered = timeout(REQUEST_TIMEOUT, answer_in_time(api, route, name, request)).await;
     let late = || Problem::unavailable("the request took too long: it may or may not have been done");
     let response = answered.unwrap_or_else(|_| Err(late())).unwrap_or_else(|problem| problem.response());
-    if route.needs == Needs::Role(Role::Enqueue) && !response.status().is_success() {
+    let is_accepted = response.status().is_success() || response.status() == StatusCode::GONE;
+    if route.needs == Needs::Role(Role::Enqueue) && !is_accepted {
         metrics.enqueue_rejected(response.status());
     }
     let (status, took) = (response.status().as_u16(), monotonic().saturating_duration_since(began));
@@ -151,27 +171,36 @@ async fn answer_in_time(
     name: Option<String>,
     request: Request<Body>,
 ) -> Result<Response<Body>, Problem> {
-    let (parts, mut body) = request.into_parts();
+    let (began, (parts, mut body)) = (monotonic(), request.into_parts());
     let read = async {
         let (caller, place) = admit(&api, route, &parts.headers).await?;
         let query = Query::read(parts.uri.query().unwrap_or_default(), route.query)?;
-        let (read, held) = match route.body {
-            Some(_) => Some(read(&api, &parts.headers, &mut body, "application/json").await?).unzip(),
+        let (body, room) = match route.body {
+            Some(_) => Some(read_json(&api, &parts.headers, &mut body).await?).unzip(),
             None => (None, None),
         };
-        let (headers, body) = (parts.headers, read.unwrap_or_default());
-        Ok((Call { api: Arc::clone(&api), caller, headers, name, query, body }, place, held))
+        let (headers, body, place) = (parts.headers, body.unwrap_or_default(), Arc::new(Mutex::new(place)));
+        Ok::<_, Problem>(Call {
+            api: Arc::clone(&api),
+            caller,
+            headers,
+            name,
+            query,
+            body,
+            room,
+            place,
+            began,
+        })
     };
-    match read.await {
-        Ok((call, place, _held)) => {
-            let is_bound = call.caller.as_ref().is_some_and(|caller| caller.queues.is_some());
-            (route.run)(call).await.map_err(|problem| problem.told(is_bound))?.response(&api, place)
-        }
-        Err(problem) => {
-            discard(body).await;
-            Err(problem)
-        }
-    }
+    let call = read.await;
+    // Also the `{}` that some clients send to a route without a body.
+    discard(body).await;
+    let call = call?;
+    let is_bound = call.caller.as_ref().is_some_and(|caller| caller.queues.is_some());
+    let place = Arc::clone(&call.place);
+    let answer = (route.run)(call).await.map_err(|problem| problem.told(is_bound))?;
+    let place = place.lock().take();
+    answer.response(&api, place)
 }
 
 /// Checks where a request comes from and who sends it, and gives it a place among those that are worked on.
@@ -212,9 +241,7 @@ pub(crate) fn allowed(
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail));
     }
     let caller = caller?;
-    if !caller.may(role) {
-        return Err(Problem::forbidden(format!("this token may not do that: it needs the role {role}")));
-    }
+    caller.check_role(role)?;
     if needs == Needs::AllQueues && caller.queues.is_some() {
         return Err(Problem::forbidden("this answer is about all queues, and the token is bound to some"));
     }

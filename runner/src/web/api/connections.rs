@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use super::dispatch::Dispatch;
 use super::patient::Patient;
 use super::places::{Place, Places};
-use super::{Api, Certificate, REQUESTS_MAX};
+use super::{Api, Certificate, REQUESTS_MAX, WAITING_MAX};
 use crate::config::http::HttpAddress;
 
 /// Largest head of a request, and largest read buffer of a connection, in bytes.
@@ -86,7 +86,12 @@ pub async fn serve(
             }
         });
     }
-    let all = api.requests.acquire_many(REQUESTS_MAX as u32);
+    api.stopping.send_replace(true);
+    let all = async {
+        // In this order, because a request that begins to wait changes its place.
+        let requests = api.requests.acquire_many(REQUESTS_MAX as u32).await;
+        (requests, api.waiting.acquire_many(WAITING_MAX as u32).await)
+    };
     let _ = timeout(STOP_WITHIN, all).await;
 }
 

@@ -3,9 +3,10 @@
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
-use super::Problem;
+use super::access::tokens::Role;
 use super::call::{Answer, Call};
 use super::routes::{Needs, ROUTES, Route};
+use super::{Problem, idempotency};
 
 /// Parameters, and schemas of bodies and answers.
 const PARTS: &str = include_str!("openapi.json");
@@ -33,10 +34,14 @@ fn document() -> Value {
         path[route.method.as_str().to_lowercase()] = operation(route, &parts["parameters"]);
     }
     let schemas = &mut parts["schemas"];
+    // Not `allOf`, which many generators of clients turn into clumsy types.
+    let mut schedule = schemas["ScheduleListed"].clone();
+    schedule["properties"]["next"] = json!({"type": "array", "items": reference("Slot")});
+    schedule["required"].as_array_mut().into_iter().for_each(|keys| keys.push(json!("next")));
+    schemas["Schedule"] = schedule;
     for (list, item) in LISTS {
         schemas[list] = json!({
             "type": "object",
-            "additionalProperties": false,
             "required": ["items", "cursor"],
             "properties": {
                 "items": {"type": "array", "items": reference(item)},
@@ -68,20 +73,26 @@ fn operation(route: &Route, parameters: &Value) -> Value {
         };
         json!({"name": name, "in": "path", "required": true, "schema": reference(schema)})
     });
-    let in_query = route.query.iter().map(|name| {
+    let named = |name: &str, place: &str| {
         let Value::Object(mut parameter) = parameters[name].clone() else { return Value::Null };
         parameter.insert("name".to_owned(), json!(name));
-        parameter.insert("in".to_owned(), json!("query"));
+        parameter.insert("in".to_owned(), json!(place));
         Value::Object(parameter)
-    });
+    };
+    let in_query = route.query.iter().map(|name| named(name, "query"));
+    let in_head = (route.needs == Needs::Role(Role::Enqueue)).then(|| named(idempotency::HEADER, "header"));
     let mut operation = json!({
+        "operationId": route.id,
         "summary": route.summary,
-        "parameters": in_path.into_iter().chain(in_query).collect::<Vec<_>>(),
+        "parameters": in_path.into_iter().chain(in_query).chain(in_head).collect::<Vec<_>>(),
         "responses": {"default": answer("The request was not done", "application/problem+json", reference("Problem"))},
     });
     for (status, schema) in route.answers {
         operation["responses"][status.to_string()] = match *schema {
             "text" => answer("Done", "text/plain", json!({"type": "string"})),
+            schema if *status == 202 => {
+                answer("The job has not ended yet", "application/json", reference(schema))
+            }
             schema => answer("Done", "application/json", reference(schema)),
         };
     }

@@ -7,7 +7,7 @@ use http::{HeaderValue, Response, StatusCode};
 use serde::Serialize;
 
 use crate::client::EnqueueError;
-use crate::operate::exit::{CliError, ExitCode};
+use crate::operate::exit::{CliError, ExitCode, Refusal};
 
 /// Bytes that stay of the start, and of the end, of a long detail. Errors quote their input, which may have megabytes.
 const DETAIL_ENDS: usize = 500;
@@ -20,6 +20,9 @@ pub struct Problem {
     pub(crate) detail: String,
     /// Whether the store has failed. The detail can then have its address.
     is_of_store: bool,
+    /// The cause as a word for programs, and the state of the job.
+    result: Option<&'static str>,
+    state: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -28,6 +31,10 @@ struct ProblemOut<'a> {
     title: &'static str,
     status: u16,
     detail: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'static str>,
 }
 
 impl Problem {
@@ -38,7 +45,12 @@ impl Problem {
             let end = (detail.len() - DETAIL_ENDS..).find_map(|start| detail.get(start..));
             detail = format!("{} … {}", start.unwrap_or_default(), end.unwrap_or_default());
         }
-        Self { status, detail, is_of_store: false }
+        Self { status, detail, is_of_store: false, result: None, state: None }
+    }
+
+    /// With the words by which programs tell the causes of one status apart.
+    pub(crate) fn because(self, result: &'static str, state: Option<&'static str>) -> Self {
+        Self { result: Some(result), state, ..self }
     }
 
     /// The request is wrong.
@@ -74,6 +86,8 @@ impl Problem {
             title: self.status.canonical_reason().unwrap_or("Error"),
             status: self.status.as_u16(),
             detail: &self.detail,
+            result: self.result,
+            state: self.state,
         };
         let mut response = Response::new(Body::from(serde_json::to_vec(&out).unwrap_or_default()));
         *response.status_mut() = self.status;
@@ -101,7 +115,18 @@ impl From<CliError> for Problem {
             ExitCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             ExitCode::Done | ExitCode::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self { is_of_store: status.is_server_error(), ..Self::new(status, error.message) }
+        let result = (status == StatusCode::NOT_FOUND).then_some("not_found");
+        Self { is_of_store: status.is_server_error(), result, ..Self::new(status, error.message) }
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(Refusal { error, state }: Refusal) -> Self {
+        let problem = Self::from(error);
+        match state {
+            Some(state) => problem.because("conflict", Some(state.as_str())),
+            None => problem,
+        }
     }
 }
 

@@ -22,6 +22,7 @@ pub(crate) mod health;
 pub(crate) mod jobs;
 pub(crate) mod page;
 pub(crate) mod queues;
+pub(crate) mod result;
 pub(crate) mod runner;
 pub(crate) mod schedules;
 
@@ -40,6 +41,8 @@ type Running = Pin<Box<dyn Future<Output = Result<Answer, Problem>> + Send>>;
 
 /// A route, for the router and for the OpenAPI document.
 pub(super) struct Route {
+    /// Its `operationId`, which names a method of generated clients. It must stay as it is.
+    pub(super) id: &'static str,
     pub(super) method: Method,
     pub(super) path: &'static str,
     pub(super) needs: Needs,
@@ -56,13 +59,15 @@ pub(super) struct Route {
 const READ: Needs = Needs::Role(Role::Read);
 const CANCEL: Needs = Needs::Role(Role::Cancel);
 const ADMIN: Needs = Needs::Role(Role::Admin);
+const JOB: &[&str] = &["queue", "job"];
 const LIST: &[&str] = &["kind", "queue", "state", "error", "since", "limit", "cursor"];
 const DEAD: &[&str] = &["kind", "queue", "error", "since", "limit", "cursor"];
 
 macro_rules! routes {
-    ($($method:ident $path:literal $needs:expr, $summary:literal, $query:expr, $body:expr, $answers:expr, $run:path;)*) => {
+    ($($id:ident: $method:ident $path:literal $needs:expr, $summary:literal, $query:expr, $body:expr, $answers:expr, $run:path;)*) => {
         /// All routes.
         pub(super) static ROUTES: &[Route] = &[$(Route {
+            id: stringify!($id),
             method: Method::$method,
             path: $path,
             needs: $needs,
@@ -76,49 +81,51 @@ macro_rules! routes {
 }
 
 routes! {
-    POST "/v1/jobs" Needs::Role(Role::Enqueue), "Enqueue a job, or several: all or none",
-        &[], Some("NewJobs"), &[(200, "EnqueuedOrList"), (201, "Enqueued"), (202, "Enqueued")], enqueue::enqueue;
-    GET "/v1/jobs" READ, "List jobs", LIST, None, &[(200, "Jobs")], jobs::list;
-    GET "/v1/jobs/{id}" READ, "Show a job, with what it waits for", &["queue"], None, &[(200, "Job")], jobs::show;
-    DELETE "/v1/jobs/{id}" ADMIN, "Delete a job that is not running", &["queue"], None, &[(200, "Changed")], jobs::delete;
-    GET "/v1/jobs/{id}/logs" READ, "The logs of a job's attempts", &["queue"], None, &[(200, "Logs")], jobs::logs;
-    POST "/v1/jobs/{id}/cancel" CANCEL, "Cancel a job, also a running one", &["queue"], None, &[(200, "Changed")], jobs::cancel;
-    POST "/v1/jobs/{id}/retry" ADMIN, "Run a finished job again as new, or a waiting retry now",
-        &["queue"], None, &[(200, "Changed")], jobs::retry;
-    POST "/v1/jobs/{id}/reschedule" CANCEL, "Change the due time of a waiting job",
-        &["queue", "delay", "at"], None, &[(200, "Job")], jobs::reschedule;
-    POST "/v1/jobs/{id}/edit" ADMIN, "Change the payload of a job that is not running: it keeps its id, its key and its place",
-        &["queue"], Some("Edit"), &[(200, "Changed")], jobs::edit;
-    GET "/v1/batches" READ, "List batches", &["limit", "cursor"], None, &[(200, "Batches")], batches::list;
-    GET "/v1/batches/{batch}" READ, "Show a batch", &[], None, &[(200, "Batch")], batches::show;
-    DELETE "/v1/batches/{batch}" ADMIN, "Delete the numbers of a batch whose jobs have all ended",
+    enqueueJobs: POST "/v1/jobs" Needs::Role(Role::Enqueue), "Enqueue a job, or several: all or none",
+        &["wait"], Some("NewJobs"), &[(200, "EnqueueAnswer"), (201, "Enqueued"), (202, "Unfinished")], enqueue::enqueue;
+    listJobs: GET "/v1/jobs" READ, "List jobs", LIST, None, &[(200, "Jobs")], jobs::list;
+    getJob: GET "/v1/jobs/{id}" READ, "Show a job, with what it waits for", JOB, None, &[(200, "Job")], jobs::show;
+    deleteJob: DELETE "/v1/jobs/{id}" ADMIN, "Delete a job that is not running", JOB, None, &[(200, "Changed")], jobs::delete;
+    getJobLogs: GET "/v1/jobs/{id}/logs" READ, "The logs of a job's attempts", JOB, None, &[(200, "Logs")], jobs::logs;
+    getJobResult: GET "/v1/jobs/{id}/result" Needs::Role(Role::Result), "Wait for the end of a job, and show it with its result or error",
+        &["queue", "job", "wait"], None, &[(200, "Job"), (202, "Job")], result::show;
+    cancelJob: POST "/v1/jobs/{id}/cancel" CANCEL, "Cancel a job, also a running one", JOB, None, &[(200, "Changed")], jobs::cancel;
+    retryJob: POST "/v1/jobs/{id}/retry" ADMIN, "Run a finished job again as new, or a waiting retry now",
+        JOB, None, &[(200, "Changed")], jobs::retry;
+    rescheduleJob: POST "/v1/jobs/{id}/reschedule" CANCEL, "Change the due time of a waiting job",
+        &["queue", "job", "delay", "at"], None, &[(200, "Job")], jobs::reschedule;
+    editJob: POST "/v1/jobs/{id}/edit" ADMIN, "Change the payload of a job that is not running: it keeps its id, its key and its place",
+        JOB, Some("Edit"), &[(200, "Changed")], jobs::edit;
+    listBatches: GET "/v1/batches" READ, "List batches", &["limit", "cursor"], None, &[(200, "Batches")], batches::list;
+    getBatch: GET "/v1/batches/{batch}" READ, "Show a batch", &[], None, &[(200, "Batch")], batches::show;
+    deleteBatch: DELETE "/v1/batches/{batch}" ADMIN, "Delete the numbers of a batch whose jobs have all ended",
         &[], None, &[(200, "BatchDeleted")], batches::delete;
-    GET "/v1/dead" READ, "List dead letters", DEAD, None, &[(200, "Jobs")], dead::list;
-    GET "/v1/queues" READ, "Count the jobs of the queues that are in use", &["limit", "cursor"], None, &[(200, "Queues")], queues::list;
-    GET "/v1/queues/{queue}" READ, "Count the jobs of a queue", &[], None, &[(200, "Queue")], queues::show;
-    POST "/v1/queues/{queue}/pause" ADMIN, "Pause a queue: runners take no jobs from it",
+    listDeadLetters: GET "/v1/dead" READ, "List dead letters", DEAD, None, &[(200, "Jobs")], dead::list;
+    listQueues: GET "/v1/queues" READ, "Count the jobs of the queues that are in use", &["limit", "cursor"], None, &[(200, "Queues")], queues::list;
+    getQueue: GET "/v1/queues/{queue}" READ, "Count the jobs of a queue", &[], None, &[(200, "Queue")], queues::show;
+    pauseQueue: POST "/v1/queues/{queue}/pause" ADMIN, "Pause a queue: runners take no jobs from it",
         &[], None, &[(200, "Paused")], queues::pause;
-    POST "/v1/queues/{queue}/resume" ADMIN, "Resume a paused queue", &[], None, &[(200, "Paused")], queues::resume;
-    GET "/v1/schedules" READ, "List schedules", &["limit", "cursor"], None, &[(200, "Schedules")], schedules::list;
-    POST "/v1/schedules" ADMIN, "Add a schedule, or change the one with this name",
+    resumeQueue: POST "/v1/queues/{queue}/resume" ADMIN, "Resume a paused queue", &[], None, &[(200, "Paused")], queues::resume;
+    listSchedules: GET "/v1/schedules" READ, "List schedules", &["limit", "cursor"], None, &[(200, "Schedules")], schedules::list;
+    setSchedule: POST "/v1/schedules" ADMIN, "Add a schedule, or change the one with this name",
         &[], Some("NewSchedule"), &[(200, "ScheduleChanged")], schedules::add;
-    GET "/v1/schedules/{name}" READ, "Show a schedule, with its next times", &[], None, &[(200, "Schedule")], schedules::show;
-    DELETE "/v1/schedules/{name}" ADMIN, "Remove a schedule, with its jobs that have not started",
+    getSchedule: GET "/v1/schedules/{name}" READ, "Show a schedule, with its next times", &[], None, &[(200, "Schedule")], schedules::show;
+    deleteSchedule: DELETE "/v1/schedules/{name}" ADMIN, "Remove a schedule, with its jobs that have not started",
         &[], None, &[(200, "ScheduleChanged")], schedules::remove;
-    POST "/v1/schedules/{name}/pause" ADMIN, "Pause a schedule: times that pass until it is resumed are left out",
+    pauseSchedule: POST "/v1/schedules/{name}/pause" ADMIN, "Pause a schedule: times that pass until it is resumed are left out",
         &[], None, &[(200, "ScheduleChanged")], schedules::pause;
-    POST "/v1/schedules/{name}/resume" ADMIN, "Resume a paused schedule",
+    resumeSchedule: POST "/v1/schedules/{name}/resume" ADMIN, "Resume a paused schedule",
         &[], None, &[(200, "ScheduleChanged")], schedules::resume;
-    POST "/v1/schedules/{name}/trigger" ADMIN, "Enqueue a job of a schedule now, beside its times",
+    triggerSchedule: POST "/v1/schedules/{name}/trigger" ADMIN, "Enqueue a job of a schedule now, beside its times",
         &[], None, &[(200, "Enqueued")], schedules::trigger;
-    GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, "Handlers")], runner::handlers;
-    GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, "Runners")], runner::runners;
-    POST "/v1/sign-in" READ, "Make a link to the dashboard, which signs one browser in with the rights of this token",
+    listHandlers: GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, "Handlers")], runner::handlers;
+    listRunners: GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, "Runners")], runner::runners;
+    createSignInLink: POST "/v1/sign-in" READ, "Make a link to the dashboard, which signs one browser in with the rights of this token",
         &[], None, &[(200, "SignInLink")], sign_in::link;
-    GET "/metrics" Needs::AllQueues, "Metrics for Prometheus", &[], None, &[(200, "text")], runner::metrics;
-    GET "/openapi.json" READ, "This document", &[], None, &[(200, "Document")], openapi::show;
-    GET "/healthz" Needs::Nothing, "Whether the process goes on", &[], None, &[(200, "Health")], health::live;
-    GET "/readyz" Needs::Nothing, "Whether the runner claims jobs", &[], None, &[(200, "Health")], health::ready;
+    getMetrics: GET "/metrics" Needs::AllQueues, "Metrics for Prometheus", &[], None, &[(200, "text")], runner::metrics;
+    getOpenApi: GET "/openapi.json" READ, "This document", &[], None, &[(200, "Document")], openapi::show;
+    getLiveness: GET "/healthz" Needs::Nothing, "Whether the process goes on", &[], None, &[(200, "Health")], health::live;
+    getReadiness: GET "/readyz" Needs::Nothing, "Whether the runner claims jobs", &[], None, &[(200, "Health")], health::ready;
 }
 
 type PathParts = Result<Option<Path<Vec<(String, String)>>>, PathRejection>;

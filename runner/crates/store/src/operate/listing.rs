@@ -40,7 +40,11 @@ impl ListQuery {
     pub fn in_states<'a>(mut self, words: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
         let (mut ready, mut blocked) = (false, false);
         for word in words {
-            let state = if word.eq_ignore_ascii_case(BLOCKED) { State::Ready } else { word.parse()? };
+            let parsed = || {
+                word.parse()
+                    .map_err(|error: String| error.replace("ready, running", "ready, blocked, running"))
+            };
+            let state = if word.eq_ignore_ascii_case(BLOCKED) { State::Ready } else { parsed()? };
             match state {
                 State::Ready if word.eq_ignore_ascii_case(BLOCKED) => blocked = true,
                 State::Ready => ready = true,

@@ -7,6 +7,8 @@ use std::io::{self, BufRead, BufReader, Read};
 use hourhand_util::text::TextReader;
 use serde::de::IgnoredAny;
 
+use crate::json::fields::cause;
+
 /// Longest job, in bytes. A payload of 1 MiB fits in base64, with all other keys.
 const ITEM_BYTES_MAX: usize = 4 << 20;
 /// The default size of a pipe.
@@ -215,7 +217,7 @@ impl<R: Read> Items<R> {
             let broken =
                 serde_json::from_slice::<IgnoredAny>(&self.text).err().filter(|error| !error.is_eof());
             return Err(match broken {
-                Some(error) => format!("expected one JSON object: {error}"),
+                Some(error) => format!("expected one JSON object: {error}{}", cause(&self.text)),
                 None => format!("expected at most {ITEM_BYTES_MAX} bytes, got a longer {}", self.unit()),
             });
         }

@@ -7,27 +7,30 @@ use http::StatusCode;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
+use super::result;
 use crate::client::Accepted;
+use crate::json::fields::cause;
 use crate::json::job_in;
 use crate::json::job_out::{EnqueuedOut, List};
 use crate::operate::enqueue::{conflict, unsure};
+use crate::operate::follow::{Followed, make_awaited};
 use crate::web::api::Problem;
+use crate::web::api::access::tokens::Role;
 use crate::web::api::call::{Answer, Call};
+use crate::web::api::idempotency::Keyed;
 
-pub(crate) async fn enqueue(call: Call) -> Result<Answer, Problem> {
-    let caller = call.caller()?;
-    let (mut jobs, is_list) = read(&call.body, &caller.source())?;
-    let scope = caller.batches();
-    for job in &mut jobs {
-        caller.check(&job.queue, &job.kind)?;
-        scope.as_ref().map_or(Ok(()), |scope| scope.add_to(job)).map_err(Problem::wrong)?;
+pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
+    let until = result::until(&call)?;
+    let (jobs, is_list) = read(&call.body, &call.caller()?.source())?;
+    if until.is_some() {
+        call.caller()?.check_role(Role::Result)?;
+        if is_list {
+            return Err(Problem::wrong(
+                "wait: expected one job, got an array: enqueue it without wait, and ask for each result",
+            ));
+        }
     }
-    let opened = call.store()?;
-    let answers = match (opened.client.enqueue_checked(&jobs).await, &jobs[..]) {
-        (Ok(answers), _) => answers,
-        (Err(error), [job]) => return Err(unsure(error, job).into()),
-        (Err(error), _) => return Err(error.into()),
-    };
+    let (jobs, answers) = store(&call, jobs, until.is_some()).await?;
     if is_list {
         let items: Vec<EnqueuedOut<'_>> = answers.iter().map(EnqueuedOut::from).collect();
         return Answer::json(StatusCode::OK, &List { items, cursor: None });
@@ -41,12 +44,53 @@ pub(crate) async fn enqueue(call: Call) -> Result<Answer, Problem> {
     let status = match answer {
         Accepted::Spooled(_) => StatusCode::ACCEPTED,
         Accepted::Stored(stored) => match stored.disposition {
-            Disposition::Conflict => return Err(conflict(&*opened.store, job, stored).await.into()),
+            Disposition::Conflict => return Err(conflict(&*call.store()?.store, job, stored).await.into()),
             Disposition::Created => StatusCode::CREATED,
             _ => StatusCode::OK,
         },
     };
-    Answer::json(status, &EnqueuedOut::from(answer))
+    let Some(until) = until else { return Answer::json(status, &EnqueuedOut::from(answer)) };
+    if let Accepted::Stored(stored) = answer {
+        let job = Followed::enqueued(job, stored);
+        drop(jobs);
+        match result::wait(&mut call, job, until).await {
+            // The job is enqueued, and the caller needs its id.
+            Err(problem) if problem.status.is_server_error() => {}
+            ended => return ended,
+        }
+    }
+    Answer::json(StatusCode::ACCEPTED, &EnqueuedOut::from(answer)).map(result::early)
+}
+
+/// Enqueues the jobs as the caller's. Returns them as they were sent to the store, and an answer for each.
+async fn store(
+    call: &Call,
+    mut jobs: Vec<NewJob>,
+    is_awaited: bool,
+) -> Result<(Vec<NewJob>, Vec<Accepted>), Problem> {
+    let caller = call.caller()?;
+    let keyed = Keyed::mark(&call.headers, caller, &mut jobs)?;
+    let scope = caller.batches();
+    for job in &mut jobs {
+        caller.check(&job.queue, &job.kind)?;
+        scope.as_ref().map_or(Ok(()), |scope| scope.add_to(job)).map_err(Problem::wrong)?;
+        if is_awaited {
+            make_awaited(job)?;
+        }
+    }
+    let opened = call.store()?;
+    if let Some(keyed) = &keyed {
+        keyed.check(&call.api.keys, &*opened.store, &jobs).await?;
+    }
+    let mut answers = match (opened.client.enqueue_checked(&jobs).await, &jobs[..]) {
+        (Ok(answers), _) => answers,
+        (Err(error), [job]) => return Err(unsure(error, job).into()),
+        (Err(error), _) => return Err(error.into()),
+    };
+    if let Some(keyed) = keyed {
+        keyed.confirm(&call.api.keys, &*opened.store, &jobs, &mut answers).await?;
+    }
+    Ok((jobs, answers))
 }
 
 /// Reads one job, or an array of them. Returns whether it was an array.
@@ -56,7 +100,8 @@ fn read(body: &[u8], source: &str) -> Result<(Vec<NewJob>, bool), Problem> {
     if body.trim_ascii_start().first() != Some(&b'[') {
         return Ok((vec![parse(body).map_err(Problem::wrong)?], false));
     }
-    let broken = |error| Problem::wrong(format!("expected a job, or an array of jobs: {error}"));
+    let broken =
+        |error| Problem::wrong(format!("expected a job, or an array of jobs: {error}{}", cause(body)));
     // Counting takes no memory. A list of millions of tiny items would take eight times that of the body.
     let got = serde_json::from_slice::<Vec<IgnoredAny>>(body).map_err(broken)?.len();
     if got == 0 {

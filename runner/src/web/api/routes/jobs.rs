@@ -12,10 +12,11 @@ use super::page::{check_job, hide, hide_runners, of_jobs, shown};
 use crate::json::job_in;
 use crate::json::job_out::{List, LogOut};
 use crate::operate::act;
+use crate::operate::exit::{CliError, ExitCode};
 use crate::operate::find::{self, ambiguous, what_waits};
-use crate::web::api::Problem;
 use crate::web::api::access::tokens::Caller;
 use crate::web::api::call::{Answer, Call};
+use crate::web::api::{Problem, idempotency};
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     let states = call.query.parsed::<String>("state")?.unwrap_or_default();
@@ -53,6 +54,7 @@ pub(crate) async fn cancel(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn retry(call: Call) -> Result<Answer, Problem> {
+    idempotency::refuse(&call.headers, "a retry")?;
     apply(call, Change::Requeue).await
 }
 
@@ -72,9 +74,11 @@ async fn apply(call: Call, change: Change) -> Result<Answer, Problem> {
         return Err(answer.map_or(error.clone(), |answer| error.and(&answer.message)).into());
     }
     let answer = answer.ok_or_else(|| Problem::unavailable("the store returned no answer"))?;
-    if answer.code != crate::operate::exit::ExitCode::Done {
-        return Err(answer.into_error().into());
+    if answer.code != ExitCode::Done {
+        let (result, state) = (answer.result(), answer.state);
+        return Err(Problem::from(answer.into_error()).because(result, state));
     }
+    call.api.status.ends.signal(&ids);
     let caller = call.caller()?;
     tracing::info!(token = %caller.name, id = %ids[0], done = answer.result(), "a job was changed over HTTP");
     Answer::json(StatusCode::OK, &answer)
@@ -86,7 +90,7 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
     let due = match (call.query.text("delay"), call.query.text("at")) {
         (Some(text), None) => Due::In(units::delay_ms(text, now_ms).map_err(|e| wrong("delay", e))?),
         (None, Some(text)) => Due::At(units::due_instant_ms(text, now_ms).map_err(|e| wrong("at", e))?),
-        _ => return Err(Problem::wrong("expected either delay or at")),
+        _ => return Err(Problem::wrong("expected either delay or at in the URL, as in ?delay=1h")),
     };
     let opened = call.store()?;
     let (queue, id) = place(&call, &*opened.store).await?;
@@ -94,13 +98,18 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
     match act::reschedule(&*opened.store, &place, due, &call.caller()?.source()).await? {
         Some(view) => answer_with(&call, &*opened.store, view).await,
         None => {
-            Err(Problem::new(StatusCode::NOT_FOUND, format!("{id} was rescheduled, and has ended since")))
+            let ended =
+                Problem::new(StatusCode::NOT_FOUND, format!("{id} was rescheduled, and has ended since"));
+            Err(ended.because("rescheduled", None))
         }
     }
 }
 
 pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
     let (payload, retry) = job_in::parse_edit(&call.body).map_err(Problem::wrong)?;
+    if retry {
+        idempotency::refuse(&call.headers, "a retry")?;
+    }
     let opened = call.store()?;
     let (queue, id) = place(&call, &*opened.store).await?;
     let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
@@ -122,16 +131,25 @@ pub(crate) async fn edit_as<'a>(
     Ok(answer)
 }
 
-async fn found(call: &Call, store: &dyn Operate) -> Result<JobView, Problem> {
+pub(super) async fn found(call: &Call, store: &dyn Operate) -> Result<JobView, Problem> {
     let (queue, id) = place(call, store).await?;
     let view = find::find(store, queue.as_ref(), &id).await?;
     check_job(&view, call.caller()?)?;
     Ok(view)
 }
 
-/// The id in the path, and the queue in which to look: `None` for all, which only callers without bounds get.
+/// The id in the path, or in the parameter `job`: many clients drop `.` and `..` from a path.
+pub(super) fn job_id(call: &Call) -> Result<JobId, Problem> {
+    match call.query.parsed("job")? {
+        None => call.named(),
+        Some(id) if call.name.as_deref() == Some("-") => Ok(id),
+        Some(_) => Err(Problem::wrong("job: expected - in the path beside it, got another id")),
+    }
+}
+
+/// The job's id, and the queue in which to look: `None` for all, which only callers without bounds get.
 async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId), Problem> {
-    let (caller, id) = (call.caller()?, call.named::<JobId>()?);
+    let (caller, id) = (call.caller()?, job_id(call)?);
     let queue: Option<Name> = call.query.parsed("queue")?;
     let Some(queues) = &caller.queues else { return Ok((queue, id)) };
     queue.as_ref().map_or(Ok(()), |queue| caller.check_queue(queue))?;
@@ -146,7 +164,7 @@ async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId
     let own: Vec<Name> = own.map(|view| view.job.queue).collect();
     match &own[..] {
         [queue] => Ok((Some(queue.clone()), id)),
-        [] => Err(Problem::new(StatusCode::NOT_FOUND, format!("there is no job {id}"))),
+        [] => Err(CliError::not_found(format!("there is no job {id}")).into()),
         several => Err(ambiguous(&id, several.iter()).into()),
     }
 }

@@ -8,12 +8,12 @@ use http::StatusCode;
 use super::page::A_RUNNER;
 use crate::json::job_out::{EnqueuedOut, List};
 use crate::json::schedule_out::{self, ScheduleDetails, ScheduleOut};
-use crate::operate::exit::CliError;
+use crate::operate::exit::{CliError, ExitCode};
 use crate::operate::schedules::slot_jobs::follow_next;
 use crate::operate::schedules::{self, ScheduleAnswer};
-use crate::web::api::Problem;
 use crate::web::api::access::tokens::Caller;
 use crate::web::api::call::{Answer, Call};
+use crate::web::api::{Problem, idempotency};
 
 /// Schedules in order of name.
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
@@ -41,7 +41,8 @@ pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
-    let (name, wanted) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
+    let (name, mut wanted) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
+    let quoted = keep_shown_payload(&call, &name, &mut wanted.payload).await?;
     let schedule = wanted.read(&name).map_err(|wrong| Problem::wrong(wrong.to_string()))?;
     let (caller, opened) = (call.caller()?, call.store()?);
     let schedule = Schedule { scope: caller.batches(), ..schedule };
@@ -53,7 +54,32 @@ pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
     let mut warnings = times.surprises(clock::wall_ms(), schedule.until_ms);
     warnings.extend(schedule.surprise().map(str::to_owned));
     warnings.extend(added.yielded);
+    warnings.extend(quoted.map(str::to_owned));
     answer(&call, &name, added.result, warnings)
+}
+
+/// Answers have the payload as text, and requests as JSON. A payload that comes back as the answer had it stays as it is.
+/// Returns a warning for another text with JSON in it.
+async fn keep_shown_payload(
+    call: &Call,
+    name: &Name,
+    payload: &mut Option<String>,
+) -> Result<Option<&'static str>, Problem> {
+    let shown = payload.as_deref().and_then(|json| serde_json::from_str::<Option<String>>(json).ok());
+    let Some(text) = shown.map(Option::unwrap_or_default) else { return Ok(None) };
+    match schedules::find(&*call.store()?.store, name).await {
+        Ok((known, _)) if reaches(call.caller()?, &known) && known.schedule.payload == text => {
+            *payload = Some(text)
+        }
+        Err(error) if error.code != ExitCode::NotFound => return Err(error.into()),
+        _ if text.starts_with(['{', '[']) => {
+            return Ok(Some(
+                "payload is a JSON string, so the handler gets it in quotes: send text as payload_text",
+            ));
+        }
+        _ => {}
+    }
+    Ok(None)
 }
 
 pub(crate) async fn remove(call: Call) -> Result<Answer, Problem> {
@@ -75,6 +101,7 @@ pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
+    idempotency::refuse(&call.headers, "a trigger")?;
     let (name, ..) = found(&call).await?;
     let caller = call.caller()?;
     let enqueued =

@@ -39,6 +39,19 @@ impl Caller {
 
     pub(crate) fn may(&self, role: Role) -> bool {
         self.roles.iter().any(|own| *own == role || *own == Role::Admin)
+            || (role == Role::Result && self.payloads && self.may(Role::Read))
+    }
+
+    /// # Errors
+    /// When the token lacks the role.
+    pub(crate) fn check_role(&self, role: Role) -> Result<(), Problem> {
+        let refused = || Problem::forbidden(format!("this token may not do that: it needs the role {role}"));
+        self.may(role).then_some(()).ok_or_else(refused)
+    }
+
+    /// The same caller, if it could see the texts of handlers.
+    pub(crate) fn with_payloads(self) -> Self {
+        Self { payloads: true, ..self }
     }
 
     /// # Errors

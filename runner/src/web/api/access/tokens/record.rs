@@ -21,6 +21,8 @@ pub(crate) enum Role {
     Enqueue,
     /// Cancel and reschedule jobs
     Cancel,
+    /// Wait for jobs, and see their results and errors
+    Result,
     /// Look at jobs, queues, runners and metrics
     Read,
     /// Everything
@@ -32,6 +34,7 @@ impl fmt::Display for Role {
         f.write_str(match self {
             Self::Enqueue => "enqueue",
             Self::Cancel => "cancel",
+            Self::Result => "result",
             Self::Read => "read",
             Self::Admin => "admin",
         })

@@ -1,0 +1,212 @@
+//! The header `Idempotency-Key`, which makes an enqueue safe to repeat.
+//!
+//! The key gives each job without an id its id, so the store recognizes a repeat like any other. A mark in the source of
+//! the jobs has hashes of the key and of the jobs: it tells a repeat from another request with the same key.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, id_until};
+use hourhand_core::names::JobId;
+use hourhand_store::{Disposition, FindJobs, IdMemory, StoreError};
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use tokio::time::timeout;
+
+use super::Problem;
+use super::access::tokens::{Caller, hex};
+use crate::client::{ANSWER_WITHIN, Accepted};
+
+pub(super) const HEADER: &str = "Idempotency-Key";
+const KEY_BYTES_MAX: usize = 255;
+/// A runner remembers between so many keys and twice as many, for this time.
+const RECENT_KEYS: usize = 10_000;
+const RECENT_FOR: Duration = Duration::from_secs(3_600);
+
+/// A request with a key.
+pub(super) struct Keyed {
+    /// The hash of the token's name and the key.
+    key: String,
+    /// The hash of the jobs.
+    jobs: String,
+    /// The job whose mark is compared: the first one that has its id from the key, if there is one.
+    witness: usize,
+}
+
+/// The last keys that this runner has accepted, with the hashes of their jobs. The store can't show a job of the same key
+/// that is in another queue or in the spool, has another id, or has no record.
+#[derive(Default)]
+pub(super) struct RecentKeys(Mutex<[HashMap<String, (String, Monotonic)>; 2]>);
+
+/// Refuses the header in a request whose repeat can't be recognized.
+pub(super) fn refuse(headers: &HeaderMap, what: &str) -> Result<(), Problem> {
+    if headers.contains_key(HEADER) { Err(useless(what)) } else { Ok(()) }
+}
+
+fn useless(what: &str) -> Problem {
+    Problem::wrong(format!(
+        "{HEADER} cannot make {what} safe to repeat: leave out the header, and look at the jobs before you repeat the request"
+    ))
+}
+
+fn reused(done: &str) -> Problem {
+    let detail =
+        format!("this {HEADER} was used for other jobs: choose a new key for each new request; {done}");
+    Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
+}
+
+/// The key of a request, without the quotes of a structured header (RFC 8941).
+fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+    let mut values = headers.get_all(HEADER).iter();
+    let Some(value) = values.next() else { return Ok(None) };
+    let key = value.to_str().ok().filter(|_| values.next().is_none()).unwrap_or_default();
+    let key =
+        if key.starts_with('"') { serde_json::from_str(key).unwrap_or_default() } else { key.to_owned() };
+    if (1..=KEY_BYTES_MAX).contains(&key.len()) {
+        return Ok(Some(key));
+    }
+    let expected = format!("one header with 1 to {KEY_BYTES_MAX} ASCII characters, such as a UUID");
+    Err(Problem::wrong(format!("{HEADER}: expected {expected}, in quotes or not")))
+}
+
+/// The first bytes of a hash, in hex. Stored jobs have these hashes: they must stay as they are.
+fn hashed(bytes: usize, text: impl AsRef<[u8]>) -> String {
+    hex(&Sha256::digest(text)[..bytes])
+}
+
+/// What a repeat has in common with its request. It may have another order of keys, and another `traceparent`.
+fn content(job: &NewJob) -> serde_json::Value {
+    let NewJob { id, kind, queue, priority, max_attempts, timeout_ms, on_conflict, .. } = job;
+    let due = match job.due {
+        Due::In(ms) => ("in", ms),
+        Due::At(ms) => ("at", ms),
+    };
+    let meta: BTreeMap<_, _> = job.meta.iter().map(|(key, value)| (key, value)).collect();
+    json!([
+        id,
+        kind,
+        queue,
+        priority,
+        max_attempts,
+        timeout_ms,
+        on_conflict,
+        due,
+        meta,
+        hashed(16, &job.payload)
+    ])
+}
+
+impl Keyed {
+    /// Gives the jobs of a request with a key their ids and their mark.
+    pub(super) fn mark(
+        headers: &HeaderMap,
+        caller: &Caller,
+        jobs: &mut [NewJob],
+    ) -> Result<Option<Self>, Problem> {
+        let Some(key) = key_of(headers)? else { return Ok(None) };
+        // Not the token's secret: a token that replaces another one must recognize its requests.
+        let key = format!("{}\n{key}", caller.name);
+        let keyed = Self {
+            key: hashed(10, &key),
+            jobs: hashed(6, jobs.iter().map(content).collect::<serde_json::Value>().to_string()),
+            witness: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
+        };
+        for (index, job) in jobs.iter_mut().enumerate() {
+            // The store creates a new job for these as soon as the first one has ended.
+            if matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule) {
+                return Err(useless(&format!("on_conflict {}", job.on_conflict.as_str())));
+            }
+            let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
+            if !id_until(&job.meta).is_none_or(lasts) {
+                return Err(useless("an id_until of less than 12h"));
+            }
+            if job.id.is_none() {
+                let id = format!("key-{}", hashed(12, format!("{key}\n{index}")));
+                job.id = Some(JobId::new(&id).expect("it is short and plain"));
+            }
+            job.source += &format!(" key:{}.{}", keyed.key, keyed.jobs);
+        }
+        Ok(Some(keyed))
+    }
+
+    /// Refuses a key that is known with other jobs, before anything is enqueued.
+    pub(super) async fn check(
+        &self,
+        recent: &RecentKeys,
+        store: &dyn FindJobs,
+        jobs: &[NewJob],
+    ) -> Result<(), Problem> {
+        let is_same = match recent.jobs_of(&self.key) {
+            Some(jobs) => Some(jobs == self.jobs),
+            // The store keeps the job that it has, and `confirm` finds it.
+            None if jobs.len() == 1 => None,
+            // While the store is unavailable, the jobs go to the spool.
+            None => timeout(ANSWER_WITHIN, self.is_stored(store, &jobs[self.witness]))
+                .await
+                .ok()
+                .and_then(|found| found.ok()?),
+        };
+        if is_same == Some(false) { Err(reused("nothing was enqueued")) } else { Ok(()) }
+    }
+
+    /// Compares the request with the jobs that had its ids. A job that `reject` has met is `kept` if this request made it.
+    pub(super) async fn confirm(
+        self,
+        recent: &RecentKeys,
+        store: &dyn FindJobs,
+        jobs: &[NewJob],
+        answers: &mut [Accepted],
+    ) -> Result<(), Problem> {
+        let is_new = |answer: &Accepted| matches!(answer, Accepted::Stored(it) if it.disposition == Disposition::Created);
+        let (created, mut is_accepted) = (answers.iter().filter(|answer| is_new(answer)).count(), false);
+        for (index, (job, answer)) in jobs.iter().zip(answers).enumerate() {
+            if let Accepted::Stored(answer) = answer
+                && (answer.disposition == Disposition::Conflict
+                    || (answer.disposition == Disposition::Kept && index == self.witness))
+            {
+                match self.is_stored(store, job).await? {
+                    Some(true) => answer.disposition = Disposition::Kept,
+                    Some(false) if created == 0 => return Err(reused("nothing was enqueued")),
+                    Some(false) => {
+                        return Err(reused(&format!("{created} of these jobs were enqueued all the same")));
+                    }
+                    None => continue,
+                }
+            }
+            is_accepted |= index == self.witness;
+        }
+        if is_accepted {
+            recent.add(self.key, self.jobs);
+        }
+        Ok(())
+    }
+
+    /// Whether the stored job with this job's id is of the same request. `None` if it has another key, or no record.
+    async fn is_stored(&self, store: &dyn FindJobs, job: &NewJob) -> Result<Option<bool>, StoreError> {
+        let Some(id) = &job.id else { return Ok(None) };
+        let Some(view) = store.find(Some(&job.queue), id).await?.pop() else { return Ok(None) };
+        Ok(view
+            .job
+            .source
+            .split_once(&format!(" key:{}.", self.key))
+            .map(|(_, jobs)| jobs.starts_with(&self.jobs)))
+    }
+}
+
+impl RecentKeys {
+    fn jobs_of(&self, key: &str) -> Option<String> {
+        let (jobs, at) = self.0.lock().iter().find_map(|keys| keys.get(key).cloned())?;
+        (monotonic() < at + RECENT_FOR).then_some(jobs)
+    }
+
+    fn add(&self, key: String, jobs: String) {
+        let [newer, older] = &mut *self.0.lock();
+        if newer.len() >= RECENT_KEYS {
+            *older = std::mem::take(newer);
+        }
+        newer.insert(key, (jobs, monotonic()));
+    }
+}

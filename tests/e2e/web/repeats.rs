@@ -1,0 +1,109 @@
+//! Repeated requests with an `Idempotency-Key`.
+
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::api::{Answer, Api, runner_with_api};
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::eventually;
+
+const SOON: Duration = Duration::from_secs(40);
+
+on_both_stores! {
+    a_repeat_makes_no_second_job_and_a_reused_key_is_refused
+}
+
+fn post_to(api: &Api, path: &str, key: &str, body: &str) -> Answer {
+    api.send("POST", path, &[("Content-Type", "application/json"), ("Idempotency-Key", key)], Some(body))
+}
+
+#[track_caller]
+fn post(api: &Api, key: &str, body: &str, status: u16) -> Value {
+    let answer = post_to(api, "/v1/jobs", key, body);
+    assert_eq!(answer.status, status, "{key} {body}: {answer:?}");
+    answer.json()
+}
+
+fn all(list: &Value, key: &str) -> Vec<Value> {
+    list["items"].as_array().expect("items").iter().map(|item| item[key].clone()).collect()
+}
+
+fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    let ((_first, local), (_second, beside)) = (runner_with_api(&here, &[]), runner_with_api(&here, &[]));
+    let one = local.with_token(&here, "shop", &["--role", "enqueue,result", "--kinds", "echo,a,b"]);
+    let two = Api { token: one.token.clone(), ..beside };
+
+    let first = post_to(&one, "/v1/jobs?wait=20s", "k \"1", r#"{"kind":"echo","payload":1}"#).json();
+    assert_eq!(first["state"], "completed", "{first}");
+    // The second runner knows the key only from the store.
+    post(&two, "k \"1", r#"{"kind":"echo","payload":2}"#, 422);
+    let again = post(&two, r#""k \"1""#, r#"{ "payload": 1, "kind": "echo", "traceparent": "00-a" }"#, 200);
+    assert_eq!((&again["id"], &again["result"]), (&first["id"], &json!("kept")));
+    post(&one, "k \"1", r#"{"kind":"a","payload":1}"#, 422);
+    assert_ne!(post(&local, "k \"1", r#"{"kind":"echo","payload":1}"#, 201)["id"], first["id"]);
+
+    let list = r#"[{"kind":"a","id":"own","on_conflict":"reject"},{"kind":"a"},{"kind":"b"},{"kind":"a"}]"#;
+    let made = post(&one, "list", list, 200);
+    assert_eq!(all(&made, "result"), ["created"; 4]);
+    post(&two, "list", &list.replace(']', r#",{"kind":"a"}]"#), 422);
+    let again = post(&two, "list", list, 200);
+    assert_eq!((all(&again, "id"), all(&again, "result")), (all(&made, "id"), vec![json!("kept"); 4]));
+    // Another request meets the id as usual.
+    post(&one, "new", r#"{"kind":"a","id":"own","on_conflict":"reject"}"#, 409);
+    post(&one, "newer", r#"{"kind":"a","id":"own","payload":3,"id_until":"7d"}"#, 200);
+
+    for round in 0..5 {
+        let send = |api| post_to(api, "/v1/jobs", &format!("race {round}"), r#"{"kind":"echo"}"#).status;
+        let mut statuses = thread::scope(|scope| {
+            [&one, &two, &one, &two]
+                .map(|api| scope.spawn(move || send(api)))
+                .map(|sent| sent.join().expect("sent"))
+        });
+        statuses.sort_unstable();
+        assert_eq!(statuses, [200, 200, 200, 201]);
+    }
+
+    for key in ["", "\"\"", "\"open", "é", &"k".repeat(256)] {
+        post(&one, key, r#"{"kind":"a"}"#, 400);
+    }
+    for (path, body) in [
+        ("/v1/jobs", r#"{"kind":"a","id":"x","on_conflict":"replace"}"#),
+        ("/v1/jobs", r#"[{"kind":"a"},{"kind":"a","id":"x","on_conflict":"reschedule"}]"#),
+        ("/v1/jobs", r#"{"kind":"a","id":"x","id_until":"ended"}"#),
+        ("/v1/jobs", r#"{"kind":"a","id":"x","meta":{"hourhand.id_until":"1000"}}"#),
+        ("/v1/jobs/own/retry", ""),
+        ("/v1/jobs/own/edit", r#"{"payload":1,"retry":true}"#),
+        ("/v1/schedules/any/trigger", ""),
+    ] {
+        let refused = post_to(&local, path, "unsafe", body);
+        assert!(
+            refused.status == 400 && refused.text.contains("leave out the header"),
+            "{body}: {refused:?}"
+        );
+    }
+    assert_eq!(post_to(&local, "/v1/jobs/own/cancel", "harmless", "").status, 200);
+    assert_eq!(here.all_jobs(&[]).len(), 2 + 4 + 5);
+}
+
+#[test]
+fn a_repeat_makes_no_second_job_through_the_spool() {
+    let mut store = StoreKind::Redis.start_lasting();
+    let here = Hourhand::new(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &["--spool"]);
+    post(&local, "before", r#"{"kind":"a"}"#, 201);
+    store.take_away();
+    let spooled = post_to(&local, "/v1/jobs?wait=20s", "during", r#"{"kind":"a"}"#);
+    assert_eq!((spooled.status, &spooled.json()["state"]), (202, &json!("spooled")), "{spooled:?}");
+    assert_eq!(post(&local, "during", r#"{"kind":"a"}"#, 202)["id"], spooled.json()["id"]);
+    post(&local, "during", r#"{"kind":"a","payload":1}"#, 422);
+    store.bring_back();
+    // The spool keeps the order, so this job comes last.
+    assert!(local.post("/v1/jobs", r#"{"kind":"b","id":"last"}"#).status < 300);
+    eventually("the spool is drained", SOON, || (local.get("/v1/jobs/last").status == 200).then_some(()));
+    assert_eq!(here.all_jobs(&["--kind", "a"]).len(), 2);
+}

@@ -1,0 +1,126 @@
+//! Requests that wait for the end of a job.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::api::{Answer, Api, runner_with_api};
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::eventually;
+
+const SOON: Duration = Duration::from_secs(20);
+
+on_both_stores! {
+    a_request_waits_for_a_result_within_the_rights_of_its_token
+}
+
+#[track_caller]
+fn job(answer: &Answer, status: u16, state: &str) -> Value {
+    assert_eq!((answer.status, &answer.json()["state"]), (status, &json!(state)), "{answer:?}");
+    answer.json()
+}
+
+fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    here.install("command", "unkept");
+    here.manifest("unkept", "[retention]\ncompleted_age = \"0\"\n");
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let token = |name, rights: &str| local.with_token(&here, name, &rights.split(' ').collect::<Vec<_>>());
+    let shop = token("shop", "--role enqueue,result --kinds echo,boom,unkept");
+    let (old, reader) =
+        (token("old", "--role enqueue,cancel,read"), token("reader", "--role read --payloads"));
+    let other = token("other", "--role enqueue,result --kinds mail --queues echo,mail");
+
+    let done = job(&shop.post("/v1/jobs?wait=1d", r#"{"kind":"echo","payload":[7]}"#), 200, "completed");
+    assert_eq!((&done["result"], &done["payload"]), (&json!("[7]"), &Value::Null), "{done}");
+    let path = format!("/v1/jobs/{}", done["id"].as_str().expect("an id"));
+    assert_eq!(reader.get(&format!("{path}/result")).json(), local.get(&path).json());
+    let statuses = [&shop, &old, &other].map(|api| api.get(&format!("{path}/result")).status);
+    assert_eq!((statuses, shop.get(&path).status), ([200, 403, 404], 403));
+    let dead =
+        shop.post("/v1/jobs?wait=20s", r#"{"kind":"boom","payload":{"msg":"no stock"},"max_attempts":1}"#);
+    assert!(job(&dead, 200, "dead")["error"]["message"].to_string().contains("no stock"), "{dead:?}");
+
+    // A refused wait enqueues nothing.
+    let never = r#"{"kind":"echo","id":"never"}"#;
+    assert_eq!(old.post("/v1/jobs?wait=1s", never).status, 403);
+    assert_eq!(shop.post("/v1/jobs?wait=soon", never).status, 400);
+    assert_eq!(shop.post("/v1/jobs?wait=1s", &format!("[{never}]")).status, 400);
+    let none = shop.get("/v1/jobs/never/result?wait=20s");
+    assert_eq!((none.status, &none.json()["result"]), (404, &json!("not_found")));
+    assert_eq!(shop.get("/v1/job/never").json().get("result"), None, "a wrong URL is not a missing job");
+
+    let later =
+        job(&shop.post("/v1/jobs?wait=30ms", r#"{"kind":"echo","id":"..","delay":"1h"}"#), 202, "scheduled");
+    assert_eq!(later["waits_for"][0]["reason"], "due_time");
+    // The id is that of another kind, in a shared queue.
+    let foreign = other.post("/v1/jobs?wait=0", r#"{"kind":"mail","queue":"echo","id":".."}"#);
+    assert_eq!(foreign.status, 404, "{foreign:?}");
+    // Another process ends the job.
+    thread::scope(|scope| {
+        let waits = scope.spawn(|| shop.get("/v1/jobs/-/result?job=..&wait=25s"));
+        here.ok(&["job", "cancel", ".."]);
+        job(&waits.join().expect("an answer"), 200, "cancelled");
+    });
+    let late = [
+        (format!("{path}/cancel"), "completed"),
+        ("/v1/jobs/-/reschedule?job=..&delay=1s".to_owned(), "cancelled"),
+    ];
+    for (path, state) in late {
+        assert_eq!(job(&old.post(&path, "{}"), 409, state)["result"], "conflict");
+    }
+
+    // Only a job that is awaited from the start outlasts its retention.
+    job(&shop.post("/v1/jobs?wait=20s", r#"{"kind":"unkept"}"#), 200, "completed");
+    assert_eq!(shop.post("/v1/jobs", r#"{"kind":"unkept","id":"gone"}"#).status, 201);
+    let gone = || Some(shop.get("/v1/jobs/gone/result?wait=20s")).filter(|answer| answer.status != 200);
+    job(&eventually("the record is gone", SOON, gone), 410, "completed");
+    assert_eq!(other.get("/v1/jobs/gone/result").status, 404);
+}
+
+fn begin(api: &Api, path: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(&api.address).expect("the API is open");
+    let token = api.token.as_deref().expect("a token");
+    let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n");
+    stream.write_all(head.as_bytes()).expect("send the head");
+    stream
+}
+
+#[test]
+fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let (mut runner, local) = runner_with_api(&here, &[]);
+    let revoked = local.with_token(&here, "revoked", &["--role", "result"]);
+    assert_eq!(local.post("/v1/jobs", r#"{"kind":"a","id":"x","delay":"1h"}"#).status, 201);
+    assert_eq!(revoked.get("/v1/jobs/x/result").status, 202);
+    let mut first = begin(&revoked, "/v1/jobs/x/result?wait=25s");
+    let mut waiting: Vec<_> = (1..256).map(|_| begin(&local, "/v1/jobs/x/result?wait=25s")).collect();
+    // On a busy machine, this request can overtake one of those.
+    eventually("a request finds no place to wait", SOON, || {
+        let mut more = begin(&local, "/v1/jobs/x/result?wait=25s");
+        more.set_read_timeout(Some(Duration::from_millis(500))).expect("a timeout");
+        let is_answered = more.peek(&mut [0]).is_ok();
+        more.set_read_timeout(None).expect("no timeout");
+        let early = is_answered.then(|| Answer::read(&mut more));
+        waiting.extend((!is_answered).then_some(more));
+        early.filter(|early| early.status == 202 && early.head.contains("retry-after: 1"))
+    });
+    job(&local.get("/v1/jobs/x"), 200, "scheduled");
+    here.ok(&["token", "revoke", "revoked"]);
+    eventually("the token is revoked", SOON, || {
+        (revoked.get("/v1/jobs/x/result").status == 401).then_some(())
+    });
+    assert!(runner.stop().success());
+    assert_eq!(Answer::read(&mut first).status, 401);
+    for stream in &mut waiting {
+        let answer = Answer::read(stream);
+        job(&answer, 202, "scheduled");
+        assert!(answer.head.contains("retry-after: 1"), "it has not waited to the end: {answer:?}");
+    }
+}
