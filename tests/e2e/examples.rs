@@ -1,5 +1,6 @@
 //! The examples, with real input and real servers.
 
+mod checkout;
 pub(crate) mod clients;
 pub(crate) mod order_service;
 pub(crate) mod pictures;

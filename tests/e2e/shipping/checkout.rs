@@ -1,0 +1,40 @@
+//! The README of `examples/checkout`, typed as it stands. Only at full size does it download its packages.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use super::pages::{Block, blocks};
+use super::readme::Newcomer;
+use crate::commands::cli::text;
+use crate::harness::inputs::languages::lend_packages;
+use crate::harness::servers::database::DatabaseKind;
+use crate::harness::servers::redis_server::free_port;
+use crate::harness::size::small_or_full;
+
+#[test]
+fn the_readme_of_the_example_application_does_what_it_shows() {
+    let mut database = DatabaseKind::Postgres.prepare();
+    database.start();
+    let mut newcomer = Newcomer::with_the_source();
+    let home = newcomer.home.path().to_owned();
+    symlink(Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk"), home.join("sdk")).expect("a link");
+    let (dir, port) = (database.dir(), database.port());
+    newcomer.runs(&format!("export PGHOST='{}' PGPORT={port} PGUSER=postgres", dir.display()));
+
+    let page = blocks("examples/checkout/README.md", None);
+    let all = |language: &str| {
+        let found = page.iter().filter(|block| block.language == language);
+        found.map(Block::text).collect::<Vec<_>>().join("\n")
+    };
+    let mut script = all("sh");
+    newcomer.ports.extend([(5432, port), (8000, free_port())]);
+    if small_or_full(true, false) {
+        lend_packages(&home.join("examples/checkout"));
+        newcomer.runs("export PYTHONPATH=$HOME/sdk/python");
+        script = script.replace("python3 -m venv", ":").replace("venv/bin/pip install", ":");
+    }
+    // As one script, because it starts the application in the background. The trap ends that after a failure.
+    let output = newcomer.runs(&format!("trap 'kill $!' EXIT\n{script}\ntrap - EXIT"));
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert_eq!(text(&output.stdout).trim_end(), all("text"), "{}", text(&output.stderr));
+}
