@@ -17,7 +17,7 @@ class Session:
     client: subprocess.Popen[str]
     # The database, as a runner names it.
     url: str
-    # A query for two rows: the reads and the statements of all other sessions so far. Empty if the database doesn't count them.
+    # A query for two rows: the runner's reads of tables so far, and all its statements. Empty if the database doesn't count them.
     counters: str
 
     def ask(self, statements: str) -> list[str]:
@@ -41,7 +41,7 @@ def connected(command: list[str], url: str, counters: str = "") -> Generator[Ses
 
 @contextmanager
 def postgres() -> Generator[Session]:
-    counters = """select unnest(array[coalesce(sum(calls) filter (where query ~* '^\\s*(select|with)'), 0), coalesce(sum(calls), 0)])
+    counters = """select unnest(array[coalesce(sum(calls) filter (where query ~ 'hourhand_'), 0), coalesce(sum(calls), 0)])
         from pg_stat_statements where userid = 'runner'::regrole"""
     with Postgres("--shared_preload_libraries=pg_stat_statements") as server:
         server.renew("create extension pg_stat_statements", "create role runner login superuser")
