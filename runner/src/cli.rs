@@ -23,10 +23,11 @@ use self::jobs::enqueue::EnqueueArgs;
 #[doc(hidden)]
 pub use self::jobs::enqueue::lines::count_jobs;
 use self::jobs::job::JobCommand;
+use self::jobs::outbox::OutboxCommand;
 use self::jobs::queue::QueueCommand;
 use self::jobs::spool::SpoolCommand;
 use self::jobs::state::StateCommand;
-use self::jobs::{batch, cron, dead, enqueue, job, queue, spool, state, stats};
+use self::jobs::{batch, cron, dead, enqueue, job, outbox, queue, spool, state, stats};
 use self::measure::bench::args::BenchArgs;
 use self::measure::plan::PlanArgs;
 use self::measure::{bench, plan};
@@ -109,6 +110,9 @@ enum Command {
     /// List, drain or delete jobs that wait on this machine for the store
     #[command(subcommand)]
     Spool(SpoolCommand),
+    /// List, retry or delete rows of the outbox table in the application's database
+    #[command(subcommand)]
+    Outbox(OutboxCommand),
     /// List, show, cancel, retry, reschedule, edit or delete jobs, or print their logs
     #[command(subcommand)]
     Job(JobCommand),
@@ -130,7 +134,7 @@ enum Command {
     /// Create, run, test, check and pin handlers
     #[command(subcommand)]
     Handler(HandlerCommand),
-    /// Print the table that a database needs for writes that count exactly once
+    /// Print the tables that Hourhand needs in the application's database
     #[command(subcommand)]
     Database(DatabaseCommand),
     /// List runners
@@ -235,6 +239,7 @@ fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
         Command::Enqueue(args) => finish(enqueue::run(context, args)),
         Command::Cron(command) => finish(cron::run(context, command)),
         Command::Spool(command) => finish(spool::run(context, command)),
+        Command::Outbox(command) => finish(outbox::run(context, command)),
         Command::Job(command) => finish(job::run(context, command)),
         Command::Batch(command) => finish(batch::run(context, command)),
         Command::Shards(command) => finish(shards::run(context, command)),

@@ -8,6 +8,7 @@ pub(crate) mod enqueue;
 pub(crate) mod job;
 pub(crate) mod listing;
 pub(crate) mod outage;
+pub(crate) mod outbox;
 pub(crate) mod queue;
 pub(crate) mod spool;
 pub(crate) mod state;

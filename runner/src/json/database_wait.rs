@@ -10,7 +10,9 @@ use serde::Serialize;
 
 use super::delay::Delay;
 
-const PREFIX: &str = "database/";
+pub(super) const PREFIX: &str = "database/";
+/// Longest cause in a heartbeat, in bytes: all runners read it once a second.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 500;
 
 /// Why a runner cannot use a database now. The worse state comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -33,6 +33,8 @@ pub enum Delay {
     Failing,
     /// Its runners complete jobs, but too few.
     TooSlow,
+    /// It is a row of an outbox table, and the store does not take it.
+    UnavailableStore,
 }
 
 impl Delay {
@@ -53,6 +55,7 @@ impl Delay {
             Self::FailingClaims => "failing_claims",
             Self::Failing => "failing",
             Self::TooSlow => "too_slow",
+            Self::UnavailableStore => "unavailable_store",
         }
     }
 
@@ -75,7 +78,8 @@ impl Delay {
             | Self::Limit
             | Self::FailingClaims
             | Self::Failing
-            | Self::TooSlow => true,
+            | Self::TooSlow
+            | Self::UnavailableStore => true,
         }
     }
 }

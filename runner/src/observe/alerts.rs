@@ -18,6 +18,7 @@ mod canaries;
 mod cause;
 mod dead_letters;
 mod message;
+mod outboxes;
 mod overdue;
 mod post;
 pub(crate) mod unserved;

@@ -24,13 +24,16 @@ mod due_together;
 mod histogram;
 mod kinds;
 mod loads;
+mod outboxes;
 mod page;
 mod queues;
 mod recorded;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 pub(crate) use loads::Loads;
+pub(crate) use outboxes::{OutboxWatch, Outboxes, RowCounts};
 pub use page::{CONTENT_TYPE, MetricsPage};
 use recorded::{Recorded, Rejection};
 
@@ -46,6 +49,8 @@ pub struct Metrics {
     /// It counts the connections of handlers. Weak, so that it ends with the runner.
     sandbox: OnceLock<Weak<Sandbox>>,
     databases: OnceLock<Box<dyn Fn() -> Vec<DatabaseSample> + Send + Sync>>,
+    /// What the drainers of outbox tables report.
+    pub(crate) outboxes: Outboxes,
 }
 
 /// A database that handlers of this runner use. The settings file bounds their number.

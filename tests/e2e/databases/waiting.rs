@@ -27,7 +27,7 @@ struct Site<'a> {
 
 /// Waits until a text has all these parts. It never has the password.
 #[track_caller]
-fn shows(parts: &[&str], text: impl Fn() -> String) {
+pub(crate) fn shows(parts: &[&str], text: impl Fn() -> String) {
     let mut last = String::new();
     let found = poll(LONG, || {
         last = text();

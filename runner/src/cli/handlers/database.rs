@@ -1,8 +1,8 @@
 //! `database`: prints what the application's databases need. It never connects.
 
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 use hourhand_core::names::Name;
-use hourhand_sql::{Dialect, receipts};
+use hourhand_sql::{Dialect, outbox, receipts};
 use serde_json::json;
 
 use crate::cli::context::Context;
@@ -20,19 +20,37 @@ const DIALECTS: [(&str, Dialect); 5] = [
 /// Commands of `database`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatabaseCommand {
-    /// Print the SQL that creates the table hourhand_receipts, for your migrations
+    /// Print the SQL that creates Hourhand's tables, for your migrations
     Schema {
         /// A database of the settings file, or a dialect: postgres, mysql, mariadb or sqlite
         name: String,
+        /// Print only this table [default: receipts, and outbox if the database has that setting]
+        #[arg(long)]
+        table: Option<Table>,
     },
+}
+
+/// The tables in the application's database.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum Table {
+    /// hourhand_receipts, for writes of handlers that count exactly once
+    Receipts,
+    /// hourhand_outbox, for jobs that the application enqueues in its transactions
+    Outbox,
 }
 
 /// Runs `database`.
 pub(crate) fn run(context: &mut Context, command: &DatabaseCommand) -> Result<ExitCode, CliError> {
-    let DatabaseCommand::Schema { name } = command;
+    let DatabaseCommand::Schema { name, table } = command;
     config::all_problems(&context.layers, &context.machine).or(())?;
     let dialect = dialect(context, name)?;
-    let sql = receipts::schema(dialect);
+    let mut databases = context.layers.operator().databases.values();
+    let has_outbox = databases.any(|settings| settings.name.as_str() == name && settings.outbox.is_some());
+    let sql = match table {
+        Some(Table::Outbox) => outbox::schema(dialect).to_owned(),
+        None if has_outbox => [receipts::schema(dialect), outbox::schema(dialect)].join("\n"),
+        Some(Table::Receipts) | None => receipts::schema(dialect).to_owned(),
+    };
     if context.out.json() {
         context.out.value(&json!({"dialect": dialect.as_str(), "sql": sql}));
     } else {

@@ -18,6 +18,7 @@ use crate::cli::print::output::{Out, note, plain};
 use crate::operate::exit::{CliError, ExitCode, flag};
 
 mod databases;
+mod outboxes;
 mod report;
 mod smoke;
 mod unserved;
@@ -69,7 +70,7 @@ pub(crate) async fn run(context: &mut Context, args: &DoctorArgs) -> Result<Exit
         Ok(store) => look(&*store, args.repair).await.map(|found| (store, found)),
         Err(error) => Err(error),
     };
-    let (databases, of_databases) = databases::connect(context).await;
+    let (databases, mut of_databases) = databases::connect(context).await;
     let (store, (server, data)) = match looked {
         Ok(looked) => looked,
         Err(error) if databases.is_empty() => return Err(error),
@@ -92,10 +93,17 @@ pub(crate) async fn run(context: &mut Context, args: &DoctorArgs) -> Result<Exit
         note(&summary(damages, left, args.repair));
     }
     let mut out = DoctorOut { items: data, cursor: None, server: server.facts, databases, smoke: None };
+    out.server.add("time_zones", hourhand_handlers::schedule::zone_data());
     out.items.extend(server.findings);
     // If the jobs cannot be counted and an error was found already, that finding explains it.
-    match tokio::try_join!(unserved::look(&*store), databases::reported(&*store)) {
-        Ok((unserved, waits)) => out.items.extend(unserved.into_iter().chain(waits)),
+    match tokio::try_join!(unserved::look(&*store), databases::reported(&*store), outboxes::reported(&*store))
+    {
+        Ok((unserved, waits, stuck)) => {
+            // The runners' report of old rows has the cause, so it replaces the doctor's own.
+            of_databases
+                .retain(|own| stuck.iter().all(|it| (it.check, &it.place) != (own.check, &own.place)));
+            out.items.extend(unserved.into_iter().chain(waits).chain(stuck));
+        }
         Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => return Err(error.into()),
         Err(_) => {}
     }
@@ -116,7 +124,8 @@ pub(crate) async fn run(context: &mut Context, args: &DoctorArgs) -> Result<Exit
     }
     let is_risk = |finding: &Finding| {
         finding.severity == Severity::Warning
-            && ![unserved::CHECK, databases::REPORTED].contains(&finding.check)
+            && ![unserved::CHECK, databases::REPORTED, outboxes::WAITING, outboxes::REFUSED]
+                .contains(&finding.check)
     };
     let fails = |finding: &Finding| finding.is_open_error() || args.strict && is_risk(finding);
     answer(context, &out, report::print);

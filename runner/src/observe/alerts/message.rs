@@ -23,16 +23,22 @@ pub(super) enum Subject {
     DeadLetters,
     /// Something was decided about a new version of a handler.
     Canary,
+    /// Rows of an outbox table wait, or it cannot be read.
+    Outbox,
+    /// An outbox table has refused rows.
+    OutboxRefused,
 }
 
 impl Subject {
-    fn as_str(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Overdue => "overdue",
             Self::Claims => "claims",
             Self::Store => "store",
             Self::DeadLetters => "dead_letters",
             Self::Canary => "canary",
+            Self::Outbox => "outbox",
+            Self::OutboxRefused => "outbox_refused",
         }
     }
 }
@@ -72,7 +78,7 @@ pub(super) struct Message {
     pub(super) key: String,
     pub(super) status: Status,
     pub(super) alert: Subject,
-    /// Why jobs are overdue.
+    /// Why jobs are overdue, or rows wait.
     pub(super) cause: Option<Delay>,
     pub(super) queue: Option<Name>,
     pub(super) kind: Option<Name>,
@@ -84,6 +90,10 @@ pub(super) struct Message {
     pub(super) dead: Option<u64>,
     /// Why most of them failed.
     pub(super) reason: Option<Reason>,
+    /// The database of an outbox table.
+    pub(super) database: Option<Name>,
+    /// Its refused rows.
+    pub(super) refused: Option<u64>,
     #[serde(flatten)]
     pub(super) context: Context,
     /// When it was noticed, by the clock of the process that reports.
@@ -104,6 +114,8 @@ impl Message {
             late_seconds: None,
             dead: None,
             reason: None,
+            database: None,
+            refused: None,
             context: context.clone(),
             at: rfc3339(hourhand_core::clock::wall_ms()),
         }
@@ -128,6 +140,8 @@ impl Message {
                     late_seconds = self.late_seconds,
                     dead = self.dead,
                     reason = self.reason.map(Reason::as_str),
+                    database = self.database.as_ref().map(Name::as_str),
+                    refused = self.refused,
                     last_claim_seconds = self.context.last_claim_seconds,
                     round_trip_ms = self.context.round_trip_ms,
                     slots = self.context.slots,

@@ -15,9 +15,11 @@ use super::canaries::{self, CanaryEvents};
 use super::cause::{self, Cause};
 use super::dead_letters::{DeadLetters, News, PERIOD};
 use super::message::{Context, Message, Subject, jobs, span};
+use super::outboxes::{Outboxes, Outlet};
 use super::overdue::{Found, LateQueues};
 use super::unserved;
 use crate::json::delay::Delay;
+use crate::json::outbox_report::outboxes;
 use crate::json::stats_out::{is_live, serving};
 use crate::observe::status::{NotReady, READY_FOR, RunnerStatus};
 
@@ -47,6 +49,7 @@ struct OfStore {
     next_causes: Monotonic,
     dead: DeadLetters,
     canaries: CanaryEvents,
+    outboxes: Outboxes,
     /// The store's name, which begins the keys of its alerts.
     name: Option<String>,
     next_look: Monotonic,
@@ -61,6 +64,7 @@ impl OfStore {
             next_causes: now,
             dead: DeadLetters::new(now),
             canaries: CanaryEvents::default(),
+            outboxes: Outboxes::new(after),
             name: None,
             next_look: now,
         }
@@ -144,7 +148,7 @@ impl Watcher {
 
     async fn look_at_store(&mut self, board: &Board) -> Result<(), StoreError> {
         let began = monotonic();
-        let seen = self.view.look().await?;
+        let seen = self.view.look().await.inspect_err(|_| self.look_at_outboxes(board, None))?;
         if self.store.name.is_none() {
             self.store.name = Some(self.view.store().identity().await?);
         }
@@ -154,6 +158,7 @@ impl Watcher {
         if self.runner.is_none() {
             self.context.round_trip_ms = Some(seen.took.as_millis() as u64);
         }
+        self.look_at_outboxes(board, Some(&seen));
         self.store.dead.look(&**self.view.store(), &seen.counts).await?;
         for (kind, news) in self.store.dead.news(began) {
             self.report_dead(board, kind, &news);
@@ -163,9 +168,26 @@ impl Watcher {
         }
         self.look_at_queues(board, &seen, began).await?;
         // While nothing is late, looks that are as far apart as jobs may be late are early enough.
-        let is_calm = seen.counts.queues.iter().all(|queue| queue.overdue == 0);
+        let is_calm =
+            seen.counts.queues.iter().all(|queue| queue.overdue == 0) && self.store.outboxes.is_calm();
         self.store.next_look = if is_calm { began + LOOK_EVERY[1].min(self.after) } else { began };
         Ok(())
+    }
+
+    /// Without a reading of the store, a runner still has its own reports.
+    fn look_at_outboxes(&mut self, board: &Board, seen: Option<&Seen>) {
+        let Some(store) = &self.store.name else { return };
+        let (now, outlet) = (monotonic(), Outlet { board, context: &self.context, store });
+        let Some(seen) = seen else {
+            let own = self.runner.iter().flat_map(|runner| runner.metrics.outboxes.samples());
+            let own = own.map(|(database, report, _)| (database, report)).collect();
+            return self.store.outboxes.look(own, now, &outlet);
+        };
+        let runners = || serving(&seen.sessions, seen.counts.now_ms);
+        self.store.outboxes.look(outboxes(runners()), now, &outlet);
+        if runners().next().is_some() {
+            self.store.outboxes.forget_unreported(now, &outlet);
+        }
     }
 
     async fn look_at_queues(&mut self, board: &Board, seen: &Seen, now: Monotonic) -> Result<(), StoreError> {

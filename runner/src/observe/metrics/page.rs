@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
 use hourhand_handlers::canary::What;
 use hourhand_sandbox::HttpConnections;
 use hourhand_store::StoreError;
@@ -12,17 +13,14 @@ use hourhand_store::records::minutes::OUTCOMES;
 use hourhand_store::store_view::{Seen, StoreView};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeCounterValue, EncodeGaugeValue, MetricEncoder, NoLabelSet, prometheus_text,
-};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::exemplar::Exemplar;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::registry::Registry;
 
-use super::histogram::Histogram;
 use super::queues::{QueueSample, STATES, ShownQueues, StoreSample};
 use super::recorded::Recorded;
-use super::{DatabaseSample, OTHERS, Slots};
+use super::writer::Writer;
+use super::{DatabaseSample, OTHERS, RowCounts, Slots};
+use crate::json::outbox_report::OutboxReport;
 use crate::observe::status::RunnerStatus;
 
 /// The content type of the text, which all versions of Prometheus read.
@@ -87,6 +85,7 @@ impl MetricsPage {
             slots: self.status.metrics.slots(),
             connections: self.status.metrics.http_connections(),
             databases: self.status.metrics.databases(),
+            outboxes: self.status.metrics.outboxes.samples(),
             since_claim: self.status.claims.since_good(),
             store,
         };
@@ -119,6 +118,7 @@ struct Page {
     slots: Option<Slots>,
     connections: Option<HttpConnections>,
     databases: Vec<DatabaseSample>,
+    outboxes: Vec<(Name, OutboxReport, RowCounts)>,
     since_claim: Duration,
     store: Option<Arc<StoreSample>>,
 }
@@ -131,6 +131,7 @@ impl Collector for Page {
         self.encode_pool(&mut metrics)?;
         self.encode_connections(&mut metrics)?;
         self.encode_databases(&mut metrics)?;
+        self.encode_outboxes(&mut metrics)?;
         let is_up = u64::from(self.store.is_some());
         metrics.gauge("hourhand_store_up", "Whether the store has answered for this page", is_up)?;
         match &self.store {
@@ -238,6 +239,36 @@ impl Page {
         })
     }
 
+    /// The outbox tables. One that cannot be read has no age and no number of refused rows.
+    fn encode_outboxes(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let all = || self.outboxes.iter().map(|(name, report, _)| ([("database", name.as_str())], report));
+        metrics.gauges(
+            "hourhand_outbox_up",
+            "Whether this runner can read the outbox table",
+            all().map(|(labels, report)| (labels, u64::from(report.is_readable))),
+        )?;
+        let readable = all().filter(|(_, report)| report.is_readable);
+        metrics.gauges(
+            "hourhand_outbox_oldest_row_age_seconds",
+            "Age of the oldest waiting row of the outbox table; 0 if none waits",
+            readable.map(|(labels, report)| (labels, report.waited().as_secs_f64())),
+        )?;
+        metrics.gauges(
+            "hourhand_outbox_refused_rows",
+            "Refused rows in the outbox table",
+            all().filter_map(|(labels, report)| Some((labels, report.refused?))),
+        )?;
+        let drained = self.outboxes.iter().flat_map(|(name, _, rows)| {
+            [("sent", rows.sent), ("refused", rows.refused), ("resent", rows.resent)]
+                .map(|(result, rows)| ([("database", name.as_str()), ("result", result)], rows))
+        });
+        metrics.counters(
+            "hourhand_outbox_rows",
+            "Rows of the outbox table that this runner has drained",
+            drained,
+        )
+    }
+
     /// What this runner runs with.
     fn encode_pool(&self, metrics: &mut Writer<'_>) -> fmt::Result {
         let Recorded { modules_loaded, modules_failed, .. } = self.recorded;
@@ -305,65 +336,4 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
         "Damaged index entries that the store has put aside",
         *quarantined,
     )
-}
-
-/// Writes metrics with their samples, each with `N` labels.
-struct Writer<'a>(DescriptorEncoder<'a>);
-
-type Labels<'l, const N: usize> = [(&'static str, &'l str); N];
-
-impl Writer<'_> {
-    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
-        self.gauges(name, help, [([], value)])
-    }
-
-    fn gauges<'l, const N: usize, V: EncodeGaugeValue>(
-        &mut self,
-        name: &str,
-        help: &str,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, V)>,
-    ) -> fmt::Result {
-        self.all(name, help, MetricType::Gauge, samples, |mut sample, value| sample.encode_gauge(&value))
-    }
-
-    /// `_total` is added to the name.
-    fn counters<'l, const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
-    ) -> fmt::Result {
-        self.all(name, help, MetricType::Counter, samples, |mut sample, value| counted(&mut sample, &value))
-    }
-
-    fn histograms<'l, 'h, const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, &'h Histogram)>,
-    ) -> fmt::Result {
-        self.all(name, help, MetricType::Histogram, samples, |mut sample, histogram| {
-            let (sum, count) = (histogram.sum(), histogram.count());
-            sample.encode_histogram::<NoLabelSet>(sum, count, &histogram.buckets(), None)
-        })
-    }
-
-    fn all<'l, const N: usize, V>(
-        &mut self,
-        name: &str,
-        help: &str,
-        kind: MetricType,
-        samples: impl IntoIterator<Item = (Labels<'l, N>, V)>,
-        write: impl Fn(MetricEncoder<'_>, V) -> fmt::Result,
-    ) -> fmt::Result {
-        let mut metric = self.0.encode_descriptor(name, help, None, kind)?;
-        for (labels, value) in samples {
-            write(metric.encode_family(&labels)?, value)?;
-        }
-        Ok(())
-    }
-}
-
-fn counted(sample: &mut MetricEncoder<'_>, value: &impl EncodeCounterValue) -> fmt::Result {
-    sample.encode_counter(value, None::<&Exemplar<NoLabelSet, f64>>)
 }

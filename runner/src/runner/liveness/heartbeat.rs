@@ -194,17 +194,17 @@ impl Heartbeat {
     }
 
     fn info(&self) -> RunnerInfo {
-        let counts = self.in_flight.counts();
+        let (counts, served) = (self.in_flight.counts(), &self.next_due.served);
         RunnerInfo {
             started_ms: self.started_ms.load(SeqCst),
             running: counts.running as u32,
             held: counts.prefetched as u32,
             // Read before `kinds`: once `loading` is false, `kinds` must be complete.
-            loading: !self.next_due.served.registry.is_settled(),
-            kinds: self.next_due.served.kinds(),
+            loading: !served.registry.is_settled(),
+            kinds: served.kinds(),
             stopping: self.shutdown.is_begun(),
-            broken: [self.next_due.served.broken(), self.next_due.served.database_waits()].concat(),
-            candidates: self.next_due.served.candidates(),
+            broken: [served.broken(), served.database_waits(), self.link.metrics.outboxes.entries()].concat(),
+            candidates: served.candidates(),
             reports: self.reporter.reports(),
             ..self.about.clone()
         }

@@ -8,11 +8,8 @@ use hourhand_sql::Usage;
 use hourhand_store::BrokenModule;
 
 use super::served::Served;
-use crate::json::database_wait::{DatabaseState, DatabaseWait};
+use crate::json::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
 use crate::observe::metrics::DatabaseSample;
-
-/// Longest cause in a heartbeat, in bytes: all runners read it once a second.
-const MESSAGE_BYTES_MAX: usize = 500;
 
 impl Served {
     /// The heartbeat's entries for the databases that kinds wait for.

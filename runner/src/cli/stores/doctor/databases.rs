@@ -10,6 +10,7 @@ use hourhand_store::{Counted, Finding, Operate, Severity, StoreError};
 use hourhand_util::{file, text};
 use serde::Serialize;
 
+use super::outboxes;
 use crate::cli::context::Context;
 use crate::json::database_wait::{DatabaseState, DatabaseWait, database_waits, waits_for_database};
 use crate::json::stats_out::serving;
@@ -41,15 +42,25 @@ pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding
     let spawn = |(name, settings)| tokio::spawn(check(Arc::clone(settings), granted.get(name).copied()));
     let mut databases = Vec::new();
     for checking in all.iter().map(spawn).collect::<Vec<_>>() {
-        let (database, finding) = checking.await.expect("a check does not panic");
+        let (database, found) = checking.await.expect("a check does not panic");
         databases.push(database);
-        findings.extend(finding);
+        findings.extend(found);
     }
     (databases, findings)
 }
 
-/// `granted` is the most access that a manifest has. Without any, the doctor cannot know whether writes matter.
-async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Option<Finding>) {
+async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Vec<Finding>) {
+    let (out, found) = check_access(&settings, granted).await;
+    let mut found = Vec::from_iter(found);
+    if settings.outbox.is_some() && out.access.is_some() {
+        found.extend(outboxes::check(settings).await);
+    }
+    (out, found)
+}
+
+/// `granted` is the most access that a manifest has. Without any, the doctor cannot know whether writes matter, unless
+/// the database is there for its outbox.
+async fn check_access(settings: &Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Option<Finding>) {
     let name = &settings.name;
     let mut out = DatabaseOut { database: name.clone(), url: None, tls: None, access: None };
     let address = match settings.address() {
@@ -68,7 +79,7 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
     };
     (out.url, out.tls) = (Some(address.to_string()), address.ssl_mode());
     let databases = Databases::default();
-    let trouble = databases.get(&settings).check(Access::Write).await.err();
+    let trouble = databases.get(settings).check(Access::Write).await.err();
     // Ends the session in order, so that the server logs no error.
     databases.tidy();
     out.access = Access::ALL.into_iter().rfind(|access| trouble.as_ref().is_none_or(|t| *access < t.from));
@@ -77,6 +88,7 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
             _ if trouble.from == Access::Read => (Severity::Error, trouble.message),
             Some(access) if access < trouble.from => return None,
             Some(_) => (Severity::Error, trouble.message),
+            None if settings.outbox.is_some() => return None,
             None => (Severity::Warning, format!("handlers with \"{}\" would wait: {trouble}", trouble.from)),
         };
         Some(finding(CONNECTS, severity, name, message, None))
@@ -152,7 +164,7 @@ pub(super) async fn reported(store: &dyn Operate) -> Result<Vec<Finding>, StoreE
 }
 
 /// Without a `fix`, the message itself has what to do.
-fn finding(
+pub(super) fn finding(
     check: &'static str,
     severity: Severity,
     database: impl ToString,

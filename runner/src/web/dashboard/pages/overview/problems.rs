@@ -1,10 +1,12 @@
 //! The top of the overview: whether everything is on time, and if not, why.
 
 use hourhand_store::QueueCounts;
+use hourhand_store::store_view::Seen;
 use maud::{Markup, html};
 
 use super::View;
 use crate::json::delay::Delay;
+use crate::json::outbox_report::{STUCK_AFTER, outboxes, refused_rows};
 use crate::json::stats_out::serving;
 use crate::observe::alerts::span;
 use crate::web::dashboard::outlook::{LATELY, Late, broken_modules, unavailable_databases};
@@ -96,6 +98,7 @@ impl View<'_> {
             });
         }
         if self.caller().queues.is_none() {
+            wrong.extend(wrong_outboxes(seen));
             wrong.extend(unavailable_databases(seen).into_iter().map(|((database, why), runners)| Wrong {
                 class: "",
                 text: html! { "Database " b { (database) } " is unavailable on " (one_or_many(&runners)) ": " (why) },
@@ -128,6 +131,32 @@ impl View<'_> {
         }));
         wrong
     }
+}
+
+/// Stuck outbox tables, then those with refused rows. Their jobs are in no queue, so no queue is late.
+fn wrong_outboxes(seen: &Seen) -> Vec<Wrong> {
+    let (mut stuck, mut refusing) = (Vec::new(), Vec::new());
+    for (database, report) in outboxes(serving(&seen.sessions, seen.counts.now_ms)) {
+        if report.waited() >= STUCK_AFTER {
+            stuck.push(Wrong {
+                class: "late",
+                text: html! { "The outbox of " b { (database) } " is stuck" },
+                more: format!("Jobs wait there, and {}.", report.explanation()),
+                spoken: format!("The outbox of {database} is stuck"),
+                links: Vec::new(),
+            });
+        }
+        refusing.extend(report.refused.filter(|rows| *rows > 0).map(|rows| Wrong {
+            class: "late",
+            text: html! { "The outbox of " b { (database) } " has " (refused_rows(rows)) },
+            more: format!(
+                "They have had no effect. The command “hourhand outbox list {database}” shows why."
+            ),
+            spoken: format!("The outbox of {database} has refused rows"),
+            links: Vec::new(),
+        }));
+    }
+    stuck.into_iter().chain(refusing).collect()
 }
 
 fn one_or_many(runners: &[&str]) -> String {
