@@ -28,7 +28,7 @@ test("the declaration has what was set, and no more", () => {
   ]) {
     assert.deepEqual(JSON.parse(declared({ backoff })).backoff, { base_ms, max_ms, jitter });
   }
-  assert.match(declared({ timeout: 1, cron: "@every 30s", memory: "4GiB" }), /"timeout_ms":1,/);
+  assert.match(declared({ timeout: 1, cron: "0 0/5 9 ? * 2-6 *", memory: "4GiB" }), /"timeout_ms":1,/);
 });
 
 test("a wrong value is refused with the name of its setting", () => {

@@ -242,8 +242,8 @@ fn texts(input: ParseStream<'_>, check: fn(&str) -> std::result::Result<(), Stri
 /// An expression of cron, roughly: the runner has the exact rule, and a module that breaks it does not load.
 fn expression(text: &str) -> std::result::Result<String, String> {
     let fields = text.split_whitespace().count();
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b" */,-#+@:.".contains(&b);
-    if text.bytes().all(plain) && (text.starts_with('@') || (5..=6).contains(&fields)) {
+    let plain = |b: u8| b.is_ascii_alphanumeric() || b" */,-#+@:.?()=_".contains(&b);
+    if text.bytes().all(plain) && (text.contains(['@', '(']) || (5..=8).contains(&fields)) {
         return Ok(text.to_owned());
     }
     Err(format!("cron is an expression such as \"0 2 * * *\", \"@daily\" or \"@every 30s\", not {text:?}"))

@@ -192,6 +192,17 @@ fn field(place: usize, word: &str, is_quartz: bool) -> Result<String, String> {
         return Ok(word.to_owned());
     }
     let mut text = names.iter().fold(word.to_ascii_uppercase(), |text, name| text.replace(name, &name[..3]));
+    let steps_from_a_name =
+        |part: &&str| names.iter().any(|name| part.starts_with(&format!("{}/", &name[..3])));
+    if let Some((from, step)) = text.split(',').find(steps_from_a_name).map(|part| part.split_at(3)) {
+        let ranges = match place {
+            WEEKDAY => format!("{from}-SUN{step} or {from}-SAT{step}"),
+            _ => format!("{from}-DEC{step}"),
+        };
+        return Err(format!(
+            "expected a range before {step}, because Quartz ignores a step after a name: write {ranges}"
+        ));
+    }
     if renumbers {
         text = weekday_names(&text, 1).ok_or_else(|| {
             format!("expected 1 (Sunday) to 7 (Saturday) as in Quartz and AWS, or SUN to SAT, got {word:?}")
