@@ -1,6 +1,7 @@
 //! Handlers that are a manifest with `[webhook]`: their requests, what each response does to a job, and their versions.
 
 use std::fs::{self, File};
+use std::sync::Barrier;
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -64,7 +65,14 @@ fn the_request_is_signed_and_the_response_decides() {
         let date = ("Date", "Sun, 06 Nov 1994 08:00:00 GMT".to_owned());
         Reply::Plain(status, vec![("Retry-After", value.to_owned()), date], Vec::new())
     };
+    // More requests than guest threads must wait at once, or none gets its response.
+    let slow = (hourhand_sandbox::guest_threads() + 1).min(64);
+    let together = Barrier::new(slow);
     let web = Web::start(move |seen| match job_of(seen)["id"].as_str().unwrap() {
+        id if id.starts_with("slow") => {
+            together.wait();
+            Reply::status(204)
+        }
         "large" => Reply::text("x".repeat(2_000)),
         "cut" => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
         "stalls" => Reply::Stall(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
@@ -103,7 +111,8 @@ fn the_request_is_signed_and_the_response_decides() {
     let mut jobs: Vec<Value> =
         ids.chain(["large", "cut"]).map(|id| json!({"kind": "hook", "id": id})).collect();
     jobs.push(json!({"kind": "hook", "id": "silent", "timeout": "500ms"}));
-    jobs.push(json!({"kind": "hook", "id": "stalls", "timeout": "3s"}));
+    jobs.push(json!({"kind": "hook", "id": "stalls", "timeout": "5s"}));
+    jobs.extend((0..slow).map(|n| json!({"kind": "hook", "id": format!("slow{n}")})));
     jobs.push(json!({"kind": "hook", "id": "bytes", "payload_base64": "/wA="}));
     let (id, payload) = ("é. \"7\"", " {\"n\": 1.10,  \"big\": 12345678901234567890123, \"pin\": 987}\n");
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -144,6 +153,7 @@ fn the_request_is_signed_and_the_response_decides() {
         assert_eq!(here.job_in(id, "completed", LONG)["result"], Value::Null);
         assert!(here.ok(&["job", "logs", id]).contains("is not kept as the result"), "{id}");
     }
+    here.job_in("slow0", "completed", LONG);
     here.job_in("bytes", "completed", LONG);
     let (bytes, empty) = (job_of(&sent("bytes")), job_of(&sent("cut")));
     assert_eq!((&bytes["payload_base64"], bytes.get("payload")), (&json!("/wA="), None));

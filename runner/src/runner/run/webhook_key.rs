@@ -22,7 +22,8 @@ pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
     Some(sha256_of(&[&key[..], &completed_us.to_le_bytes()].concat()))
 }
 
-/// When the job last completed before this claim; 0 if it never has.
+/// When the job last completed before this claim; 0 if it never has. A history keeps the first 10 and the last 40 events, so
+/// after that many attempts a retried job can get an earlier key again.
 async fn last_completed_us(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let views = tokio::select! {
         views = views_of(executor, job) => views.ok()?,

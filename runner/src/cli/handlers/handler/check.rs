@@ -187,7 +187,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         is_offline: settings.databases.is_empty(),
         ..crate::setup::operator_without_secrets(settings)
     };
-    let is_webhook = Format::of_file(file) == Some(Format::Webhook);
+    let is_webhook = Format::of_file(file) == Some(Format::Webhook) && hourhand_handlers::is_webhook(file);
     // The secret is most of what can be wrong with a webhook. The runner's environment may have one that is missing here.
     let mut unread = BTreeMap::new();
     for (name, (source, _)) in settings.secrets.iter().filter(|_| is_webhook) {
