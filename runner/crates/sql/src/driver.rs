@@ -32,6 +32,12 @@ pub trait Connection: Send {
     /// Runs a statement in a transaction of its own. After [`Error::Limit`], it has changed nothing.
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error>;
 
+    /// Reads the number that a frequent statement of the runner selects, if possible without any other statement. Only for a
+    /// connection that no handler uses, as it may leave settings behind.
+    async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
+        Ok(self.alone(query, true).await?.number())
+    }
+
     /// Begins a transaction at READ COMMITTED, inserts the receipt, and then runs the first statement. The insert waits
     /// for any other transaction with this key.
     ///

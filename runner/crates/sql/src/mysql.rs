@@ -55,6 +55,8 @@ struct Mysql {
     is_spent: bool,
     /// Whether a statement of the driver has followed the handler's last one.
     has_lost_row_count: bool,
+    /// Whether the session is set up for polls, and no reset has followed.
+    is_polling: bool,
 }
 
 pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
@@ -78,6 +80,7 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
         is_in_call: false,
         is_spent: false,
         has_lost_row_count: false,
+        is_polling: false,
     }))
 }
 
@@ -159,7 +162,7 @@ impl Mysql {
         if self.is_running || self.is_spent {
             self.disconnect().await;
         } else if ends || matches!(result, Err(Error::Conflict(_) | Error::HasReceipt)) {
-            (self.is_open, self.has_lost_row_count) = (false, false);
+            (self.is_open, self.has_lost_row_count, self.is_polling) = (false, false, false);
             let reset = timeout(CONNECT_TIME_MAX, self.conn()?.reset()).await;
             if !matches!(reset, Ok(Ok(true))) {
                 self.disconnect().await;
@@ -304,6 +307,19 @@ impl Connection for Mysql {
             result = Some(Err(error));
         }
         self.leave(result, true).await
+    }
+
+    async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
+        self.enter(false)?;
+        let work = async {
+            if !self.is_polling {
+                self.send("set autocommit = 1, time_zone = '+00:00'").await?;
+                self.is_polling = true;
+            }
+            Ok(strings(self.conn()?, query.text).await?.first().and_then(|text| text.parse().ok()))
+        };
+        let result = timeout_at(query.bounds.deadline.into(), work).await.ok();
+        self.leave(result, false).await
     }
 
     async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {

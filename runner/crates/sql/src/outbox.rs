@@ -126,15 +126,19 @@ impl Table {
     /// # Errors
     /// Those of a driver, as for all that follow.
     pub async fn oldest(&self) -> Result<Option<Duration>, Error> {
-        let mut session = self.connect().await?;
-        let ages = numbers(&session.read(&session.text.oldest()).await?);
-        Ok(ages.first().map(|ms| Duration::from_millis(u64::try_from(*ms).unwrap_or(0))))
+        let ms = self.poll(Text::oldest).await?;
+        Ok(ms.map(|ms| Duration::from_millis(u64::try_from(ms).unwrap_or(0))))
     }
 
     /// The number of rows in a state, up to [`COUNT_MAX`].
     pub async fn count(&self, state: State) -> Result<u64, Error> {
-        let counts = numbers(&self.connect().await?.read(&text::count(state)).await?);
-        Ok(counts.first().map_or(0, |count| count.unsigned_abs()))
+        Ok(self.poll(|_| text::count(state)).await?.map_or(0, i64::unsigned_abs))
+    }
+
+    async fn poll(&self, text: impl Fn(Text) -> String) -> Result<Option<i64>, Error> {
+        let mut session = self.connect().await?;
+        let query = Query { text: &text(session.text), parameters: &[], bounds: own_bounds() };
+        in_time(session.seat.poll(query)).await
     }
 
     /// Up to `limit` rows in a state, in order, after the row `after`.

@@ -208,6 +208,12 @@ impl Seat {
         self.note(answer)
     }
 
+    pub(crate) async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
+        let answer = self.connection()?.poll(query).await;
+        self.is_clean = true;
+        answer
+    }
+
     pub(crate) async fn begin(
         &mut self,
         receipt: Option<Receipt<'_>>,

@@ -38,6 +38,8 @@ struct Postgres {
     is_pooled: bool,
     /// Whether the server can end a statement whose client has gone.
     can_watch_client: bool,
+    /// Whether a statement without `begin` is serializable. Even a read can then fail the transactions of others.
+    is_serializable: bool,
     idle_timeout: Duration,
     /// `Null` for that of the login.
     search_path: Value,
@@ -70,6 +72,7 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
         types: Types::default(),
         is_pooled,
         can_watch_client: reply.rows.values.contains(&Value::Boolean(true)),
+        is_serializable: reply.rows.values.contains(&Value::Text("serializable".to_owned())),
         idle_timeout: settings.idle_timeout,
         search_path: server.postgres.schema.as_ref().map_or(Value::Null, quoted),
         application_name: Value::Text(login::application_name(server).to_owned()),
@@ -299,6 +302,15 @@ impl Connection for Postgres {
             self.commit(None).await?;
         }
         Ok(rows)
+    }
+
+    async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
+        if self.is_serializable || self.search_path != Value::Null {
+            return Ok(self.alone(query, true).await?.number());
+        }
+        let reply =
+            self.session.fly(&[Step::unnamed(Role::Statement, query.text, &[])], Some(query.bounds)).await?;
+        Ok(self.accept(reply)?.rows.number())
     }
 
     async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {

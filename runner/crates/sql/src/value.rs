@@ -57,6 +57,13 @@ pub struct Rows {
     pub last_id: Option<u64>,
 }
 
+impl Rows {
+    /// The first value, if it is an integer.
+    pub(crate) fn number(&self) -> Option<i64> {
+        if let Value::Integer(number) = self.values.first()? { Some(*number) } else { None }
+    }
+}
+
 /// The limits of one statement.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {

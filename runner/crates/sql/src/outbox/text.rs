@@ -90,7 +90,7 @@ impl Text {
     pub(super) fn oldest(self) -> String {
         let (now, created) = (self.now_ms(), self.ms("created_at"));
         format!(
-            "select {now} - {created} from hourhand_outbox where {} limit 1",
+            "select coalesce({now} - {created}, 0) from hourhand_outbox where {} limit 1",
             in_state(State::Waiting, None)
         )
     }

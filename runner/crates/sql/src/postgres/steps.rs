@@ -9,8 +9,8 @@ use super::flight::{Role, Step};
 use crate::Value;
 use crate::receipts::Receipt;
 
-/// The server's process, and whether that can notice during a statement that the runner has crashed.
-pub(super) const PROBE: &str = "select pg_backend_pid(), \
+/// The server's process, its isolation level, and whether it can notice during a statement that the runner has crashed.
+pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
     current_setting('client_connection_check_interval', true) is not null and version() like '%linux%'";
 
 /// Comes before each statement, so it also undoes what a handler has set. A pooler would drop these settings from a
