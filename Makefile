@@ -1,6 +1,6 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults fuzz soak schedules keys crossings copies canaries databases old-projects cluster newest-servers planning month many-runners scale soak-handlers mutants mutants-crossings bench bench-check bench-loop bench-peers bench-outbox bench-shards bench-stages bench-native cost api-load
+.PHONY: help setup toolchain build package guests languages demo demo-binary demo-guests check format types advisories advisories-if-possible test full faults fuzz soak schedules keys crossings copies canaries databases outbox old-projects cluster newest-servers planning month many-runners scale soak-handlers mutants mutants-crossings bench bench-check bench-loop bench-peers bench-outbox bench-shards bench-stages bench-native cost api-load
 
 help: ## show this menu
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -91,6 +91,9 @@ canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,
 
 databases: setup guests ## SQL from handlers on each database with each store: 5,000 jobs while runners are killed, and outages of a minute
 	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" scripts/cargo.sh test -q --test e2e -- --nocapture --test-threads=2 databases::
+
+outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s
+	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" scripts/cargo.sh test -q --test e2e -- --nocapture --test-threads=2 outbox::
 
 old-projects: setup ## projects in JavaScript and Python as the second release made them still build (some minutes)
 	scripts/cargo.sh test -q --test e2e -- --ignored projects::packages::

@@ -15,6 +15,7 @@ mod harness;
 mod javascript_engine;
 mod jobs;
 mod languages;
+mod outbox;
 mod projects;
 mod runners;
 mod shipping;

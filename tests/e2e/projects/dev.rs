@@ -21,7 +21,7 @@ pub(super) const BUILD: Duration = Duration::from_secs(300);
 const SOON: Duration = Duration::from_secs(60);
 
 /// A session of `dev --json` in a directory of its own.
-pub(super) struct Session {
+pub(crate) struct Session {
     here: Hourhand,
     child: Child,
     out: PathBuf,
@@ -30,7 +30,7 @@ pub(super) struct Session {
 
 impl Session {
     /// Starts it in the directory, on these projects.
-    pub(super) fn start(here: Hourhand, args: &[&str]) -> Self {
+    pub(crate) fn start(here: Hourhand, args: &[&str]) -> Self {
         let (out, err) = (here.dir.path().join("dev.out"), here.dir.path().join("dev.err"));
         let all: Vec<&str> = ["dev", "--json"].iter().chain(args).copied().collect();
         let mut command = here.command(&all);
@@ -44,7 +44,7 @@ impl Session {
     }
 
     /// The directory that dev works in, with its store as the one that other commands use.
-    pub(super) fn folder() -> Hourhand {
+    pub(crate) fn folder() -> Hourhand {
         Hourhand::new("sqlite://.hourhand/dev.db", &[])
     }
 
@@ -72,13 +72,13 @@ impl Session {
 
     /// What a job that is typed in comes to.
     #[track_caller]
-    pub(super) fn result_of(&mut self, line: &str) -> Value {
+    pub(crate) fn result_of(&mut self, line: &str) -> Value {
         let from = self.events().len();
         self.type_in(line);
         self.event(from, "ended", SOON)
     }
 
-    pub(super) fn stop(mut self) -> String {
+    pub(crate) fn stop(mut self) -> String {
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
         #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
         let sent = unsafe { libc::kill(self.child.id() as i32, libc::SIGINT) };

@@ -1,0 +1,101 @@
+//! When the store loses data, the rows that it has lost are sent again, and no others.
+
+use serde_json::{Value, json};
+
+use super::{cancel, enqueue, order, reschedule};
+use crate::databases::shop::{PATIENCE, Shop, job, with};
+use crate::harness::backing::StoreKind;
+use crate::harness::servers::cluster::Cluster;
+use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
+use crate::harness::waiting::eventually;
+
+#[test]
+fn on_postgres() {
+    only_lost_rows_are_sent_again(Postgres, StoreKind::Redis);
+}
+
+#[test]
+fn on_mariadb() {
+    only_lost_rows_are_sent_again(MariaDb, StoreKind::Sqlite);
+}
+
+fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
+    let mut shop = Shop::with_outbox(store, kind.start());
+    let runner = shop.runner();
+    shop.send(&["deleted", "cancelled", "moved"].map(|id| enqueue(order(id))));
+    shop.send(&[enqueue(shop.writing("autocommit", "ended"))]);
+    shop.here.job_in("ended", "completed", PATIENCE);
+    shop.here.ok(&["job", "cancel", "deleted"]);
+    // The second call frees the id.
+    (0..2).for_each(|_| _ = shop.here.ok(&["job", "delete", "deleted", "ended"]));
+    shop.send(&[enqueue(order("safe"))]);
+    let backup = shop.store.backup();
+
+    let parent = job("write", "parent", &[shop.write(), shop.child("child")]);
+    shop.send(&[
+        enqueue(parent),
+        enqueue(with(shop.writing("write", "no-id"), "id", Value::Null)),
+        enqueue(with(shop.writing("write", "replaces"), "on_conflict", "replace")),
+        enqueue(order("lost-and-cancelled")),
+        cancel("lost-and-cancelled"),
+        cancel("cancelled"),
+        reschedule("moved", "300d"),
+    ]);
+    let completed = |shop: &Shop| {
+        let all = || shop.here.all_jobs(&["--kind", "write", "--state", "completed"]).len() == 4;
+        eventually("the jobs that write complete", PATIENCE, || all().then_some(()));
+        shop.drained();
+        let writes: Vec<_> = shop.all_writes().into_iter().filter(|(name, _)| name != "ended").collect();
+        assert_eq!(writes, ["child", "no-id", "parent", "replaces"].map(|name| (name.to_owned(), 1)));
+        let jobs = shop.jobs();
+        let states = ["safe", "cancelled", "lost-and-cancelled"].map(|id| &jobs[id]["state"]);
+        assert_eq!(states, ["scheduled", "cancelled", "cancelled"]);
+        let due = |id: &str| jobs[id]["due_at"].as_str().unwrap();
+        assert!(due("moved") > due("safe"), "{:#}", jobs["moved"]);
+        jobs
+    };
+    completed(&shop);
+    drop(runner);
+    shop.store.go_back(&backup);
+    let runner = shop.runner();
+    let jobs = completed(&shop);
+    assert!(!jobs.contains_key("deleted") && !jobs.contains_key("ended"), "{jobs:#?}");
+    assert_eq!(shop.writes("ended"), 1);
+
+    // A store that has lost everything gets all rows that the table still has.
+    let _runner = if store == StoreKind::Redis {
+        shop.store.empty();
+        runner
+    } else {
+        drop(runner);
+        shop.store.empty();
+        shop.runner()
+    };
+    completed(&shop);
+}
+
+#[test]
+fn rows_reach_all_shards_and_are_sent_again_to_one_that_has_lost_them() {
+    let cluster = Cluster::start();
+    let mut shop = Shop::with_outbox(StoreKind::Sqlite, Sqlite.start());
+    shop.here.store = cluster.url();
+    shop.here.ok(&["shards", "set", "3"]);
+    shop.here.ok(&["shards", "buckets", "order_close", "3"]);
+    let _runner = shop.runner();
+    let rows = (0..60).map(|n| enqueue(order(&format!("order-{n}"))));
+    shop.send(&rows.chain((0..30).map(|n| cancel(&format!("order-{n}")))).collect::<Vec<_>>());
+    let counts = || {
+        let queue = shop.here.json(&["queue", "show", "order_close"]);
+        json!([queue["scheduled"], queue["cancelled"]])
+    };
+    assert_eq!(counts(), json!([30, 30]));
+    let shards = shop.here.json(&["shards", "list"]);
+    assert!(shards["items"].as_array().unwrap().iter().all(|shard| shard["waiting"] != 0), "{shards:#}");
+    // Shard 1, and then shard 0.
+    for node in [0, 2] {
+        cluster.nodes[node].ask(&["FLUSHALL"]);
+        let what = format!("the jobs of node {node} are back");
+        eventually(&what, PATIENCE, || (counts() == json!([30, 30])).then_some(()));
+        shop.drained();
+    }
+}
