@@ -22,7 +22,7 @@ def answer(db: psycopg.Connection, method: str, path: str, body: bytes) -> tuple
             state = orders.state(db, order)
         case "PUT", (str(order), None):
             match json.loads(body):
-                case {"product": str(product), "quantity": int(quantity)} if quantity > 0:
+                case {"product": str(product), "quantity": quantity} if type(quantity) is int and quantity > 0:
                     state = orders.place(db, order, product, quantity)
                 case _:
                     return 400, BAD_ORDER
