@@ -71,23 +71,25 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     for key in ["", "\"\"", "\"open", "é", &"k".repeat(256)] {
         post(&one, key, r#"{"kind":"a"}"#, 400);
     }
-    for (path, body) in [
-        ("/v1/jobs", r#"{"kind":"a","id":"x","on_conflict":"replace"}"#),
-        ("/v1/jobs", r#"[{"kind":"a"},{"kind":"a","id":"x","on_conflict":"reschedule"}]"#),
-        ("/v1/jobs", r#"{"kind":"a","id":"x","id_until":"ended"}"#),
-        ("/v1/jobs", r#"{"kind":"a","id":"x","meta":{"hourhand.id_until":"1000"}}"#),
-        ("/v1/jobs/own/retry", ""),
-        ("/v1/jobs/own/edit", r#"{"payload":1,"retry":true}"#),
-        ("/v1/schedules/any/trigger", ""),
-    ] {
-        let refused = post_to(&local, path, "unsafe", body);
-        assert!(
-            refused.status == 400 && refused.text.contains("leave out the header"),
-            "{body}: {refused:?}"
-        );
-    }
-    assert_eq!(post_to(&local, "/v1/jobs/own/cancel", "harmless", "").status, 200);
     assert_eq!(here.all_jobs(&[]).len(), 2 + 4 + 5);
+    here.ok(&["cron", "add", "any", "@yearly"]);
+    let requests = [
+        ("/v1/jobs", r#"{"kind":"a","id":"w"}"#, false),
+        ("/v1/jobs", r#"{"kind":"a","id":"x","on_conflict":"replace"}"#, true),
+        ("/v1/jobs", r#"[{"kind":"a"},{"kind":"a","id":"x","on_conflict":"reschedule"}]"#, true),
+        ("/v1/jobs", r#"{"kind":"a","id":"y","id_until":"ended"}"#, true),
+        ("/v1/jobs", r#"{"kind":"a","id":"z","meta":{"hourhand.id_until":"1000"}}"#, true),
+        ("/v1/jobs/w/cancel", "", false),
+        ("/v1/jobs/w/retry", "", true),
+        ("/v1/jobs/x/cancel", "", false),
+        ("/v1/jobs/x/edit", r#"{"payload":1,"retry":true}"#, true),
+        ("/v1/schedules/any/trigger", "", true),
+    ];
+    for (key, (path, body, is_unsafe)) in requests.into_iter().enumerate() {
+        let answer = post_to(&local, path, &format!("request {key}"), body);
+        let warns = answer.head.contains("cannot make this request safe");
+        assert!(answer.status < 300 && warns == is_unsafe, "{path} {body}: {answer:?}");
+    }
 }
 
 #[test]

@@ -10,7 +10,8 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, id_until};
 use hourhand_core::names::JobId;
 use hourhand_store::{Disposition, FindJobs, IdMemory, StoreError};
-use http::{HeaderMap, StatusCode};
+use http::header::WARNING;
+use http::{HeaderMap, HeaderValue, StatusCode};
 use parking_lot::Mutex;
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -18,6 +19,7 @@ use tokio::time::timeout;
 
 use super::Problem;
 use super::access::tokens::{Caller, hex};
+use super::call::Answer;
 use crate::client::{ANSWER_WITHIN, Accepted};
 
 pub(super) const HEADER: &str = "Idempotency-Key";
@@ -41,15 +43,20 @@ pub(super) struct Keyed {
 #[derive(Default)]
 pub(super) struct RecentKeys(Mutex<[HashMap<String, (String, Monotonic)>; 2]>);
 
-/// Refuses the header in a request whose repeat can't be recognized.
-pub(super) fn refuse(headers: &HeaderMap, what: &str) -> Result<(), Problem> {
-    if headers.contains_key(HEADER) { Err(useless(what)) } else { Ok(()) }
+/// Adds a warning to the answer if the request has the header, although its repeat can't be recognized. A refusal would break
+/// programs that send the header with every request.
+pub(super) fn warned(headers: &HeaderMap, mut answer: Answer) -> Answer {
+    const TEXT: &str =
+        "299 hourhand \"Idempotency-Key cannot make this request safe to repeat: look at the jobs first\"";
+    answer.headers.extend(headers.contains_key(HEADER).then_some((WARNING, HeaderValue::from_static(TEXT))));
+    answer
 }
 
-fn useless(what: &str) -> Problem {
-    Problem::wrong(format!(
-        "{HEADER} cannot make {what} safe to repeat: leave out the header, and look at the jobs before you repeat the request"
-    ))
+/// Whether a repeat can create a second job as soon as this one has ended.
+pub(super) fn frees_its_id(job: &NewJob) -> bool {
+    let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
+    matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
+        || !id_until(&job.meta).is_none_or(lasts)
 }
 
 fn reused(done: &str) -> Problem {
@@ -115,14 +122,6 @@ impl Keyed {
             witness: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
         };
         for (index, job) in jobs.iter_mut().enumerate() {
-            // The store creates a new job for these as soon as the first one has ended.
-            if matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule) {
-                return Err(useless(&format!("on_conflict {}", job.on_conflict.as_str())));
-            }
-            let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
-            if !id_until(&job.meta).is_none_or(lasts) {
-                return Err(useless("an id_until of less than 12h"));
-            }
             if job.id.is_none() {
                 let id = format!("key-{}", hashed(12, format!("{key}\n{index}")));
                 job.id = Some(JobId::new(&id).expect("it is short and plain"));

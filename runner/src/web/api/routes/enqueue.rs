@@ -1,6 +1,6 @@
 //! `POST /v1/jobs`.
 
-use hourhand_core::clock;
+use hourhand_core::clock::{self, Monotonic};
 use hourhand_core::job::NewJob;
 use hourhand_store::{BATCH_MAX, Disposition};
 use http::StatusCode;
@@ -17,7 +17,7 @@ use crate::operate::follow::{Followed, make_awaited};
 use crate::web::api::Problem;
 use crate::web::api::access::tokens::Role;
 use crate::web::api::call::{Answer, Call};
-use crate::web::api::idempotency::Keyed;
+use crate::web::api::idempotency::{self, Keyed};
 
 pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
     let until = result::until(&call)?;
@@ -30,7 +30,18 @@ pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
             ));
         }
     }
-    let (jobs, answers) = store(&call, jobs, until.is_some()).await?;
+    let is_unsafe = jobs.iter().any(idempotency::frees_its_id);
+    let answer = answer(&mut call, jobs, is_list, until).await?;
+    Ok(if is_unsafe { idempotency::warned(&call.headers, answer) } else { answer })
+}
+
+async fn answer(
+    call: &mut Call,
+    jobs: Vec<NewJob>,
+    is_list: bool,
+    until: Option<Monotonic>,
+) -> Result<Answer, Problem> {
+    let (jobs, answers) = store(call, jobs, until.is_some()).await?;
     if is_list {
         let items: Vec<EnqueuedOut<'_>> = answers.iter().map(EnqueuedOut::from).collect();
         return Answer::json(StatusCode::OK, &List { items, cursor: None });
@@ -53,7 +64,7 @@ pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
     if let Accepted::Stored(stored) = answer {
         let job = Followed::enqueued(job, stored);
         drop(jobs);
-        match result::wait(&mut call, job, until).await {
+        match result::wait(call, job, until).await {
             // The job is enqueued, and the caller needs its id.
             Err(problem) if problem.status.is_server_error() => {}
             ended => return ended,

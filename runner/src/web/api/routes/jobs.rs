@@ -54,8 +54,8 @@ pub(crate) async fn cancel(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn retry(call: Call) -> Result<Answer, Problem> {
-    idempotency::refuse(&call.headers, "a retry")?;
-    apply(call, Change::Requeue).await
+    let headers = call.headers.clone();
+    Ok(idempotency::warned(&headers, apply(call, Change::Requeue).await?))
 }
 
 pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
@@ -107,13 +107,14 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
 
 pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
     let (payload, retry) = job_in::parse_edit(&call.body).map_err(Problem::wrong)?;
-    if retry {
-        idempotency::refuse(&call.headers, "a retry")?;
-    }
     let opened = call.store()?;
     let (queue, id) = place(&call, &*opened.store).await?;
     let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
-    Answer::json(StatusCode::OK, &edit_as(call.caller()?, &*opened.store, &place, payload, retry).await?)
+    let answer = Answer::json(
+        StatusCode::OK,
+        &edit_as(call.caller()?, &*opened.store, &place, payload, retry).await?,
+    )?;
+    Ok(if retry { idempotency::warned(&call.headers, answer) } else { answer })
 }
 
 /// Edits a job that is within the caller's bounds.

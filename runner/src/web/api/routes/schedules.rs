@@ -101,13 +101,12 @@ pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
-    idempotency::refuse(&call.headers, "a trigger")?;
     let (name, ..) = found(&call).await?;
     let caller = call.caller()?;
     let enqueued =
         schedules::trigger(&*call.store()?.store, &name, &caller.source(), &own(caller, &name)).await?;
     tracing::info!(token = %caller.name, schedule = %name, id = %enqueued.id, "a schedule was triggered over HTTP");
-    Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))
+    Ok(idempotency::warned(&call.headers, Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?))
 }
 
 fn changed(call: &Call, name: &Name, result: &'static str) -> Result<Answer, Problem> {
