@@ -64,7 +64,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("cron(0 8 1 * 2 *)", "UTC", "got values for both"),
     ("0 8 * * MON/2", "UTC", "write MON-SUN/2 or MON-SAT/2"),
     ("0 8 * * 1/2", "UTC", "write 1-7/2 or 1-6/2"),
-    ("0 0 8 1 JAN/3 ?", "UTC", "Quartz ignores a step after a name: write JAN-DEC/3"),
+    ("0 8 1 JAN/3 *", "UTC", "Quartz ignores a step after a name: write JAN-DEC/3"),
     ("0 8 L-2 * MON", "UTC", "for days that match both, got \"MON\""),
     ("0 8 L-30 2 *", "UTC", "names a date that never comes"),
     ("*/120 * * * *", "UTC", "write @every with a duration"),
