@@ -69,6 +69,16 @@ export function checkJob(job, inherited = {}) {
   checkMeta(job, inherited);
 }
 
+/** @type {(text: string) => boolean} */
+function isTime(text) {
+  const [, day] =
+    /^(\d{4}-\d\d-\d\d)[T ]([01]\d|2[0-3]):[0-5]\d(:[0-5]\d(\.\d{1,9})?)?(Z|[+-][01]\d(:?[0-5]\d)?)(\[[\w/+-]+\])?$/i.exec(
+      text,
+    ) ?? [];
+  // `Date` takes February 30 as a day in March.
+  return day !== undefined && new Date(day).toJSON()?.startsWith(day);
+}
+
 /** @typedef {[(value: string) => boolean, expected: string]} Rule */
 /** @type {Rule} */
 const KEY = [(value) => isLine(value, 200), "1 to 200 bytes without control characters"];
@@ -78,7 +88,7 @@ const BATCH = [
   "1 to 194 bytes without control characters, quotes and backslashes, and no white space at either end",
 ];
 /** @type {Rule} */
-const MS = [(value) => /^\d+$/.test(value), "milliseconds"];
+const MS = [(value) => /^\d{1,19}$/.test(value), "milliseconds"];
 /** @type {Record<string, Rule | undefined>} */
 const RESERVED = {
   "hourhand.ordering_key": KEY,
@@ -88,8 +98,8 @@ const RESERVED = {
   "hourhand.depth": [(value) => /^\d{1,9}$/.test(value), "a whole number"],
   "hourhand.expires_in": [(value) => MS[0](value) && Number(value) <= DELAY_MS_MAX, "milliseconds, at most 100 years"],
   "hourhand.at_latest": MS,
-  "hourhand.id_until": [(value) => /^(started|ended|\d+)$/.test(value), "started, ended or milliseconds"],
-  "hourhand.scheduled_for": [(value) => !Number.isNaN(Date.parse(value)), "a time such as 2026-12-01T09:00:00Z"],
+  "hourhand.id_until": [(value) => /^(started|ended|\d{1,19})$/.test(value), "started, ended or milliseconds"],
+  "hourhand.scheduled_for": [isTime, "a time such as 2026-12-01T09:00:00Z"],
 };
 
 /** @type {(job: NewJob, inherited: Record<string, string>) => void} */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { handler } from "hourhand";
+import { Client, Outbox } from "hourhand/client";
 import { FakeClient } from "hourhand/testing";
 import { assertRefuses, call, cases } from "./cases.js";
 
@@ -16,7 +17,10 @@ test("the client and the outbox change the same jobs", async () => {
   const fake = new FakeClient();
   const close = handler("close", () => {});
   assert.equal(await fake.outbox.enqueue(close, { id: 7 }, { id: "x", delay: "30m" }), "x");
-  assert.equal(await fake.reschedule("x", { delay: "1h" }), "rescheduled");
+  assert.ok(fake instanceof Client && fake.outbox instanceof Outbox);
+  await assert.rejects(fake.reschedule("x", { delay: "1m" }), /reschedule it with the outbox/);
+  await assert.rejects(fake.cancel("x"), /reschedule it with the outbox/);
+  await fake.outbox.reschedule("x", { delay: "1h" });
   const job = { id: "x", kind: "close", queue: "close", payload: { id: 7 }, priority: "normal", meta: {} };
   assert.deepEqual(fake.jobs, [{ ...job, delayMs: 3_600_000, state: "waiting" }]);
   fake.syncOutbox.cancel("x");
@@ -25,8 +29,19 @@ test("the client and the outbox change the same jobs", async () => {
   assert.deepEqual([await fake.cancel("x"), await fake.cancel("y")], ["cancelled", "not_found"]);
   await fake.enqueue("other", 1, { id: "x" });
   await assert.rejects(fake.cancel("x"), { status: 409, message: /several queues/ });
+  assert.equal(await fake.reschedule("x", { delay: "1h", queue: "other" }), "rescheduled");
   fake.complete("x", 1, { queue: "other" });
   assert.equal(await fake.cancel("x", { queue: "other" }), "too_late");
+});
+
+test("a row changes the only waiting job with its id, and none of several", async () => {
+  const fake = new FakeClient();
+  await fake.enqueueMany(["a", "b"].map((kind) => ({ kind, id: "x" })));
+  await fake.outbox.cancel("x");
+  fake.complete("x", 1, { queue: "b" });
+  assert.equal(fake.jobs[0].state, "waiting");
+  await fake.outbox.cancel("x");
+  assert.equal(fake.jobs[0].state, "cancelled");
 });
 
 test("a second enqueue follows onConflict", async () => {
@@ -58,7 +73,10 @@ test("a test gives results", async () => {
   await assert.rejects(fake.result("y"), { state: "dead", reason: "permanent", message: /no such order/ });
   assert.throws(() => fake.complete("y"), /got a dead one/);
 
-  const doubles = new FakeClient({ answer: async ({ payload }) => (payload ? 2 * payload : assert.fail("zero")) });
-  assert.equal(await doubles.result(await doubles.outbox.enqueue("a", 21)), 42);
-  await assert.rejects(doubles.result(await doubles.outbox.enqueue("a", 0)), { name: "JobFailed", message: /zero/ });
+  const divides = new FakeClient({
+    answer: async ({ payload }) => (payload < 0 ? assert.fail("negative") : 84n / BigInt(payload)),
+  });
+  assert.equal(await divides.result(await divides.outbox.enqueue("a", 2)), 42);
+  await assert.rejects(divides.result(await divides.outbox.enqueue("a", 0)), { name: "JobFailed", message: /zero/ });
+  await assert.rejects(divides.result(await divides.outbox.enqueue("a", -1)), { name: "AssertionError" });
 });

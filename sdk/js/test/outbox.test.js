@@ -37,6 +37,7 @@ test("each driver gets its own placeholders", async () => {
   const jobs = ["x", "y"].map((id) => ({ kind: "a", id }));
   for (const [connection, ...marks] of [
     [{ escapeLiteral() {}, query: run }, "$1", "$2"],
+    [Object.assign(() => assert.fail("prepared"), { unsafe: run }), "$1", "$2"],
     [{ beginTransaction() {}, execute: run }, "?", "?"],
     [{ beginTransaction() {}, execute: assert.fail, promise: () => ({ execute: run }) }, "?", "?"],
     [Object.assign(() => {}, { queryBuilder() {}, isTransaction: true, raw: run }), "?", "?"],
@@ -60,7 +61,20 @@ test("SQLite's inserts return and throw without a promise", () => {
 test("a lazy statement is run, and a function that drops it is an error", async () => {
   // biome-ignore lint/suspicious/noThenProperty: as the statements of query builders
   await assert.rejects(new Outbox(() => ({ then: (_, reject) => reject(new Error("ran")) })).cancel("x"), /ran/);
-  assert.throws(() => new Outbox(() => {}).cancel("x"), /returns the statement's result/);
+  for (const unrun of [undefined, { toOperationNode() {} }, { getSQL() {} }, { strings: [] }, "insert"]) {
+    const error = { name: "TypeError", message: /returns the statement's result/ };
+    assert.throws(() => new Outbox(() => unrun).cancel("x"), error);
+    await assert.rejects(new Outbox(async () => unrun).cancel("x"), error);
+  }
+});
+
+test("mysql2 keeps only the statement for one row, also after an error", async () => {
+  const prepared = new Set();
+  const execute = async (text, values) => prepared.add(text) && assert.ok(values.length < 3, "too many");
+  const outbox = new Outbox({ beginTransaction() {}, execute, unprepare: (text) => prepared.delete(text) });
+  for (const length of [1, 2]) await outbox.enqueueMany(Array(length).fill({ kind: "a" }));
+  await assert.rejects(outbox.enqueueMany(Array(3).fill({ kind: "a" })), /too many/);
+  assert.deepEqual([...prepared], [insert("('enqueue', ?)")]);
 });
 
 test("pools and unknown connections are refused", () => {

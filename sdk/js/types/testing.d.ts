@@ -105,7 +105,7 @@ export class FakeClient<Kinds = AnyKinds> extends Client<Kinds> {
   constructor(options?: FakeClientOptions);
   /** All jobs as they are now, in the order of their enqueue. */
   readonly jobs: FakeJob[];
-  /** Its calls apply to `jobs` at once. */
+  /** Its calls apply to `jobs` at once. The client's `cancel` and `reschedule` throw for its waiting jobs. */
   readonly outbox: Outbox<Kinds>;
   readonly syncOutbox: SyncOutbox<Kinds>;
   /** Ends a waiting job with this result. */
@@ -115,7 +115,7 @@ export class FakeClient<Kinds = AnyKinds> extends Client<Kinds> {
 }
 
 export interface FakeClientOptions {
-  /** Gives the result of a waiting job when `result` asks for it. To make the job a dead letter, throw. */
+  /** Gives the result of a waiting job when `result` asks for it. An error makes the job dead, unless it is a failed assertion. */
   answer?: (job: FakeJob) => unknown;
 }
 

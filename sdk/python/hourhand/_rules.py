@@ -1,7 +1,8 @@
 """The runner's rules for a new job, for the fakes and the clients. Each function raises `ValueError`."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from datetime import date
 
 from ._settings import DAY_MS, NAME, NAME_RULE
 
@@ -9,6 +10,29 @@ DELAY_MS_MAX = 36525 * DAY_MS
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 _KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
 _RUNNERS_OWN = ("depth", "parent", "receipt", "outbox_row")
+_TIME = (
+    r"(?ai)\d{4}-\d\d-\d\d[T ]([01]\d|2[0-3]):[0-5]\d(:[0-5]\d(\.\d{1,9})?)?"
+    r"(Z|[+-][01]\d(:?[0-5]\d)?)(\[[\w/+-]+\])?"
+)
+
+
+def _is_ms(text: str) -> bool:
+    return bool(re.fullmatch("[0-9]{1,19}", text))
+
+
+def _is_time(text: str) -> bool:
+    try:
+        return bool(re.fullmatch(_TIME, text) and date.fromisoformat(text[:10]))
+    except ValueError:
+        return False
+
+
+_VALUES: dict[str, tuple[Callable[[str], bool], str]] = {
+    "id_until": (lambda text: text in ("started", "ended") or _is_ms(text), "started, ended or milliseconds"),
+    "expires_in": (lambda text: _is_ms(text) and int(text) <= DELAY_MS_MAX, "milliseconds, at most 100 years"),
+    "at_latest": (_is_ms, "milliseconds"),
+    "scheduled_for": (_is_time, "a time such as 2026-12-01T09:00:00Z"),
+}
 
 
 def require(holds: object, message: str) -> None:
@@ -23,6 +47,11 @@ def check_text(what: str, value: str, most: int) -> None:
 
 def check_name(name: str) -> None:
     require(re.fullmatch(NAME, name), f"invalid name {name!r}: expected {NAME_RULE}")
+
+
+def check_kind(kind: str) -> None:
+    check_name(kind)
+    require(not kind.endswith(".-"), f"invalid kind {kind}: no kind ends with .-")
 
 
 def check_id(id: str) -> None:
@@ -55,9 +84,11 @@ def check_contents(payload: bytes, meta: Mapping[str, str], inherited: Mapping[s
             check_text(name, value, 194)
             rule = "expected no quotes, no backslashes, and no white space at either end"
             require(value == value.strip() and not {'"', "\\"} & set(value), f"invalid {name} {value!r}: {rule}")
+        elif name in _VALUES:
+            holds, expected = _VALUES[name]
+            require(holds(value), f"{key}: expected {expected}, got {value!r}")
         else:
-            known = name in ("id_until", "expires_in", "at_latest", "scheduled_for", *_RUNNERS_OWN)
-            require(known, f'{key}: keys that begin with "hourhand." are reserved: choose another key')
+            require(name in _RUNNERS_OWN, f'{key}: keys that begin with "hourhand." are reserved: choose another key')
     require(len(_KEYS & set(meta)) < 2, "ordering key, limit key and after_batch: expected one of them, got more")
     if after := meta.get("hourhand.after_batch"):
         require(after != meta.get("hourhand.batch"), "a job cannot come after its own batch")

@@ -154,6 +154,8 @@ def test_the_outbox_joins_the_transaction_of_a_connection_or_cursor():
         assert [json.loads(job)["id"] for (job,) in db.execute("select job from hourhand_outbox")] == ids
         db.rollback()
     assert db.execute("select * from hourhand_outbox").fetchall() == []
+    cursor = db.execute("values ('x'), ('y'), ('z')")
+    assert [Outbox(cursor).enqueue("a", id=id) for (id,) in cursor] == ["x", "y", "z"]
     db.close()
 
 
@@ -201,6 +203,20 @@ def test_the_fake_follows_the_rules_for_ids():
         fake.reschedule("x", at=datetime(2030, 1, 1), queue="b")
 
 
+def test_the_fake_changes_the_jobs_of_the_outbox_only_by_rows():
+    fake = FakeClient()
+    fake.outbox.enqueue_many({"kind": kind, "id": "x"} for kind in "ab")
+    for call in (fake.cancel, lambda id, queue: fake.reschedule(id, queue=queue, delay=1)):
+        with pytest.raises(AssertionError, match="reschedule it with the outbox"):
+            call("x", queue="a")
+    fake.outbox.cancel("x")
+    fake.complete("x", queue="b")
+    fake.outbox.reschedule("x", delay=60)
+    assert (fake.jobs[0].state, fake.jobs[0].delay) == ("waiting", timedelta(minutes=1))
+    fake.outbox.cancel("x")
+    assert [job.state for job in fake.jobs] == ["cancelled", "completed"]
+
+
 def test_the_fake_gives_results():
     fake = FakeClient()
     good, bad = (fake.enqueue("a").id for _ in range(2))
@@ -217,3 +233,10 @@ def test_the_fake_gives_results():
     assert fake.result(fake.enqueue("a", 2).id) == 3
     with pytest.raises(JobFailed, match="by zero"):
         fake.result(fake.enqueue("a", 0).id)
+
+    async def answer(job):
+        await asyncio.sleep(0)
+        return job.payload
+
+    fake = FakeClient(answer=answer)
+    assert asyncio.run(AsyncClient(fake).result(fake.enqueue("a", 7).id)) == 7

@@ -16,11 +16,8 @@ const PAYLOAD_BYTES_MAX = 256 * KIB;
 /** The longest wait of one request for a result, and the time for its answer beyond that. */
 const WAIT_MS_MAX = 20_000;
 const GRACE_MS = 5_000;
-/**
- * The `result` of the problems that are ordinary answers to a cancel or a reschedule, and the client's word for each.
- * @type {Record<string, any>}
- */
-const WORDS = { not_found: "not_found", conflict: "too_late", rescheduled: "rescheduled" };
+/** The `result` of the problems that are ordinary answers to a cancel or a reschedule. */
+const ORDINARY = ["not_found", "conflict", "rescheduled"];
 
 export class Client {
   #http;
@@ -73,13 +70,13 @@ export class Client {
     const { json } = await this.#change("cancel", checkedTarget("cancel", id, options, ["signal"]), options);
     // An earlier call, or a try whose answer was lost, may have cancelled the job.
     if (json.state === "cancelled") return "cancelled";
-    return WORDS[json.result] ?? json.result;
+    return wordOf(json);
   }
 
   /** @type {(id: string, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
   async reschedule(id, options) {
     const { status, json } = await this.#change("reschedule", checkedReschedule(id, options, ["signal"]), options);
-    return status === 200 ? "rescheduled" : WORDS[json.result];
+    return status === 200 ? "rescheduled" : wordOf(json);
   }
 
   /** @type {(id: string, options?: ResultOptions) => Promise<any>} */
@@ -112,7 +109,7 @@ export class Client {
       method: "POST",
       path: () => pathOf(action, change, change.due && dueKeys(change.due)),
       // An unknown route has the status 404 too, and an id in several queues 409.
-      isAnswer: (status, json) => (status === 200 ? json.id : Object.hasOwn(WORDS, json.result)),
+      isAnswer: (status, json) => (status === 200 ? json.id : ORDINARY.includes(json.result)),
       signal,
     });
   }
@@ -125,6 +122,14 @@ export class Client {
     const isShort = meta.some(([key, value]) => key === "hourhand.id_until" && !(+value > 2 * this.#http.timeoutMs));
     return isShort || onConflict === "replace" || onConflict === "reschedule";
   }
+}
+
+/**
+ * A job that is not found has a state if it has ended, and its record is gone.
+ * @type {(json: any) => any}
+ */
+function wordOf({ result, state }) {
+  return result === "conflict" || (result === "not_found" && state) ? "too_late" : result;
 }
 
 /** @type {(action: string, target: Change, parameters?: Record<string, string>) => string} */

@@ -53,10 +53,7 @@ export class Outbox extends Rows {
       if (rows.length === 0) return isSqlite(connection) ? undefined : Promise.resolve();
       const between = Array(rows.length - 1).fill(`), ('${action}', `);
       const strings = [`insert into hourhand_outbox (action, job) values ('${action}', `, ...between, ")"];
-      const ran = run(Object.assign(strings, { raw: [...strings] }), ...rows.map(jsonOf));
-      // Many libraries run a statement only when it is awaited.
-      if (ran === undefined) throw wrong("the function of Outbox", "that it returns the statement's result", ran);
-      return ran;
+      return run(Object.assign(strings, { raw: [...strings] }), ...rows.map(jsonOf));
     });
   }
 }
@@ -79,6 +76,24 @@ function isSqlite(db) {
   return db?.prepare && db.exec && !db.parallelize;
 }
 
+/**
+ * Many libraries run a statement only when it is awaited or executed.
+ * @type {(ran: any) => unknown}
+ */
+function checkRan(ran) {
+  if (typeof ran?.then === "function") return Promise.resolve(ran).then(checkRan);
+  // In turn: Kysely, Drizzle, Prisma.
+  const isQuery = ran?.toOperationNode || ran?.getSQL || ran?.strings || typeof ran === "string";
+  if (ran !== undefined && !isQuery) return ran;
+  const got = isQuery ? "a query that has not run" : "undefined";
+  throw new TypeError(`the function of Outbox: expected that it returns the statement's result, got ${got}`);
+}
+
+/** @type {(strings: readonly string[]) => string} */
+function numbered(strings) {
+  return strings.reduce((text, next, n) => `${text}$${n}${next}`);
+}
+
 /** @type {(db: any) => (strings: TemplateStringsArray, ...values: string[]) => unknown} */
 function runnerOf(db) {
   const isKnex = typeof db === "function" && db.queryBuilder;
@@ -87,17 +102,19 @@ function runnerOf(db) {
     throw new TypeError("Outbox: expected the connection of your transaction, got a pool, which would commit at once");
   }
   if (isKnex) return (strings, ...values) => db.raw(strings.join("?"), values);
-  if (typeof db === "function") return db;
-  if (db?.escapeLiteral && db.query) {
-    return (strings, ...values) =>
-      db.query(
-        strings.reduce((text, next, n) => `${text}$${n}${next}`),
-        values,
-      );
+  // postgres.js and mysql2 would keep a prepared statement on the server for each number of rows.
+  if (typeof db === "function" && db.unsafe) {
+    return (strings, ...values) => (values.length > 1 ? db.unsafe(numbered(strings), values) : db(strings, ...values));
   }
   if (db?.beginTransaction && db.execute) {
-    return (strings, ...values) => (db.promise?.() ?? db).execute(strings.join("?"), values);
+    return async (strings, ...values) => {
+      await (db.promise?.() ?? db).execute(strings.join("?"), values).finally(() => {
+        if (values.length > 1) db.unprepare?.(strings.join("?"));
+      });
+    };
   }
+  if (typeof db === "function") return (...query) => checkRan(db(...query));
+  if (db?.escapeLiteral && db.query) return (strings, ...values) => db.query(numbered(strings), values);
   if (isSqlite(db)) return (strings, ...values) => db.prepare(strings.join("?")).run(...values);
   // A string may be a URL with a password.
   const expected = "a connection of pg, postgres.js, mysql2, Knex, better-sqlite3 or node:sqlite, or a function";

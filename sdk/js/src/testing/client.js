@@ -5,23 +5,25 @@
 /** @import { FakeClientOptions, FakeJob } from "../../types/testing.js" */
 /** @import { Change, CheckedJob } from "../client/calls.js" */
 import { checkedJob, checkedJobs, checkedReschedule, checkedTarget } from "../client/calls.js";
+import { Client } from "../client/client.js";
 import { JobFailed, RequestError, ResultTimeout } from "../client/errors.js";
-import { Rows } from "../client/outbox.js";
+import { Outbox, Rows } from "../client/outbox.js";
 import { describe } from "../errors.js";
 import { checkKeys, readUnlessEmpty, toBytes, toMs } from "../values.js";
 import { toEnqueued } from "./rules.js";
 
-/** @typedef {{job: CheckedJob, state: FakeJob["state"], result?: unknown, message?: string}} Entry */
+/** @typedef {{job: CheckedJob, state: FakeJob["state"], result?: unknown, message?: string, isRow?: boolean}} Entry */
 
-export class FakeClient {
+export class FakeClient extends Client {
   /** @type {Entry[]} */
   #entries = [];
   #answer;
-  syncOutbox = new Rows((_, rows) => this.#apply(rows));
-  outbox = new Rows(async (_, rows) => this.#apply(rows));
+  syncOutbox = outboxOf((_, rows) => this.#apply(rows));
+  outbox = outboxOf(async (_, rows) => this.#apply(rows));
 
   /** @param {FakeClientOptions} options */
   constructor(options = {}) {
+    super({ url: "http://fake.invalid", token: "fake" });
     checkKeys("options of FakeClient", options, ["answer"]);
     this.#answer = options.answer;
   }
@@ -70,7 +72,9 @@ export class FakeClient {
     if (entry?.state === "waiting" && this.#answer) {
       try {
         Object.assign(entry, completed(await this.#answer(shown(entry))));
-      } catch (error) {
+      } catch (/** @type {any} */ error) {
+        // A failed assertion belongs to the test. Jest's has a `matcherResult`.
+        if (error?.name === "AssertionError" || error?.matcherResult) throw error;
         Object.assign(entry, { state: "dead", message: describe(error) });
       }
     }
@@ -92,11 +96,19 @@ export class FakeClient {
 
   /** @type {(rows: (CheckedJob | Change)[]) => void} */
   #apply(rows) {
-    for (const row of rows) "json" in row ? this.#add(row) : this.#change(row);
+    for (const row of rows) {
+      if ("json" in row) {
+        this.#add(row, true);
+        continue;
+      }
+      // The runner refuses a row that can mean several jobs, after the commit.
+      const waiting = this.#all(row).filter(({ state }) => state === "waiting");
+      if (waiting.length === 1) apply(waiting[0], row);
+    }
   }
 
-  /** @type {(job: CheckedJob) => Enqueued} */
-  #add(job) {
+  /** @type {(job: CheckedJob, isRow?: boolean) => Enqueued} */
+  #add(job, isRow = false) {
     const { id, onConflict, due } = job;
     let entry = this.#find(job);
     const isWaiting = entry?.state === "waiting";
@@ -112,6 +124,7 @@ export class FakeClient {
       entry.job = onConflict === "replace" ? job : { ...entry.job, due };
       result = onConflict === "replace" ? "replaced" : "rescheduled";
     }
+    if (result !== "kept" && result !== "conflict") entry.isRow ||= isRow;
     const { tag, val } = entry.job.due;
     const dueAt = new Date(Number(val) + (tag === "in" ? Date.now() : 0));
     const waits = dueAt.getTime() > Date.now() ? "scheduled" : "ready";
@@ -122,14 +135,22 @@ export class FakeClient {
   #change(change) {
     const entry = this.#find(change);
     if (entry?.state !== "waiting") return entry;
-    if (change.due) entry.job = { ...entry.job, due: change.due };
-    else entry.state = "cancelled";
+    if (entry.isRow) {
+      const why = "a call of the client can overtake its row";
+      throw new Error(`job ${change.id} comes from the outbox, and ${why}: cancel or reschedule it with the outbox`);
+    }
+    apply(entry, change);
     return entry;
+  }
+
+  /** @type {(target: Change) => Entry[]} */
+  #all({ id, queue }) {
+    return this.#entries.filter(({ job }) => job.id === id && job.queue === (queue ?? job.queue));
   }
 
   /** @type {(target: Change) => Entry | undefined} */
   #find({ id, queue }) {
-    const found = this.#entries.filter(({ job }) => job.id === id && job.queue === (queue ?? job.queue));
+    const found = this.#all({ id, queue });
     if (new Set(found.map(({ job }) => job.queue)).size > 1) throw conflict(id, "it is in several queues: name one");
     return found.at(-1);
   }
@@ -140,6 +161,18 @@ export class FakeClient {
     if (entry?.state === "waiting") return entry;
     throw new Error(`job ${target.id}: expected a waiting job, got ${entry ? `a ${entry.state} one` : "none"}`);
   }
+}
+
+/**
+ * An instance of `Outbox` that needs no connection.
+ * @type {(write: ConstructorParameters<typeof Rows>[0]) => Rows}
+ */
+const outboxOf = (write) => Reflect.construct(Rows, [write], Outbox);
+
+/** @type {(entry: Entry, change: Change) => void} */
+function apply(entry, { due }) {
+  if (due) entry.job = { ...entry.job, due };
+  else entry.state = "cancelled";
 }
 
 /** @type {(entry: Entry) => FakeJob} */

@@ -245,7 +245,8 @@ def _missed(answer: Answer) -> Literal["too_late", "not_found"] | None:
     """The status alone is not enough: a wrong URL is 404 too, and an id in several queues is 409."""
     match answer.status, answer.json.get("result"):
         case 404, "not_found":
-            return "not_found"
+            # With a state, the job has ended, and its record is gone.
+            return "too_late" if answer.json.get("state") else "not_found"
         case 409, "conflict":
             return "too_late"
         case _:

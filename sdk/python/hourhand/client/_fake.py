@@ -1,6 +1,9 @@
 """Takes the place of the client and of the outbox table in tests."""
 
+import asyncio
+import inspect
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import Literal
@@ -19,6 +22,8 @@ class FakeJob(EnqueuedJob):
     result_bytes: bytes = field(default=b"", repr=False)
     message: str | None = None
     """Why it is dead."""
+    is_row: bool = field(default=False, repr=False, compare=False)
+    """Whether a row of the outbox has enqueued it, or changed it by an enqueue."""
 
 
 class FakeClient(Client):
@@ -28,7 +33,7 @@ class FakeClient(Client):
         """`answer` gives the result when `result` asks for a waiting job. If it raises, the job is dead."""
         self.jobs: list[FakeJob] = []
         self.outbox: Outbox = _Outbox(self._apply)
-        """Its calls take effect at once: it has no transaction."""
+        """Its calls take effect at once: it has no transaction. The client's calls can't change its waiting jobs."""
         self.async_outbox: AsyncOutbox = _AsyncOutbox(self._apply)
         self._answer = answer
 
@@ -45,11 +50,23 @@ class FakeClient(Client):
     def close(self) -> None:
         pass
 
+    def _all(self, id: str, queue: str | None) -> list[FakeJob]:
+        return [job for job in self.jobs if job.id == id and queue in (None, job.queue)]
+
     def _find(self, id: str, queue: str | None) -> FakeJob | None:
-        found = [job for job in self.jobs if job.id == id and queue in (None, job.queue)]
+        found = self._all(id, queue)
         if len({job.queue for job in found}) > 1:
             raise RequestError(f"job {id} is in several queues: name the queue", 409, False, [id])
         return found[-1] if found else None
+
+    def _to_change(self, wanted: Checked) -> FakeJob | None:
+        job = self._find(wanted.id, wanted.keys.get("queue"))
+        if job and job.state == "waiting" and job.is_row:
+            raise AssertionError(
+                f"job {job.id} comes from the outbox, and a call of the client can overtake its row: "
+                "cancel or reschedule it with the outbox"
+            )
+        return job
 
     def _waiting(self, wanted: Checked) -> FakeJob:
         job = self._find(wanted.id, wanted.keys.get("queue"))
@@ -59,7 +76,15 @@ class FakeClient(Client):
 
     def _apply(self, action: Action, jobs: list[Checked]) -> list[str]:
         for job in jobs:
-            {"enqueue": self._add, "cancel": self._cancel, "reschedule": self._reschedule}[action](job)
+            if action == "enqueue":
+                self._add(job, is_row=True)
+                continue
+            # The runner refuses a row that can mean several jobs, after the commit.
+            waiting = [each for each in self._all(job.id, job.keys.get("queue")) if each.state == "waiting"]
+            if len(waiting) == 1 and action == "cancel":
+                waiting[0].state = "cancelled"
+            elif len(waiting) == 1:
+                waiting[0].delay, waiting[0].at = _due(job)
         return [job.id for job in jobs]
 
     def _enqueue(self, jobs: list[Checked], is_list: bool) -> list[Enqueued]:
@@ -68,7 +93,7 @@ class FakeClient(Client):
             raise RequestError(f"job {done[0].id} was not enqueued: its id is taken", 409, False, [done[0].id])
         return done
 
-    def _add(self, checked: Checked) -> Enqueued:
+    def _add(self, checked: Checked, is_row: bool = False) -> Enqueued:
         new, on_conflict = _fake_job(checked), checked.keys.get("on_conflict", "keep")
         job = self._find(new.id, new.queue)
         result: Result = "kept" if on_conflict == "keep" else "conflict"
@@ -78,23 +103,24 @@ class FakeClient(Client):
             self.jobs.append(new)
         elif on_conflict == "replace" and job.kind == new.kind:
             result = "replaced"
-            vars(job).update(vars(new))
+            vars(job).update(vars(new), is_row=job.is_row)
         elif on_conflict == "reschedule" and job.kind == new.kind:
             job.delay, job.at, result = new.delay, new.at, "rescheduled"
+        job.is_row |= is_row and result not in ("kept", "conflict")
         now = datetime.now(timezone.utc)
         due_at = job.at or now + (job.delay or timedelta())
         state = job.state if job.state != "waiting" else "scheduled" if due_at > now else "ready"
         return Enqueued(job.id, result, state, due_at)
 
     def _cancel(self, job: Checked) -> Cancelled:
-        found = self._find(job.id, job.keys.get("queue"))
+        found = self._to_change(job)
         if found and found.state in ("waiting", "cancelled"):
             found.state = "cancelled"
             return "cancelled"
         return "too_late" if found else "not_found"
 
     def _reschedule(self, job: Checked) -> Rescheduled:
-        found = self._find(job.id, job.keys.get("queue"))
+        found = self._to_change(job)
         if found and found.state == "waiting":
             found.delay, found.at = _due(job)
             return "rescheduled"
@@ -104,7 +130,7 @@ class FakeClient(Client):
         found = self._find(job.id, job.keys.get("queue"))
         if found and found.state == "waiting" and self._answer:
             try:
-                found.state, found.result_bytes = "completed", to_bytes(self._answer(found))
+                found.state, found.result_bytes = "completed", to_bytes(_awaited(self._answer(found)))
             except AssertionError:
                 raise
             except Exception as error:
@@ -128,6 +154,14 @@ class _AsyncOutbox(AsyncOutbox):
 
     async def _insert(self, action: Action, jobs: list[Checked]) -> list[str]:
         return self._apply(action, jobs)
+
+
+def _awaited(value: object) -> object:
+    if not inspect.iscoroutine(value):
+        return value
+    # The caller's thread may already run an event loop.
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(asyncio.run, value).result()
 
 
 def _due(job: Checked) -> tuple[timedelta | None, datetime | None]:

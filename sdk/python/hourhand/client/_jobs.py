@@ -1,6 +1,7 @@
 """Checks the arguments of a call, and writes them as the JSON that the API and the outbox table take."""
 
 import base64
+import re
 import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -128,8 +129,8 @@ def _keys(given: Mapping[str, object]) -> dict[str, Any]:
     require(not ("delay" in keys and "at" in keys), "expected delay or at, got both")
     _rules.check_id(keys["id"])
     _rules.check_due(_ahead_ms(keys))
-    for name in {"kind", "queue"} & set(keys):
-        _rules.check_name(keys[name])
+    if "queue" in keys:
+        _rules.check_name(keys["queue"])
     return keys
 
 
@@ -152,6 +153,7 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
             require(options.get(name) is None, f"{name}: expected an id beside it, got none")
         options = {**options, "id": str(uuid.uuid4())}
     keys = _keys({"kind": text("kind", kind), **options})
+    _rules.check_kind(keys["kind"])
     if keys.get("delay") == 0:
         del keys["delay"]
     job = Checked(keys, to_bytes(payload), not isinstance(payload, bytes | bytearray | memoryview))
@@ -159,11 +161,12 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     _rules.check_contents(job.payload, job.meta, {})
     for key in ("hourhand.parent", "hourhand.receipt", "hourhand.outbox_row"):
         require(key not in job.meta, f"{key}: only Hourhand sets this key: leave it out")
+    depth = job.meta.get("hourhand.depth", "0")
+    require(re.fullmatch("[0-9]{1,9}", depth), f"hourhand.depth: expected a whole number, got {depth!r}")
     if "traceparent" in keys:
         _rules.check_text("traceparent", keys["traceparent"], 128)
-    if "expires_in" in keys:
-        is_in_time = max(_ahead_ms(keys), 0) < keys["expires_in"] <= _rules.DELAY_MS_MAX
-        require(is_in_time, "expires_in: expected longer than until the job is due, and at most 100 years")
+    if expires_in := job.meta.get("hourhand.expires_in"):
+        require(max(_ahead_ms(keys), 0) < int(expires_in), "expires_in: expected longer than until the job is due")
     return job
 
 

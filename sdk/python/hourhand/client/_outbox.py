@@ -17,6 +17,8 @@ Action = Literal["enqueue", "cancel", "reschedule"]
 
 # The placeholder of each package. All others take %s. Django is listed because its cursors inherit from sqlite3's.
 _PLACEHOLDERS = {"sqlite3": "?", "aiosqlite": "?", "asyncpg": "${}", "sqlalchemy": ":job{}", "django": "%s"}
+# In turn: Django, aiosqlite, pg8000, mysql-connector, others. The `connection` of the first two is the raw one.
+_CONNECTION_OF_CURSOR = ("db", "_conn", "_c", "_connection", "connection")
 
 
 class _Table:
@@ -26,7 +28,11 @@ class _Table:
         # A pool would insert on another connection, outside the transaction.
         if name.endswith(("Pool", "Engine")) or not (hasattr(connection, "execute") or hasattr(connection, "cursor")):
             raise TypeError(f"expected the connection, cursor or session of your transaction, got {name}")
-        self._connection = connection
+        if hasattr(connection, "fetchone"):
+            # An insert on the caller's cursor would end a loop over its rows.
+            owners = (getattr(connection, name, None) for name in _CONNECTION_OF_CURSOR)
+            connection = next((owner for owner in owners if hasattr(owner, "cursor")), connection)
+        self._connection: Any = connection
         packages = (base.__module__.partition(".")[0] for base in inspect.getmro(connection.__class__))
         self._package = next((package for package in packages if package in _PLACEHOLDERS), "")
 

@@ -77,7 +77,7 @@ class FakeJobs(_host.Jobs):
             payload_bytes=job.payload,
         )
         with _refusing():
-            _rules.check_name(new.kind)
+            _rules.check_kind(new.kind)
             _rules.check_name(new.queue)
             _rules.check_id(new.id)
             _rules.check_due(job.due.value - (0 if is_delay else _host.now_ns() // 1_000_000))
