@@ -1,10 +1,13 @@
 //! The outbox table, on real databases. This file has the set-up: a [`Shop`] with that table, and the application's side of it.
 
+mod cancels;
+mod bad_rows;
 mod faults;
 mod losses;
 mod operating;
 mod rules;
 mod runners;
+mod tables;
 mod writers;
 
 use std::collections::BTreeMap;

@@ -4,11 +4,11 @@
 //! moves the store's [`mark`], and marks the rows. After a crash between these steps the batch is sent again, which [`send`]
 //! makes harmless.
 
+mod later;
 mod mark;
 mod request;
 mod send;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -20,6 +20,7 @@ use hourhand_sql::outbox::{Drain, Outbox, Row, State, Table};
 use hourhand_store::{Retention, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 
+use self::later::{Backlog, Reader};
 use self::mark::{LossWatch, Mark};
 use self::request::{ROW_BYTES_MAX, Request};
 use self::send::Sender;
@@ -34,6 +35,8 @@ use crate::runner::shared::shutdown::Shutdown;
 /// With the counts and the deletions, an idle runner stays below ten reads a second. A notification would be quicker, but
 /// PostgreSQL commits transactions with one only in turn.
 const LOOK_EVERY: Duration = Duration::from_millis(112);
+/// A migration can spoil the table without causing an error.
+const CHECK_EVERY: Duration = Duration::from_secs(60);
 const COUNT_EVERY: Duration = Duration::from_secs(3);
 const DELETE_AT_LEAST_EVERY: Duration = Duration::from_secs(30);
 /// The rows of a batch, and the bytes after which it takes no further row.
@@ -62,8 +65,8 @@ pub(crate) struct OutboxDrainer {
     watch: Arc<OutboxWatch>,
     /// False while the table is known to have no row that the store lacks.
     pub(crate) may_have_rows: Arc<AtomicBool>,
-    /// Whether the table was checked since the last error of the database.
-    is_checked: bool,
+    backlog: Backlog,
+    check_at: Monotonic,
     count_at: Monotonic,
     delete_at: Monotonic,
 }
@@ -85,7 +88,8 @@ impl OutboxDrainer {
                 losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
                 watch: link.metrics.outboxes.watch(&name),
                 may_have_rows: Arc::new(AtomicBool::new(true)),
-                is_checked: false,
+                backlog: Backlog::default(),
+                check_at: monotonic(),
                 count_at: monotonic(),
                 delete_at: monotonic(),
                 name,
@@ -116,7 +120,9 @@ impl OutboxDrainer {
                 }
                 Err(stop) => {
                     let (why, is_database) = (stop.to_string(), matches!(stop, Stop::Database(_)));
-                    self.is_checked &= !is_database;
+                    if is_database {
+                        self.check_at = monotonic();
+                    }
                     self.watch
                         .cannot_drain(if is_database { Culprit::Database } else { Culprit::Store }, &why);
                     if logged.as_ref() != Some(&why) {
@@ -141,7 +147,11 @@ impl OutboxDrainer {
             Mark::read(&*self.link.store, &self.name).await?;
         }
         let mut has_more = false;
-        if has_work && let Some(mut drain) = self.table.drain().await? {
+        // Times of rows are compared with the store's clock, which the first heartbeat reads.
+        if has_work
+            && self.link.clock().is_some()
+            && let Some(mut drain) = self.table.drain().await?
+        {
             let counts;
             (counts, has_more) = match self.batch(&mut drain).await {
                 Ok(batch) => batch,
@@ -166,9 +176,9 @@ impl OutboxDrainer {
 
     /// Whether a row waits.
     async fn look(&mut self) -> Result<bool, hourhand_sql::Error> {
-        if !self.is_checked {
+        if monotonic() >= self.check_at {
             self.table.check().await?;
-            self.is_checked = true;
+            self.check_at = monotonic() + CHECK_EVERY;
         }
         if monotonic() >= self.count_at {
             self.watch.has_refused(self.table.count(State::Refused).await?);
@@ -194,7 +204,7 @@ impl OutboxDrainer {
             return Ok((RowCounts { resent, ..RowCounts::default() }, true));
         }
         let (rows, is_full) = read(drain).await?;
-        let Some(oldest_ms) = rows.iter().map(|row| row.created_ms).min() else {
+        let Some(oldest_ms) = rows.iter().map(Row::inserted_ms).min() else {
             return Ok((RowCounts::default(), false));
         };
         let offset_ms = mark.offset_ms(self.offset_ms(&rows[0]), oldest_ms);
@@ -206,12 +216,20 @@ impl OutboxDrainer {
                 Err(why) => refused.push((row.seq, why)),
             }
         }
-        self.add_overtakers(drain, &mut requests).await?;
+        let mut reader = Reader { drain, database: &self.name, rules: &self.rules };
+        let mut later = reader.overtakers(&requests).await?;
+        let overtakers: Vec<i64> = later.iter().map(|request| request.origin.seq).collect();
+        match is_full {
+            true => later.extend(self.backlog.in_time_for(&mut reader, &requests, offset_ms).await?),
+            false => self.backlog = Backlog::default(),
+        }
+        requests.extend(later);
+        requests.sort_by_key(|request| request.origin.seq);
         let (retention, keeps_ids) = (self.retention, self.keeps_ids);
         let sender =
             Sender { store, database: &self.name, rules: &self.rules, retention, keeps_ids, offset_ms };
         refused.extend(sender.send(drain, &requests).await?);
-        // An overtaker is sent already.
+        // The later rows have batches of their own.
         refused.retain(|(seq, _)| rows.binary_search_by_key(seq, |row| row.seq).is_ok());
 
         drain.hold().await?;
@@ -221,7 +239,8 @@ impl OutboxDrainer {
         }
         let sent = rows.iter().map(|row| row.seq).filter(|seq| refused.iter().all(|(other, _)| other != seq));
         let sent: Vec<i64> = sent.collect();
-        drain.mark_sent(&sent, sent_ms).await?;
+        // After a loss of data, an overtaker must be sent again with the row that it follows.
+        drain.mark_sent(&[&sent[..], &overtakers].concat(), sent_ms).await?;
         if let Some((row, why)) = refused.first() {
             let rows = refused.len();
             tracing::warn!(
@@ -238,30 +257,8 @@ impl OutboxDrainer {
 
     /// By how much the store's clock is ahead of the database's, at most.
     fn offset_ms(&self, row: &Row) -> i64 {
-        let now_ms = self.link.now_ms().unwrap_or_else(hourhand_core::clock::wall_ms);
+        let now_ms = self.link.now_ms().unwrap_or_default();
         now_ms.cast_signed() - (row.read_ms + row.read.elapsed().as_millis() as u64).cast_signed() + 2
-    }
-
-    /// Adds the cancels and reschedules that were sent before the row with their job, which has committed late or was refused.
-    async fn add_overtakers(&self, drain: &mut Drain, requests: &mut Vec<Request>) -> Result<(), Stop> {
-        let mut firsts = HashMap::new();
-        for request in requests.iter().rev().filter(|request| request.makes_a_named_job()) {
-            firsts.insert(request.id.clone(), request.origin.seq);
-        }
-        let mut after = firsts.values().min().copied();
-        while let Some(seq) = after {
-            let rows = drain.changes_after(seq).await?;
-            after = rows.last().map(|row| row.seq);
-            for mut row in rows {
-                drain.complete(&mut row, ROW_BYTES_MAX).await?;
-                let request = Request::read(&row, &self.name, &self.rules).ok();
-                requests.extend(
-                    request.filter(|request| firsts.get(&request.id).is_some_and(|first| *first < row.seq)),
-                );
-            }
-        }
-        requests.sort_by_key(|request| request.origin.seq);
-        Ok(())
     }
 
     /// Deletes a page of old rows. True if there may be more.

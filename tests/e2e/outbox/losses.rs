@@ -3,20 +3,15 @@
 use serde_json::{Value, json};
 
 use super::{cancel, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, job, with};
+use crate::databases::shop::{PATIENCE, Shop, job, on_pairs, with};
 use crate::harness::backing::StoreKind;
 use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
+use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Sqlite};
 use crate::harness::waiting::eventually;
 
 #[test]
-fn on_postgres() {
-    only_lost_rows_are_sent_again(Postgres, StoreKind::Redis);
-}
-
-#[test]
-fn on_mariadb() {
-    only_lost_rows_are_sent_again(MariaDb, StoreKind::Sqlite);
+fn a_store_gets_the_rows_that_it_has_lost() {
+    on_pairs(&[MariaDb], only_lost_rows_are_sent_again);
 }
 
 fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{REFUSED, Row, SENT, cancel, enqueue, order, reschedule};
+use super::{REFUSED, Row, SENT, WAITING, bad_rows, cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
 use crate::harness::backing::StoreKind;
 use crate::harness::servers::database::Database;
 use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use crate::harness::waiting::eventually;
 
 const MINUTE_MS: i64 = 60_000;
 
@@ -39,7 +40,7 @@ fn rules_hold(mut db: Database, store: StoreKind) {
     shop.configure(
         "outbox = { kinds = ['autocommit', 'echo', 'order_*'], queues = ['autocommit', 'echo', 'order*'] }",
     );
-    let _runner = shop.here.runner_with(&["--lease", "5m"], &[("TZ", "EST5")]);
+    let runner = shop.here.runner_with(&["--lease", "5m"], &[("TZ", "EST5")]);
     rows_of_one_id_apply_in_order(&shop);
     times_count_from_the_insert(&shop);
     payloads_arrive_byte_for_byte(&shop);
@@ -49,9 +50,11 @@ fn rules_hold(mut db: Database, store: StoreKind) {
     assert_eq!(shop.refusals(), BTreeMap::new());
     a_cancel_does_not_overtake_its_enqueue(&shop);
     rows_reach_only_the_listed_kinds_and_queues(&shop);
-    a_bad_row_keeps_its_reason_and_stops_no_other(&shop);
-    a_wrong_time_of_the_insert_stops_no_row(&shop);
-    the_largest_payloads_arrive_together(&shop);
+    bad_rows::a_bad_row_keeps_its_reason_and_stops_no_other(&shop);
+    bad_rows::a_wrong_time_of_the_insert_stops_no_row(&shop);
+    bad_rows::the_largest_payloads_arrive_together(&shop);
+    drop(runner);
+    only_sent_rows_are_deleted_after_an_hour(&shop);
 }
 
 fn millis(time: &Value) -> i64 {
@@ -294,85 +297,31 @@ fn rows_reach_only_the_listed_kinds_and_queues(shop: &Shop) {
     shop.db.sql(&format!("delete from hourhand_outbox where state = {REFUSED}"));
 }
 
-/// The SQL for a job with a payload of so many bytes.
-fn job_with_payload(shop: &Shop, id: &str, bytes: usize) -> String {
-    let (head, letters) = (format!(r#"'{{"kind": "order_large", "id": "{id}", "payload": "'"#), bytes - 2);
-    let on_server = format!(r#"concat({head}, repeat('x', {letters}), '"}}')"#);
-    shop.pick(on_server.clone(), on_server, format!(r#"{head} || printf('%.*c', {letters}, 'x') || '"}}'"#))
-}
-
-fn a_bad_row_keeps_its_reason_and_stops_no_other(shop: &Shop) {
-    let text = |text: &str| shop.literal(text);
-    let bad = |key: &str, value: Value| text(&with(order("bad"), key, value).to_string());
-    // The action, the SQL for the job, and a part of the reason.
-    let mut cases = vec![
-        ("enqueue", text(""), "expected"),
-        ("enqueue", text(r#"{"kind": "order_close""#), "EOF"),
-        ("enqueue", text(r#"[{"kind": "order_close"}]"#), "expected"),
-        ("enqueue", text(r#"{"id": "bad"}"#), "kind"),
-        ("enqueue", bad("dealy", json!("1m")), "dealy"),
-        ("enqueue", bad("zero\0😀", json!(1)), "zero"),
-        ("enqueue", bad(&"é".repeat(40_000), json!(1)), "unknown"),
-        ("enqueue", bad("delay", json!("soon")), "soon"),
-        ("enqueue", bad("delay", json!("101y")), "100 years"),
-        ("enqueue", bad("expires_in", json!("10m")), "expire"),
-        ("enqueue", bad("id", json!("x".repeat(201))), "200"),
-        ("enqueue", bad("kind", json!("payout")), "payout"),
-        ("enqueue", bad("queue", json!("payouts")), "payouts"),
-        ("enqueue", bad("meta", json!({"hourhand.schedule": "x"})), "hourhand.schedule"),
-        ("enqueue", bad("meta", json!({"hourhand.outbox_row": "1"})), "hourhand.outbox_row"),
-        ("enqueue", bad("meta", json!({"note": "x".repeat(5_000)})), "meta"),
-        ("enqueue", job_with_payload(shop, "bad", (1 << 20) + 1), "payload"),
-        ("enqueue", job_with_payload(shop, "bad", 5 << 20), "bytes"),
-        ("enqueue", text(&with(order("good-0"), "on_conflict", "reject").to_string()), "good-0"),
-        ("delete", text(r#"{"id": "good-0"}"#), "delete"),
-        ("cancel", text("{}"), "id"),
-        ("cancel", text(r#"{"id": "good-0", "qeue": "orders"}"#), "qeue"),
-        ("cancel", text(r#"{"id": "good-0", "kind": "payout"}"#), "payout"),
-        ("reschedule", text(r#"{"id": "good-0"}"#), "delay"),
-        ("reschedule", text(r#"{"id": "good-0", "delay": "101y"}"#), "100 years"),
+fn only_sent_rows_are_deleted_after_an_hour(shop: &Shop) {
+    let row = |(action, job): Row, state: i64, minutes: u32| {
+        let sent_at = if state == SENT { shop.ago(minutes * 60) } else { "null".to_owned() };
+        format!("('{action}', '{job}', {}, {state}, {sent_at})", shop.ago(minutes * 60))
+    };
+    let mut rows = vec![
+        row(enqueue(order("young")), SENT, 50),
+        row(enqueue(order("waited")), WAITING, 90),
+        row(enqueue(order("refused")), REFUSED, 90),
+        row(cancel("refused"), SENT, 80),
     ];
-    if shop.db.kind == Sqlite {
-        // The servers refuse such an insert themselves.
-        let job = r#"'{"kind": "order_close", "payload": "' || cast(x'ff' as text) || '"}'"#;
-        cases.push(("enqueue", job.to_owned(), "UTF-8"));
-    }
-    let good =
-        |number: usize| format!("('enqueue', {})", text(&order(&format!("good-{number}")).to_string()));
-    let rows =
-        cases.iter().enumerate().map(|(n, (action, job, _))| format!("('{action}', {job}), {}", good(n + 1)));
-    let (rows, before) = (rows.collect::<Vec<_>>().join(", "), shop.jobs().len());
-    shop.db.sql(&format!("insert into hourhand_outbox (action, job) values {}, {rows}", good(0)));
+    // More than one statement deletes.
+    rows.resize(1_200, row(enqueue(order("old")), SENT, 70));
+    let columns = "action, job, created_at, state, sent_at";
+    shop.db.sql(&format!(
+        "delete from hourhand_outbox; insert into hourhand_outbox ({columns}) values {}",
+        rows.join(", ")
+    ));
+    let _runner = shop.runner();
+    let left = || shop.db.number("select count(*) from hourhand_outbox where job like '%old%'");
+    eventually("the old rows are deleted", PATIENCE, || (left() == 0).then_some(()));
     shop.drained();
-
-    let reasons: Vec<String> = shop.refusals().into_values().collect();
-    assert_eq!(reasons.len(), cases.len(), "{reasons:#.300?}");
-    let wrong = cases.iter().zip(&reasons).filter(|((.., part), reason)| !reason.contains(part));
-    let wrong: Vec<_> =
-        wrong.map(|((_, job, part), reason)| format!("{job:.100}: no {part}: {reason:.300}")).collect();
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    let jobs = shop.jobs();
-    assert_eq!(jobs.len(), before + cases.len() + 1);
-    (0..=cases.len()).for_each(|n| assert_eq!(jobs[&format!("good-{n}")]["state"], "scheduled"));
-}
-
-fn a_wrong_time_of_the_insert_stops_no_row(shop: &Shop) {
-    let times = ["2037-01-01 00:00:00", "1971-01-01 00:00:00", shop.pick("infinity", "0000-00-00", "soon")];
-    let row = |time| format!("('{}', '{time}')", json!({"kind": "order_odd", "delay": "1h"}));
-    shop.db
-        .sql(&format!("insert into hourhand_outbox (job, created_at) values {}", times.map(row).join(", ")));
+    assert_eq!((shop.rows_in(SENT), shop.rows_in(REFUSED)), (2, 1));
+    // The cancel has outlasted `keep`, because its enqueue can still be retried.
+    shop.here.ok(&["outbox", "retry", "--all"]);
     shop.drained();
-    let queue = shop.here.json(&["queue", "show", "order_odd"]);
-    assert_eq!([&queue["ready"], &queue["scheduled"]], [1, 2]);
-}
-
-/// Together they are more than a statement's answer, a packet of MariaDB or a call to the store can have.
-fn the_largest_payloads_arrive_together(shop: &Shop) {
-    let sent = shop.rows_in(SENT);
-    let rows = (0..18).map(|n| format!("({})", job_with_payload(shop, &format!("large-{n}"), 1 << 20)));
-    shop.db.sql(&format!("insert into hourhand_outbox (job) values {}", rows.collect::<Vec<_>>().join(", ")));
-    shop.drained();
-    assert_eq!(shop.rows_in(SENT), sent + 18);
-    assert_eq!(shop.here.json(&["queue", "show", "order_large"])["ready"], 18);
-    assert!(shop.here.job("large-17")["payload"] == format!(r#""{}""#, "x".repeat((1 << 20) - 2)));
+    assert_eq!(shop.here.job("refused")["state"], "cancelled");
 }

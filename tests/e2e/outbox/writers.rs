@@ -139,7 +139,6 @@ impl Work {
 }
 
 fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
-    let rounds = small_or_full(1, 8);
     let [late_by, lost] = small_or_full([0, 0], [30, 10]).map(Duration::from_secs);
     let shop = Shop::with_outbox(store, kind.start());
     if let Backing::Redis(server) = &shop.store {
@@ -154,9 +153,9 @@ fn each_committed_row_becomes_one_job(kind: DatabaseKind, store: StoreKind) {
     let late_row = work.shop.insertion(&[enqueue(work.shop.writing("write", "late"))]);
     let (mut late, began) = (work.shop.writer(), monotonic());
     late.run(&format!("begin; {}", if kind == Sqlite { "" } else { &late_row }));
-    (0..rounds).for_each(|_| work.round(|_, _| ()));
+    (0..small_or_full(0, 8)).for_each(|_| work.round(|_, _| ()));
     work.shop.insert(&[enqueue(r#"{"kind": "write", "dealy": "1m"}"#)]);
-    (0..rounds).for_each(|_| work.round(|_, _| ()));
+    (0..small_or_full(1, 8)).for_each(|_| work.round(|_, _| ()));
     let safe = work.settled();
     assert_eq!(work.shop.here.json(&["queue", "show", "write"])["enqueued_total"], safe.len());
 

@@ -2,6 +2,7 @@
 //!
 //! No statement here may make an insert wait. So reads lock nothing, and a write names its rows by their primary key.
 
+mod check;
 mod drain;
 mod text;
 
@@ -16,7 +17,7 @@ pub use self::text::schema;
 use crate::database::{Database, in_time, own, own_bounds};
 use crate::driver::Query;
 use crate::pool::Seat;
-use crate::{Dialect, Error, Rows, Settings, Value};
+use crate::{Error, Rows, Settings, Value};
 
 /// The most bytes of a job that come with its row.
 const START_BYTES: usize = 8 << 10;
@@ -58,7 +59,7 @@ pub struct Row {
     pub job: Vec<u8>,
     /// Whether `job` may be only the start.
     pub is_cut: bool,
-    /// When it was inserted, in milliseconds since 1970 on the database's clock.
+    /// The column `created_at`, in milliseconds since 1970 on the database's clock.
     pub created_ms: u64,
     /// When it was read, on that clock.
     pub read_ms: u64,
@@ -69,9 +70,14 @@ pub struct Row {
 }
 
 impl Row {
+    /// When it was inserted. If a program has written no valid time, or one in the future, the row counts as new.
+    pub fn inserted_ms(&self) -> u64 {
+        if self.created_ms == 0 { self.read_ms } else { self.created_ms.min(self.read_ms) }
+    }
+
     /// The time since its insert. Never too long, although both times are cut to milliseconds.
     pub fn age(&self) -> Duration {
-        Duration::from_millis(self.read_ms.saturating_sub(self.created_ms + 1)) + self.read.elapsed()
+        Duration::from_millis(self.read_ms.saturating_sub(self.inserted_ms() + 1)) + self.read.elapsed()
     }
 }
 
@@ -119,6 +125,11 @@ impl Table {
             )),
             other => other,
         })
+    }
+
+    /// What slows the runner or the application down, and what to do. The table works all the same.
+    pub async fn brakes(&self) -> Result<Vec<&'static str>, Error> {
+        self.connect().await?.brakes().await
     }
 
     /// The age of the first waiting row.
@@ -219,40 +230,9 @@ impl Session {
             let mut time = || values.next().map(|ms| u64::try_from(number(&ms)).unwrap_or(0));
             let (created_ms, read_ms) = (time()?, time()?);
             let error = values.next().filter(|error| *error != Value::Null).map(text);
-            // Without a time, as an ORM may write it, the row counts as new.
-            let read_ms = if created_ms == 0 { 0 } else { read_ms };
             Some(Row { seq, action, is_cut: job.len() > START_BYTES, job, created_ms, read_ms, read, error })
         };
         Ok(std::iter::from_fn(&mut next).collect())
-    }
-
-    async fn check(&mut self) -> Result<(), Error> {
-        self.rows("false", 1).await?;
-        let times = self.read("select created_at, sent_at from hourhand_outbox where false").await?;
-        let expected = match self.text.0 {
-            Dialect::Postgres => "timestamptz",
-            Dialect::Mysql => "timestamp",
-            // A write would take the lock of the whole file.
-            Dialect::Sqlite => return Ok(()),
-        };
-        // Other types keep the local time of the application's session, so delays would be off by hours.
-        if let Some((column, got)) = times.columns.iter().find(|(_, got)| got != expected) {
-            return Err(Error::Invalid(format!("expected the type {expected} for {column}, got {got}")));
-        }
-        if self.text.0 == Dialect::Mysql {
-            let engine = self.read(text::ENGINE).await?.values.pop().map(bytes).unwrap_or_default();
-            if !engine.eq_ignore_ascii_case(b"InnoDB") {
-                let got = String::from_utf8_lossy(&engine);
-                return Err(Error::Invalid(format!(
-                    "expected the engine InnoDB, which can roll back, got {got}"
-                )));
-            }
-        }
-        let update = self.text.update("state = 0, sent_at = null, error = null", &[0]);
-        for statement in [update, self.text.delete(&[0])] {
-            self.write(&format!("{statement} and false"), &[]).await?;
-        }
-        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::job::reserved::{self, META_EXPIRES, META_OUTBOX_ROW};
-use hourhand_core::job::{AGE_MS_MAX, Due, Job, Key, NewJob};
+use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_sandbox::grants::kind_covers;
 use hourhand_sql::outbox::{Outbox, Row};
@@ -15,6 +15,11 @@ use crate::json::job_in::{self, Target};
 
 /// The longest `job`, in bytes. The largest payload fits in base64, with the largest metadata.
 pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
+/// A job that a cancel or a reschedule follows is not due before this time has passed, in milliseconds. A job that is due within
+/// it counts as due soon.
+const PARKED_MS: u64 = 60_000;
+/// How much newer than a row an event of a job must seem to count as newer, in milliseconds. The clocks are compared by estimate.
+const CLOCKS_MS: u64 = 20;
 
 /// A valid row.
 pub(super) struct Request {
@@ -22,6 +27,8 @@ pub(super) struct Request {
     /// The id of its job.
     pub(super) id: JobId,
     pub(super) action: Action,
+    /// When it was inserted, on the database's clock.
+    pub(super) inserted_ms: u64,
     /// Its age, and when it had that.
     age: (Duration, Monotonic),
 }
@@ -33,7 +40,8 @@ pub(super) enum Action {
     Reschedule(Target, Due),
 }
 
-/// Names a row. A number alone comes again in a table that was emptied or restored.
+/// Names a row. A number alone comes again in a table that was emptied or restored. The database's name is no part of it, as an
+/// operator may change that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Origin {
     pub(super) seq: i64,
@@ -60,8 +68,7 @@ impl Request {
                 let is_named = job.id.is_some();
                 let id = job.id.clone().map_or_else(|| id_of(row), Ok)?;
                 job.id = Some(id.clone());
-                job.meta
-                    .push((META_OUTBOX_ROW.to_owned(), format!("{database}/{}/{}", row.seq, row.created_ms)));
+                job.meta.push((META_OUTBOX_ROW.to_owned(), format!("{}/{}", row.seq, row.created_ms)));
                 job.validate()?;
                 (id, Action::Enqueue(Box::new(job), is_named))
             }
@@ -75,11 +82,21 @@ impl Request {
                 return Err(format!("action: expected enqueue, cancel or reschedule, got {other:?}"));
             }
         };
-        Ok(Self { origin, id, action, age })
+        Ok(Self { origin, id, action, inserted_ms: row.inserted_ms(), age })
     }
 
-    pub(super) fn makes_a_named_job(&self) -> bool {
-        matches!(self.action, Action::Enqueue(_, true))
+    pub(super) fn has_own_id(&self) -> bool {
+        !matches!(self.action, Action::Enqueue(_, false))
+    }
+
+    /// If it enqueues a delayed job with an id that is due soon: when, on the database's clock.
+    pub(super) fn due_soon_ms(&self, offset_ms: i64) -> Option<u64> {
+        let Action::Enqueue(job, true) = &self.action else { return None };
+        let due_ms = match job.due {
+            Due::In(ms) => self.inserted_ms + ms,
+            Due::At(ms) => ms.saturating_add_signed(-offset_ms),
+        };
+        (due_ms > self.inserted_ms && due_ms - self.inserted_ms < self.age_ms() + PARKED_MS).then_some(due_ms)
     }
 
     fn age_ms(&self) -> u64 {
@@ -91,41 +108,49 @@ impl Request {
         if let Due::In(ms) = due { Due::In(ms.saturating_sub(self.age_ms())) } else { due }
     }
 
-    /// The job as the store gets it now. `offset_ms` turns a time of the database into one of the store.
-    pub(super) fn job_now(&self, job: &NewJob, offset_ms: i64) -> NewJob {
+    /// The job as the store gets it now. `offset_ms` turns a time of the database into one of the store. A job that `is_changed`
+    /// by a later row must not start between the two calls.
+    pub(super) fn job_now(&self, job: &NewJob, offset_ms: i64, is_changed: bool) -> NewJob {
         let (mut job, age_ms) = (job.clone(), self.age_ms());
         job.age_ms = age_ms.min(AGE_MS_MAX);
         let excess_ms = age_ms - job.age_ms;
         if let Some((_, text)) = job.meta.iter_mut().find(|(key, _)| excess_ms > 0 && key == META_EXPIRES) {
             *text = text.parse::<u64>().map_or(1, |ms| ms.saturating_sub(excess_ms).max(1)).to_string();
         }
-        let is_ordered = matches!(job.key(), Some(Key::Ordering(_))) && self.origin.created_ms > 0;
+        let now_ms = (self.inserted_ms + age_ms).saturating_add_signed(offset_ms);
+        let due_ms = match job.due {
+            Due::In(ms) => self.inserted_ms.saturating_add_signed(offset_ms) + ms,
+            Due::At(ms) => ms,
+        };
+        if is_changed && due_ms < now_ms + PARKED_MS {
+            return NewJob { due: Due::In(job.age_ms + PARKED_MS), ..job };
+        }
+        let is_ordered = matches!(job.key(), Some(Key::Ordering(_)));
         // The jobs of a key run by their due times. With an age, those would vary with the time that each call takes.
         job.due = match job.due {
             Due::In(0) if is_ordered => Due::At(0),
-            Due::In(ms) if is_ordered => {
-                Due::At(self.origin.created_ms.saturating_add_signed(offset_ms) + ms)
-            }
+            _ if is_ordered => Due::At(due_ms),
             Due::In(ms) => Due::In(ms.saturating_sub(excess_ms)),
             at => at,
         };
         if is_ordered { due_on_arrival(job) } else { job }
     }
 
-    /// Whether this row or a later one has made the job. The row then leaves it alone.
-    pub(super) fn is_overtaken_by(&self, job: &Job, database: &Name) -> bool {
-        let origin = |text: &str| {
-            let mut parts = text.split('/');
-            let is_here = parts.next()? == database.as_str();
-            Some((
-                is_here,
-                Origin { seq: parts.next()?.parse().ok()?, created_ms: parts.next()?.parse().ok()? },
-            ))
-        };
-        reserved::value(&job.meta, META_OUTBOX_ROW).and_then(origin).is_some_and(|(is_here, other)| {
-            other == self.origin
-                || is_here && other.seq > self.origin.seq && other.created_ms >= self.origin.created_ms
-        })
+    /// Whether this row or a later one has made the job; `None` if no row has.
+    pub(super) fn is_overtaken_by(&self, job: &Job) -> Option<bool> {
+        let (seq, created_ms) = reserved::value(&job.meta, META_OUTBOX_ROW)?.split_once('/')?;
+        Some(
+            seq.parse::<i64>().ok()? >= self.origin.seq
+                && created_ms.parse::<u64>().ok()? >= self.origin.created_ms,
+        )
+    }
+
+    /// Whether the job was enqueued, or retried by an operator, after this row was inserted. A cancel or a reschedule then doesn't
+    /// mean it, however late or often it is sent.
+    pub(super) fn is_older_than(&self, view: &JobView, offset_ms: i64) -> bool {
+        let is_later = |ms: u64| ms > self.inserted_ms.saturating_add_signed(offset_ms) + CLOCKS_MS;
+        self.is_overtaken_by(&view.job).unwrap_or_else(|| is_later(view.job.enqueued_ms))
+            || view.history.iter().any(|event| event.event == "requeued" && is_later(event.at_us / 1_000))
     }
 }
 
@@ -134,7 +159,7 @@ pub(super) fn source(database: &Name) -> String {
     format!("outbox:{database}")
 }
 
-/// The id for a row without one. It has no name of a database, which an operator may change.
+/// The id for a row without one.
 fn id_of(row: &Row) -> Result<JobId, String> {
     let hash = Sha256::new().chain_update(row.created_ms.to_le_bytes()).chain_update(&row.job).finalize();
     let digits: String = hash[..6].iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,9 +1,9 @@
 //! Sends the requests of a batch to the store. The result is that of sending them one by one, and sending them again changes nothing.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use hourhand_core::job::{Due, JobView, NewJob, OnConflict, id_until};
+use hourhand_core::job::{Due, Job, JobView, NewJob, OnConflict, id_until};
 use hourhand_core::names::Name;
 use hourhand_sql::outbox::{Drain, Outbox};
 use hourhand_store::batch::calls;
@@ -34,7 +34,7 @@ pub(super) struct Sender<'a> {
 impl Sender<'_> {
     /// Sends enqueues together, and then cancels and reschedules together, up to the next row with the id of one of those.
     pub(super) async fn send(&self, drain: &mut Drain, mut requests: &[Request]) -> Result<Refused, Stop> {
-        let mut refused = Vec::new();
+        let (mut refused, changed_later) = (Vec::new(), changed_later(requests));
         while !requests.is_empty() {
             let (mut enqueues, mut changes, mut changed) = (Vec::new(), Vec::new(), HashSet::new());
             while let Some(request) = requests.first().filter(|request| !changed.contains(&request.id)) {
@@ -47,7 +47,7 @@ impl Sender<'_> {
                 requests = &requests[1..];
             }
             for call in calls(enqueues, |(_, job)| job.payload.len()) {
-                self.enqueue(drain, call, &mut refused).await?;
+                self.enqueue(drain, call, &changed_later, &mut refused).await?;
             }
             for call in changes.chunks(BATCH_MAX) {
                 self.change(drain, call, &mut refused).await?;
@@ -60,6 +60,7 @@ impl Sender<'_> {
         &self,
         drain: &mut Drain,
         call: Vec<(&Request, &NewJob)>,
+        changed_later: &HashSet<i64>,
         refused: &mut Refused,
     ) -> Result<(), Stop> {
         let seen = all(call.iter().map(|(request, job)| self.was_sent(request, job)).collect()).await?;
@@ -68,8 +69,12 @@ impl Sender<'_> {
         let mut parts = vec![&call[..]];
         while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
             drain.hold().await?;
-            let jobs: Vec<NewJob> =
-                part.iter().map(|(request, job)| request.job_now(job, self.offset_ms)).collect();
+            let jobs: Vec<NewJob> = part
+                .iter()
+                .map(|(request, job)| {
+                    request.job_now(job, self.offset_ms, changed_later.contains(&request.origin.seq))
+                })
+                .collect();
             match (prefetched::enqueue(self.store, &jobs).await, part) {
                 (Ok(answers), _) => {
                     for ((request, job), answer) in part.iter().zip(answers) {
@@ -97,7 +102,7 @@ impl Sender<'_> {
             return Ok(false);
         }
         let found = self.store.find(Some(&job.queue), &request.id).await?;
-        Ok(found.iter().any(|view| request.is_overtaken_by(&view.job, self.database)))
+        Ok(found.iter().any(|view| request.is_overtaken_by(&view.job) == Some(true)))
     }
 
     /// Cancels jobs, or gives them the due time. No two have the same id.
@@ -154,17 +159,21 @@ impl Sender<'_> {
         request: &Request,
         target: &Target,
     ) -> Result<Result<Option<JobRef>, String>, StoreError> {
-        let is_meant = |view: &JobView| target.kind.as_ref().is_none_or(|kind| *kind == view.job.kind);
+        let is_meant = |view: &JobView| {
+            let Job { kind, queue, .. } = &view.job;
+            // The id may also belong to a job of another application.
+            let is_listed = check(self.rules, Some(kind), Some(queue)).is_ok();
+            is_listed
+                && means(target, kind, queue)
+                && !view.state.is_finished()
+                && !request.is_older_than(view, self.offset_ms)
+        };
         // Most jobs are in the queue of their kind, which spares a search of all queues.
         let mut found = self.store.find(target.queue.as_ref().or(target.kind.as_ref()), &request.id).await?;
         if target.queue.is_none() && target.kind.is_some() && !found.iter().any(is_meant) {
             found = self.store.find(None, &request.id).await?;
         }
-        found.retain(|view| {
-            is_meant(view) && !view.state.is_finished() && !request.is_overtaken_by(&view.job, self.database)
-        });
-        // The id may also belong to a job of another application.
-        found.retain(|view| check(self.rules, Some(&view.job.kind), Some(&view.job.queue)).is_ok());
+        found.retain(is_meant);
         Ok(match &found[..] {
             [] => Ok(None),
             [view] => Ok(Some(JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() })),
@@ -174,6 +183,29 @@ impl Sender<'_> {
             )),
         })
     }
+}
+
+/// The rows whose job a later one of these requests cancels or reschedules.
+fn changed_later(requests: &[Request]) -> HashSet<i64> {
+    let (mut later, mut rows) = (HashMap::<_, Vec<&Target>>::new(), HashSet::new());
+    for request in requests.iter().rev() {
+        match &request.action {
+            Action::Enqueue(job, _) => {
+                let mut targets = later.get(&request.id).into_iter().flatten();
+                rows.extend(
+                    targets.any(|target| means(target, &job.kind, &job.queue)).then_some(request.origin.seq),
+                );
+            }
+            Action::Cancel(target) | Action::Reschedule(target, _) => {
+                later.entry(&request.id).or_default().push(target)
+            }
+        }
+    }
+    rows
+}
+
+fn means(target: &Target, kind: &Name, queue: &Name) -> bool {
+    target.kind.as_ref().is_none_or(|own| own == kind) && target.queue.as_ref().is_none_or(|own| own == queue)
 }
 
 /// Runs calls of the store side by side, and keeps their order.

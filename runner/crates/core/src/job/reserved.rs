@@ -34,7 +34,7 @@ pub const META_OVERLAP: &str = "hourhand.overlap";
 pub const META_PARENT: &str = "hourhand.parent";
 /// Metadata of a child of a job with a receipt. It takes the place of the time of enqueue in the key of the child's own receipt.
 pub const META_RECEIPT: &str = "hourhand.receipt";
-/// Metadata of a job from an outbox table: `DATABASE/SEQ/CREATED`. It shows that a row has been sent, and takes the place of
+/// Metadata of a job from an outbox table: `SEQ/CREATED`. It shows that a row has been sent, and takes the place of
 /// the time of enqueue in the key of the job's receipt.
 pub const META_OUTBOX_ROW: &str = "hourhand.outbox_row";
 /// Metadata of a job that the dashboard of an earlier version made from another one: `queue/id`.

@@ -13,6 +13,8 @@ use crate::{Address, Error, Settings, Trouble, Value};
 
 /// The rows that one statement changes, apart from those of a batch.
 const PAGE: usize = 1_000;
+/// The longest reason of a refusal. The check of the table has this number too.
+const ERROR_BYTES_MAX: usize = 1_000;
 
 /// The right to send rows. Its changes count once it [ends](Self::end).
 pub struct Drain {
@@ -56,10 +58,23 @@ impl Drain {
         self.session.rows(&in_state(State::Waiting, None), limit).await
     }
 
-    /// A page of the sent cancels and reschedules after this row, in order.
-    pub async fn changes_after(&mut self, seq: i64) -> Result<Vec<Row>, Error> {
-        let which = format!("state in (1, 3) and seq > {seq} and action <> 'enqueue' order by seq");
-        self.session.rows(&which, PAGE).await
+    /// A page of the cancels and reschedules in a state after this row, in order.
+    pub async fn changes(&mut self, state: State, after: i64) -> Result<Vec<Row>, Error> {
+        self.session.rows(&format!("action <> 'enqueue' and {}", in_state(state, Some(after))), PAGE).await
+    }
+
+    /// The rows with these numbers.
+    pub async fn numbered(&mut self, numbers: &[i64]) -> Result<Vec<Row>, Error> {
+        let mut rows = Vec::new();
+        for page in numbers.chunks(PAGE) {
+            rows.extend(self.session.rows(&self.session.text.among(page), PAGE).await?);
+        }
+        Ok(rows)
+    }
+
+    /// The highest number of a row.
+    pub async fn last_row(&mut self) -> Result<i64, Error> {
+        Ok(self.session.read("select max(seq) from hourhand_outbox").await?.number().unwrap_or(0))
     }
 
     /// Reads all of a row's job, or more than `bytes_max` of it.
@@ -82,8 +97,10 @@ impl Drain {
         // Every encoding of a database has ASCII, and PostgreSQL takes no zero byte.
         let plain =
             |c: char| if matches!(c, ' '..='~') { c.to_string() } else { c.escape_unicode().to_string() };
+        let mut text: String = why.chars().take(ERROR_BYTES_MAX).map(plain).collect();
+        text.truncate(ERROR_BYTES_MAX);
         let set = format!("state = 2, sent_at = null, error = {}", self.session.text.placeholder());
-        self.update(&set, &[row], &[Value::Text(why.chars().take(1_000).map(plain).collect())]).await
+        self.update(&set, &[row], &[Value::Text(text)]).await
     }
 
     /// Lets the rows that were sent after this time wait again. Returns their number.
@@ -116,9 +133,7 @@ impl Drain {
             &self.session.read(&seqs(&format!("state = 3 and seq < {first_open}"), PAGE)).await?,
         ));
         self.update(&format!("state = {}, sent_at = null", State::Held as u8), &held, &[]).await?;
-        if !gone.is_empty() {
-            self.session.write(&self.session.text.delete(&gone), &[]).await?;
-        }
+        self.change(&self.session.text.delete(&gone), &gone, &[]).await?;
         Ok(held.len() + gone.len() >= PAGE)
     }
 
@@ -133,13 +148,18 @@ impl Drain {
     }
 
     async fn update(&mut self, set: &str, rows: &[i64], parameters: &[Value]) -> Result<(), Error> {
+        self.change(&self.session.text.update(set, rows), rows, parameters).await
+    }
+
+    async fn change(&mut self, statement: &str, rows: &[i64], parameters: &[Value]) -> Result<(), Error> {
         if rows.is_empty() {
             return Ok(());
         }
-        // Rows that stay as they are would be sent without end.
-        match self.session.write(&self.session.text.update(set, rows), parameters).await?.changed {
+        // Rows that stay as they are would be read without end.
+        match self.session.write(statement, parameters).await?.changed {
             0 => Err(Error::Invalid(
-                "an update has changed no row: remove triggers and policies from the table".into(),
+                "an update or a delete has changed no row: remove triggers and policies from the table"
+                    .into(),
             )),
             _ => Ok(()),
         }

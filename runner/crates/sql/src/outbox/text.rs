@@ -51,8 +51,6 @@ create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
     }
 }
 
-pub(super) const ENGINE: &str = "select engine from information_schema.tables where table_schema = database() and table_name = 'hourhand_outbox'";
-
 /// The rows in a state, in order. PostgreSQL takes `state = 0 order by seq` for a reason to read all sent rows by the
 /// primary key, once its statistics have seen a backlog.
 pub(super) fn in_state(state: State, after: Option<i64>) -> String {
@@ -140,7 +138,7 @@ impl Text {
         if self.0 == Dialect::Mysql { "hourhand_outbox force index (primary)" } else { "hourhand_outbox" }
     }
 
-    fn among(self, rows: &[i64]) -> String {
+    pub(super) fn among(self, rows: &[i64]) -> String {
         let list = rows.iter().map(i64::to_string).collect::<Vec<_>>().join(",");
         match self.0 {
             Dialect::Postgres => format!("seq = any('{{{list}}}')"),
@@ -148,10 +146,13 @@ impl Text {
         }
     }
 
-    /// So many characters of a column. SQLite's text need not be UTF-8, so there they are bytes.
+    /// So many characters of a column in MySQL, and bytes elsewhere: there, text need not be UTF-8.
     fn start_of(self, column: &str, length: usize) -> String {
         match self.0 {
-            Dialect::Postgres => format!("substr({column}::text, 1, {length})"),
+            Dialect::Postgres => format!(
+                "substr(convert_to({column}::text, case current_setting('server_encoding') when 'SQL_ASCII' then 'SQL_ASCII' \
+                 else 'UTF8' end), 1, {length})"
+            ),
             Dialect::Mysql => format!("substr({column}, 1, {length})"),
             Dialect::Sqlite => format!("substr(cast({column} as blob), 1, {length})"),
         }
@@ -172,7 +173,11 @@ impl Text {
                 format!("case when isfinite({time}) then floor(extract(epoch from {time}) * 1000)::int8 end")
             }
             Dialect::Mysql => format!("cast(floor(unix_timestamp({time}) * 1000) as signed)"),
-            Dialect::Sqlite => format!("cast(round((julianday({time}) - 2440587.5) * 86400000) as integer)"),
+            Dialect::Sqlite => format!(
+                // Prisma writes milliseconds.
+                "coalesce(cast(round((julianday({time}) - 2440587.5) * 86400000) as integer), \
+                 iif(cast({time} as integer) > 1e12, cast({time} as integer), null))"
+            ),
         }
     }
 }

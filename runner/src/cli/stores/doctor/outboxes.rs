@@ -13,7 +13,8 @@ use crate::json::stats_out::serving;
 use crate::observe::alerts::span;
 
 /// The names of these checks.
-const CHECKS: [&str; 3] = ["outbox", "outbox-wait", "outbox-refused"];
+const CHECKS: [&str; 4] = ["outbox", "outbox-wait", "outbox-refused", "outbox-slow"];
+const SLOW: &str = CHECKS[3];
 const USABLE: &str = CHECKS[0];
 /// `--strict` ignores the warnings about rows, as it does those about jobs that wait.
 pub(super) const WAITING: &str = CHECKS[1];
@@ -35,6 +36,9 @@ pub(super) async fn check(settings: Arc<Settings>) -> Vec<Finding> {
 async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
     table.check().await?;
     let (name, mut found) = (&table.settings().name, Vec::new());
+    for brake in table.brakes().await? {
+        found.push(finding(SLOW, Severity::Warning, name, brake.to_owned(), None));
+    }
     if let Some(age) = table.oldest().await?.filter(|age| *age >= STUCK_AFTER) {
         let message = format!("its oldest row has waited for {}", span(age));
         let fix = "check that a runner with this `outbox` setting runs, and reaches its store";

@@ -1,0 +1,107 @@
+//! A cancel or a reschedule reaches the job that it means in time, and no other.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::{REFUSED, SENT, cancel, enqueue, order, reschedule};
+use crate::databases::shop::{PATIENCE, Shop, with};
+use crate::harness::backing::StoreKind;
+use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
+use crate::harness::waiting::eventually;
+
+#[test]
+fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
+    for (kind, store) in
+        [(Postgres, StoreKind::Sqlite), (MariaDb, StoreKind::Redis), (Sqlite, StoreKind::Redis)]
+    {
+        let shop = Shop::with_outbox(store, kind.start());
+        shop.here.install("echo", "echo");
+        let _runner = shop.runner();
+        // The first changes are in the batch of their jobs, and the others behind it.
+        let ids: Vec<String> = (0..700).map(|n| format!("paid-{n}")).collect();
+        let overdue = |id: &str| enqueue(json!({"kind": "echo", "id": id, "delay": "10m"}));
+        let mut rows: Vec<_> =
+            ["unpaid", "put-off"].into_iter().chain(ids.iter().map(String::as_str)).map(overdue).collect();
+        rows.extend(ids.iter().map(|id| cancel(id)).chain([reschedule("put-off", "1h")]));
+        let earlier = format!("update hourhand_outbox set created_at = {};", shop.ago(20 * 60));
+        assert!(shop.writer().tries(&format!("begin; {} {earlier} commit;", shop.insertion(&rows))));
+        shop.drained();
+        shop.here.job_in("unpaid", "completed", PATIENCE);
+        let queue = shop.here.json(&["queue", "show", "echo"]);
+        assert_eq!([&queue["completed"], &queue["cancelled"], &queue["scheduled"]], [1, 700, 1], "{queue:#}");
+        assert_eq!(shop.here.job("put-off")["attempt"], 0);
+    }
+}
+
+#[test]
+fn a_cancel_that_is_sent_again_spares_newer_jobs() {
+    let shop = Shop::with_outbox(StoreKind::Redis, Postgres.start());
+    let runner = shop.runner();
+    let again = |rule, id| with(order(id), "on_conflict", rule);
+    shop.send(&[
+        enqueue(order("newer")),
+        enqueue(again("reject", "newer")),
+        cancel("newer"),
+        enqueue(order("revived")),
+        cancel("revived"),
+        enqueue(order("third")),
+        cancel("third"),
+        enqueue(again("replace", "third")),
+    ]);
+    // The runner compares these times with those of the store only roughly.
+    let earlier = format!("update hourhand_outbox set created_at = {} where job like '%\"", shop.ago(600));
+    shop.db.sql(&format!("{earlier}newer%'; {earlier}revived%';"));
+    shop.enqueue(&[again("replace", "newer")]);
+    shop.here.ok(&["job", "retry", "revived"]);
+    let states = || ["newer", "revived", "third"].map(|id| shop.here.job(id)["state"].clone());
+    shop.here.ok(&["outbox", "retry", "--all"]);
+    shop.drained();
+    assert_eq!(
+        (shop.rows_in(REFUSED), states()),
+        (1, ["scheduled", "ready", "scheduled"].map(|it| json!(it)))
+    );
+
+    // Under another name the database has no mark, so all rows are sent again.
+    drop(runner);
+    let path = shop.here.dir.path().join("hourhand.toml");
+    let settings = fs::read_to_string(&path).unwrap();
+    fs::write(&path, settings.replace("[databases.shop]", "[databases.main]")).unwrap();
+    let runner = shop.runner();
+    eventually("the rows wait again", PATIENCE, || runner.log().contains("sending them again").then_some(()));
+    let last_sent =
+        "select count(distinct sent_at) from hourhand_outbox where sent_at > now() - interval '1 day'";
+    eventually("all rows are sent in one batch", PATIENCE, || (shop.db.number(last_sent) == 1).then_some(()));
+    assert_eq!((shop.rows_in(SENT), states()), (7, ["scheduled", "ready", "scheduled"].map(|it| json!(it))));
+}
+
+#[test]
+fn later_changes_follow_a_late_row_and_stay_as_long() {
+    let shop = Shop::with_outbox(StoreKind::Sqlite, Postgres.start());
+    let _runner = shop.runner();
+    let in_queue = |queue| enqueue(with(order("twice"), "queue", queue));
+    let by_kind = ("cancel", json!({"id": "twice", "kind": "order_close"}).to_string());
+    shop.send(&[
+        enqueue(order("moved")),
+        in_queue("order_close"),
+        by_kind.clone(),
+        in_queue("urgent"),
+        by_kind,
+    ]);
+    assert_eq!(shop.here.json(&["job", "show", "twice", "--queue", "urgent"])["state"], "cancelled");
+
+    let mut late = shop.writer();
+    late.run(&format!("begin; {}", shop.insertion(&[reschedule("moved", "2h"), enqueue(order("late"))])));
+    shop.send(&[
+        ("reschedule", json!({"id": "moved", "at": "2099-01-01T00:00:00Z"}).to_string()),
+        cancel("late"),
+    ]);
+    late.run("commit;");
+    shop.drained();
+    assert_eq!(shop.here.job("moved")["due_at"], "2099-01-01T00:00:00.000Z");
+    // So they are deleted together, and sent again together after a loss.
+    assert_eq!(
+        shop.db.number("select count(distinct sent_at) from hourhand_outbox where job like '%\"late\"%'"),
+        1
+    );
+}
