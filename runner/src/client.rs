@@ -162,6 +162,10 @@ impl Client {
         *self.spool.write() = spool;
     }
 
+    pub(crate) fn spool(&self) -> Option<Spool> {
+        self.spool.read().clone()
+    }
+
     /// Enqueues up to [`BATCH_MAX`](hourhand_store::BATCH_MAX) jobs, all or none, and returns an answer for each, in
     /// order.
     ///
@@ -181,8 +185,7 @@ impl Client {
 
     /// The same for jobs whose metadata was checked before Hourhand added its own.
     pub(crate) async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
-        let spool = self.spool.read().clone();
-        let Some(spool) = spool else {
+        let Some(spool) = self.spool() else {
             return Ok(stored(self.store.enqueue(jobs).await?));
         };
         if jobs.is_empty() {
@@ -318,8 +321,7 @@ impl Client {
         until: Option<Monotonic>,
         foreign: bool,
     ) -> Result<(Drained, Option<StoreError>), DrainError> {
-        let spool = self.spool.read().clone();
-        match spool {
+        match self.spool() {
             Some(spool) => drain::drain(&*self.store, &spool, until, drain::REPLY_MAX, foreign).await,
             None => Ok((Drained::default(), None)),
         }

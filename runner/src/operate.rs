@@ -13,3 +13,4 @@ pub(crate) mod queues;
 pub(crate) mod schedules;
 pub(crate) mod search;
 pub(crate) mod since;
+pub(crate) mod spooled;

@@ -3,10 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
+use hourhand::client::{Spool, SpoolOptions};
 use serde_json::json;
 
 use crate::commands::cli::check;
 use crate::handlers::reload_files::without_terminal;
+use crate::harness::api::runner_with_api;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::waiting::eventually;
@@ -39,6 +41,52 @@ fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
         here.job_in(&format!("n{n}"), "completed", PATIENCE);
     }
     here.counts("nonce", "each job once", Duration::ZERO, |q| q["enqueued_total"] == 3);
+}
+
+#[test]
+fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
+    let mut store = StoreKind::Redis.start_lasting();
+    let here = Hourhand::new(&store.url(), &["nonce"]);
+    let settings = "spool = 'on'\nspool_dir = 'spool'\ncompleted_count = 0\n";
+    fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
+    let (_runner, local) = runner_with_api(&here, &[]);
+    let bound = |name, kinds| local.with_token(&here, name, &["--role", "cancel", "--kinds", kinds]);
+    let (own, other) = (bound("own", "nonce,a"), bound("other", "b"));
+    let changes = ["cancel", "reschedule?delay=1h"];
+
+    local.post("/v1/jobs", r#"{"kind":"nonce","id":"done"}"#);
+    eventually("its record is gone", PATIENCE, || {
+        (local.get("/v1/jobs/done/result").status == 410).then_some(())
+    });
+    for (api, state) in [(&local, json!("completed")), (&own, json!("completed")), (&other, json!(null))] {
+        for change in changes {
+            let answer = api.post(&format!("/v1/jobs/done/{change}"), "");
+            assert_eq!((answer.status, &answer.json()["state"]), (404, &state), "{answer:?}");
+        }
+    }
+
+    store.take_away();
+    assert_eq!(local.post("/v1/jobs", r#"{"kind":"a","id":"x"}"#).status, 202);
+    // While the test has the right to drain, the job stays in the spool.
+    let address = here.json(&["spool", "list"])["items"][0]["store"].as_str().unwrap().to_owned();
+    let spool = Spool::new(&here.dir.path().join("spool"), SpoolOptions::default());
+    let drainer = eventually("the spool is free", PATIENCE, || spool.drainer(&address).unwrap());
+    store.bring_back();
+    eventually("the store is back", PATIENCE, || {
+        (own.post("/v1/jobs/y/cancel", "").status == 404).then_some(())
+    });
+    for change in changes {
+        let answer = own.post(&format!("/v1/jobs/x/{change}"), "");
+        assert!(answer.status == 503 && answer.json()["detail"].to_string().contains("spool"), "{answer:?}");
+        assert_eq!(other.post(&format!("/v1/jobs/x/{change}"), "").status, 404);
+    }
+    check(&here.run(&["job", "cancel", "x"]), 5, "x still waits in the spool");
+    check(&here.run(&["job", "reschedule", "x", "--delay", "1h"]), 5, "x still waits in the spool");
+    drop(drainer);
+    let answer = eventually("it is sent", PATIENCE, || {
+        Some(own.post("/v1/jobs/x/cancel", "")).filter(|answer| answer.status != 503)
+    });
+    assert_eq!((answer.status, &answer.json()["result"]), (200, &json!("cancelled")));
 }
 
 #[test]

@@ -1,13 +1,16 @@
 //! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
 
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::Change;
+use hourhand_store::{Change, Store};
 
 use super::listing;
 use crate::cli::context::Context;
 use crate::cli::print::output::note;
+use crate::config::SpoolSettings;
 use crate::operate::act::{Answer, act};
 use crate::operate::exit::{CliError, ExitCode};
+use crate::operate::spooled::check_sent;
+use crate::setup;
 
 /// Makes a change to the jobs with these ids, and prints an answer for each, in the same order.
 pub(crate) async fn run(
@@ -17,10 +20,23 @@ pub(crate) async fn run(
     queue: Option<&Name>,
 ) -> Result<ExitCode, CliError> {
     let store = context.store()?;
+    check_spool(context, &*store, ids, queue).await?;
     let (answers, ended) = act(&*store, change, &context.machine.source(), ids, queue).await;
     let worst = answers.iter().map(|a| a.code).max().unwrap_or(ExitCode::Done);
     report(context, answers);
     ended.map(|()| worst)
+}
+
+/// Fails if one of the jobs waits in this user's spool. The spool may be off: `enqueue --spool` fills it too.
+pub(super) async fn check_spool(
+    context: &mut Context,
+    store: &dyn Store,
+    ids: &[JobId],
+    queue: Option<&Name>,
+) -> Result<(), CliError> {
+    let spool = SpoolSettings::resolve(&context.layers, &context.machine).ok().as_ref().map(setup::spool);
+    let sent = check_sent(store, spool, (ids, queue), |_| true).await?;
+    sent.map_err(|message| CliError { code: ExitCode::Unavailable, message })
 }
 
 /// Prints the answers to stdout, and errors to stderr.

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::slice;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
@@ -189,6 +190,7 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
 async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliError> {
     let payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
     let store = context.store()?;
+    action::check_spool(context, &*store, slice::from_ref(&args.job.id), args.job.queue.as_ref()).await?;
     let place = locate(&*store, args.job.queue.as_ref(), &args.job.id).await?;
     let edit = Edit { payload, requeue: args.retry, scope: None };
     let answer = act::edit(&*store, &place, &edit, &context.machine.source()).await?;
@@ -207,6 +209,7 @@ async fn reschedule(
 ) -> Result<ExitCode, CliError> {
     let due = due(delay, at)?;
     let store = context.store()?;
+    action::check_spool(context, &*store, slice::from_ref(&job.id), job.queue.as_ref()).await?;
     let place = locate(&*store, job.queue.as_ref(), &job.id).await?;
     let Some(view) = act::reschedule(&*store, &place, due, &context.machine.source()).await? else {
         note(&format!("{} was rescheduled, and has ended since: its record is gone", job.id));

@@ -9,11 +9,13 @@ use hourhand_util::units;
 use http::StatusCode;
 
 use super::page::{check_job, hide, hide_runners, of_jobs, shown};
+use crate::client::SpoolEntry;
 use crate::json::job_in;
 use crate::json::job_out::{List, LogOut};
 use crate::operate::act;
 use crate::operate::exit::{CliError, ExitCode};
-use crate::operate::find::{self, ambiguous, what_waits};
+use crate::operate::find::{self, ambiguous, removed_jobs, what_waits};
+use crate::operate::spooled::check_sent;
 use crate::web::api::access::tokens::Caller;
 use crate::web::api::call::{Answer, Call};
 use crate::web::api::{Problem, idempotency};
@@ -64,7 +66,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
 
 async fn apply(call: Call, change: Change) -> Result<Answer, Problem> {
     let opened = call.store()?;
-    let (queue, id) = place(&call, &*opened.store).await?;
+    let (queue, id) = or_ended(&call, place_to_change(&call).await).await?;
     let ids = [id];
     let (mut answers, ended) =
         act::act(&*opened.store, change, &call.caller()?.source(), &ids, queue.as_ref()).await;
@@ -93,9 +95,13 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
         _ => return Err(Problem::wrong("expected either delay or at in the URL, as in ?delay=1h")),
     };
     let opened = call.store()?;
-    let (queue, id) = place(&call, &*opened.store).await?;
-    let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
-    match act::reschedule(&*opened.store, &place, due, &call.caller()?.source()).await? {
+    let rescheduled = async {
+        let (queue, id) = place_to_change(&call).await?;
+        let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
+        Ok((act::reschedule(&*opened.store, &place, due, &call.caller()?.source()).await?, id))
+    };
+    let (view, id) = or_ended(&call, rescheduled.await).await?;
+    match view {
         Some(view) => answer_with(&call, &*opened.store, view).await,
         None => {
             let ended =
@@ -108,7 +114,7 @@ pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {
 pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
     let (payload, retry) = job_in::parse_edit(&call.body).map_err(Problem::wrong)?;
     let opened = call.store()?;
-    let (queue, id) = place(&call, &*opened.store).await?;
+    let (queue, id) = place_to_change(&call).await?;
     let place = find::locate(&*opened.store, queue.as_ref(), &id).await?;
     let answer = Answer::json(
         StatusCode::OK,
@@ -146,6 +152,31 @@ pub(super) fn job_id(call: &Call) -> Result<JobId, Problem> {
         Some(id) if call.name.as_deref() == Some("-") => Ok(id),
         Some(_) => Err(Problem::wrong("job: expected - in the path beside it, got another id")),
     }
+}
+
+/// Adds the job's state to a 404, if the job has ended and its record is gone.
+async fn or_ended<T>(call: &Call, result: Result<T, Problem>) -> Result<T, Problem> {
+    let none = match result {
+        Err(none) if none.status == StatusCode::NOT_FOUND => none,
+        other => return other,
+    };
+    let (caller, queue) = (call.caller()?, call.query.parsed::<Name>("queue")?);
+    let removed = removed_jobs(&*call.store()?.store, queue.as_ref(), &job_id(call)?).await?;
+    let own = removed.iter().find(|kept| caller.check_queue(&kept.queue).is_ok());
+    Err(none.because("not_found", own.map(|kept| kept.state.as_str())))
+}
+
+/// As [`place`], but 503 while the job waits in this runner's spool.
+async fn place_to_change(call: &Call) -> Result<(Option<Name>, JobId), Problem> {
+    let (opened, caller) = (call.store()?, call.caller()?);
+    let (ids, queue) = ([job_id(call)?], call.query.parsed::<Name>("queue")?);
+    let is_own = |job: &SpoolEntry| {
+        let names = job.queue.parse::<Name>().ok().zip(job.kind.parse::<Name>().ok());
+        names.is_some_and(|(queue, kind)| caller.check(&queue, &kind).is_ok())
+    };
+    let sent = check_sent(&*opened.store, opened.client.spool(), (&ids, queue.as_ref()), is_own).await?;
+    sent.map_err(Problem::unavailable)?;
+    place(call, &*opened.store).await
 }
 
 /// The job's id, and the queue in which to look: `None` for all, which only callers without bounds get.
