@@ -162,13 +162,11 @@ function enqueuedOf({ id, result, state, due_at }) {
 }
 
 /** @type {(id: string, job: any) => unknown} */
-function resultOf(id, { state, error, result, result_base64, history }) {
+function resultOf(id, { state, error, result, result_base64, result_not_kept }) {
   if (state !== "completed") throw new JobFailed(id, state, error);
   const bytes = result_base64 ? Buffer.from(result_base64, "base64") : Buffer.from(result ?? "");
-  // The history explains a result that was not kept.
-  const { event, message } = history?.at(-1) ?? {};
-  if (bytes.length === 0 && event === "completed" && message) {
-    throw new RequestError(`it has completed, but ${message}`, { ids: [id], status: 200, maybeDone: false });
+  if (result_not_kept) {
+    throw new RequestError(`it has completed, but ${result_not_kept}`, { ids: [id], status: 200, maybeDone: false });
   }
   return readUnlessEmpty(new Uint8Array(bytes));
 }

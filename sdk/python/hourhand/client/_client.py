@@ -215,13 +215,10 @@ class Client:
 
 def _end_of(id: str, job: dict[str, Any]) -> Ended:
     result = base64.b64decode(job.get("result_base64") or "") or (job.get("result") or "").encode()
-    match job.get("history"):
-        # The note says why the record has no result. None would pass for an empty one.
-        case [*_, {"event": "completed", "message": str(note)}] if not result:
-            raise RequestError(f"job {id} has completed, but {note}", 200, False, [id])
-        case _:
-            error: dict[str, str] = job.get("error") or {}
-            return Ended(job["state"], result, error.get("reason"), error.get("message"))
+    if note := job.get("result_not_kept"):
+        raise RequestError(f"job {id} has completed, but {note}", 200, False, [id])
+    error: dict[str, str] = job.get("error") or {}
+    return Ended(job["state"], result, error.get("reason"), error.get("message"))
 
 
 def _pauses() -> Iterator[float]:
