@@ -45,7 +45,10 @@ fn the_doctor_names_each_flaw_of_a_table() {
                 hourhand_sql::outbox::schema(kind.dialect())
             ));
             let printed = String::from_utf8(shop.here.run(&["doctor"]).stdout).unwrap();
-            let found: Vec<_> = printed.lines().filter(|line| line.starts_with("outbox")).collect();
+            let found: Vec<_> = printed
+                .lines()
+                .filter(|line| line.trim_start_matches("warning: ").starts_with("outbox"))
+                .collect();
             assert!(
                 found.is_empty() == part.is_empty() && found.concat().contains(part),
                 "{change}\n{printed}"

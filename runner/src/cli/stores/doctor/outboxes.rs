@@ -37,7 +37,13 @@ async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
     table.check().await?;
     let (name, mut found) = (&table.settings().name, Vec::new());
     for brake in table.brakes().await? {
-        found.push(finding(SLOW, Severity::Warning, name, brake.to_owned(), None));
+        found.push(finding(
+            SLOW,
+            Severity::Warning,
+            name,
+            brake.to_owned(),
+            Some("change that; the table works meanwhile"),
+        ));
     }
     if let Some(age) = table.oldest().await?.filter(|age| *age >= STUCK_AFTER) {
         let message = format!("its oldest row has waited for {}", span(age));
