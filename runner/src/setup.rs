@@ -107,9 +107,14 @@ pub fn operator_for_tests(settings: &OperatorSettings) -> Result<Operator, Probl
 
 /// The same for replays: they need no secret that is missing here.
 pub fn operator_for_replays(settings: &OperatorSettings) -> Operator {
+    Operator { stands_in: true, ..operator_with_known_secrets(settings) }
+}
+
+/// The same with the secrets that can be read here, so that one of the wrong form is found.
+pub fn operator_with_known_secrets(settings: &OperatorSettings) -> Operator {
     let variable = |name: &str| std::env::var(name).ok();
     let (operator, _) = settings.resolve_some(variable, secret_source::read_file);
-    Operator { stands_in: true, ..operator.with_real_dirs(|dir| std::fs::canonicalize(dir)) }
+    operator.with_real_dirs(|dir| std::fs::canonicalize(dir))
 }
 
 /// The same without secrets, for a command that runs no jobs.

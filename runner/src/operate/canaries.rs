@@ -203,8 +203,9 @@ fn the_only_one(kind: &Name, mut found: Vec<Versions>) -> Result<Versions, CliEr
     match found.len() {
         1 => Ok(found.remove(0)),
         0 => Err(CliError::not_found(format!(
-            "no live runner has a candidate for {kind}: put the new version beside the module, as {kind}.next.wasm, and try \
-             again in a moment. A copy of the stable module is no candidate"
+            "no live runner has a candidate for {kind}: put the new version beside the stable one, as {kind}.next.wasm, \
+             {kind}.next.sql or, for a webhook, {kind}.next.toml, and try again in a moment. A copy of the stable version \
+             is no candidate"
         ))),
         _ => {
             let all: Vec<String> =

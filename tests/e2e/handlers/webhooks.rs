@@ -5,7 +5,8 @@ use std::sync::Barrier;
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand::handlers::sha256_of;
+use hourhand::clock::monotonic;
+use hourhand::handlers::{FOLLOW, sha256_of};
 use serde_json::{Value, json};
 
 use super::scrubbing::Stored;
@@ -82,10 +83,12 @@ fn the_request_is_signed_and_the_response_decides() {
         "later" => wait(503, "1800"),
         "date" => wait(503, "Sun, 06 Nov 1994 08:40:00 GMT"),
         "never" => wait(429, "18446744073709551615"),
+        "beyond" => wait(429, "18446744073709551616000"),
+        "fraction" => wait(503, "1199.2"),
         "nonsense" => wait(429, "-1"),
         id => match id.parse() {
             Ok(status) => {
-                let body = format!("no\n  {} {}", SECRETS[2].1, "y".repeat(900));
+                let body = format!("no\n  {} {} {}", SECRETS[2].1, seen.target, "y".repeat(900));
                 Reply::Plain(status, vec![("Location", "/moved".to_owned())], body.into_bytes())
             }
             Err(_) => Reply::text(r#"{"closed": true}"#),
@@ -105,8 +108,16 @@ fn the_request_is_signed_and_the_response_decides() {
     let retried =
         [301, 302, 307, 308, 401, 403, 404, 408, 425, 429, 500, 503].map(|status| status.to_string());
     let dead = ["400", "409", "410", "422"];
-    let minutes =
-        [("soon", 10), ("later", 30), ("date", 40), ("never", 130), ("nonsense", 10), ("closes", 10)];
+    let minutes = [
+        ("soon", 10),
+        ("later", 30),
+        ("date", 40),
+        ("never", 130),
+        ("beyond", 130),
+        ("fraction", 20),
+        ("nonsense", 10),
+        ("closes", 10),
+    ];
     let ids = retried.iter().map(String::as_str).chain(dead).chain(minutes.map(|(id, _)| id));
     let mut jobs: Vec<Value> =
         ids.chain(["large", "cut"]).map(|id| json!({"kind": "hook", "id": id})).collect();
@@ -142,13 +153,15 @@ fn the_request_is_signed_and_the_response_decides() {
         let job = here.job_in(status, "dead", LONG);
         let message = job["error"]["message"].as_str().unwrap();
         assert!(
-            message.contains(&format!("{status}: no (secret token) yyy")) && message.len() < 700,
+            message.contains(&format!("{status}: no (secret token) /jobs?(secret webhook.url) yyy"))
+                && message.len() < 700,
             "{message}"
         );
     }
     for (id, minutes) in minutes.into_iter().chain([("silent", 10)]) {
         assert_eq!(first_retry(&here, id).1, minutes * 60, "{id}");
     }
+    assert_eq!(here.job("silent")["error"]["reason"], "timeout");
     for id in ["large", "cut", "stalls"] {
         assert_eq!(here.job_in(id, "completed", LONG)["result"], Value::Null);
         assert!(here.ok(&["job", "logs", id]).contains("is not kept as the result"), "{id}");
@@ -163,14 +176,16 @@ fn the_request_is_signed_and_the_response_decides() {
     assert!(all.iter().all(|seen| seen.method == "POST" && seen.target == "/jobs?code=hush"));
     // The library reads the file `key`. Either secret verifies each request.
     assert_verified(&here, &all);
-    for id in [id, "date", "large", "422"] {
-        assert_eq!(here.json(&["job", "replay", id])["same"], true, "{id}");
+    for id in [id, "date", "large", "422", "silent"] {
+        let replay = here.json(&["job", "replay", id]);
+        assert!(replay["same"] == true && !replay.to_string().contains("hush"), "{id}: {replay}");
     }
     fs::write(here.dir.path().join("key"), SECRETS[1].1).unwrap();
     assert_verified(&here, &all);
     let journal = Stored::open(&store).journal("q", id);
     assert!(journal.contains("webhook-id") && !journal.contains("webhook-signature"), "{journal}");
     assert!(!journal.contains(" 987}") && !journal.contains(":987"), "{journal}");
+    assert!(journal.contains("/jobs?(secret webhook.url)") && !journal.contains("hush"), "{journal}");
     let sent_once = |id: &str| web.seen().iter().filter(|seen| job_of(seen)["id"] == id).count() == 1;
     assert!([id, "date", "large", "422"].into_iter().all(sent_once), "a replay sends nothing");
 }
@@ -180,10 +195,15 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &[]);
     let web = Web::start(|seen| match job_of(seen) {
         job if job["payload"] == "bad" => Reply::status(422),
+        job if job["payload"] == "long" => Reply::status(if job["attempt"] == 23 { 204 } else { 503 }),
         job => Reply::status(if job["attempt"] == 1 { 503 } else { 204 }),
     });
     settings(&here, "");
-    put(&here, "hook.toml", format!("retry.base = '1ms'\n{}", table(&web.url("/"))));
+    put(
+        &here,
+        "hook.toml",
+        format!("retry = {{ base = '1ms', max = '1ms', attempts = 23 }}\n{}", table(&web.url("/"))),
+    );
     let _runner = here.runner(&[]);
     // The one id of all requests that this command leads to.
     let id_after = |args: &[&str], queue: &str, state: &str| {
@@ -214,6 +234,20 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     ids.sort();
     ids.dedup();
     assert_eq!(ids.len(), all.len(), "{all:?}");
+
+    // During the second life, the history drops the completion of the first.
+    let [first, second] = [&again("\"long\"")[..], &retry].map(|args| {
+        let before = web.seen().len();
+        here.ok(args);
+        eventually("completed", LONG, || {
+            (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == "completed").then_some(())
+        });
+        let id = |seen: &Seen| seen.header("webhook-id").unwrap().to_owned();
+        web.seen()[before..].iter().map(id).collect::<Vec<_>>()
+    });
+    assert_eq!(first, vec![first[0].clone(); 23]);
+    assert_eq!(second[..20], vec![second[0].clone(); 20]);
+    assert!(second.len() == 23 && !second.contains(&first[0]), "{first:?} {second:?}");
 }
 
 #[test]
@@ -225,6 +259,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     settings(&here, "");
     put(&here, "echo.toml", table(&web.url("/0")).replace("'key'", "'lost'"));
     put(&here, "stray.toml", "[allow.secrets]\nwebhook = 'read'");
+    put(&here, "stray_key.toml", "webhook = 'https://chat.example'\ntext = '''\n[webhook]\n'''");
     put(&here, "schedules.toml", "[webhook]\nkind = 'echo'\ncron = '0 0 1 1 *'\n");
     here.ok(&["enqueue", "echo", "--id", "early"]);
     let runner = here.runner(&[]);
@@ -243,11 +278,44 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     );
     let one = deploy("echo.toml", "1");
     assert_eq!(here.job_in("early", "completed", LONG)["attempt"], 1);
-    deploy("echo.toml", "2");
+    // Written in place, it is loaded, but waits for its rest.
+    let part = table(&web.url("/2"));
+    let rest = format!("{part}[retry]\nattempts = 7\n");
+    let written = monotonic();
+    fs::write(here.handlers().join("echo.toml"), &part).unwrap();
+    logs(&sha256_of(part.as_bytes())[..12]);
+    assert!(version() == "1" || monotonic() - written >= FOLLOW);
+    put(&here, "echo.toml", rest);
     serves("2");
-    put(&here, "echo.toml", "[webhook]\nurl = '");
-    logs("echo.toml:2: not valid TOML");
-    assert_eq!(version(), "2");
+    let keeps_serving = |error: &str| {
+        let listed = here.json(&["handler", "list"]);
+        let listed = listed["items"].as_array().unwrap();
+        assert_eq!(
+            listed.iter().map(|it| &it["status"]).collect::<Vec<_>>(),
+            ["active", "broken"],
+            "{listed:?}"
+        );
+        assert!(listed[1]["error"].as_str().unwrap().contains(error), "{listed:?}");
+        assert_eq!(version(), "2");
+    };
+    for (typo, error) in [
+        ("[webhook]\nurl = '", "echo.toml:2: not valid TOML"),
+        ("[webhook", "echo.toml:1: not valid TOML"),
+        ("[webhok]", "webhok: unknown key"),
+        ("", "echo.toml has no table [webhook]"),
+    ] {
+        put(&here, "echo.toml", typo);
+        logs(error);
+        keeps_serving(error);
+    }
+    drop(runner);
+    fs::remove_file(here.handlers().join("echo.toml")).unwrap();
+    std::os::unix::fs::symlink("nowhere", here.handlers().join("echo.toml")).unwrap();
+    let runner = here.runner(&[]);
+    let logs = |text: &str| eventually(text, LONG, || runner.log().contains(text).then_some(()));
+    keeps_serving("it is a link to a missing file");
+    put(&here, "echo.toml", "[webhok]");
+    assert!(here.ok(&["handler", "versions", "echo"]).contains(&one[..12]));
     // A pin without copies, as if written by hand.
     put(&here, "echo.pin", &one);
     serves("1");
@@ -265,6 +333,9 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     fs::remove_file(here.handlers().join("echo.wasm")).unwrap();
     serves("4");
 
+    assert!(text(&here.run(&["handler", "canary", "echo", "--shadow"]).stderr).contains("echo.next.toml"));
+    put(&here, "echo.next.toml", "timeout = '9s'");
+    logs("echo.next.toml has no table [webhook]");
     deploy("echo.next.toml", "5");
     succeeds(&["handler", "canary", "echo", "--shadow"]);
     eventually("the shadow differs", LONG, || {
@@ -274,6 +345,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     assert!(web.seen().iter().all(|seen| seen.target != "/5"), "a shadow sends nothing");
     here.ok(&["handler", "canary", "echo", "--percent", "100"]);
     serves("5");
+    assert_eq!(here.json(&["handler", "run", "handlers/echo.next.toml"])["result"], "5");
 }
 
 #[test]
@@ -289,7 +361,7 @@ fn check_names_what_is_wrong_and_the_ceiling_rules() {
     let with_secret = |secret| good.replace("'key'", secret);
     for (ceiling, manifest, expected) in [
         ("", "timeout = '1s'".to_owned(), "it has no table [webhook]"),
-        ("", "webhook = {}".to_owned(), "got no url and no secret"),
+        ("", "webhook = {}".to_owned(), "got no url and no secret. If the file is no handler"),
         ("", table("shop/jobs"), "webhook.url: expected a URL"),
         ("", table("http://ada:hunter2@localhost/"), "put credentials into a header"),
         ("", table("https://*.localhost/"), "its host is one name"),
@@ -310,10 +382,16 @@ fn check_names_what_is_wrong_and_the_ceiling_rules() {
         let (code, said) = said(&["handler", "check", "handlers/hook.toml"]);
         assert!(code == 2 && said.contains(expected) && !said.contains("hunter2"), "{manifest}: {said}");
     }
+    settings(&here, "");
+    here.manifest("hook", &with_secret("'short'"));
+    assert!(said(&["handler", "list"]).1.contains("got a shorter key"));
+    here.manifest("hook", &good);
     let run = ["handler", "run", "handlers/hook.toml"];
     for ceiling in ["ceiling.private = []", "ceiling.allow.http = ['http://*:*']"] {
         settings(&here, ceiling);
-        assert!(said(&run).1.contains("127.0.0.1 is not public"), "{ceiling}");
+        for args in [run, ["handler", "check", run[2]]] {
+            assert!(said(&args).1.contains("127.0.0.1 is not public"), "{ceiling}");
+        }
     }
     assert_eq!(web.connections(), 0);
     settings(&here, "");

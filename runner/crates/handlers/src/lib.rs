@@ -33,6 +33,7 @@ pub use files::module_path::is_webhook;
 pub use hourhand_sandbox::sha256_of;
 pub use registry::{FOLLOW, Registry, RegistryConfig, RegistryError};
 pub use snapshot::{Handler, HandlerStatus, PinStatus, Snapshot, Status};
+pub use versions::candidate::served_stem;
 pub use versions::kept_versions::{VERSIONS_KEPT, Version, Versions};
 
 /// The largest module that a runner loads, in bytes.

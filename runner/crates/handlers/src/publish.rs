@@ -304,7 +304,9 @@ fn broken_files(directory: &Directory, now: Monotonic) -> Vec<HandlerStatus> {
             let broken = HandlerStatus::broken(file.to_owned(), stem, sha256.clone(), message, *since_ms);
             all.push(HandlerStatus { pin: pin_status(entry), ..broken });
         };
-        if let Some(problem) = entry.module.problem(now) {
+        // A webhook's one file is listed once.
+        let is_listed = *path == toml && entry.manifest.problem(now).is_some();
+        if let Some(problem) = entry.module.problem(now).filter(|_| !is_listed) {
             add(path, problem);
         }
         if let Some((file, problem)) = &entry.ignored {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use hourhand_core::clock;
-use hourhand_sandbox::Sandbox;
+use hourhand_sandbox::{Format, Sandbox};
 use hourhand_util::loop_monitor::{LoopMonitor, MonitoredLoop};
 use parking_lot::Mutex;
 
@@ -27,6 +27,7 @@ use crate::directory::when_to_load::SCAN_PAUSE;
 use crate::files::loader::{self, LoadOrder, Task};
 use crate::files::scan::{self, ScannedName};
 use crate::files::watch::Watch;
+use crate::versions::history_file::was_webhook;
 
 /// How long to wait for the second file when only a module or only its manifest has changed, so that both begin to serve together.
 pub const FOLLOW: Duration = Duration::from_secs(5);
@@ -127,7 +128,7 @@ impl Registry {
     /// # Errors
     /// [`RegistryError`] when the directory is missing or cannot be read.
     pub fn start(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Result<Self, RegistryError> {
-        let first = scan::scan(&config.dir)
+        let first = scan::scan(&config.dir, &|stem| was_webhook(config.versions.as_ref(), stem))
             .map_err(|source| RegistryError::Folder { dir: config.dir.clone(), source })?;
         let shared = Arc::new(Shared {
             directory: Mutex::new(Directory::new(config.module_bytes_max, config.follow, config.stands_in)),
@@ -252,7 +253,7 @@ impl Shared {
             // A network file system may block for any time.
             let blocked = monitored.blocked_on_os();
             watch.follow();
-            let scanned = scan::scan(&self.config.dir);
+            let scanned = scan::scan(&self.config.dir, &|stem| self.was_webhook(stem));
             drop(blocked);
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
             match scanned {
@@ -269,6 +270,13 @@ impl Shared {
             // Debounce: events come in bursts, and one scan covers them all.
             std::thread::sleep(SCAN_PAUSE);
         }
+    }
+
+    /// Whether the version of a name that served last is a webhook, in this process or else before it.
+    fn was_webhook(&self, stem: &str) -> bool {
+        let last =
+            self.directory.lock().get(stem).and_then(|entry| Some(entry.last.as_ref()?.module.format()));
+        last.map_or_else(|| was_webhook(self.config.versions.as_ref(), stem), |last| last == Format::Webhook)
     }
 
     /// Applies the result of a scan: queues loads, reads manifests, and publishes the changes.

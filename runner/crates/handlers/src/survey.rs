@@ -19,6 +19,7 @@ use crate::files::scan::PathState;
 use crate::files::{module_path, read};
 use crate::versions::candidate::{manifest_of, served_stem, stable_stem};
 use crate::versions::history::History;
+use crate::versions::history_file::was_webhook;
 use crate::versions::pins::{self, Pin, StoredManifest, StoredVersion};
 use crate::versions::version::{ManifestKey, VersionKey};
 
@@ -71,9 +72,9 @@ impl Survey {
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
-            // Most manifests are no handlers by themselves.
-            let module =
-                file_check::stem(&name).filter(|_| module_path::all(&dir.join(&*name)).next().is_some());
+            // Most manifests are no handlers by themselves. A webhook that has served is among the kept versions.
+            let module = file_check::stem(&name)
+                .filter(|_| module_path::all(&dir.join(&*name), &|_| false).next().is_some());
             stems.extend(module.or_else(|| pins::stem(&name)).map(str::to_owned));
         }
         // An error is ignored here, because `kept` reports it.
@@ -112,7 +113,7 @@ impl Survey {
 
     /// The module file of a name.
     pub fn file(&self, stem: &str) -> PathBuf {
-        module_path::of(&self.dir, stem)
+        module_path::first(&self.dir, stem, &|stem| was_webhook(self.versions.as_ref(), stem))
     }
 
     /// The version in the directory.

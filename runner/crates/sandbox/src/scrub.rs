@@ -43,7 +43,9 @@ impl fmt::Debug for Scrub {
 impl Scrub {
     /// The scrubber for the secrets and the `record_without` of these handlers. Allocates nothing if they have neither.
     pub fn new(handlers: &[&Grants]) -> Self {
-        let secrets: Vec<SecretGrant> = handlers.iter().flat_map(|grants| &grants.secrets).cloned().collect();
+        let queries = handlers.iter().filter_map(|grants| grants.webhook.as_ref()?.url.query());
+        let secrets: Vec<SecretGrant> =
+            handlers.iter().flat_map(|grants| &grants.secrets).cloned().chain(queries).collect();
         let pointers: Vec<String> = handlers.iter().flat_map(|grants| &grants.hidden).cloned().collect();
         if secrets.is_empty() && pointers.is_empty() {
             return Self(None);

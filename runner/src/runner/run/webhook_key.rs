@@ -1,6 +1,7 @@
 //! The key from which a webhook handler makes its `Webhook-Id`.
 
 use hourhand_core::job::State;
+use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
 
 use super::executor::Executor;
@@ -14,23 +15,35 @@ use crate::runner::shared::active_job::ActiveJob;
 /// `None` if the store fails, or the job is stopped meanwhile.
 pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
     // An operator's retry moves the due time to the present, so a job that is due since its enqueue has had none.
-    let completed_us = match job.due_ms <= job.job.enqueued_ms {
+    let life = match job.due_ms <= job.job.enqueued_ms {
         true => 0,
-        false => last_completed_us(executor, job).await?,
+        false => life_of(executor, job).await?,
     };
     let key = key_of(&executor.served.namespace, &job.job);
-    Some(sha256_of(&[&key[..], &completed_us.to_le_bytes()].concat()))
+    Some(sha256_of(&[&key[..], &life.to_le_bytes()].concat()))
 }
 
-/// When the job last completed before this claim; 0 if it never has. A history keeps the first 10 and the last 40 events, so
-/// after that many attempts a retried job can get an earlier key again.
-async fn last_completed_us(executor: &Executor, job: &ActiveJob) -> Option<u64> {
+/// A number that the job has not had before its last completion: the time of that completion, or 0 if there is none.
+///
+/// A full history may have dropped the completion. Then it is the time of this claim, because an earlier key would make the
+/// application skip the work.
+async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let views = tokio::select! {
         views = views_of(executor, job) => views.ok()?,
         _ = job.stop.stopped() => return None,
     };
-    let events = views.iter().flat_map(|view| &view.history);
-    let completed = events.filter(|event| event.event == State::Completed.as_str()).map(|event| event.at_us);
+    let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
+    let (events, otherwise) = match history.len() < HISTORY_FIRST + HISTORY_LAST {
+        true => (history, 0),
+        false => (&history[HISTORY_FIRST..], job.taken_ms),
+    };
+    let completed = events.iter().filter(|event| event.event == State::Completed.as_str());
     // A later completion is that of an attempt that has overtaken this one.
-    Some(completed.filter(|at_us| at_us / 1_000 < job.taken_ms).max().unwrap_or(0))
+    Some(
+        completed
+            .map(|event| event.at_us)
+            .filter(|at_us| at_us / 1_000 < job.taken_ms)
+            .max()
+            .unwrap_or(otherwise),
+    )
 }

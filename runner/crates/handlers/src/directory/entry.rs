@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_sandbox::HandlerMetadata;
+use hourhand_sandbox::{Format, HandlerMetadata};
 
+use super::file_check::format_of;
 use super::manifest_file::ManifestFile;
 use super::module_file::ModuleFile;
 use super::pairing::{FileState, Pairing};
@@ -116,6 +117,8 @@ impl Entry {
         {
             self.last = Some(version);
         }
+        let is_whole = format_of(path) == Format::Webhook && self.module.timing.moved_in;
+        let follow = if is_whole { Duration::ZERO } else { follow };
         let refused = self.pairing.update(self.module.state(now), manifest, follow, now, wall_ms, agree);
         if let Some(Problem { sha256: Some(_), message, .. }) =
             self.pairing.problem.as_ref().filter(|_| refused)

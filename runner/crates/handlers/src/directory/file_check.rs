@@ -148,7 +148,8 @@ pub(crate) fn kinds_of(
 /// The limits and grants of the kinds of a module.
 ///
 /// # Errors
-/// Those of [`manifest::effective_of`], a `.sql` handler without exactly one database, and a module with `[webhook]`.
+/// Those of [`manifest::effective_of`], a `.sql` handler without exactly one database, a module with `[webhook]`, and
+/// a webhook without it.
 pub(crate) fn effective_of(
     format: Format,
     stem: &str,
@@ -180,6 +181,10 @@ fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Resu
             "{} has [webhook], and there is also the module {}: remove one of the two",
             file(),
             format.file_name(stem)
+        )),
+        (Format::Webhook, _) if manifest.is_none_or(|it| it.webhook.is_none()) => Err(format!(
+            "{stem}.toml has no table [webhook], and there is no {stem}.wasm or {stem}.sql: add one of them, or remove \
+             the file"
         )),
         (Format::Wasm | Format::Webhook, _) | (Format::Sql, 1) => Ok(()),
         (Format::Sql, 0) => Err(format!(

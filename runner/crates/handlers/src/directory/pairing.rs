@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_sandbox::Module;
+use hourhand_sandbox::{Format, Module};
 
 use super::problem::Problem;
 use crate::files::scan::FileId;
@@ -104,7 +104,7 @@ impl Pairing {
     }
 
     /// Whether to keep waiting for the second file after only one has changed. There is no wait if neither the old nor
-    /// the new version has a manifest.
+    /// the new version has a manifest. A webhook waits like any manifest: its first part may be valid by itself.
     fn may_follow(
         &mut self,
         files: &FileIds,
@@ -113,7 +113,8 @@ impl Pairing {
         now: Monotonic,
     ) -> bool {
         let Some((last, (module, manifest))) = &self.last_usable else { return false };
-        let only_one_changed = (files.0 == *module) != (files.1 == *manifest);
+        let only_one_changed =
+            version.module.format() == Format::Webhook || (files.0 == *module) != (files.1 == *manifest);
         if !only_one_changed || version.manifest.is_none() && last.manifest.is_none() {
             return false;
         }

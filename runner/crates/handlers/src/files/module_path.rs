@@ -7,23 +7,36 @@ use hourhand_sandbox::Format;
 
 use super::read;
 use super::scan::PathState;
+use crate::directory::file_check::{format_of, stem_of};
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::schedule::SCHEDULES_FILE;
+use crate::versions::candidate::stable_stem;
+
+/// Whether the version of a name that served last is a webhook.
+pub(crate) type WasWebhook<'a> = &'a dyn Fn(&str) -> bool;
 
 /// The module files that differ from `file` only in their extension, with their states. Only the first one counts.
 ///
 /// A `.wasm` file comes first, so that an unrelated `.sql` file of the same name can't stop a handler.
-pub(crate) fn all(file: &Path) -> impl Iterator<Item = (PathState, PathBuf)> {
+pub(crate) fn all(file: &Path, was_webhook: WasWebhook<'_>) -> impl Iterator<Item = (PathState, PathBuf)> {
     let found = |format: Format| {
         let path = file.with_extension(format.extension());
         Some((PathState::at(&path), path)).filter(|(state, _)| *state != PathState::Missing)
     };
     match [Format::Wasm, Format::Sql].map(found) {
-        [None, None] => [found(Format::Webhook).filter(|(_, path)| is_webhook(path)), None],
+        [None, None] => [found(Format::Webhook).filter(|(_, path)| is_handler(path, was_webhook)), None],
         modules => modules,
     }
     .into_iter()
     .flatten()
+}
+
+/// Whether a manifest without a module is a handler. A webhook that serves stays one whatever happens to its file, so
+/// that a typo doesn't remove it. The candidate of a webhook is expected to be one too.
+fn is_handler(manifest: &Path, was_webhook: WasWebhook<'_>) -> bool {
+    let (dir, stem) = (manifest.parent().unwrap_or(Path::new("")), stem_of(manifest));
+    let has_format = |stable| format_of(&first(dir, stable, was_webhook)) == Format::Webhook;
+    is_webhook(manifest) || was_webhook(&stem) || stable_stem(&stem).is_some_and(has_format)
 }
 
 /// Whether this manifest has the table `[webhook]`. Blocking.
@@ -36,10 +49,15 @@ pub fn is_webhook(manifest: &Path) -> bool {
 }
 
 /// The module file of the name `stem` in `dir`. It need not exist.
-pub(crate) fn of(dir: &Path, stem: &str) -> PathBuf {
+pub(crate) fn first(dir: &Path, stem: &str, was_webhook: WasWebhook<'_>) -> PathBuf {
     let default = dir.join(Format::Wasm.file_name(stem));
-    let first = all(&default).next();
+    let first = all(&default, was_webhook).next();
     first.map_or(default, |(_, path)| path)
+}
+
+/// Like [`first`], by the files alone.
+pub(crate) fn of(dir: &Path, stem: &str) -> PathBuf {
+    first(dir, stem, &|_| false)
 }
 
 /// The message for a file that is ignored because `first` has the same name.

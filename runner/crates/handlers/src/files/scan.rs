@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::module_path;
+use super::module_path::{self, WasWebhook};
 use crate::directory::file_check;
 use crate::versions::candidate::manifest_of;
 use crate::versions::pins::{self, Pin};
@@ -105,7 +105,7 @@ pub(crate) struct ScannedName {
 }
 
 /// Lists all entries of the directory that have a module file or a pin.
-pub(crate) fn scan(dir: &Path) -> io::Result<Vec<ScannedName>> {
+pub(crate) fn scan(dir: &Path, was_webhook: WasWebhook<'_>) -> io::Result<Vec<ScannedName>> {
     let (mut files, mut pins) = (BTreeMap::new(), BTreeMap::new());
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -117,7 +117,7 @@ pub(crate) fn scan(dir: &Path) -> io::Result<Vec<ScannedName>> {
     }
     let scanned = |(stem, file): (String, PathBuf)| {
         let pin = pins.remove(&stem);
-        let mut modules = module_path::all(&file);
+        let mut modules = module_path::all(&file, was_webhook);
         let only_pinned = || pin.as_ref().map(|_| (PathState::Missing, module_path::of(dir, &stem)));
         let (module, path) = modules.next().or_else(only_pinned)?;
         let ignored = modules.next().map(|(_, path)| path);

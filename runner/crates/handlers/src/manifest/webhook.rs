@@ -31,7 +31,10 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
     let missing: Vec<&str> = ["url", "secret"].into_iter().filter(|key| keys.item(key).is_none()).collect();
     keys.end();
     if !missing.is_empty() {
-        return item.wrong(&format!("expected url and secret, got no {}", missing.join(" and no ")));
+        return item.wrong(&format!(
+            "expected url and secret, got no {}. If the file is no handler, move it to another directory",
+            missing.join(" and no ")
+        ));
     }
     Some(Webhook { url: url?, secrets: secrets?, headers })
 }
@@ -84,6 +87,13 @@ impl Layers<'_> {
         }
         if limits.private.is_none() {
             grants.http.private = PRIVATE.iter().flat_map(|network| network.parse::<IpNet>()).collect();
+        }
+        if url.is_ruled_out(&grants.http) {
+            self.narrowing.note(&format!(
+                "webhook.url: {} is not public, so every attempt is denied: [ceiling] private must have it, and \
+                 [ceiling.allow] http, if set, must name it without *",
+                url.origin.host
+            ));
         }
         // The one request may take as long as its job.
         if let (None, Some(ms)) = (manifest.allow.http.timeout_ms, manifest.timeout_ms) {

@@ -24,7 +24,7 @@ pub(crate) fn stable_of(path: &Path) -> Option<PathBuf> {
 }
 
 /// The name by which a module serves: that of its stable version, or its own.
-pub(crate) fn served_stem(stem: &str) -> &str {
+pub fn served_stem(stem: &str) -> &str {
     stable_stem(stem).unwrap_or(stem)
 }
 

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hourhand_core::clock;
+use hourhand_sandbox::Format;
 use hourhand_util::own_dir;
 
 use super::history::{History, ServedVersion};
@@ -149,6 +150,12 @@ impl Versions {
             }
         }
     }
+}
+
+/// Whether the kept version of a name that served last is a webhook.
+pub(crate) fn was_webhook(versions: Option<&Versions>, stem: &str) -> bool {
+    let last = versions.and_then(|versions| versions.last(stem).ok()?);
+    last.is_some_and(|last| Format::of_stored(&last.bytes) == Format::Webhook)
 }
 
 /// The hash of the module that served last, read from the history file in `dir`.

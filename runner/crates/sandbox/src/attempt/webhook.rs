@@ -98,8 +98,8 @@ fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
         u64::try_from(time.as_millisecond()).ok()
     };
     let asked = text(RETRY_AFTER)?;
-    if let Ok(seconds) = asked.parse::<u64>() {
-        return Some(seconds.saturating_mul(1_000));
+    if let Ok(seconds @ 0.0..) = asked.parse::<f64>() {
+        return Some((seconds.ceil() as u64).saturating_mul(1_000));
     }
     Some(ms_of(asked)?.saturating_sub(text(DATE).and_then(ms_of).unwrap_or_else(clock::wall_ms)))
 }

@@ -49,11 +49,16 @@ impl Format {
     }
 }
 
-/// Whether this is a manifest with `[webhook]`. An invalid one counts too, so that a typo doesn't remove its handler.
+/// Whether this is a manifest with the table `[webhook]`. In invalid TOML the table's header counts, so that the error is
+/// reported.
 fn has_webhook(bytes: &[u8]) -> bool {
     let text = text::decoded(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     let is_header = |line: &str| line.split('#').next().unwrap_or(line).trim() == "[webhook]";
-    let has_key =
-        || Document::table(&text, "").is_ok_and(|all| all.keys().any(|key| key.get_ref() == "webhook"));
-    text.contains("webhook") && (text.lines().any(is_header) || has_key())
+    text.contains("webhook")
+        && match Document::table(&text, "") {
+            Ok(all) => {
+                all.iter().any(|(key, value)| key.get_ref() == "webhook" && value.get_ref().is_table())
+            }
+            Err(_) => text.lines().any(is_header),
+        }
 }

@@ -20,7 +20,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 /// Arguments of `handler canary`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The new version is the file KIND.next.wasm beside KIND.wasm in the handlers directories of the runners. \
+    after_help = "The new version is the file KIND.next.wasm beside KIND.wasm in the handlers directories of the runners, \
+                  or KIND.next.sql, or KIND.next.toml for a webhook. \
                   Without --percent, --shadow and an action, the canary is shown."
 )]
 pub(in crate::cli) struct CanaryArgs {

@@ -22,7 +22,7 @@ pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     crate::setup::check_handlers_dir(&dir).map_err(|e| CliError::usage(format!("{e:#}")))?;
     let versions = cache_dir.as_deref().map(|cache| Versions::of_folder(cache, &dir).read_only());
     let settings = context.layers.operator();
-    let operator = Arc::new(crate::setup::operator_without_secrets(settings));
+    let operator = Arc::new(crate::setup::operator_with_known_secrets(settings));
     let config = RegistryConfig { operator, versions, ..RegistryConfig::new(dir) };
     let (registry, _sandbox) = load(config, cache_dir, settings, None).await?;
     let snapshot = registry.snapshot();

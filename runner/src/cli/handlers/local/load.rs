@@ -1,5 +1,6 @@
 //! Loads modules like a runner, with their manifests: through a registry, from a temporary handlers directory.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
-use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook};
+use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook, served_stem};
 use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Format, Proxy, Sandbox, SandboxConfig};
 use tempfile::TempDir;
 
@@ -26,31 +27,18 @@ pub(in crate::cli) struct Artifact {
 }
 
 impl Artifact {
-    /// A module with the manifest of the same name in `folder`, if there is one.
+    /// A module with the manifest of the same name in `folder`, if there is one. A candidate may use the stable version's.
     pub(in crate::cli) fn with_manifest_in(module: PathBuf, folder: &Path) -> Self {
-        let manifest = module.file_stem().map(|stem| folder.join(stem).with_extension_added("toml"));
+        let stem = module.file_stem().unwrap_or_default().to_string_lossy();
+        let manifests = [&stem, served_stem(&stem)].map(|stem| folder.join(format!("{stem}.toml")));
         // A dangling symlink is an error, not a missing manifest.
         let is_there = |file: &PathBuf| file.symlink_metadata().is_ok_and(|file| !file.is_dir());
-        Self { module, manifest: manifest.filter(is_there) }
+        Self { module, manifest: manifests.into_iter().find(is_there) }
     }
 
     /// The name of its file without the extension.
     pub(in crate::cli) fn stem(&self) -> String {
         self.module.file_stem().unwrap_or_default().to_string_lossy().into_owned()
-    }
-}
-
-/// Appends an extension. `with_extension` would replace `.close` in `order.close`.
-trait ExtensionAdded {
-    fn with_extension_added(&self, extension: &str) -> PathBuf;
-}
-
-impl ExtensionAdded for PathBuf {
-    fn with_extension_added(&self, extension: &str) -> PathBuf {
-        let mut name = self.file_name().unwrap_or_default().to_owned();
-        name.push(".");
-        name.push(extension);
-        self.with_file_name(name)
     }
 }
 
@@ -93,8 +81,12 @@ impl LoadedHandlers {
         let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
         let dir =
             tempfile::tempdir().map_err(|e| CliError::failed(format!("cannot create a directory: {e}")))?;
+        let mut sources = BTreeMap::new();
         for artifact in artifacts {
-            place(artifact, dir.path())?;
+            // A candidate that is named alone takes the place of its stable version.
+            let stem = artifact.stem();
+            let stem = if artifacts.len() == 1 { served_stem(&stem) } else { &stem };
+            sources.insert(place(artifact, stem, dir.path())?, &artifact.module);
         }
         let settings = context.layers.operator();
         // A replay sends nothing, and may lack the file with the proxy's password as it lacks other secrets.
@@ -106,9 +98,7 @@ impl LoadedHandlers {
         let broken = snapshot.files.iter().filter(|file| file.status == Status::Broken);
         let problems: Vec<String> = broken
             .map(|file| {
-                let name = file.file.file_name().unwrap_or_default();
-                let source = artifacts.iter().find(|a| a.module.file_name() == Some(name));
-                let shown = source.map_or(&file.file, |source| &source.module).display();
+                let shown = sources.get(&file.file).unwrap_or(&&file.file).display().to_string();
                 format!("{shown}: {}", file.error.as_deref().unwrap_or("it does not load"))
             })
             .collect();
@@ -184,9 +174,8 @@ pub(in crate::cli) fn sandbox(
 }
 
 /// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits
-/// before it loads a recent file, which may be incomplete.
-fn place(artifact: &Artifact, dir: &Path) -> Result<(), CliError> {
-    let stem = artifact.stem();
+/// before it loads a recent file, which may be incomplete. Returns the module's copy.
+fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliError> {
     let format = check_module(&artifact.module)?;
     let files = [(Some(&artifact.module), format.extension()), (artifact.manifest.as_ref(), "toml")];
     for (source, extension) in files {
@@ -198,7 +187,7 @@ fn place(artifact: &Artifact, dir: &Path) -> Result<(), CliError> {
         });
         placed.map_err(|error| CliError::usage(format!("cannot read {}: {error}", source.display())))?;
     }
-    Ok(())
+    Ok(dir.join(format.file_name(stem)))
 }
 
 /// The format of a module file. Refuses files that a runner would ignore.

@@ -161,7 +161,7 @@ impl Measured {
         };
         Ok(Self {
             kind: handler.kind.clone(),
-            stem: artifact.stem(),
+            stem: hourhand_handlers::served_stem(&artifact.stem()).to_owned(),
             module: read(file)?,
             manifest: artifact.manifest.as_deref().map(read).transpose()?,
             hash: handler.hash.clone(),

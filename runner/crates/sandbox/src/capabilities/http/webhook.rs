@@ -10,12 +10,12 @@ use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 use ring::hmac;
 
-use super::PATH_BYTES_MAX;
 use super::body::Outgoing;
 use super::send::{self, ResponseBody};
 use super::target::Target;
+use super::{PATH_BYTES_MAX, address};
 use crate::attempt::guest::GuestState;
-use crate::grants::{Origin, SecretText};
+use crate::grants::{HttpGrant, Origin, SecretGrant, SecretText};
 use crate::limits::host_usage;
 
 /// The shortest signing key, in bytes.
@@ -46,6 +46,18 @@ impl WebhookUrl {
             return Err(wrong("its host is one name, without *"));
         }
         Ok(Self { uri, origin })
+    }
+
+    /// Whether its host is an address that this grant doesn't reach. A name is checked only at each request.
+    pub fn is_ruled_out(&self, http: &HttpGrant) -> bool {
+        let private = if http.reaches_private(&self.origin) { &http.private[..] } else { &[] };
+        self.origin.host.parse().is_ok_and(|host| address::refused(host, private).is_some())
+    }
+
+    /// Its query as a secret for the scrubber, because it may contain a token.
+    pub(crate) fn query(&self) -> Option<SecretGrant> {
+        let (name, value) = ("webhook.url".to_owned(), SecretText(self.uri.query()?.to_owned()));
+        Some(SecretGrant { name, value, readable: false, injections: Vec::new() })
     }
 }
 
@@ -137,7 +149,7 @@ pub(crate) struct Received {
 
 impl Post<'_> {
     /// Sends the request, and reads at most `bytes_max` of the response's body. Once the status has come, no failure
-    /// hides it. The inner error is why no response came, and the outer one a limit of the runner.
+    /// hides it. The inner error is why no response came, and the outer one a limit of the runner or the timeout.
     pub(crate) async fn send(
         self,
         guest: &mut GuestState,
@@ -162,6 +174,8 @@ impl Post<'_> {
         let request = request.body(Outgoing::new(body, io))?;
         let (head, mut body) = match send::send(Arc::clone(&job), request, None).await {
             Ok(response) => response.into_parts(),
+            // A module is interrupted at its timeout too, and so is the replay of this request.
+            Err(_) if job.remaining().is_zero() => return Err(wasmtime::Trap::Interrupt.into()),
             Err(error) => return Ok(Err(error.why)),
         };
         let mut bytes = Vec::new();
