@@ -58,6 +58,7 @@ const FIELDS: [Field; 7] = [
     Field { name: "year", first: 1970, last: 2199, names: &[], others: "" },
 ];
 pub(super) const DAY: usize = 3;
+pub(super) const MONTH: usize = 4;
 pub(super) const WEEKDAY: usize = 5;
 const YEAR: usize = 6;
 
@@ -191,26 +192,29 @@ fn field(place: usize, word: &str, is_quartz: bool) -> Result<String, String> {
     if word == "*" || !renumbers && place != YEAR && is_valid(word) {
         return Ok(word.to_owned());
     }
-    let mut text = names.iter().fold(word.to_ascii_uppercase(), |text, name| text.replace(name, &name[..3]));
+    let text = names.iter().fold(word.to_ascii_uppercase(), |text, name| text.replace(name, &name[..3]));
     let steps_from_a_name =
         |part: &&str| names.iter().any(|name| part.starts_with(&format!("{}/", &name[..3])));
     if let Some((from, step)) = text.split(',').find(steps_from_a_name).map(|part| part.split_at(3)) {
-        let ranges = match place {
-            WEEKDAY => format!("{from}-SUN{step} or {from}-SAT{step}"),
-            _ => format!("{from}-DEC{step}"),
+        let lists = match place {
+            WEEKDAY => to_the_end(from, step),
+            _ => listed(place, &format!("{from}-DEC{step}")),
         };
-        return Err(format!(
-            "expected a range before {step}, because Quartz ignores a step after a name: write {ranges}"
-        ));
-    }
-    if renumbers {
-        text = weekday_names(&text, 1).ok_or_else(|| {
-            format!("expected 1 (Sunday) to 7 (Saturday) as in Quartz and AWS, or SUN to SAT, got {word:?}")
-        })?;
+        return Err(format!("expected a list, because Quartz ignores a step after a name: write {lists}"));
     }
     let (both, list) = text.split_at(usize::from(text.starts_with('+')));
-    let parts: Result<Vec<String>, String> =
-        list.split(',').map(|text| part(place, text, is_quartz)).collect();
+    let translated = |text: &str| {
+        if !renumbers {
+            return part(place, text, is_quartz);
+        }
+        let named = weekday_names(text, 1).ok_or_else(|| {
+            format!("expected 1 (Sunday) to 7 (Saturday) as in Quartz and AWS, or SUN to SAT, got {word:?}")
+        })?;
+        let stored = part(place, &named, is_quartz)?;
+        // Quartz counts the steps of numbers, but would ignore them after their names.
+        Ok(if text.starts_with(char::is_alphabetic) { stored } else { listed(place, &stored) })
+    };
+    let parts: Result<Vec<String>, String> = list.split(',').map(translated).collect();
     let stored = format!("{both}{}", parts?.join(","));
     if is_valid(&stored) {
         return Ok(stored);
@@ -258,10 +262,9 @@ fn part(place: usize, text: &str, is_quartz: bool) -> Result<String, String> {
             WEEKDAY if is_quartz => format!("{from}-SAT{step}"),
             WEEKDAY if start > 0 && (last - start) % by == 0 => {
                 return Err(format!(
-                    "expected the end of the range in {text:?}, because Spring counts up to Sunday and Kubernetes up to \
-                     Saturday: write {from}-{}{step} or {from}-{}{step}",
-                    show(7),
-                    show(6)
+                    "expected a list for {text:?}, because Spring counts up to Sunday and Kubernetes up to \
+                     Saturday: write {}",
+                    to_the_end(from, step)
                 ));
             }
             WEEKDAY => format!("{from}-{}{step}", show(6)),
@@ -269,8 +272,15 @@ fn part(place: usize, text: &str, is_quartz: bool) -> Result<String, String> {
             _ => format!("{from}-{}{step}", show(last)),
         },
         (Some(start), Some(Some(end)), Some(by)) if start > end && place != YEAR && from != "SUN" => {
-            let span =
-                |from, to| if from == to { show(from) } else { format!("{}-{}{step}", show(from), show(to)) };
+            // A step after a name stays, for the warning that Quartz ignores it.
+            let keeps_step = !step.is_empty() && from.starts_with(char::is_alphabetic);
+            let span = |from, to| {
+                if from == to && !(keeps_step && from == start) {
+                    show(from)
+                } else {
+                    format!("{}-{}{step}", show(from), show(to))
+                }
+            };
             // The steps go on across the end of the field.
             let again = first + by - 1 - (last - start) % by;
             if again > end {
@@ -281,6 +291,28 @@ fn part(place: usize, text: &str, is_quartz: bool) -> Result<String, String> {
         }
         _ => text.to_owned(),
     })
+}
+
+/// A field of months or weekdays with lists of names for its steps. Lists mean the same to all schedulers.
+pub(super) fn listed(place: usize, field: &str) -> String {
+    let names = FIELDS[place].names;
+    let list = |part: &str| {
+        let mut alone = ["*"; 6];
+        alone[place] = part;
+        let parts = Pattern::parse(&alone.join(" ")).filter(|_| part.contains('/'))?.cron.pattern;
+        let values = if place == WEEKDAY { parts.days_of_week } else { parts.months }.values();
+        let name = |value: &u16| &names[(usize::from(*value) + names.len() - 1) % names.len()][..3];
+        Some(values.iter().map(name).collect::<Vec<_>>().join(","))
+    };
+    field.split(',').map(|part| list(part).unwrap_or_else(|| part.to_owned())).collect::<Vec<_>>().join(",")
+}
+
+/// What a step from a weekday can mean: up to Sunday, or up to Saturday.
+fn to_the_end(from: &str, step: &str) -> String {
+    let from = if from == "7" { "SUN" } else { from };
+    let mut lists = ["SUN", "SAT"].map(|to| listed(WEEKDAY, &format!("{from}-{to}{step}"))).to_vec();
+    lists.dedup();
+    lists.join(" or ")
 }
 
 /// A weekday field with names for its numbers, where Sunday has the number `sunday`. `None` if a number is no weekday.

@@ -3,7 +3,7 @@
 use hourhand_util::document::units_of_ms;
 use jiff::SignedDuration;
 
-use super::expression::{DAY, WEEKDAY, weekday_names};
+use super::expression::{DAY, MONTH, WEEKDAY, listed, weekday_names};
 use super::pattern::{Pattern, Seek};
 use super::{Rule, Times, zones};
 
@@ -26,6 +26,9 @@ impl Times {
                     found.extend(either_day(pattern, &fields, has_seconds));
                     found.extend(has_seconds.then(|| other_weekdays(&fields)).flatten());
                     found.extend(has_seconds.then(|| last_sunday(fields[DAY])).flatten());
+                    if has_seconds && [fields[DAY], fields[WEEKDAY]].contains(&"?") {
+                        found.extend(ignored_by_quartz(&fields));
+                    }
                     found.extend(uneven(pattern, &fields));
                 }
                 found.extend(self.clock_change(pattern, &fields, now_ms, until_ms));
@@ -88,8 +91,12 @@ fn either_day(pattern: &Pattern, fields: &[&str], has_seconds: bool) -> Option<S
     if parts.is_dom_wildcard() || parts.is_dow_wildcard() || parts.matches_dom_and_dow() {
         return None;
     }
+    // Kubernetes takes a step of 1 for a plain star.
+    let is_star = |part| matches!(part, "*" | "*/1");
     let unlike = if has_seconds {
         ", unlike in Spring"
+    } else if fields[DAY].split(',').chain(fields[WEEKDAY].split(',')).any(is_star) {
+        ", unlike in Kubernetes"
     } else if fields[DAY].starts_with('*') || fields[WEEKDAY].starts_with('*') {
         ", as in Kubernetes and unlike in a crontab"
     } else {
@@ -107,20 +114,44 @@ fn other_weekdays(fields: &[&str]) -> Option<String> {
     if let Some(step) = field.split(',').find_map(|part| part.trim_start_matches('+').strip_prefix("*/"))
         && step != "1"
     {
+        let [here, spring] = ["SUN-SAT", "MON-SUN"].map(|days| listed(WEEKDAY, &format!("{days}/{step}")));
         return Some(format!(
-            "the weekdays */{step} count from Sunday, but from Monday in Spring: write SUN-SAT/{step} for the first, or \
-             MON-SUN/{step} for the second"
+            "the weekdays */{step} count from Sunday, but from Monday in Spring: write {here} for the first, or {spring} \
+             for the second"
         ));
     }
     // Quartz rejects weekdays without `?` as the day, and the weekday 0.
     let (here, quartz) = (weekday_names(field, 0)?, weekday_names(field, 1).filter(|_| fields[DAY] == "?")?);
     let is_daily = Pattern::parse(&format!("0 0 * * {field}"))?.cron.pattern.days_of_week.values().len() == 7;
     (here != quartz && !is_daily).then(|| {
+        let [here, quartz] = [here, quartz].map(|names| listed(WEEKDAY, &names));
         format!(
             "the weekday {field} means {here} here, as in cron and Spring, but {quartz} in Quartz: write the names that you \
              mean"
         )
     })
+}
+
+/// Parts of an expression that Quartz accepts, and then ignores.
+fn ignored_by_quartz(fields: &[&str]) -> Vec<String> {
+    let mut found = Vec::new();
+    let steps =
+        |part: &str| part.starts_with(char::is_alphabetic) && part.contains('/') && !part.ends_with("/1");
+    for place in [MONTH, WEEKDAY].into_iter().filter(|place| fields[*place].split(',').any(steps)) {
+        found.push(format!(
+            "the step in {} counts here, but Quartz ignores a step after names: write {}, or leave out the step",
+            fields[place],
+            listed(place, fields[place])
+        ));
+    }
+    let days = fields[WEEKDAY];
+    if days.contains(',') && days.matches('#').count() == 1 {
+        found.push(format!(
+            "all of the weekdays {days} count here, but Quartz takes only one from a list with #: leave out the others, \
+             or write * for the ?"
+        ));
+    }
+    found
 }
 
 fn last_sunday(field: &str) -> Option<String> {
