@@ -16,6 +16,15 @@ use serde::ser::{SerializeMap, Serializer};
 use super::waits_out::WaitOut;
 use crate::client::{Accepted, Spooled};
 
+/// The start of the note on a result that was not kept. Records have it: it must stay as it is.
+pub(crate) const UNKEPT: &str = "its result of ";
+
+/// That note, from the message of a `completed` event. The store's notes follow it.
+pub(crate) fn unkept_note(event: &HistoryEvent) -> Option<&str> {
+    let message = event.message.as_deref().filter(|_| event.event == "completed")?;
+    message.split("; ").next().filter(|note| note.starts_with(UNKEPT))
+}
+
 /// A list, or a page of one.
 #[derive(Debug, Serialize)]
 pub struct List<T> {
@@ -55,6 +64,8 @@ pub struct JobOut<'a> {
     payload: PayloadOut<'a>,
     #[serde(flatten)]
     result: ResultOut<'a>,
+    /// Why it has no result, although its handler returned one.
+    result_not_kept: Option<&'a str>,
     #[serde(serialize_with = "pairs")]
     meta: &'a [(String, String)],
     traceparent: Option<&'a str>,
@@ -137,6 +148,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
                 Some(Ok(text)) => ResultOut::Text(Some(text)),
                 Some(Err(bytes)) => ResultOut::Bytes(BASE64.encode(bytes)),
             },
+            result_not_kept: view.history.last().and_then(unkept_note),
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
             history: view.history.iter().map(EventOut::from).collect(),

@@ -13,9 +13,8 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::{CliError, ExitCode};
-use super::find::{
-    find_same, locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded,
-};
+use super::find::{locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded};
+use super::follow::find_same;
 
 mod reschedule;
 

@@ -1,10 +1,9 @@
 //! Finding jobs by id. An id stays taken for a while after the record of its job was removed.
 
-use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{Job, JobView, Key, State};
+use hourhand_core::job::{JobView, Key, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::is_lasting_name_of;
-use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, ListQuery, Operate, StoreError};
+use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, Operate, StoreError};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
@@ -64,9 +63,6 @@ pub(crate) fn removed_text(id: &JobId, kept: &KeptId) -> String {
     let until = rfc3339(kept.until_ms);
     format!("{id} in queue {queue} is {state} and its record is gone: its id is taken until {until}")
 }
-
-/// How many finished jobs are searched for one whose id a newer job has.
-const LAST_ENDED: usize = 200;
 
 /// Finds the queue of a job, unless it is given.
 ///
@@ -155,41 +151,4 @@ pub(crate) async fn superseded(store: &dyn FindJobs, job: &JobRef) -> Option<Str
     store.find(Some(&job.queue), &job.id).await.ok()?.pop().filter(|view| view.job.id == job.id)?;
     let state = store.find(Some(&job.queue), &id).await.ok()?.pop()?.state_word();
     Some(format!("a newer job has the id {id} and is {state}: a retry of {} does not replace it", job.id))
-}
-
-/// Reads a job again that was `seen` before. A newer job may have its id by now. `None` if its record was removed.
-pub(crate) async fn find_same(store: &dyn FindJobs, seen: &JobView) -> Result<Option<JobView>, StoreError> {
-    let Job { enqueued_ms, source, .. } = &seen.job;
-    find_matching(store, &seen.job.queue, &seen.job.id, |view| {
-        view.job.enqueued_ms == *enqueued_ms && view.job.source == *source
-    })
-    .await
-}
-
-/// Finds the job with this id for which `is_it` is true, even if a newer job has the id by now. Otherwise returns the
-/// job that replaced it, or `None` if its record was removed.
-pub(crate) async fn find_matching(
-    store: &dyn FindJobs,
-    queue: &Name,
-    id: &JobId,
-    is_it: impl Fn(&JobView) -> bool,
-) -> Result<Option<JobView>, StoreError> {
-    let Some(found) = store.find(Some(queue), id).await?.into_iter().next() else { return Ok(None) };
-    if is_it(&found) {
-        return Ok(Some(found));
-    }
-    let query = ListQuery {
-        queue: Some(queue.clone()),
-        states: vec![State::Completed, State::Cancelled, State::Dead],
-        limit: LAST_ENDED,
-        ..ListQuery::default()
-    };
-    let mut ended = store.list(&query).await?.items.into_iter();
-    if let Some(view) = ended.find(|view| is_lasting_name_of(&view.job.id, id) && is_it(view)) {
-        return Ok(Some(view));
-    }
-    // A job that this one enqueued under the same id has not replaced it.
-    let place = format!("{queue}/{id}");
-    let goes_on = found.job.meta.iter().any(|(key, parent)| key == META_PARENT && *parent == place);
-    Ok(Some(found).filter(|_| !goes_on))
 }

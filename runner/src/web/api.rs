@@ -4,12 +4,13 @@
 //! follows from the same table. [`call`] checks each request before its route sees it. Nothing here delays a job:
 //! connections have a thread of their own, and routes another one ([`dispatch`]).
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_store::Store;
 use hourhand_store::store_view::StoreView;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 
 use self::access::{limits, origin, sign_in, tokens};
@@ -64,6 +65,8 @@ pub struct Api {
     rate: limits::RateLimit,
     requests: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
+    /// By the name of a token. Each of its waiting requests has a reference.
+    waiters: Mutex<HashMap<Arc<str>, Arc<()>>>,
     /// Ends the waits for jobs.
     stopping: watch::Sender<bool>,
     keys: idempotency::RecentKeys,
@@ -103,6 +106,7 @@ impl Api {
             rate: limits::RateLimit::new(settings.rate),
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            waiters: Mutex::default(),
             stopping: watch::Sender::new(false),
             keys: idempotency::RecentKeys::default(),
             bodies: Arc::new(Semaphore::new(BODIES_KIB_MAX)),

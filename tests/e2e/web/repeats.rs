@@ -34,6 +34,8 @@ fn all(list: &Value, key: &str) -> Vec<Value> {
 fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["echo"]);
+    here.install("command", "unkept");
+    here.manifest("unkept", "[retention]\ncompleted_age = \"0\"\n");
     let ((_first, local), (_second, beside)) = (runner_with_api(&here, &[]), runner_with_api(&here, &[]));
     let one = local.with_token(&here, "shop", &["--role", "enqueue,result", "--kinds", "echo,a,b"]);
     let two = Api { token: one.token.clone(), ..beside };
@@ -68,10 +70,27 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
         assert_eq!(statuses, [200, 200, 200, 201]);
     }
 
-    for key in ["", "\"\"", "\"open", "é", &"k".repeat(256)] {
+    for key in ["\"open", "é", &"k".repeat(256)] {
         post(&one, key, r#"{"kind":"a"}"#, 400);
     }
     assert_eq!(here.all_jobs(&[]).len(), 2 + 4 + 5);
+    for no_key in ["", "", "\"\"", "\"\""] {
+        post(&one, no_key, r#"{"kind":"a"}"#, 201);
+    }
+    post(&one, "value", r#"{"kind":"a","payload":{"a":[1,{"b":2,"c":"é"}],"d":4}}"#, 201);
+    post(&two, "value", r#"{"kind":"a","payload":{"a":[{"b":2,"c":"é"},1],"d":4}}"#, 422);
+    post(&two, "value", r#"{"kind":"a","payload":{"d": 4, "a": [1, {"c": "\u00e9", "b": 2}]}}"#, 200);
+    let rejects = |kind, id| json!({"kind": kind, "id": id, "on_conflict": "reject"});
+    let twice = json!([rejects("a", "own"), rejects("a", "twice"), rejects("a", "twice")]).to_string();
+    for (api, result) in [(&one, "created"), (&one, "kept"), (&two, "kept")] {
+        assert_eq!(all(&post(api, "twice", &twice, 200), "result"), ["conflict", result, "conflict"]);
+    }
+    let unkept = rejects("unkept", "gone").to_string();
+    post(&local, "unkept", &unkept, 201);
+    eventually("the record is gone", SOON, || (local.get("/v1/jobs/gone").status == 404).then_some(()));
+    assert_eq!(post(&local, "unkept", &unkept, 200)["result"], "kept");
+    post(&local, "another", &unkept, 409);
+
     here.ok(&["cron", "add", "any", "@yearly"]);
     let requests = [
         ("/v1/jobs", r#"{"kind":"a","id":"w"}"#, false),

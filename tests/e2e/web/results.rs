@@ -1,7 +1,7 @@
 //! Requests that wait for the end of a job.
 
 use std::io::Write;
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::Duration;
 
@@ -26,12 +26,13 @@ fn job(answer: &Answer, status: u16, state: &str) -> Value {
 
 fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let here = Hourhand::new(&store.url(), &["echo", "boom", "nap"]);
     here.install("command", "unkept");
     here.manifest("unkept", "[retention]\ncompleted_age = \"0\"\n");
+    here.manifest("boom", "[retry]\nbase = \"1h\"\n");
     let (_runner, local) = runner_with_api(&here, &[]);
     let token = |name, rights: &str| local.with_token(&here, name, &rights.split(' ').collect::<Vec<_>>());
-    let shop = token("shop", "--role enqueue,result --kinds echo,boom,unkept");
+    let shop = token("shop", "--role enqueue,result --kinds echo,boom,nap,unkept");
     let (old, reader) =
         (token("old", "--role enqueue,cancel,read"), token("reader", "--role read --payloads"));
     let other = token("other", "--role enqueue,result --kinds mail --queues echo,mail");
@@ -42,6 +43,10 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
     assert_eq!(reader.get(&format!("{path}/result")).json(), local.get(&path).json());
     let statuses = [&shop, &old, &other].map(|api| api.get(&format!("{path}/result")).status);
     assert_eq!((statuses, shop.get(&path).status), ([200, 403, 404], 403));
+    let large = json!({"kind": "unkept", "payload": "x".repeat(5_000)}).to_string();
+    let large = job(&shop.post("/v1/jobs?wait=20s", &large), 200, "completed");
+    assert!(large["result_not_kept"].to_string().contains("of 5002 bytes was not kept"), "{large}");
+    assert_eq!(done["result_not_kept"], Value::Null);
     let dead =
         shop.post("/v1/jobs?wait=20s", r#"{"kind":"boom","payload":{"msg":"no stock"},"max_attempts":1}"#);
     assert!(job(&dead, 200, "dead")["error"]["message"].to_string().contains("no stock"), "{dead:?}");
@@ -75,6 +80,32 @@ fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
         assert_eq!(job(&old.post(&path, "{}"), 409, state)["result"], "conflict");
     }
 
+    // A newer job takes the id of one that runs, or that waits for its retry.
+    for (kind, first, state, newer) in [
+        ("nap", json!({"ms": 3_600_000}), "running", json!({"ms": 0})),
+        ("boom", json!({"msg": "again"}), "scheduled", json!({"msg": "newer"})),
+    ] {
+        let body = |payload, attempts| {
+            json!({"kind": kind, "id": kind, "id_until": "started", "payload": payload, "max_attempts": attempts})
+                .to_string()
+        };
+        thread::scope(|scope| {
+            let waits = scope.spawn(|| shop.post("/v1/jobs?wait=25s", &body(&first, 2)));
+            let is_there = || (local.get(&format!("/v1/jobs/{kind}")).json()["state"] == state).then_some(());
+            eventually("the first job has started", SOON, is_there);
+            assert_eq!(shop.post("/v1/jobs?wait=20s", &body(&newer, 1)).status, 200);
+            let renamed = here.all_jobs(&["--kind", kind, "--state", state]).remove(0)["id"].clone();
+            here.ok(&["job", "cancel", renamed.as_str().expect("an id")]);
+            assert_eq!(job(&waits.join().expect("an answer"), 200, "cancelled")["id"], renamed);
+        });
+    }
+
+    assert_eq!(shop.post("/v1/jobs", r#"{"kind":"unkept","id":"old","delay":"1h"}"#).status, 201);
+    job(
+        &shop.post("/v1/jobs?wait=20s", r#"{"kind":"unkept","id":"old","on_conflict":"replace"}"#),
+        200,
+        "completed",
+    );
     // Only a job that is awaited from the start outlasts its retention.
     job(&shop.post("/v1/jobs?wait=20s", r#"{"kind":"unkept"}"#), 200, "completed");
     assert_eq!(shop.post("/v1/jobs", r#"{"kind":"unkept","id":"gone"}"#).status, 201);
@@ -100,7 +131,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
     assert_eq!(local.post("/v1/jobs", r#"{"kind":"a","id":"x","delay":"1h"}"#).status, 201);
     assert_eq!(revoked.get("/v1/jobs/x/result").status, 202);
     let mut first = begin(&revoked, "/v1/jobs/x/result?wait=25s");
-    let mut waiting: Vec<_> = (1..256).map(|_| begin(&local, "/v1/jobs/x/result?wait=25s")).collect();
+    let mut waiting: Vec<_> = (0..127).map(|_| begin(&local, "/v1/jobs/x/result?wait=25s")).collect();
     // On a busy machine, this request can overtake one of those.
     eventually("a request finds no place to wait", SOON, || {
         let mut more = begin(&local, "/v1/jobs/x/result?wait=25s");
@@ -112,6 +143,17 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
         early.filter(|early| early.status == 202 && early.head.contains("retry-after: 1"))
     });
     job(&local.get("/v1/jobs/x"), 200, "scheduled");
+    let other = local.with_token(&here, "other", &["--role", "result"]);
+    let whole = other.get("/v1/jobs/x/result?wait=50ms");
+    assert!(
+        whole.status == 202 && !whole.head.contains("retry-after"),
+        "another token has a place: {whole:?}"
+    );
+    // A client that has only closed its own side still gets the answer.
+    let mut closed = begin(&other, "/v1/jobs/x/result?wait=25s");
+    closed.shutdown(Shutdown::Write).expect("closed");
+    let early = Answer::read(&mut closed);
+    assert!(early.status == 202 && early.head.contains("retry-after: 1"), "{early:?}");
     here.ok(&["token", "revoke", "revoked"]);
     eventually("the token is revoked", SOON, || {
         (revoked.get("/v1/jobs/x/result").status == 401).then_some(())

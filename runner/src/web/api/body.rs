@@ -21,6 +21,8 @@ const BODY_WITHIN: Duration = Duration::from_secs(10);
 /// How many bytes of a refused request are still read, and for how long.
 const DISCARDED_MAX: usize = 32 << 20;
 const DISCARD_FOR: Duration = Duration::from_secs(1);
+/// Other values of `Content-Encoding` are ignored: some clients put their charset or the content type there.
+const COMPRESSIONS: [&str; 7] = ["gzip", "x-gzip", "deflate", "br", "zstd", "compress", "x-compress"];
 
 /// Reads a body of JSON in UTF-8, without a byte order mark. Many clients name another charset for plain ASCII, so the bytes decide.
 ///
@@ -66,12 +68,9 @@ pub(crate) async fn read(
             format!("expected the header `Content-Type: {wanted}`, got {kind:?}"),
         ));
     }
-    let mut encodings =
-        headers.get_all(CONTENT_ENCODING).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
-    // Some clients put their charset here.
-    if let Some(name) =
-        encodings.find(|name| !["", "identity", "utf-8", "utf8"].contains(&&*name.to_ascii_lowercase()))
-    {
+    let encodings = headers.get_all(CONTENT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    let is_compression = |name: &&str| COMPRESSIONS.iter().any(|known| name.eq_ignore_ascii_case(known));
+    if let Some(name) = encodings.flat_map(|names| names.split(',')).map(str::trim).find(is_compression) {
         let detail = format!("expected a body without Content-Encoding, got {name:?}: send it uncompressed");
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
     }

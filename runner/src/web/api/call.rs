@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::access::tokens::{Caller, Role};
 use super::body::{discard, read_json};
+use super::patient::Open;
 use super::query::Query;
 use super::routes::{Needs, Route};
 use super::{Api, BODIES_KIB_MAX, OpenedStore, Problem, REQUEST_TIMEOUT};
@@ -39,6 +40,9 @@ pub(crate) struct Call {
     room: Option<OwnedSemaphorePermit>,
     /// Its place among the requests. The answer keeps it until it is sent.
     place: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    /// Counts it among the waiting requests of its token.
+    waiter: Option<Arc<()>>,
+    pub(super) open: Option<Open>,
     pub(super) began: Monotonic,
 }
 
@@ -112,9 +116,17 @@ impl Call {
         caller_of(&self.api, &self.headers).await.map(drop)
     }
 
-    /// Frees the body, and moves the request to a place among those that wait. False if there is none.
+    /// Frees the body, and moves the request to a place among those that wait. False if there is none for its token,
+    /// which may not have more places than stay free for others.
     pub(super) fn begin_waiting(&mut self) -> bool {
         (self.body, self.room) = (Bytes::new(), None);
+        let name = self.caller.as_ref().map(|caller| Arc::clone(&caller.name)).unwrap_or_default();
+        let waiter = self.waiter.insert(Arc::clone(self.api.waiters.lock().entry(name).or_default()));
+        // The map has one reference.
+        if Arc::strong_count(waiter) - 1 > self.api.waiting.available_permits() {
+            self.waiter = None;
+            return false;
+        }
         let place = Arc::clone(&self.api.waiting).try_acquire_owned();
         place.map(|place| *self.place.lock() = Some(place)).is_ok()
     }
@@ -189,6 +201,8 @@ async fn answer_in_time(
             body,
             room,
             place,
+            waiter: None,
+            open: parts.extensions.get().cloned(),
             began,
         })
     };

@@ -109,8 +109,9 @@ async fn serve_connection(
             Box::new(stream)
         }
     };
-    let stream = TokioIo::new(Patient::new(stream, place.clone()));
-    let service = service_fn(move |request: Request<Incoming>| {
+    let (stream, open) = Patient::new(stream, place.clone());
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(open.clone());
         let (busy, answer) = (place.busy(), dispatch.clone().answer(request.map(Body::new)));
         // The body owns the guard, so that a streamed answer keeps its connection busy.
         let keep_busy = move |error: axum::Error| {
@@ -124,7 +125,7 @@ async fn serve_connection(
     http.header_read_timeout(None).half_close(true);
     http.max_header_size(HEAD_BYTES_MAX).max_buf_size(HEAD_BYTES_MAX);
     // A client that goes away is no fault of ours.
-    let _ = http.serve_connection(stream, service).await;
+    let _ = http.serve_connection(TokioIo::new(stream), service).await;
 }
 
 impl Listener {

@@ -38,17 +38,27 @@ pub(super) struct Keyed {
     witness: usize,
 }
 
-/// The last keys that this runner has accepted, with the hashes of their jobs. The store can't show a job of the same key
+/// The last keys that this runner has accepted. The store can't show a job of the same key
 /// that is in another queue or in the spool, has another id, or has no record.
 #[derive(Default)]
-pub(super) struct RecentKeys(Mutex<[HashMap<String, (String, Monotonic)>; 2]>);
+pub(super) struct RecentKeys(Mutex<[HashMap<String, Recent>; 2]>);
+
+#[derive(Clone)]
+struct Recent {
+    jobs: String,
+    /// For each job, whether its id is known to belong to this request.
+    is_own: Vec<bool>,
+    at: Monotonic,
+}
 
 /// Adds a warning to the answer if the request has the header, although its repeat can't be recognized. A refusal would break
 /// programs that send the header with every request.
 pub(super) fn warned(headers: &HeaderMap, mut answer: Answer) -> Answer {
     const TEXT: &str =
         "299 hourhand \"Idempotency-Key cannot make this request safe to repeat: look at the jobs first\"";
-    answer.headers.extend(headers.contains_key(HEADER).then_some((WARNING, HeaderValue::from_static(TEXT))));
+    answer.headers.extend(
+        matches!(key_of(headers), Ok(Some(_)) | Err(_)).then_some((WARNING, HeaderValue::from_static(TEXT))),
+    );
     answer
 }
 
@@ -65,9 +75,10 @@ fn reused(done: &str) -> Problem {
     Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
 }
 
-/// The key of a request, without the quotes of a structured header (RFC 8941).
+/// The key of a request, without the quotes of a structured header (RFC 8941). An empty one is none.
 fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
-    let mut values = headers.get_all(HEADER).iter();
+    let mut values =
+        headers.get_all(HEADER).iter().filter(|value| !matches!(value.as_bytes(), b"" | b"\"\""));
     let Some(value) = values.next() else { return Ok(None) };
     let key = value.to_str().ok().filter(|_| values.next().is_none()).unwrap_or_default();
     let key =
@@ -84,7 +95,16 @@ fn hashed(bytes: usize, text: impl AsRef<[u8]>) -> String {
     hex(&Sha256::digest(text)[..bytes])
 }
 
-/// What a repeat has in common with its request. It may have another order of keys, and another `traceparent`.
+/// The hash of a payload: of its value if it is JSON.
+fn payload_hash(payload: &[u8]) -> String {
+    let Ok(mut value) = serde_json::from_slice::<serde_json::Value>(payload) else {
+        return hashed(16, payload);
+    };
+    value.sort_all_objects();
+    hashed(16, value.to_string())
+}
+
+/// What a repeat has in common with its request. It may have other spaces, another order of keys, and another `traceparent`.
 fn content(job: &NewJob) -> serde_json::Value {
     let NewJob { id, kind, queue, priority, max_attempts, timeout_ms, on_conflict, .. } = job;
     let due = match job.due {
@@ -102,7 +122,7 @@ fn content(job: &NewJob) -> serde_json::Value {
         on_conflict,
         due,
         meta,
-        hashed(16, &job.payload)
+        payload_hash(&job.payload)
     ])
 }
 
@@ -138,8 +158,8 @@ impl Keyed {
         store: &dyn FindJobs,
         jobs: &[NewJob],
     ) -> Result<(), Problem> {
-        let is_same = match recent.jobs_of(&self.key) {
-            Some(jobs) => Some(jobs == self.jobs),
+        let is_same = match recent.get(&self.key) {
+            Some(first) => Some(first.jobs == self.jobs),
             // The store keeps the job that it has, and `confirm` finds it.
             None if jobs.len() == 1 => None,
             // While the store is unavailable, the jobs go to the spool.
@@ -160,14 +180,23 @@ impl Keyed {
         answers: &mut [Accepted],
     ) -> Result<(), Problem> {
         let is_new = |answer: &Accepted| matches!(answer, Accepted::Stored(it) if it.disposition == Disposition::Created);
-        let (created, mut is_accepted) = (answers.iter().filter(|answer| is_new(answer)).count(), false);
+        let (created, first) =
+            (answers.iter().filter(|answer| is_new(answer)).count(), recent.get(&self.key));
+        let first = first.filter(|first| first.jobs == self.jobs);
+        let (mut is_accepted, mut is_own) = (created > 0, vec![false; jobs.len()]);
         for (index, (job, answer)) in jobs.iter().zip(answers).enumerate() {
+            is_own[index] = is_new(answer);
             if let Accepted::Stored(answer) = answer
                 && (answer.disposition == Disposition::Conflict
                     || (answer.disposition == Disposition::Kept && index == self.witness))
             {
-                match self.is_stored(store, job).await? {
-                    Some(true) => answer.disposition = Disposition::Kept,
+                // The id belongs to an earlier job of the same array.
+                if jobs[..index].iter().any(|other| other.id == job.id && other.queue == job.queue) {
+                    continue;
+                }
+                let is_known = first.as_ref().is_some_and(|first| first.is_own.get(index) == Some(&true));
+                match if is_known { Some(true) } else { self.is_stored(store, job).await? } {
+                    Some(true) => (answer.disposition, is_own[index]) = (Disposition::Kept, true),
                     Some(false) if created == 0 => return Err(reused("nothing was enqueued")),
                     Some(false) => {
                         return Err(reused(&format!("{created} of these jobs were enqueued all the same")));
@@ -177,8 +206,8 @@ impl Keyed {
             }
             is_accepted |= index == self.witness;
         }
-        if is_accepted {
-            recent.add(self.key, self.jobs);
+        if is_accepted && first.is_none() {
+            recent.add(self.key, Recent { jobs: self.jobs, is_own, at: monotonic() });
         }
         Ok(())
     }
@@ -196,16 +225,16 @@ impl Keyed {
 }
 
 impl RecentKeys {
-    fn jobs_of(&self, key: &str) -> Option<String> {
-        let (jobs, at) = self.0.lock().iter().find_map(|keys| keys.get(key).cloned())?;
-        (monotonic() < at + RECENT_FOR).then_some(jobs)
+    fn get(&self, key: &str) -> Option<Recent> {
+        let recent = self.0.lock().iter().find_map(|keys| keys.get(key).cloned());
+        recent.filter(|recent| monotonic() < recent.at + RECENT_FOR)
     }
 
-    fn add(&self, key: String, jobs: String) {
+    fn add(&self, key: String, recent: Recent) {
         let [newer, older] = &mut *self.0.lock();
         if newer.len() >= RECENT_KEYS {
             *older = std::mem::take(newer);
         }
-        newer.insert(key, (jobs, monotonic()));
+        newer.insert(key, recent);
     }
 }

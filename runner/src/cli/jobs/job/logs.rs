@@ -13,7 +13,8 @@ use crate::cli::jobs::outage::Outage;
 use crate::cli::print::output::Out;
 use crate::json::job_out::LogOut;
 use crate::operate::exit::{CliError, ExitCode};
-use crate::operate::find::{find, find_same};
+use crate::operate::find::find;
+use crate::operate::follow::find_same;
 
 /// The pause between two reads.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

@@ -5,7 +5,7 @@ use hourhand_core::job::{BatchScope, Job, JobView, Key};
 use hourhand_store::ListQuery;
 use http::StatusCode;
 
-use crate::json::job_out::{JobOut, List};
+use crate::json::job_out::{JobOut, List, unkept_note};
 use crate::json::waits_out::WaitOut;
 use crate::operate::find::no_job;
 use crate::operate::search::{FoundJobs, Wanted, search, search_each};
@@ -87,9 +87,9 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
         if view.job.source.starts_with("job:") {
             view.job.source = "job".to_owned();
         }
-        // It may name jobs of other queues that were not enqueued.
+        // The store's part may name jobs of other queues that were not enqueued.
         let completed = view.history.iter_mut().filter(|event| event.event == "completed");
-        completed.for_each(|event| event.message = None);
+        completed.for_each(|event| event.message = unkept_note(event).map(str::to_owned));
         // Why a database was unavailable: that names its server and its user.
         let released = view.history.iter_mut().filter(|event| event.event == "released");
         let of_databases =

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
@@ -38,7 +39,7 @@ pub(crate) async fn show(mut call: Call) -> Result<Answer, Problem> {
     if view.state.is_finished() || monotonic() >= until {
         return answer(&call, view).await;
     }
-    let job = Followed::seen(&view.job);
+    let job = Followed::seen(&view);
     drop(view);
     wait(&mut call, job, until).await
 }
@@ -50,9 +51,10 @@ pub(super) fn until(call: &Call) -> Result<Option<Monotonic>, Problem> {
     Ok(ms.map(|ms| call.began + Duration::from_millis(ms).min(WAIT_MAX)))
 }
 
-/// Answers with the job at its end, or at `until`. The answer comes earlier if the API stops or too many requests wait.
+/// Answers with the job at its end, or at `until`. The answer comes earlier if the API stops, too many requests wait, or
+/// the client has closed its side.
 pub(super) async fn wait(call: &mut Call, mut job: Followed, until: Monotonic) -> Result<Answer, Problem> {
-    let (has_place, opened) = (call.begin_waiting(), call.store()?);
+    let (mut may_wait, opened) = (call.begin_waiting(), call.store()?);
     let (mut ended, mut stopping) =
         (call.api.status.ends.watch(&job.place.id), call.api.stopping.subscribe());
     loop {
@@ -64,7 +66,7 @@ pub(super) async fn wait(call: &mut Call, mut job: Followed, until: Monotonic) -
         };
         check_job(&view, call.caller()?)?;
         let is_over = view.state.is_finished() || monotonic() >= until;
-        if is_over || !has_place || *stopping.borrow_and_update() {
+        if is_over || !may_wait || *stopping.borrow_and_update() {
             call.check_token_again().await?;
             let answer = answer(call, view).await?;
             return Ok(if is_over { answer } else { early(answer) });
@@ -77,6 +79,7 @@ pub(super) async fn wait(call: &mut Call, mut job: Followed, until: Monotonic) -
             () = sleep_until(until.min(monotonic() + job.pause().max(shared)).into()) => {}
             _ = ended.changed() => {}
             _ = stopping.changed() => {}
+            Some(_) = OptionFuture::from(call.open.as_mut().map(|open| open.0.changed())) => may_wait = false,
         }
     }
 }
