@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::canaries::canary_keeper;
 use self::liveness::heartbeat::Heartbeat;
+use self::outbox::OutboxDrainer;
 use self::process::stopping::StopSignals;
 use self::process::systemd::{Reported, ServiceManager};
 use self::process::{reload, starting};
@@ -58,13 +59,21 @@ pub struct Runner {
     events: Option<Arc<dyn RunnerEvents>>,
     reread: Option<Reread>,
     warns: bool,
+    drains_outboxes: bool,
     status: RunnerStatus,
 }
 
 impl Runner {
     /// Creates a runner with these settings.
     pub fn new(settings: RunSettings) -> Self {
-        Self { settings, events: None, reread: None, warns: true, status: RunnerStatus::default() }
+        Self {
+            settings,
+            events: None,
+            reread: None,
+            warns: true,
+            drains_outboxes: false,
+            status: RunnerStatus::default(),
+        }
     }
 
     /// Reports each run to `events`.
@@ -77,6 +86,12 @@ impl Runner {
     #[must_use]
     pub fn rereading(self, reread: Reread) -> Self {
         Self { reread: Some(reread), ..self }
+    }
+
+    /// Makes the runner drain the outbox tables of its databases. A runner with a store for trials must not take their rows.
+    #[must_use]
+    pub fn draining_outboxes(self) -> Self {
+        Self { drains_outboxes: true, ..self }
     }
 
     /// Turns off the warnings about the store's configuration.
@@ -112,7 +127,7 @@ impl Runner {
         parts: oneshot::Sender<Parts>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerEnd> {
-        let Self { settings, events, reread, warns, status } = self;
+        let Self { settings, events, reread, warns, drains_outboxes, status } = self;
         let mut signals = StopSignals::new()?;
         let hang_up = hang_up()?;
         let operator = Arc::new(setup::operator_for_runner(&settings.operator)?);
@@ -139,8 +154,13 @@ impl Runner {
         let (core, outcomes) = Core::new(&settings, started, store, guests, events, &status, &loops)?;
         canary_keeper::read_first(&core.link, &core.executor.served).await;
         let (spool, spool_wanted) = watch::channel(reload::drained(&settings.spool));
+        let outboxes = if drains_outboxes {
+            OutboxDrainer::all(&settings, &core.link, &core.heartbeat)
+        } else {
+            Vec::new()
+        };
         let Loops { mut serving, mut completer, idle } =
-            core.start_loops(&settings, outcomes, spool_wanted, &status, &loops);
+            core.start_loops(outcomes, spool_wanted, outboxes, &status, &loops);
         if let Some(hang_up) = hang_up {
             let monitored = loops.enter("hang-up");
             serving.spawn(reload::reload_at(

@@ -25,12 +25,10 @@ impl OwnRunner {
     /// When its thread cannot start.
     pub(super) fn start(
         what: &'static str,
-        mut settings: RunSettings,
+        settings: RunSettings,
         kind: Option<&Name>,
         events: Option<Arc<dyn RunnerEvents>>,
     ) -> Result<Self, CliError> {
-        // Its store or its namespace is thrown away afterwards.
-        settings.operator.databases.values_mut().for_each(|database| Arc::make_mut(database).outbox = None);
         let runner = Runner::new(settings).with_events(events).without_warnings().start();
         let runner = runner
             .map_err(|error| CliError::failed(format!("cannot make a runner for {what}: {error:#}")))?;

@@ -148,9 +148,9 @@ impl Core {
     /// Spawns the loops. `spool` holds the spool that the runner drains, if any.
     pub(super) fn start_loops(
         &self,
-        settings: &RunSettings,
         outcomes: OutcomeReceiver,
         spool: watch::Receiver<Option<Spool>>,
+        outboxes: Vec<OutboxDrainer>,
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> Loops {
@@ -197,7 +197,7 @@ impl Core {
             SpoolDrainer::new(link(), heartbeat(), shutdown(), spool_waits.clone(), monitored("spool"));
         serving.spawn(drainer.run(spool));
         let mut sources = vec![spool_waits];
-        for drainer in OutboxDrainer::all(settings, &self.link, &self.heartbeat) {
+        for drainer in outboxes {
             sources.push(drainer.may_have_rows.clone());
             serving.spawn(drainer.run(shutdown(), monitored("outbox")));
         }

@@ -13,7 +13,7 @@ use crate::projects::dev::Session;
 fn only_a_runner_of_the_real_store_drains_and_until_idle_drains_first() {
     let shop = Shop::with_outbox(StoreKind::Sqlite, Sqlite.start());
     // More than a batch, and no job for this runner before the last row.
-    let mut rows: Vec<_> = (0..600).map(|n| enqueue(order(&format!("order-{n}")))).collect();
+    let mut rows: Vec<_> = (0..1_100).map(|n| enqueue(order(&format!("order-{n}")))).collect();
     rows.push(enqueue(shop.writing("write", "last")));
     shop.insert(&rows);
 
@@ -24,12 +24,16 @@ fn only_a_runner_of_the_real_store_drains_and_until_idle_drains_first() {
     fs::copy(shop.here.dir.path().join("hourhand.toml"), folder.dir.path().join("hourhand.toml")).unwrap();
     fs::write(folder.handlers().join("count.sql"), "select count(*) from hourhand_outbox").unwrap();
     folder.manifest("count", "allow.sql.shop = 'read'");
+    let dev_store = folder.dir.path().join(".hourhand/dev.db");
     let mut dev = Session::start(folder, &["handlers"]);
     assert_eq!(dev.result_of("count {}")["outcome"], "completed");
+    // A drainer would look at the table many times before this job ends.
+    let store = format!("sqlite://{}", dev_store.display());
+    shop.here.ok(&["enqueue", "count", "{}", "--delay", "1s", "--wait", "--store", &store]);
     dev.stop();
     drop(observer);
-    assert_eq!(shop.rows_in(WAITING), 601);
+    assert_eq!(shop.rows_in(WAITING), 1_101);
 
     shop.here.ok(&["run", "--handlers", "handlers", "--until-idle"]);
-    assert_eq!((shop.rows_in(SENT), shop.writes("last")), (601, 1));
+    assert_eq!((shop.rows_in(SENT), shop.writes("last")), (1_101, 1));
 }
