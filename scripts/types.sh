@@ -33,5 +33,6 @@ node "$pyright/index.js" --pythonversion 3.11 scripts/peers/*.py scripts/native.
     "$pip/bin/ruff" format --no-cache --config sdk/python/pyproject.toml --check sdk/python $handlers
     "$pip/bin/ruff" check --no-cache sdk/python
     "$pip/bin/ruff" check --no-cache --config sdk/python/pyproject.toml --config 'src = ["examples/python", "examples/checkout"]' $handlers
-    node "$biome/bin/biome" check --error-on-warnings --indent-style=space --line-width=120 --json-formatter-enabled=false sdk/js tests/clients/*.mjs $handlers
+    node "$biome/bin/biome" check --error-on-warnings --indent-style=space --line-width=120 --json-formatter-enabled=false sdk/js tests/clients/*.mjs \
+        examples/typescript scripts/peers/handlers tests/e2e/languages tests/e2e/databases/values
 }

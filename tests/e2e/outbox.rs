@@ -1,7 +1,7 @@
 //! The outbox table, on real databases. This file has the set-up: a [`Shop`] with that table, and the application's side of it.
 
-mod cancels;
 mod bad_rows;
+mod cancels;
 mod faults;
 mod losses;
 mod operating;

@@ -1,8 +1,8 @@
 //! What is shipped: sources, pages, packages, and compatibility with releases.
 
 pub(crate) mod architecture;
-mod clients;
 mod checkout;
+mod clients;
 mod cookbook;
 pub(crate) mod demo;
 pub(crate) mod docker;

@@ -195,14 +195,14 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &[]);
     let web = Web::start(|seen| match job_of(seen) {
         job if job["payload"] == "bad" => Reply::status(422),
-        job if job["payload"] == "long" => Reply::status(if job["attempt"] == 23 { 204 } else { 503 }),
+        job if job["payload"] == "long" => Reply::status(if job["attempt"] == 30 { 204 } else { 503 }),
         job => Reply::status(if job["attempt"] == 1 { 503 } else { 204 }),
     });
     settings(&here, "");
     put(
         &here,
         "hook.toml",
-        format!("retry = {{ base = '1ms', max = '1ms', attempts = 23 }}\n{}", table(&web.url("/"))),
+        format!("retry = {{ base = '1ms', max = '1ms', attempts = 30 }}\n{}", table(&web.url("/"))),
     );
     let _runner = here.runner(&[]);
     // The one id of all requests that this command leads to.
@@ -245,9 +245,9 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
         let id = |seen: &Seen| seen.header("webhook-id").unwrap().to_owned();
         web.seen()[before..].iter().map(id).collect::<Vec<_>>()
     });
-    assert_eq!(first, vec![first[0].clone(); 23]);
+    assert_eq!(first, vec![first[0].clone(); 30]);
     assert_eq!(second[..20], vec![second[0].clone(); 20]);
-    assert!(second.len() == 23 && !second.contains(&first[0]), "{first:?} {second:?}");
+    assert!(second.len() == 30 && !second.contains(&first[0]), "{first:?} {second:?}");
 }
 
 #[test]

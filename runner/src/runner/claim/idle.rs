@@ -41,7 +41,8 @@ impl IdleWatch {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let looks_again = monotonic().duration_since(looked) >= LOOK_AGAIN_EVERY;
-            let may_come = self.sources.iter().any(|has_jobs| has_jobs.load(SeqCst)) || !self.link.slots.looked.load(SeqCst);
+            let may_come = self.sources.iter().any(|has_jobs| has_jobs.load(SeqCst))
+                || !self.link.slots.looked.load(SeqCst);
             if !may_come && matches!(self.has_nothing_left(looks_again).await, Ok(true)) {
                 tracing::info!("no jobs left");
                 return;

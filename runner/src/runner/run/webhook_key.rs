@@ -3,6 +3,8 @@
 use hourhand_core::job::State;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
+use hourhand_store::JobRef;
+use hourhand_store::checks::lasting_name;
 
 use super::executor::Executor;
 use super::receipt::key_of;
@@ -25,17 +27,18 @@ pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
 
 /// A number that the job has not had before its last completion: the time of that completion, or 0 if there is none.
 ///
-/// A full history may have dropped the completion. Then it is the time of this claim, because an earlier key would make the
-/// application skip the work.
+/// The full history of a retried job may have dropped the completion. Then it is the time of this claim, because an earlier
+/// key would make the application skip the work.
 async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let views = tokio::select! {
         views = views_of(executor, job) => views.ok()?,
         _ = job.stop.stopped() => return None,
     };
     let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
-    let (events, otherwise) = match history.len() < HISTORY_FIRST + HISTORY_LAST {
-        true => (history, 0),
-        false => (&history[HISTORY_FIRST..], job.taken_ms),
+    let is_full = history.len() >= HISTORY_FIRST + HISTORY_LAST;
+    let (events, otherwise) = match is_full && was_requeued(executor, job).await? {
+        true => (&history[HISTORY_FIRST..], job.taken_ms),
+        false => (history, 0),
     };
     let completed = events.iter().filter(|event| event.event == State::Completed.as_str());
     // A later completion is that of an attempt that has overtaken this one.
@@ -46,4 +49,12 @@ async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
             .max()
             .unwrap_or(otherwise),
     )
+}
+
+async fn was_requeued(executor: &Executor, job: &ActiveJob) -> Option<bool> {
+    let place =
+        JobRef { queue: job.job.queue.clone(), id: lasting_name(&job.job.id, job.current_lease().record) };
+    let store = executor.link.store.clone();
+    let life = executor.state.io.spawn(async move { store.life(&place).await }).await.ok()?.ok()?;
+    Some(life.is_none_or(|life| life.was_requeued))
 }
