@@ -113,7 +113,11 @@ pub fn operator_for_replays(settings: &OperatorSettings) -> Operator {
 /// The same with the secrets that can be read here, so that one of the wrong form is found.
 pub fn operator_with_known_secrets(settings: &OperatorSettings) -> Operator {
     let variable = |name: &str| std::env::var(name).ok();
-    let (operator, _) = settings.resolve_some(variable, secret_source::read_file);
+    // A named pipe would block.
+    let file = |path: &Path| {
+        if path.is_file() { secret_source::read_file(path) } else { Err(std::io::ErrorKind::NotFound.into()) }
+    };
+    let (operator, _) = settings.resolve_some(variable, file);
     operator.with_real_dirs(|dir| std::fs::canonicalize(dir))
 }
 

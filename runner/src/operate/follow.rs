@@ -61,14 +61,14 @@ impl Followed {
     pub(crate) fn seen(view: &JobView) -> Self {
         let job = &view.job;
         let yields_early = id_until(&job.meta) == Some(IdUntil::Started);
-        let may_leave_no_record = view.state == State::Running && !job.is_awaited();
         Self {
             place: JobRef { queue: job.queue.clone(), id: job.id.clone() },
             source: job.source.clone(),
             enqueued_ms: Some(job.enqueued_ms),
             due_ms: view.due_ms,
             yields_early,
-            is_replaceable: !(may_leave_no_record || yields_early && view.attempt > 0),
+            // Also if it runs: it can fail and be replaced between two reads.
+            is_replaceable: !(yields_early && view.attempt > 0),
             pause: PAUSES.0,
         }
     }

@@ -39,7 +39,18 @@ function assertHas(actual, expected) {
 }
 
 describe("calls", { concurrency: 8 }, () => {
-  for (const { name, call: method, args, answers, tries, request, returns, error, timeout_ms } of cases.calls) {
+  for (const {
+    name,
+    call: method,
+    args,
+    answers,
+    tries,
+    request,
+    returns,
+    error,
+    timeout_ms,
+    last_target,
+  } of cases.calls) {
     test(name, async (t) => {
       const seen = [];
       const client = new Client({ url: await serve(t, answers, seen), token: "secret\n", timeout: timeout_ms });
@@ -53,6 +64,7 @@ describe("calls", { concurrency: 8 }, () => {
         assert.doesNotMatch(inspect(thrown, { depth: 9 }), /secret/);
       } else assertHas(await called, native(returns));
       if (tries !== undefined) assert.equal(seen.length, tries);
+      if (last_target) assert.equal(seen.at(-1).url.replace(/&wait=\d+ms$/, ""), last_target);
       for (const { method, url, headers, body } of seen) {
         assert.deepEqual([headers.authorization, body], ["Bearer secret", seen[0].body]);
         assert.equal(headers["content-type"], body ? "application/json" : undefined);

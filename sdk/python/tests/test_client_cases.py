@@ -108,6 +108,8 @@ def test_a_call_ends_as_its_answers_demand(case):
         else:
             assert has(returned := call(**case["args"]), case["returns"]), returned
     assert len(server.seen) == case.get("tries", len(server.seen))
+    if last := case.get("last_target"):
+        assert server.seen[-1].target.partition("&wait=")[0] == last
     for seen in server.seen:
         assert seen.headers["Authorization"] == "Bearer secret" and seen.body == server.seen[0].body
         if request := case.get("request"):

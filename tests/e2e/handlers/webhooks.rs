@@ -99,7 +99,7 @@ fn the_request_is_signed_and_the_response_decides() {
         "output = '1KiB'\nrecord = 'all'\nrecord_without = ['/pin']\nretry = {{ base = '10m', jitter = 0 }}\n\
          [webhook]\nurl = '{}'\nsecret = ['old', 'key']\nheaders = {{ X-Tenant = 'shop' }}\n\
          [allow.secrets]\ntoken = {{ to = '{}', header = 'authorization', format = 'Bearer {{}}' }}\n",
-        web.url("/jobs?code=hush"),
+        web.url("/jobs?v=2&code=hush-hush-hush-hush"),
         web.url("")
     );
     put(&here, "hook.toml", manifest);
@@ -153,7 +153,7 @@ fn the_request_is_signed_and_the_response_decides() {
         let job = here.job_in(status, "dead", LONG);
         let message = job["error"]["message"].as_str().unwrap();
         assert!(
-            message.contains(&format!("{status}: no (secret token) /jobs?(secret webhook.url) yyy"))
+            message.contains(&format!("{status}: no (secret token) /jobs?v=2&code=(secret webhook.url) yyy"))
                 && message.len() < 700,
             "{message}"
         );
@@ -173,7 +173,9 @@ fn the_request_is_signed_and_the_response_decides() {
     assert_eq!(empty.get("payload"), Some(&Value::Null));
 
     let all = web.seen();
-    assert!(all.iter().all(|seen| seen.method == "POST" && seen.target == "/jobs?code=hush"));
+    assert!(
+        all.iter().all(|seen| seen.method == "POST" && seen.target == "/jobs?v=2&code=hush-hush-hush-hush")
+    );
     // The library reads the file `key`. Either secret verifies each request.
     assert_verified(&here, &all);
     for id in [id, "date", "large", "422", "silent"] {
@@ -185,7 +187,10 @@ fn the_request_is_signed_and_the_response_decides() {
     let journal = Stored::open(&store).journal("q", id);
     assert!(journal.contains("webhook-id") && !journal.contains("webhook-signature"), "{journal}");
     assert!(!journal.contains(" 987}") && !journal.contains(":987"), "{journal}");
-    assert!(journal.contains("/jobs?(secret webhook.url)") && !journal.contains("hush"), "{journal}");
+    assert!(
+        journal.contains("/jobs?v=2&code=(secret webhook.url)") && !journal.contains("hush"),
+        "{journal}"
+    );
     let sent_once = |id: &str| web.seen().iter().filter(|seen| job_of(seen)["id"] == id).count() == 1;
     assert!([id, "date", "large", "422"].into_iter().all(sent_once), "a replay sends nothing");
 }
@@ -195,6 +200,7 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &[]);
     let web = Web::start(|seen| match job_of(seen) {
         job if job["payload"] == "bad" => Reply::status(422),
+        job if job["payload"] == "never" => Reply::status(503),
         job if job["payload"] == "long" => Reply::status(if job["attempt"] == 30 { 204 } else { 503 }),
         job => Reply::status(if job["attempt"] == 1 { 503 } else { 204 }),
     });
@@ -248,6 +254,17 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     assert_eq!(first, vec![first[0].clone(); 30]);
     assert_eq!(second[..20], vec![second[0].clone(); 20]);
     assert!(second.len() == 30 && !second.contains(&first[0]), "{first:?} {second:?}");
+
+    // A dead letter keeps its id although its history is full.
+    let before = web.seen().len();
+    for args in [&again("\"never\"")[..], &retry] {
+        here.ok(args);
+        eventually("dead", LONG, || {
+            (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == "dead").then_some(())
+        });
+    }
+    let seen = web.seen().split_off(before);
+    assert!(seen[..45].iter().all(|request| request.header("webhook-id") == seen[0].header("webhook-id")));
 }
 
 #[test]

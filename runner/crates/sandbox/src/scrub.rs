@@ -43,9 +43,10 @@ impl fmt::Debug for Scrub {
 impl Scrub {
     /// The scrubber for the secrets and the `record_without` of these handlers. Allocates nothing if they have neither.
     pub fn new(handlers: &[&Grants]) -> Self {
-        let queries = handlers.iter().filter_map(|grants| grants.webhook.as_ref()?.url.query());
+        let tokens =
+            handlers.iter().flat_map(|grants| &grants.webhook).flat_map(|webhook| webhook.url.tokens());
         let secrets: Vec<SecretGrant> =
-            handlers.iter().flat_map(|grants| &grants.secrets).cloned().chain(queries).collect();
+            handlers.iter().flat_map(|grants| &grants.secrets).cloned().chain(tokens).collect();
         let pointers: Vec<String> = handlers.iter().flat_map(|grants| &grants.hidden).cloned().collect();
         if secrets.is_empty() && pointers.is_empty() {
             return Self(None);

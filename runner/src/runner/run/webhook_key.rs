@@ -36,7 +36,9 @@ async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     };
     let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
     let is_full = history.len() >= HISTORY_FIRST + HISTORY_LAST;
-    let (events, otherwise) = match is_full && was_requeued(executor, job).await? {
+    // After `dead retry`, the id must stay.
+    let has_died = || history[HISTORY_FIRST..].iter().any(|event| event.event == State::Dead.as_str());
+    let (events, otherwise) = match is_full && !has_died() && was_requeued(executor, job).await? {
         true => (&history[HISTORY_FIRST..], job.taken_ms),
         false => (history, 0),
     };

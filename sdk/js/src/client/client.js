@@ -81,7 +81,7 @@ export class Client {
 
   /** @type {(id: string, options?: ResultOptions) => Promise<any>} */
   async result(id, options = {}) {
-    const target = checkedTarget("result", id, options, ["timeout", "signal"]);
+    let target = checkedTarget("result", id, options, ["timeout", "signal"]);
     const end = performance.now() + toMs(options.timeout ?? "30s", "timeout");
     const leftMs = () => Math.max(0, Math.ceil(end - performance.now()));
     for (let everyMs = 50; ; everyMs = Math.min(2 * everyMs, 500)) {
@@ -97,6 +97,8 @@ export class Client {
         signal: options.signal,
       });
       if (status === 200) return resultOf(id, json);
+      // If a newer job has taken its id, the job has another name.
+      if (status === 202) target = { id: json.id ?? target.id, queue: json.queue ?? target.queue };
       if (leftMs() === 0) throw new ResultTimeout(id, json.state ?? undefined);
       await pause(Math.min(Math.max(next - performance.now(), afterMs), leftMs()), options.signal);
     }

@@ -109,7 +109,11 @@ function runnerOf(db) {
   if (db?.beginTransaction && db.execute) {
     return async (strings, ...values) => {
       await (db.promise?.() ?? db).execute(strings.join("?"), values).finally(() => {
-        if (values.length > 1) db.unprepare?.(strings.join("?"));
+        try {
+          if (values.length > 1) db.unprepare?.(strings.join("?"));
+        } catch {
+          // The connection is closed, and the insert has the better error.
+        }
       });
     };
   }

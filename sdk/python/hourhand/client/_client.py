@@ -193,12 +193,12 @@ class Client:
 
     def _ended(self, job: Checked, timeout_s: float) -> Ended:
         """Waits for the end. A job that is missing may still be in the outbox table."""
-        deadline, pauses = monotonic() + timeout_s, _pauses()
+        deadline, pauses, asked = monotonic() + timeout_s, _pauses(), job
         while True:
             began = monotonic()
             wait_s = min(max(deadline - began, 0), _WAIT_S_MAX)
-            target = _target(job, "result", wait=f"{round(wait_s * 1000)}ms")
-            answer = self._connections.exchange("GET", target, b"", began + wait_s + _GRACE_S)
+            path = _target(asked, "result", wait=f"{round(wait_s * 1000)}ms")
+            answer = self._connections.exchange("GET", path, b"", began + wait_s + _GRACE_S)
             if answer.status == 200 and answer.json.get("state") in ("completed", "dead", "cancelled"):
                 return _end_of(job.id, answer.json)
             state = answer.json.get("state") if answer.status == 202 else None
@@ -208,6 +208,9 @@ class Client:
             if left_s <= 0:
                 found = f"is {state}" if state else "does not exist"
                 raise ResultTimeout(f"job {job.id} {found} after a wait of {timeout_s:g} s", job.id)
+            if state:
+                # If a newer job has taken its id, the job has another name.
+                asked = target(answer.json.get("id", asked.id), answer.json.get("queue", asked.keys.get("queue")))
             # The time that the runner has waited counts as a pause.
             pause = max(began + next(pauses) - monotonic(), min(answer.retry_after_s, _RETRY_AFTER_S_MAX))
             sleep(min(pause, left_s))

@@ -139,7 +139,7 @@ fn ignored_by_quartz(fields: &[&str]) -> Vec<String> {
         |part: &str| part.starts_with(char::is_alphabetic) && part.contains('/') && !part.ends_with("/1");
     for place in [MONTH, WEEKDAY].into_iter().filter(|place| fields[*place].split(',').any(steps)) {
         found.push(format!(
-            "the step in {} counts here, but Quartz ignores a step after names: write {}, or leave out the step",
+            "the step in {} counts here, but Quartz ignores a step after names: write {}, or your range without the step",
             fields[place],
             listed(place, fields[place])
         ));

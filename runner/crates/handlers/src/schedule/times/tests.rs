@@ -239,7 +239,7 @@ fn every_name_of_windows_has_a_zone() {
 
 #[test]
 fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
-    let (key, message) = Times::parse("@daily", &"x".repeat(3_000_000)).unwrap_err();
+    let (key, message) = Times::parse("@daily", &*"x".repeat(3_000_000)).unwrap_err();
     assert_eq!(
         (key, &*message),
         ("tz", "expected a time zone such as Europe/Berlin or UTC, got 3000000 bytes")

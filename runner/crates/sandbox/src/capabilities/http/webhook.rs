@@ -20,6 +20,8 @@ use crate::limits::host_usage;
 
 /// The shortest signing key, in bytes.
 const KEY_BYTES_MIN: usize = 16;
+/// The shortest value in a query that counts as a secret, in bytes.
+const TOKEN_BYTES_MIN: usize = 16;
 
 /// The URL of a webhook.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,10 +56,16 @@ impl WebhookUrl {
         self.origin.host.parse().is_ok_and(|host| address::refused(host, private).is_some())
     }
 
-    /// Its query as a secret for the scrubber, because it may contain a token.
-    pub(crate) fn query(&self) -> Option<SecretGrant> {
-        let (name, value) = ("webhook.url".to_owned(), SecretText(self.uri.query()?.to_owned()));
-        Some(SecretGrant { name, value, readable: false, injections: Vec::new() })
+    /// The long values of its query as secrets for the scrubber, because they may be tokens. Short ones may be ordinary words.
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = SecretGrant> {
+        let pairs = self.uri.query().unwrap_or_default().split('&');
+        let values = pairs.map(|pair| pair.split_once('=').map_or(pair, |(_, value)| value));
+        values.filter(|value| value.len() >= TOKEN_BYTES_MIN).map(|value| SecretGrant {
+            name: "webhook.url".to_owned(),
+            value: SecretText(value.to_owned()),
+            readable: false,
+            injections: Vec::new(),
+        })
     }
 }
 
