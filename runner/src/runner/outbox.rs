@@ -13,12 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_sql::Settings;
 use hourhand_sql::outbox::{Drain, Outbox, Row, State, Table};
 use hourhand_store::{Retention, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
+use tokio::sync::watch;
 
 use self::later::{Backlog, Reader};
 use self::mark::{LossWatch, Mark};
@@ -39,6 +42,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(112);
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const COUNT_EVERY: Duration = Duration::from_secs(3);
 const DELETE_AT_LEAST_EVERY: Duration = Duration::from_secs(30);
+/// How long the first claim of a runner waits for the rows from before its start.
+const CATCH_UP_FOR: Duration = Duration::from_secs(3);
 /// The rows of a batch, and the bytes after which it takes no further row.
 const BATCH_ROWS: usize = 1_000;
 const BATCH_BYTES: usize = 8 << 20;
@@ -65,6 +70,8 @@ pub(crate) struct OutboxDrainer {
     watch: Arc<OutboxWatch>,
     /// False while the table is known to have no row that the store lacks.
     pub(crate) may_have_rows: Arc<AtomicBool>,
+    /// Dropped once the rows from before the start are sent, or cannot be.
+    starting: Option<watch::Sender<()>>,
     backlog: Backlog,
     check_at: Monotonic,
     count_at: Monotonic,
@@ -88,6 +95,7 @@ impl OutboxDrainer {
                 losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
                 watch: link.metrics.outboxes.watch(&name),
                 may_have_rows: Arc::new(AtomicBool::new(true)),
+                starting: Some(watch::Sender::new(())),
                 backlog: Backlog::default(),
                 check_at: monotonic(),
                 count_at: monotonic(),
@@ -97,6 +105,14 @@ impl OutboxDrainer {
             })
         };
         settings.operator.databases.values().filter_map(one).collect()
+    }
+
+    /// Resolves when the runner may begin to claim. Cancels may have waited while no runner ran, for jobs that are overdue by now.
+    pub(crate) fn caught_up(all: &[Self]) -> impl Future<Output = ()> + use<> {
+        let starting: Vec<_> =
+            all.iter().flat_map(|drainer| &drainer.starting).map(watch::Sender::subscribe).collect();
+        let ended = join_all(starting.into_iter().map(async |mut starting| drop(starting.changed().await)));
+        tokio::time::timeout(CATCH_UP_FOR, ended).map(drop)
     }
 
     /// Runs until the runner is over.
@@ -121,7 +137,7 @@ impl OutboxDrainer {
                 Err(stop) => {
                     let (why, is_database) = (stop.to_string(), matches!(stop, Stop::Database(_)));
                     if is_database {
-                        self.check_at = monotonic();
+                        (self.check_at, self.starting) = (monotonic(), None);
                     }
                     self.watch
                         .cannot_drain(if is_database { Culprit::Database } else { Culprit::Store }, &why);
@@ -163,6 +179,7 @@ impl OutboxDrainer {
             drain.end().await?;
             self.losses.settled();
             self.watch.drained(counts);
+            self.starting.take_if(|_| !has_more);
         }
         if monotonic() >= self.delete_at {
             self.delete_at = monotonic() + DELETE_AT_LEAST_EVERY.min(self.rules.keep / 2);
@@ -220,7 +237,7 @@ impl OutboxDrainer {
         let mut later = reader.overtakers(&requests).await?;
         let overtakers: Vec<i64> = later.iter().map(|request| request.origin.seq).collect();
         match is_full {
-            true => later.extend(self.backlog.in_time_for(&mut reader, &requests, offset_ms).await?),
+            true => later.extend(self.backlog.deciding(&mut reader, &requests, offset_ms).await?),
             false => self.backlog = Backlog::default(),
         }
         requests.extend(later);

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::FutureExt;
 use hourhand_store::Store;
 use hourhand_util::loop_monitor::LoopMonitor;
 use parking_lot::Mutex;
@@ -174,7 +175,7 @@ impl Core {
             shutdown(),
             (health, monitored("claims")),
         );
-        serving.spawn(claimer.run());
+        serving.spawn(OutboxDrainer::caught_up(&outboxes).then(|()| claimer.run()));
         serving.spawn(listen_to_store(link(), next_due(), heartbeat(), monitored("wakes")));
         let metrics = status.metrics.clone();
         serving.spawn(follow_handlers(executor(), next_due(), heartbeat(), metrics, monitored("handlers")));

@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use hourhand::clock::monotonic;
 use serde_json::json;
 
 use super::{REFUSED, SENT, cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use crate::harness::backing::StoreKind;
+use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
 use crate::harness::waiting::eventually;
 
@@ -23,6 +24,8 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
         let overdue = |id: &str| enqueue(json!({"kind": "echo", "id": id, "delay": "10m"}));
         let mut rows: Vec<_> =
             ["unpaid", "put-off"].into_iter().chain(ids.iter().map(String::as_str)).map(overdue).collect();
+        // These leave their jobs overdue.
+        rows.extend(ids.iter().step_by(7).map(|id| reschedule(id, "11m")));
         rows.extend(ids.iter().map(|id| cancel(id)).chain([reschedule("put-off", "1h")]));
         let earlier = format!("update hourhand_outbox set created_at = {};", shop.ago(20 * 60));
         assert!(shop.writer().tries(&format!("begin; {} {earlier} commit;", shop.insertion(&rows))));
@@ -32,6 +35,34 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
         assert_eq!([&queue["completed"], &queue["cancelled"], &queue["scheduled"]], [1, 700, 1], "{queue:#}");
         assert_eq!(shop.here.job("put-off")["attempt"], 0);
     }
+}
+
+#[test]
+fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full() {
+    let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
+    shop.here.install("echo", "echo");
+    // The module is in the cache afterwards, so the next runner could claim at once.
+    drop(shop.runner());
+    shop.enqueue(&[
+        json!({"kind": "echo", "id": "paid"}),
+        json!({"kind": "echo", "id": "unpaid"}),
+        order("stored"),
+    ]);
+    shop.insert(&[cancel("paid")]);
+    let began = monotonic();
+    let _runner = shop.runner();
+    shop.here.job_in("unpaid", "completed", PATIENCE);
+    // On a slow machine, the runner has rightly stopped waiting.
+    let was_quick = began.elapsed().as_secs() < 3;
+    assert!(shop.here.job("paid")["state"] == "cancelled" || !was_quick);
+
+    let Backing::Redis(server) = &shop.store else { unreachable!() };
+    server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
+    shop.insert(&[enqueue(order("waits")), cancel("stored")]);
+    shop.here.job_in("stored", "cancelled", PATIENCE);
+    server.ask(&["CONFIG", "SET", "maxmemory", "0"]);
+    shop.drained();
+    assert_eq!((shop.rows_in(REFUSED), &shop.here.job("waits")["state"]), (0, &json!("scheduled")));
 }
 
 #[test]
@@ -45,15 +76,18 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
         cancel("newer"),
         enqueue(order("revived")),
         cancel("revived"),
+        enqueue(order("put-off")),
+        reschedule("put-off", "2h"),
         enqueue(order("third")),
         cancel("third"),
         enqueue(again("replace", "third")),
     ]);
     // The runner compares these times with those of the store only roughly.
     let earlier = format!("update hourhand_outbox set created_at = {} where job like '%\"", shop.ago(600));
-    shop.db.sql(&format!("{earlier}newer%'; {earlier}revived%';"));
+    shop.db.sql(&format!("{earlier}newer%'; {earlier}revived%'; {earlier}put-off%';"));
     shop.enqueue(&[again("replace", "newer")]);
     shop.here.ok(&["job", "retry", "revived"]);
+    shop.here.ok(&["job", "reschedule", "put-off", "--at", "2099-01-01T00:00:00Z"]);
     let states = || ["newer", "revived", "third"].map(|id| shop.here.job(id)["state"].clone());
     shop.here.ok(&["outbox", "retry", "--all"]);
     shop.drained();
@@ -72,7 +106,8 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
     let last_sent =
         "select count(distinct sent_at) from hourhand_outbox where sent_at > now() - interval '1 day'";
     eventually("all rows are sent in one batch", PATIENCE, || (shop.db.number(last_sent) == 1).then_some(()));
-    assert_eq!((shop.rows_in(SENT), states()), (7, ["scheduled", "ready", "scheduled"].map(|it| json!(it))));
+    assert_eq!((shop.rows_in(SENT), states()), (9, ["scheduled", "ready", "scheduled"].map(|it| json!(it))));
+    assert_eq!(shop.here.job("put-off")["due_at"], "2099-01-01T00:00:00.000Z");
 }
 
 #[test]

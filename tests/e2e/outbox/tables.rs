@@ -21,6 +21,10 @@ fn the_doctor_names_each_flaw_of_a_table() {
         (alter("alter state drop not null"), "the column state"),
         (policy("select"), "row security"),
         (policy("all"), ""),
+        (
+            policy("all") + "create policy less on hourhand_outbox as restrictive using (seq < 0);",
+            "row security",
+        ),
         ("drop index hourhand_outbox_sent_at".to_owned(), "lacks the index"),
     ];
     let mariadb = vec![
@@ -33,6 +37,12 @@ fn the_doctor_names_each_flaw_of_a_table() {
     ];
     let sqlite = vec![
         (alter("drop column error"), "error"),
+        (
+            "drop index hourhand_outbox_state;".to_owned()
+                + &alter("drop column state")
+                + &alter("add state integer"),
+            "the column state",
+        ),
         ("drop index hourhand_outbox_sent_at".to_owned(), "lacks the index"),
         ("pragma journal_mode = delete".to_owned(), "WAL mode"),
     ];

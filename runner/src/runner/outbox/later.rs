@@ -1,15 +1,15 @@
 //! Finds the cancels and reschedules outside a batch that must follow its rows at once.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
 use hourhand_core::names::Name;
 use hourhand_sql::Error;
 use hourhand_sql::outbox::{Drain, Outbox, Row, State};
 
-use super::request::{ROW_BYTES_MAX, Request};
+use super::request::{Action, ROW_BYTES_MAX, Request};
 
-/// The most waiting changes that a runner notes: about 30 MB.
+/// The most waiting changes that a runner notes: about 40 MB.
 const NOTED_MAX: usize = 1_000_000;
 
 /// Reads rows for a batch. A wrong row is left out: it is refused in its own batch.
@@ -51,8 +51,8 @@ impl Reader<'_> {
 /// The changes that wait in a backlog. Each is read once, not for each batch before it.
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// The hash of an id, and the number of a row.
-    changes: BTreeSet<(u64, i64)>,
+    /// The hash of an id, whether the row is a cancel, and its number.
+    changes: BTreeSet<(u64, bool, i64)>,
     hasher: RandomState,
     /// The last row of the last batch, and the last row that was read.
     passed: i64,
@@ -60,16 +60,16 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// The changes behind a full batch that were inserted in time for a job that is due by now. Otherwise that job would run
-    /// before their turn.
-    pub(super) async fn in_time_for(
+    /// For each job of a full batch that is due soon: its next cancel behind the batch, or else its last reschedule. Otherwise
+    /// the job would run before their turn.
+    pub(super) async fn deciding(
         &mut self,
         reader: &mut Reader<'_>,
         batch: &[Request],
         offset_ms: i64,
     ) -> Result<Vec<Request>, Error> {
-        let urgent: Vec<_> =
-            batch.iter().filter_map(|job| Some((job, job.due_soon_ms(offset_ms)?))).collect();
+        let urgent: HashSet<_> =
+            batch.iter().filter(|job| job.is_due_soon(offset_ms)).map(|job| &job.id).collect();
         let (Some(first), Some(last), false) = (batch.first(), batch.last(), urgent.is_empty()) else {
             return Ok(Vec::new());
         };
@@ -79,25 +79,24 @@ impl Backlog {
         }
         self.passed = last.origin.seq;
         self.read_on(reader).await?;
-        let (mut rows, mut due_of) = (BTreeSet::new(), HashMap::new());
-        for (job, due_ms) in urgent {
-            let hash = self.hasher.hash_one(&job.id);
-            rows.extend(
+        let deciding = |id| {
+            let hash = self.hasher.hash_one(id);
+            let behind = |is_cancel| {
                 self.changes
-                    .range((hash, self.passed.saturating_add(1))..=(hash, i64::MAX))
-                    .map(|(_, seq)| *seq),
-            );
-            due_of.insert(&job.id, due_ms);
-        }
-        let rows = reader.drain.numbered(&Vec::from_iter(rows)).await?;
+                    .range((hash, is_cancel, self.passed.saturating_add(1))..=(hash, is_cancel, i64::MAX))
+            };
+            behind(true).next().or_else(|| behind(false).next_back()).map(|(.., seq)| *seq)
+        };
+        let rows =
+            reader.drain.numbered(&urgent.iter().copied().filter_map(deciding).collect::<Vec<_>>()).await?;
         let mut found = reader.requests(rows).await?;
-        found.retain(|change| due_of.get(&change.id).is_some_and(|due_ms| change.inserted_ms <= *due_ms));
+        found.retain(|change| urgent.contains(&change.id));
         Ok(found)
     }
 
     async fn read_on(&mut self, reader: &mut Reader<'_>) -> Result<(), Error> {
         if self.changes.len() >= NOTED_MAX {
-            self.changes.retain(|(_, seq)| *seq > self.passed);
+            self.changes.retain(|(.., seq)| *seq > self.passed);
         }
         self.read = self.read.max(self.passed);
         let end = reader.drain.last_row().await?;
@@ -105,8 +104,10 @@ impl Backlog {
             let rows = reader.drain.changes(State::Waiting, self.read).await?;
             let last = rows.last().map_or(end, |row| row.seq);
             let noted = reader.requests(rows).await?;
-            self.changes
-                .extend(noted.iter().map(|change| (self.hasher.hash_one(&change.id), change.origin.seq)));
+            for change in noted {
+                let is_cancel = matches!(change.action, Action::Cancel(_));
+                self.changes.insert((self.hasher.hash_one(&change.id), is_cancel, change.origin.seq));
+            }
             self.read = last;
         }
         Ok(())

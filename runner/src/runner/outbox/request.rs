@@ -6,6 +6,7 @@ use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::job::reserved::{self, META_EXPIRES, META_OUTBOX_ROW};
 use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::HistoryEvent;
 use hourhand_sandbox::grants::kind_covers;
 use hourhand_sql::outbox::{Outbox, Row};
 use sha2::{Digest, Sha256};
@@ -18,8 +19,11 @@ pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
 /// A job that a cancel or a reschedule follows is not due before this time has passed, in milliseconds. A job that is due within
 /// it counts as due soon.
 const PARKED_MS: u64 = 60_000;
-/// How much newer than a row an event of a job must seem to count as newer, in milliseconds. The clocks are compared by estimate.
-const CLOCKS_MS: u64 = 20;
+/// How much newer than a row an event of a job must seem to count as newer, in milliseconds. A table may have the start of
+/// the transaction in `created_at`, or whole seconds.
+const NEWER_BY_MS: u64 = 2_000;
+/// What the history has of a change by a row.
+const BY_A_ROW: &str = "by outbox:";
 
 /// A valid row.
 pub(super) struct Request {
@@ -89,27 +93,42 @@ impl Request {
         !matches!(self.action, Action::Enqueue(_, false))
     }
 
-    /// If it enqueues a delayed job with an id that is due soon: when, on the database's clock.
-    pub(super) fn due_soon_ms(&self, offset_ms: i64) -> Option<u64> {
-        let Action::Enqueue(job, true) = &self.action else { return None };
-        let due_ms = match job.due {
-            Due::In(ms) => self.inserted_ms + ms,
-            Due::At(ms) => ms.saturating_add_signed(-offset_ms),
-        };
-        (due_ms > self.inserted_ms && due_ms - self.inserted_ms < self.age_ms() + PARKED_MS).then_some(due_ms)
+    /// Whether it gives a job with an id a delay that has nearly or wholly passed.
+    pub(super) fn is_due_soon(&self, offset_ms: i64) -> bool {
+        match &self.action {
+            Action::Enqueue(job, true) => job.due != Due::NOW && self.is_soon(job.due, offset_ms),
+            Action::Reschedule(_, due) => self.is_soon(*due, offset_ms),
+            Action::Enqueue(_, false) | Action::Cancel(_) => false,
+        }
+    }
+
+    fn is_soon(&self, due: Due, offset_ms: i64) -> bool {
+        self.due_ms(due, offset_ms) < self.due_ms(Due::In(self.age_ms() + PARKED_MS), offset_ms)
+    }
+
+    /// A due time on the store's clock. `offset_ms` turns a time of the database into one of the store.
+    fn due_ms(&self, due: Due, offset_ms: i64) -> u64 {
+        match due {
+            Due::In(ms) => self.inserted_ms.saturating_add_signed(offset_ms) + ms,
+            Due::At(ms) => ms,
+        }
     }
 
     fn age_ms(&self) -> u64 {
         (self.age.0 + self.age.1.elapsed()).as_millis() as u64
     }
 
-    /// A due time that counts from the insert, for a call of the store that is made now.
-    pub(super) fn due_now(&self, due: Due) -> Due {
-        if let Due::In(ms) = due { Due::In(ms.saturating_sub(self.age_ms())) } else { due }
+    /// A due time that counts from the insert, for a call of the store that is made now. A job that `is_changed` by a later row
+    /// must not start between the two calls.
+    pub(super) fn due_now(&self, due: Due, offset_ms: i64, is_changed: bool) -> Due {
+        match due {
+            _ if is_changed && self.is_soon(due, offset_ms) => Due::In(PARKED_MS),
+            Due::In(ms) => Due::In(ms.saturating_sub(self.age_ms())),
+            at => at,
+        }
     }
 
-    /// The job as the store gets it now. `offset_ms` turns a time of the database into one of the store. A job that `is_changed`
-    /// by a later row must not start between the two calls.
+    /// The same for a new job.
     pub(super) fn job_now(&self, job: &NewJob, offset_ms: i64, is_changed: bool) -> NewJob {
         let (mut job, age_ms) = (job.clone(), self.age_ms());
         job.age_ms = age_ms.min(AGE_MS_MAX);
@@ -117,19 +136,14 @@ impl Request {
         if let Some((_, text)) = job.meta.iter_mut().find(|(key, _)| excess_ms > 0 && key == META_EXPIRES) {
             *text = text.parse::<u64>().map_or(1, |ms| ms.saturating_sub(excess_ms).max(1)).to_string();
         }
-        let now_ms = (self.inserted_ms + age_ms).saturating_add_signed(offset_ms);
-        let due_ms = match job.due {
-            Due::In(ms) => self.inserted_ms.saturating_add_signed(offset_ms) + ms,
-            Due::At(ms) => ms,
-        };
-        if is_changed && due_ms < now_ms + PARKED_MS {
+        if is_changed && self.is_soon(job.due, offset_ms) {
             return NewJob { due: Due::In(job.age_ms + PARKED_MS), ..job };
         }
         let is_ordered = matches!(job.key(), Some(Key::Ordering(_)));
         // The jobs of a key run by their due times. With an age, those would vary with the time that each call takes.
         job.due = match job.due {
             Due::In(0) if is_ordered => Due::At(0),
-            _ if is_ordered => Due::At(due_ms),
+            _ if is_ordered => Due::At(self.due_ms(job.due, offset_ms)),
             Due::In(ms) => Due::In(ms.saturating_sub(excess_ms)),
             at => at,
         };
@@ -146,11 +160,18 @@ impl Request {
     }
 
     /// Whether the job was enqueued, or retried by an operator, after this row was inserted. A cancel or a reschedule then doesn't
-    /// mean it, however late or often it is sent.
+    /// mean it, however late or often it is sent. Nor does a reschedule undo a later one of an operator or a program.
     pub(super) fn is_older_than(&self, view: &JobView, offset_ms: i64) -> bool {
-        let is_later = |ms: u64| ms > self.inserted_ms.saturating_add_signed(offset_ms) + CLOCKS_MS;
+        let is_later = |ms: u64| ms > self.due_ms(Due::In(NEWER_BY_MS), offset_ms);
+        let overrules = |event: &&HistoryEvent| match (&*event.event, &self.action) {
+            ("requeued", _) => true,
+            ("rescheduled", Action::Reschedule(..)) => {
+                event.message.as_ref().is_some_and(|by| !by.starts_with(BY_A_ROW))
+            }
+            _ => false,
+        };
         self.is_overtaken_by(&view.job).unwrap_or_else(|| is_later(view.job.enqueued_ms))
-            || view.history.iter().any(|event| event.event == "requeued" && is_later(event.at_us / 1_000))
+            || view.history.iter().filter(overrules).any(|event| is_later(event.at_us / 1_000))
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) struct Sender<'a> {
 impl Sender<'_> {
     /// Sends enqueues together, and then cancels and reschedules together, up to the next row with the id of one of those.
     pub(super) async fn send(&self, drain: &mut Drain, mut requests: &[Request]) -> Result<Refused, Stop> {
-        let (mut refused, changed_later) = (Vec::new(), changed_later(requests));
+        let (mut refused, changed_later, mut full) = (Vec::new(), changed_later(requests), None);
         while !requests.is_empty() {
             let (mut enqueues, mut changes, mut changed) = (Vec::new(), Vec::new(), HashSet::new());
             while let Some(request) = requests.first().filter(|request| !changed.contains(&request.id)) {
@@ -47,13 +47,20 @@ impl Sender<'_> {
                 requests = &requests[1..];
             }
             for call in calls(enqueues, |(_, job)| job.payload.len()) {
-                self.enqueue(drain, call, &changed_later, &mut refused).await?;
+                // A full store still runs its jobs, so their cancels must not wait. The whole batch is sent again later.
+                if full.is_some() {
+                    break;
+                }
+                match self.enqueue(drain, call, &changed_later, &mut refused).await {
+                    Err(stop @ Stop::Store(StoreError::Full(_))) => full = Some(stop),
+                    sent => sent?,
+                }
             }
             for call in changes.chunks(BATCH_MAX) {
-                self.change(drain, call, &mut refused).await?;
+                self.change(drain, call, &changed_later, &mut refused).await?;
             }
         }
-        Ok(refused)
+        full.map_or(Ok(refused), Err)
     }
 
     async fn enqueue(
@@ -110,6 +117,7 @@ impl Sender<'_> {
         &self,
         drain: &mut Drain,
         call: &[(&Request, &Target, Option<Due>)],
+        changed_later: &HashSet<i64>,
         refused: &mut Refused,
     ) -> Result<(), Stop> {
         let found =
@@ -120,7 +128,8 @@ impl Sender<'_> {
             match (found, due) {
                 (Ok(job), None) => cancels.extend(job),
                 (Ok(job), Some(due)) => {
-                    reschedules.extend(job.map(|job| self.reschedule(request, job, *due, &by)))
+                    let is_changed = changed_later.contains(&request.origin.seq);
+                    reschedules.extend(job.map(|job| self.reschedule(request, job, (*due, is_changed), &by)));
                 }
                 (Err(why), _) => refused.push((request.origin.seq, why)),
             }
@@ -138,12 +147,11 @@ impl Sender<'_> {
         &self,
         request: &Request,
         job: JobRef,
-        due: Due,
+        (due, is_changed): (Due, bool),
         by: &str,
     ) -> Result<Option<(i64, String)>, StoreError> {
-        let why = match change_released_all(self.store, &[job], Change::Reschedule(request.due_now(due)), by)
-            .await
-        {
+        let change = Change::Reschedule(request.due_now(due, self.offset_ms, is_changed));
+        let why = match change_released_all(self.store, &[job], change, by).await {
             Ok(verdicts) if verdicts.contains(&Verdict::Asked) => {
                 "a runner has prefetched the job, and did not release it".to_owned()
             }
@@ -197,7 +205,12 @@ fn changed_later(requests: &[Request]) -> HashSet<i64> {
                 );
             }
             Action::Cancel(target) | Action::Reschedule(target, _) => {
-                later.entry(&request.id).or_default().push(target)
+                let others = later.entry(&request.id).or_default();
+                let is_same = |other: &&Target| (&other.kind, &other.queue) == (&target.kind, &target.queue);
+                let is_as_wide =
+                    |other: &&Target| is_same(other) || other.kind.is_none() && other.queue.is_none();
+                rows.extend(others.iter().any(is_as_wide).then_some(request.origin.seq));
+                others.extend((!others.iter().any(is_same)).then_some(target));
             }
         }
     }

@@ -12,6 +12,7 @@ type Flaw = (String, &'static str);
 const TIMES: &str = "expected created_at and sent_at with a time zone and milliseconds: timestamptz, or timestamp(3) in MySQL";
 const ERROR: &str = "expected the type text for the column error";
 const STATE: &str = "expected not null for the column state";
+const POLICY: &str = "row security may hide rows from the runner: give its role a policy `using (true)`, and no restrictive one";
 const INDEXES: &str = "hourhand_outbox lacks the index on (state, seq) or on (sent_at), so each batch reads all rows: `hourhand database schema NAME` prints them";
 const JOURNAL: &str = "it is not in WAL mode, so the application's reads can wait for the runner: run `pragma journal_mode = wal`";
 
@@ -25,28 +26,53 @@ fn faults(dialect: Dialect) -> Vec<Flaw> {
         }
         Dialect::Mysql | Dialect::Sqlite => of_mysql("columns", which),
     };
+    // For how many of select, update and delete the user has such a policy.
+    let verbs = |sort: &str, is: &str| {
+        format!(
+            "(select count(distinct verb) from pg_policy, unnest(array['r', 'w', 'd']) verb \
+             where polrelid = 'hourhand_outbox'::regclass and {sort} polcmd::text in (verb, '*') \
+             and pg_get_expr(polqual, polrelid) {is} 'true' \
+             and exists (select from unnest(polroles) who where case who when 0 then true else pg_has_role(who, 'usage') end))"
+        )
+    };
     match dialect {
         Dialect::Postgres => vec![
-            (column("attname in ('created_at', 'sent_at') and (atttypid <> 'timestamptz'::regtype or atttypmod in (0, 1, 2))"), TIMES),
-            (column("attname = 'error' and atttypmod between 0 and 1003"), ERROR),
-            (column("attname = 'state' and not attnotnull"), STATE),
             (
-                "row_security_active('hourhand_outbox') and 3 > (\
-                 select count(distinct verb) from pg_policy, unnest(array['r', 'w', 'd']) verb \
-                 where polrelid = 'hourhand_outbox'::regclass and polpermissive and polcmd::text in (verb, '*') \
-                 and pg_get_expr(polqual, polrelid) = 'true' \
-                 and exists (select from unnest(polroles) who where case who when 0 then true else pg_has_role(who, 'usage') end))"
-                    .to_owned(),
-                "row security hides rows from the runner: create a policy for its role with `using (true)`",
+                column(
+                    "attname in ('created_at', 'sent_at') and (atttypid <> 'timestamptz'::regtype or atttypmod in (0, 1, 2))",
+                ),
+                TIMES,
+            ),
+            (column("attname = 'error' and atttypmod between 0 and 1003"), ERROR),
+            (
+                column(
+                    "attname = 'state' and not attnotnull and (select relkind <> 'v' from pg_class where oid = attrelid)",
+                ),
+                STATE,
+            ),
+            (
+                format!(
+                    "row_security_active('hourhand_outbox') and ({} < 3 or {} > 0)",
+                    verbs("polpermissive and", "="),
+                    verbs("not polpermissive and", "<>")
+                ),
+                POLICY,
             ),
         ],
         Dialect::Mysql => vec![
-            (column("column_name in ('created_at', 'sent_at') and (data_type <> 'timestamp' or datetime_precision < 3)"), TIMES),
+            (
+                column(
+                    "column_name in ('created_at', 'sent_at') and (data_type <> 'timestamp' or datetime_precision < 3)",
+                ),
+                TIMES,
+            ),
             (column("column_name = 'error' and character_maximum_length < 1000"), ERROR),
             (column("column_name = 'state' and is_nullable = 'YES'"), STATE),
             (of_mysql("tables", "engine <> 'InnoDB'"), "expected the engine InnoDB, which can roll back"),
         ],
-        Dialect::Sqlite => Vec::new(),
+        Dialect::Sqlite => {
+            vec![("exists (select 1 from pragma_table_info('hourhand_outbox') where name = 'state' and not \"notnull\")".to_owned(), STATE)]
+        }
     }
 }
 
@@ -77,12 +103,12 @@ fn of_mysql(view: &str, which: &str) -> String {
 impl Session {
     pub(super) async fn check(&mut self) -> Result<(), Error> {
         self.rows("sent_at is null and state = 0 and false", 1).await?;
+        if let Some(fault) = self.first_of(faults(self.text.0)).await? {
+            return Err(Error::Invalid(fault.to_owned()));
+        }
         if self.text.0 == Dialect::Sqlite {
             // A write would take the lock of the whole file.
             return Ok(());
-        }
-        if let Some(fault) = self.first_of(faults(self.text.0)).await? {
-            return Err(Error::Invalid(fault.to_owned()));
         }
         let update = self.text.update("state = 0, sent_at = null, error = null", &[0]);
         for statement in [update, self.text.delete(&[0])] {
