@@ -212,9 +212,18 @@ async fn answer_in_time(
     let call = call?;
     let is_bound = call.caller.as_ref().is_some_and(|caller| caller.queues.is_some());
     let place = Arc::clone(&call.place);
-    let answer = (route.run)(call).await.map_err(|problem| problem.told(is_bound))?;
-    let place = place.lock().take();
-    answer.response(&api, place)
+    match (route.run)(call).await {
+        Ok(answer) => {
+            let place = place.lock().take();
+            answer.response(&api, place)
+        }
+        Err(problem) => {
+            let mut response = problem.told(is_bound).response();
+            // An error keeps its place until it is sent too, or the API could stop before that.
+            response.extensions_mut().insert(place);
+            Ok(response)
+        }
+    }
 }
 
 /// Checks where a request comes from and who sends it, and gives it a place among those that are worked on.
