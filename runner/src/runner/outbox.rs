@@ -13,8 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::join_all;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_sql::Settings;
@@ -111,8 +109,12 @@ impl OutboxDrainer {
     pub(crate) fn caught_up(all: &[Self]) -> impl Future<Output = ()> + use<> {
         let starting: Vec<_> =
             all.iter().flat_map(|drainer| &drainer.starting).map(watch::Sender::subscribe).collect();
-        let ended = join_all(starting.into_iter().map(async |mut starting| drop(starting.changed().await)));
-        tokio::time::timeout(CATCH_UP_FOR, ended).map(drop)
+        let until = monotonic() + CATCH_UP_FOR;
+        async move {
+            for mut starting in starting {
+                drop(tokio::time::timeout_at(until.into(), starting.changed()).await);
+            }
+        }
     }
 
     /// Runs until the runner is over.

@@ -6,7 +6,7 @@ use hourhand::clock::monotonic;
 use serde_json::json;
 
 use super::{REFUSED, SENT, cancel, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, with};
+use crate::databases::shop::{PATIENCE, Shop, events, with};
 use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
 use crate::harness::waiting::eventually;
@@ -26,7 +26,9 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
             ["unpaid", "put-off"].into_iter().chain(ids.iter().map(String::as_str)).map(overdue).collect();
         // These leave their jobs overdue.
         rows.extend(ids.iter().step_by(7).map(|id| reschedule(id, "11m")));
-        rows.extend(ids.iter().map(|id| cancel(id)).chain([reschedule("put-off", "1h")]));
+        let of_kind = |id: &String, kind| ("cancel", json!({"id": id, "kind": kind}).to_string());
+        rows.extend(ids.iter().step_by(5).map(|id| of_kind(id, "order_mail")));
+        rows.extend(ids.iter().map(|id| of_kind(id, "echo")).chain([reschedule("put-off", "1h")]));
         let earlier = format!("update hourhand_outbox set created_at = {};", shop.ago(20 * 60));
         assert!(shop.writer().tries(&format!("begin; {} {earlier} commit;", shop.insertion(&rows))));
         shop.drained();
@@ -47,6 +49,7 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
         json!({"kind": "echo", "id": "paid"}),
         json!({"kind": "echo", "id": "unpaid"}),
         order("stored"),
+        order("moved"),
     ]);
     shop.insert(&[cancel("paid")]);
     let began = monotonic();
@@ -58,11 +61,13 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
 
     let Backing::Redis(server) = &shop.store else { unreachable!() };
     server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
-    shop.insert(&[enqueue(order("waits")), cancel("stored")]);
+    shop.insert(&[reschedule("moved", "2h"), cancel("waits"), enqueue(order("waits")), cancel("stored")]);
     shop.here.job_in("stored", "cancelled", PATIENCE);
     server.ask(&["CONFIG", "SET", "maxmemory", "0"]);
     shop.drained();
     assert_eq!((shop.rows_in(REFUSED), &shop.here.job("waits")["state"]), (0, &json!("scheduled")));
+    // The batch was sent at least twice.
+    assert_eq!(events(&shop.here.job("moved"), "rescheduled").len(), 1);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use hourhand_sql::outbox::schema;
 use serde_json::json;
 
 use super::{REFUSED, enqueue, order};
@@ -44,16 +45,19 @@ fn the_doctor_names_each_flaw_of_a_table() {
             "the column state",
         ),
         ("drop index hourhand_outbox_sent_at".to_owned(), "lacks the index"),
+        (
+            "drop table hourhand_outbox;".to_owned()
+                + &schema(Sqlite.dialect())
+                    .replace("integer primary key autoincrement", "bigint primary key"),
+            "seq",
+        ),
         ("pragma journal_mode = delete".to_owned(), "WAL mode"),
     ];
     for (kind, flaws) in [(Postgres, postgres), (MariaDb, mariadb), (Sqlite, sqlite)] {
         let shop = Shop::with_outbox(StoreKind::Sqlite, kind.start());
         shop.enqueue(&[order("makes-the-store")]);
         for (change, part) in [(String::new(), "")].into_iter().chain(flaws) {
-            shop.db.sql(&format!(
-                "drop table hourhand_outbox; {} {change}",
-                hourhand_sql::outbox::schema(kind.dialect())
-            ));
+            shop.db.sql(&format!("drop table hourhand_outbox; {} {change}", schema(kind.dialect())));
             let printed = String::from_utf8(shop.here.run(&["doctor"]).stdout).unwrap();
             let found: Vec<_> = printed
                 .lines()

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
+use std::iter::successors;
 
-use hourhand_core::names::Name;
+use hourhand_core::names::{JobId, Name};
 use hourhand_sql::Error;
 use hourhand_sql::outbox::{Drain, Outbox, Row, State};
 
 use super::request::{Action, ROW_BYTES_MAX, Request};
 
-/// The most waiting changes that a runner notes: about 40 MB.
+/// The most waiting changes that a runner notes: about 50 MB.
 const NOTED_MAX: usize = 1_000_000;
 
 /// Reads rows for a batch. A wrong row is left out: it is refused in its own batch.
@@ -51,8 +52,8 @@ impl Reader<'_> {
 /// The changes that wait in a backlog. Each is read once, not for each batch before it.
 #[derive(Default)]
 pub(super) struct Backlog {
-    /// The hash of an id, whether the row is a cancel, and its number.
-    changes: BTreeSet<(u64, bool, i64)>,
+    /// For each row: the hash of its id, that of its kind and queue, whether it is a cancel, and its number.
+    changes: BTreeSet<(u64, u64, bool, i64)>,
     hasher: RandomState,
     /// The last row of the last batch, and the last row that was read.
     passed: i64,
@@ -79,19 +80,26 @@ impl Backlog {
         }
         self.passed = last.origin.seq;
         self.read_on(reader).await?;
-        let deciding = |id| {
-            let hash = self.hasher.hash_one(id);
-            let behind = |is_cancel| {
-                self.changes
-                    .range((hash, is_cancel, self.passed.saturating_add(1))..=(hash, is_cancel, i64::MAX))
-            };
-            behind(true).next().or_else(|| behind(false).next_back()).map(|(.., seq)| *seq)
-        };
-        let rows =
-            reader.drain.numbered(&urgent.iter().copied().filter_map(deciding).collect::<Vec<_>>()).await?;
+        let rows: Vec<i64> = urgent.iter().flat_map(|id| self.deciding_rows(id)).collect();
+        let rows = reader.drain.numbered(&rows).await?;
         let mut found = reader.requests(rows).await?;
         found.retain(|change| urgent.contains(&change.id));
         Ok(found)
+    }
+
+    /// Several jobs can have the id, so there is a row for each kind and queue that rows name.
+    fn deciding_rows(&self, id: &JobId) -> impl Iterator<Item = i64> {
+        let id = self.hasher.hash_one(id);
+        let place_from = move |from| {
+            Some(self.changes.range((id, from, false, i64::MIN)..).next().filter(|row| row.0 == id)?.1)
+        };
+        successors(place_from(0), move |place| place_from(place.checked_add(1)?)).filter_map(move |place| {
+            let first = self.passed.saturating_add(1);
+            let behind = |is_cancel| {
+                self.changes.range((id, place, is_cancel, first)..=(id, place, is_cancel, i64::MAX))
+            };
+            behind(true).next().or_else(|| behind(false).next_back()).map(|(.., seq)| *seq)
+        })
     }
 
     async fn read_on(&mut self, reader: &mut Reader<'_>) -> Result<(), Error> {
@@ -105,8 +113,17 @@ impl Backlog {
             let last = rows.last().map_or(end, |row| row.seq);
             let noted = reader.requests(rows).await?;
             for change in noted {
-                let is_cancel = matches!(change.action, Action::Cancel(_));
-                self.changes.insert((self.hasher.hash_one(&change.id), is_cancel, change.origin.seq));
+                let (Action::Cancel(target) | Action::Reschedule(target, _)) = &change.action else {
+                    continue;
+                };
+                let (id, place) =
+                    (self.hasher.hash_one(&change.id), self.hasher.hash_one((&target.kind, &target.queue)));
+                self.changes.insert((
+                    id,
+                    place,
+                    matches!(change.action, Action::Cancel(_)),
+                    change.origin.seq,
+                ));
             }
             self.read = last;
         }

@@ -150,6 +150,18 @@ impl Request {
         if is_ordered { due_on_arrival(job) } else { job }
     }
 
+    /// Who has rescheduled a job, in its history.
+    pub(super) fn by(&self, database: &Name) -> String {
+        format!("{} row {}", source(database), self.origin.seq)
+    }
+
+    /// Whether this row was the last to reschedule the job. To do it again would cut short the pause before a retry.
+    pub(super) fn has_moved(&self, view: &JobView, database: &Name) -> bool {
+        let last = view.history.iter().rfind(|event| event.event == "rescheduled");
+        last.and_then(|event| event.message.as_deref()?.strip_prefix("by "))
+            .is_some_and(|by| by == self.by(database))
+    }
+
     /// Whether this row or a later one has made the job; `None` if no row has.
     pub(super) fn is_overtaken_by(&self, job: &Job) -> Option<bool> {
         let (seq, created_ms) = reserved::value(&job.meta, META_OUTBOX_ROW)?.split_once('/')?;
@@ -160,7 +172,7 @@ impl Request {
     }
 
     /// Whether the job was enqueued, or retried by an operator, after this row was inserted. A cancel or a reschedule then doesn't
-    /// mean it, however late or often it is sent. Nor does a reschedule undo a later one of an operator or a program.
+    /// mean it, however late or often it is sent. Nor does a reschedule undo a later `job reschedule`, or one over HTTP.
     pub(super) fn is_older_than(&self, view: &JobView, offset_ms: i64) -> bool {
         let is_later = |ms: u64| ms > self.due_ms(Due::In(NEWER_BY_MS), offset_ms);
         let overrules = |event: &&HistoryEvent| match (&*event.event, &self.action) {

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::job::{Due, Job, JobView, NewJob, OnConflict, id_until};
-use hourhand_core::names::Name;
+use hourhand_core::names::{JobId, Name};
 use hourhand_sql::outbox::{Drain, Outbox};
 use hourhand_store::batch::calls;
 use hourhand_store::{BATCH_MAX, Cause, Change, Disposition, JobRef, Retention, Store, StoreError, Verdict};
@@ -34,7 +34,7 @@ pub(super) struct Sender<'a> {
 impl Sender<'_> {
     /// Sends enqueues together, and then cancels and reschedules together, up to the next row with the id of one of those.
     pub(super) async fn send(&self, drain: &mut Drain, mut requests: &[Request]) -> Result<Refused, Stop> {
-        let (mut refused, changed_later, mut full) = (Vec::new(), changed_later(requests), None);
+        let (mut refused, later, mut full) = (Vec::new(), Changes::of(requests), None);
         while !requests.is_empty() {
             let (mut enqueues, mut changes, mut changed) = (Vec::new(), Vec::new(), HashSet::new());
             while let Some(request) = requests.first().filter(|request| !changed.contains(&request.id)) {
@@ -51,13 +51,15 @@ impl Sender<'_> {
                 if full.is_some() {
                     break;
                 }
-                match self.enqueue(drain, call, &changed_later, &mut refused).await {
+                match self.enqueue(drain, call, &later, &mut refused).await {
                     Err(stop @ Stop::Store(StoreError::Full(_))) => full = Some(stop),
                     sent => sent?,
                 }
             }
+            // A reschedule could start a job that an unsent row replaces.
+            changes.retain(|(.., due)| full.is_none() || due.is_none());
             for call in changes.chunks(BATCH_MAX) {
-                self.change(drain, call, &changed_later, &mut refused).await?;
+                self.change(drain, call, &later, &mut refused).await?;
             }
         }
         full.map_or(Ok(refused), Err)
@@ -67,7 +69,7 @@ impl Sender<'_> {
         &self,
         drain: &mut Drain,
         call: Vec<(&Request, &NewJob)>,
-        changed_later: &HashSet<i64>,
+        later: &Changes<'_>,
         refused: &mut Refused,
     ) -> Result<(), Stop> {
         let seen = all(call.iter().map(|(request, job)| self.was_sent(request, job)).collect()).await?;
@@ -79,7 +81,7 @@ impl Sender<'_> {
             let jobs: Vec<NewJob> = part
                 .iter()
                 .map(|(request, job)| {
-                    request.job_now(job, self.offset_ms, changed_later.contains(&request.origin.seq))
+                    request.job_now(job, self.offset_ms, later.follow(request, &job.kind, &job.queue))
                 })
                 .collect();
             match (prefetched::enqueue(self.store, &jobs).await, part) {
@@ -117,26 +119,26 @@ impl Sender<'_> {
         &self,
         drain: &mut Drain,
         call: &[(&Request, &Target, Option<Due>)],
-        changed_later: &HashSet<i64>,
+        later: &Changes<'_>,
         refused: &mut Refused,
     ) -> Result<(), Stop> {
         let found =
             all(call.iter().map(|(request, target, _)| self.job_of(request, target)).collect()).await?;
-        let by = source(self.database);
         let (mut cancels, mut reschedules) = (Vec::new(), Vec::new());
         for ((request, _, due), found) in call.iter().zip(found) {
             match (found, due) {
-                (Ok(job), None) => cancels.extend(job),
-                (Ok(job), Some(due)) => {
-                    let is_changed = changed_later.contains(&request.origin.seq);
-                    reschedules.extend(job.map(|job| self.reschedule(request, job, (*due, is_changed), &by)));
+                (Ok(None), _) => {}
+                (Ok(Some((job, _))), None) => cancels.push(job),
+                (Ok(Some((job, kind))), Some(due)) => {
+                    let is_changed = later.follow(request, &kind, &job.queue);
+                    reschedules.push(self.reschedule(request, job, *due, is_changed));
                 }
                 (Err(why), _) => refused.push((request.origin.seq, why)),
             }
         }
         drain.hold().await?;
         if !cancels.is_empty() {
-            self.store.change(&cancels, Change::Cancel(self.retention), &by).await?;
+            self.store.change(&cancels, Change::Cancel(self.retention), &source(self.database)).await?;
         }
         refused.extend(all(reschedules).await?.into_iter().flatten());
         Ok(())
@@ -147,11 +149,11 @@ impl Sender<'_> {
         &self,
         request: &Request,
         job: JobRef,
-        (due, is_changed): (Due, bool),
-        by: &str,
+        due: Due,
+        is_changed: bool,
     ) -> Result<Option<(i64, String)>, StoreError> {
         let change = Change::Reschedule(request.due_now(due, self.offset_ms, is_changed));
-        let why = match change_released_all(self.store, &[job], change, by).await {
+        let why = match change_released_all(self.store, &[job], change, &request.by(self.database)).await {
             Ok(verdicts) if verdicts.contains(&Verdict::Asked) => {
                 "a runner has prefetched the job, and did not release it".to_owned()
             }
@@ -161,12 +163,12 @@ impl Sender<'_> {
         Ok(Some((request.origin.seq, why)))
     }
 
-    /// The job that a cancel or a reschedule means, unless it has ended; or why the row is refused.
+    /// The job that a cancel or a reschedule means and its kind, unless it has ended; or why the row is refused.
     async fn job_of(
         &self,
         request: &Request,
         target: &Target,
-    ) -> Result<Result<Option<JobRef>, String>, StoreError> {
+    ) -> Result<Result<Option<(JobRef, Name)>, String>, StoreError> {
         let is_meant = |view: &JobView| {
             let Job { kind, queue, .. } = &view.job;
             // The id may also belong to a job of another application.
@@ -184,7 +186,11 @@ impl Sender<'_> {
         found.retain(is_meant);
         Ok(match &found[..] {
             [] => Ok(None),
-            [view] => Ok(Some(JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() })),
+            [view] if request.has_moved(view, self.database) => Ok(None),
+            [view] => {
+                let Job { queue, id, kind, .. } = &view.job;
+                Ok(Some((JobRef { queue: queue.clone(), id: id.clone() }, kind.clone())))
+            }
             [one, two, ..] => Err(format!(
                 "queue: expected the queue of the job, got none, and {} is in both {} and {}",
                 request.id, one.job.queue, two.job.queue
@@ -193,28 +199,27 @@ impl Sender<'_> {
     }
 }
 
-/// The rows whose job a later one of these requests cancels or reschedules.
-fn changed_later(requests: &[Request]) -> HashSet<i64> {
-    let (mut later, mut rows) = (HashMap::<_, Vec<&Target>>::new(), HashSet::new());
-    for request in requests.iter().rev() {
-        match &request.action {
-            Action::Enqueue(job, _) => {
-                let mut targets = later.get(&request.id).into_iter().flatten();
-                rows.extend(
-                    targets.any(|target| means(target, &job.kind, &job.queue)).then_some(request.origin.seq),
-                );
-            }
-            Action::Cancel(target) | Action::Reschedule(target, _) => {
-                let others = later.entry(&request.id).or_default();
-                let is_same = |other: &&Target| (&other.kind, &other.queue) == (&target.kind, &target.queue);
-                let is_as_wide =
-                    |other: &&Target| is_same(other) || other.kind.is_none() && other.queue.is_none();
-                rows.extend(others.iter().any(is_as_wide).then_some(request.origin.seq));
-                others.extend((!others.iter().any(is_same)).then_some(target));
+/// The cancels and reschedules of a batch, by id.
+struct Changes<'a>(HashMap<&'a JobId, Vec<(i64, &'a Target)>>);
+
+impl<'a> Changes<'a> {
+    fn of(requests: &'a [Request]) -> Self {
+        let mut all = HashMap::<_, Vec<_>>::new();
+        for request in requests {
+            if let Action::Cancel(target) | Action::Reschedule(target, _) = &request.action {
+                all.entry(&request.id).or_default().push((request.origin.seq, target));
             }
         }
+        Self(all)
     }
-    rows
+
+    /// Whether a later row changes the job of this one, which has this kind and queue.
+    fn follow(&self, request: &Request, kind: &Name, queue: &Name) -> bool {
+        let last_first = self.0.get(&request.id).into_iter().flatten().rev();
+        last_first
+            .take_while(|(seq, _)| *seq > request.origin.seq)
+            .any(|(_, target)| means(target, kind, queue))
+    }
 }
 
 fn means(target: &Target, kind: &Name, queue: &Name) -> bool {

@@ -24,7 +24,10 @@ fn faults(dialect: Dialect) -> Vec<Flaw> {
                 "exists (select from pg_attribute where attrelid = 'hourhand_outbox'::regclass and {which})"
             )
         }
-        Dialect::Mysql | Dialect::Sqlite => of_mysql("columns", which),
+        Dialect::Mysql => of_mysql("columns", which),
+        Dialect::Sqlite => {
+            format!("exists (select 1 from pragma_table_info('hourhand_outbox') where {which})")
+        }
     };
     // For how many of select, update and delete the user has such a policy.
     let verbs = |sort: &str, is: &str| {
@@ -70,9 +73,13 @@ fn faults(dialect: Dialect) -> Vec<Flaw> {
             (column("column_name = 'state' and is_nullable = 'YES'"), STATE),
             (of_mysql("tables", "engine <> 'InnoDB'"), "expected the engine InnoDB, which can roll back"),
         ],
-        Dialect::Sqlite => {
-            vec![("exists (select 1 from pragma_table_info('hourhand_outbox') where name = 'state' and not \"notnull\")".to_owned(), STATE)]
-        }
+        Dialect::Sqlite => vec![
+            (column("name = 'state' and not \"notnull\""), STATE),
+            (
+                column("name = 'seq' and (pk = 0 or lower(type) <> 'integer')"),
+                "expected integer primary key for the column seq",
+            ),
+        ],
     }
 }
 
