@@ -95,6 +95,8 @@ fn a_stop_during_a_compile_ends_both() {
 fn taken_by_a_lost_claim(here: &Hourhand, proxy: &Proxy) -> String {
     for id in (0..5).map(|n| format!("n{n}")) {
         here.ok(&["enqueue", "nap", r#"{"ms":100}"#, "--id", &id, "--delay", "2s"]);
+        // The reply to the claim of this job has the due time of that one.
+        here.ok(&["enqueue", "nap", r#"{"ms":0}"#, "--wait"]);
         proxy.freeze_all_replies();
         let state = |wanted: &str| here.job(&id)["state"] == wanted;
         eventually("it is taken", Duration::from_secs(30), || {
