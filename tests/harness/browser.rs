@@ -38,24 +38,30 @@ impl Browser {
     #[allow(clippy::print_stderr, reason = "why a test does nothing")]
     pub fn start(runner: &Api) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a directory for the browser");
-        let log = dir.path().join("driver.log");
-        let process = Command::new("chromedriver")
-            .arg("--port=0")
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-            .env("HOME", dir.path())
-            .env("TMPDIR", dir.path())
-            .stdin(Stdio::null())
-            .stdout(File::create(&log).expect("a log file"))
-            .stderr(Stdio::null())
-            .spawn();
-        let Ok(process) = process else {
+        let (home, log) = (dir.path().to_owned(), dir.path().join("driver.log"));
+        let start = || {
+            Command::new("chromedriver")
+                .arg("--port=0")
+                .env_clear()
+                .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+                .env("HOME", &home)
+                .env("TMPDIR", &home)
+                .stdin(Stdio::null())
+                .stdout(File::create(&log).expect("a log file"))
+                .stderr(Stdio::null())
+                .spawn()
+        };
+        let Ok(process) = start() else {
             not_tried("chromedriver is missing (on Debian, `make setup` installs it)");
             return None;
         };
         let driver = Api { address: String::new(), token: None };
         let mut browser = Self { process, driver, session: String::new(), site: runner.address.clone(), dir };
-        let port = eventually("the driver is ready", SOON, || {
+        let port = eventually("the driver is ready", SOON * 6, || {
+            // It chooses a port that is free in IPv6, and ends if another test has that port in IPv4.
+            if browser.process.try_wait().is_ok_and(|status| status.is_some()) {
+                browser.process = start().expect("the driver starts again");
+            }
             let text = fs::read_to_string(&log).unwrap_or_default();
             text.split_once("successfully on port ")?.1.split_once('.').map(|(port, _)| port.to_owned())
         });
