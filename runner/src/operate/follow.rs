@@ -28,7 +28,7 @@ pub(crate) async fn find_same(store: &dyn FindJobs, seen: &JobView) -> Result<Op
     Followed::seen(seen).read(store).await
 }
 
-/// A job, told from a later one that takes its id.
+/// Identifies a job, also after a newer job has taken its id.
 pub(crate) struct Followed {
     pub(crate) place: JobRef,
     /// The start of its source: a spool appends to it.

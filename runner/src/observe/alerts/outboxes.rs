@@ -135,7 +135,8 @@ mod tests {
     use crate::json::stats_out::tests::name;
     use hourhand_core::clock::monotonic;
 
-    /// Looks every ten seconds at rows that have waited so long, and so many refused ones. Returns what is open then.
+    /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
+    /// open alert after each report.
     fn open(alert: Subject, looks: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
         let (board, context, start) = (Board::new(false), Context::default(), monotonic());
         let outlet = Outlet { board: &board, context: &context, store: "s" };

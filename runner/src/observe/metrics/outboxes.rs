@@ -84,7 +84,7 @@ impl OutboxWatch {
         (seen.looked, seen.oldest, seen.is_readable) = (monotonic(), oldest, true);
     }
 
-    /// The table has so many refused rows.
+    /// Records the number of refused rows in the table.
     pub(crate) fn has_refused(&self, rows: u64) {
         self.0.lock().refused = Some(rows);
     }

@@ -146,7 +146,7 @@ impl Text {
         }
     }
 
-    /// So many characters of a column in MySQL, and bytes elsewhere: there, text need not be UTF-8.
+    /// The first `length` bytes of a column, which need not be UTF-8. In MySQL, the first `length` characters.
     fn start_of(self, column: &str, length: usize) -> String {
         match self.0 {
             Dialect::Postgres => format!(
