@@ -1,5 +1,6 @@
 //! What can be wrong with a table that has the right columns. Migrations of an ORM often make such tables.
 
+use super::drain::ERROR_BYTES_MAX;
 use super::{Session, bytes, numbers};
 use crate::database::own;
 use crate::{Dialect, Error};
@@ -46,7 +47,12 @@ fn faults(dialect: Dialect) -> Vec<Flaw> {
                 ),
                 TIMES,
             ),
-            (column("attname = 'error' and atttypmod between 0 and 1003"), ERROR),
+            (
+                column(&format!(
+                    "attname = 'error' and atttypmod >= 0 and atttypmod - 4 < {ERROR_BYTES_MAX}"
+                )),
+                ERROR,
+            ),
             (
                 column(
                     "attname = 'state' and not attnotnull and (select relkind <> 'v' from pg_class where oid = attrelid)",
@@ -69,7 +75,10 @@ fn faults(dialect: Dialect) -> Vec<Flaw> {
                 ),
                 TIMES,
             ),
-            (column("column_name = 'error' and character_maximum_length < 1000"), ERROR),
+            (
+                column(&format!("column_name = 'error' and character_maximum_length < {ERROR_BYTES_MAX}")),
+                ERROR,
+            ),
             (column("column_name = 'state' and is_nullable = 'YES'"), STATE),
             (of_mysql("tables", "engine <> 'InnoDB'"), "expected the engine InnoDB, which can roll back"),
         ],

@@ -13,8 +13,8 @@ use crate::{Address, Error, Settings, Trouble, Value};
 
 /// The rows that one statement changes, apart from those of a batch.
 const PAGE: usize = 1_000;
-/// The longest reason of a refusal. The check of the table has this number too.
-const ERROR_BYTES_MAX: usize = 1_000;
+/// The longest reason of a refusal, in bytes.
+pub(super) const ERROR_BYTES_MAX: usize = 1_000;
 
 /// The right to send rows. Its changes count once it [ends](Self::end).
 pub struct Drain {
