@@ -34,11 +34,11 @@ install_npm() {
     need npm npm
     lock npm
     home=$tools/npm
-    wanted=$(cat runner/templates/js/package-lock.json examples/typescript/package.json | cksum)
+    wanted=$(cat runner/crates/tools/templates/js/package-lock.json examples/typescript/package.json | cksum)
     [ "$(cat "$home/installed" 2>/dev/null)" != "$wanted" ] || return 0
     mkdir -p "$home/vendor/hourhand"
     cp sdk/js/package.json "$home/vendor/hourhand/"
-    cp runner/templates/js/package-lock.json examples/typescript/package.json "$home/"
+    cp runner/crates/tools/templates/js/package-lock.json examples/typescript/package.json "$home/"
     (cd "$home" && npm install --no-audit --no-fund --loglevel=error >&2)
     echo "$wanted" >"$home/installed"
 }

@@ -10,7 +10,7 @@ tsc() {
 }
 handlers="examples/typescript examples/python examples/checkout scripts/peers/handlers tests/e2e/languages tests/e2e/databases/values"
 
-tsc --target es2022 --lib es2022,dom,dom.iterable --types '' runner/src/web/dashboard/assets/script.js
+tsc --target es2022 --lib es2022,dom,dom.iterable --types '' runner/crates/web/src/dashboard/assets/script.js
 
 # A copy, so that imports find the installed packages without a node_modules in the source.
 copy=target/languages/types

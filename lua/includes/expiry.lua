@@ -1,4 +1,4 @@
--- Whether a job that is claimed now has expired, and will not start. runner/src/runner/run/start_check.rs has the same rule.
+-- Whether a job that is claimed now has expired, and will not start. runner/crates/engine/src/run/start_check.rs has the same rule.
 --- @include facts
 local function has_expired(rid, record, due)
   local accepted, options = string.match(record, '^%d*\31[^\31]*\31[^\31]*\31[^\31]*\31(%w+)\31%w*\31([^\31]*)')

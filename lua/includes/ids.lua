@@ -11,7 +11,7 @@
 --- @include record
 local ID_COST = 200
 -- Remembered ids by the time at which they are forgotten. When there are too many, those that clients have generated go
--- first (runner/src/client/prepare.rs).
+-- first (runner/crates/client/src/prepare.rs).
 local MEMORIES = { { key = MADE, bytes = 'made_bytes' }, { key = MEMORY, bytes = 'id_bytes' } }
 local ENDED = { c = 'completed', x = 'cancelled', d = 'dead' }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use criterion::{Criterion, criterion_group, criterion_main};
 use hourhand::clock::monotonic;
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{GuestJob, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::{GuestJob, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
 
 /// Pairs of measurements on each of two threads, and the jobs of each measurement.
 const PAIRS: usize = 500;

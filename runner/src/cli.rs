@@ -1,64 +1,47 @@
 //! The command line: reads the arguments, runs the command, prints its error and returns its exit code.
 //!
-//! Each command is a file with its arguments and its `run`. To add one, write the file, and add it to [`Command`] and
-//! [`run_command`]. Commands write only through [`output`], and use the store only through the `Store` trait.
+//! Each command is a file with its arguments and its `run`, in the crate `commands` or `tools`. [`Command`] and
+//! [`run_command`] list them. Commands write only through `print::output`, and use the store only through the `Store` trait.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use hourhand_admin::config::{self, LogFormat, LogSettings};
+use hourhand_admin::observe::telemetry;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::binary::compile_in_processes;
+use hourhand_commands::context::Context;
+use hourhand_commands::jobs::batch::{self, BatchCommand};
+use hourhand_commands::jobs::cron::{self, CronCommand};
+use hourhand_commands::jobs::dead::{self, DeadCommand};
+use hourhand_commands::jobs::enqueue::{self, EnqueueArgs};
+use hourhand_commands::jobs::job::{self, JobCommand};
+use hourhand_commands::jobs::outbox::{self, OutboxCommand};
+use hourhand_commands::jobs::queue::{self, QueueCommand};
+use hourhand_commands::jobs::spool::{self, SpoolCommand};
+use hourhand_commands::jobs::state::{self, StateCommand};
+use hourhand_commands::jobs::stats;
+use hourhand_commands::print::output::{complain, explain};
+use hourhand_commands::runners::alerts::{self, AlertsCommand};
+use hourhand_commands::runners::api::{self, ApiArgs};
+use hourhand_commands::runners::runner::{self, RunnerCommand};
+use hourhand_commands::runners::token::{self, TokenCommand};
+use hourhand_commands::runners::{dashboard, observe, run, watch};
+use hourhand_commands::stores::copy::{self, StoreCommand};
+use hourhand_commands::stores::doctor::{self, DoctorArgs};
+use hourhand_commands::stores::shards::{self, ShardsCommand};
 use hourhand_sandbox as sandbox;
+use hourhand_tools::bench::{self, args::BenchArgs};
+use hourhand_tools::database::{self, DatabaseCommand};
+use hourhand_tools::deploy::{self, DeployArgs};
+use hourhand_tools::dev::{self, args::DevArgs};
+use hourhand_tools::handler::{self, HandlerCommand};
+use hourhand_tools::plan::{self, PlanArgs};
 
-use self::binary::{compile_in_processes, launcher, this_binary};
-use self::context::Context;
-use self::handlers::database::DatabaseCommand;
-use self::handlers::deploy::DeployArgs;
-use self::handlers::dev::args::DevArgs;
-use self::handlers::handler::HandlerCommand;
-use self::handlers::{database, deploy, dev, handler};
-use self::input::{flags, secret};
-use self::jobs::batch::BatchCommand;
-use self::jobs::cron::CronCommand;
-use self::jobs::dead::DeadCommand;
-use self::jobs::enqueue::EnqueueArgs;
-#[doc(hidden)]
-pub use self::jobs::enqueue::lines::count_jobs;
-use self::jobs::job::JobCommand;
-use self::jobs::outbox::OutboxCommand;
-use self::jobs::queue::QueueCommand;
-use self::jobs::spool::SpoolCommand;
-use self::jobs::state::StateCommand;
-use self::jobs::{batch, cron, dead, enqueue, job, outbox, queue, spool, state, stats};
-use self::measure::bench::args::BenchArgs;
-use self::measure::plan::PlanArgs;
-use self::measure::{bench, plan};
-use self::print::output::{complain, explain};
-use self::runners::alerts::AlertsCommand;
-use self::runners::api::ApiArgs;
-use self::runners::runner::RunnerCommand;
-use self::runners::token::TokenCommand;
-use self::runners::{alerts, api, dashboard, observe, run, runner, token, watch};
-use self::stores::copy::StoreCommand;
-use self::stores::doctor::DoctorArgs;
-use self::stores::shards::ShardsCommand;
-use self::stores::{copy, doctor, shards};
-use crate::config::{self, LogFormat, LogSettings};
-use crate::observe::telemetry;
-use crate::operate::exit::{CliError, ExitCode};
-
-mod binary;
-mod context;
-mod handlers;
-mod input;
-mod jobs;
-mod measure;
-mod no_op;
-mod own_runner;
-mod print;
-mod runners;
-mod stop;
-mod stores;
+mod flags;
+mod secret;
 
 /// Delayed and scheduled jobs, on time, each in a fresh WebAssembly sandbox.
 #[derive(Debug, Parser)]
@@ -359,7 +342,7 @@ impl Cli {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::settings;
+    use hourhand_admin::config::settings;
 
     #[test]
     fn the_definition_is_sound() {

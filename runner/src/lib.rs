@@ -7,7 +7,7 @@
 //! hourhand = { path = "hourhand/runner", default-features = false }
 //! ```
 //!
-//! All else is the inside of the `hourhand` binary: ARCHITECTURE.md is its map.
+//! With that feature, `cli` is the entry of the binary. ARCHITECTURE.md is the map of its crates.
 
 pub mod client;
 pub mod queue;
@@ -15,23 +15,4 @@ pub mod queue;
 pub use hourhand_core::{clock, effects, job, names, outcome, throttled};
 
 #[cfg(feature = "runner")]
-mod aliases;
-#[cfg(feature = "runner")]
 pub mod cli;
-#[cfg(feature = "runner")]
-pub mod config;
-#[cfg(feature = "runner")]
-pub mod json;
-#[cfg(feature = "runner")]
-mod observe;
-#[cfg(feature = "runner")]
-mod operate;
-#[cfg(feature = "runner")]
-pub mod runner;
-#[cfg(feature = "runner")]
-pub mod setup;
-#[cfg(feature = "runner")]
-mod web;
-
-#[cfg(feature = "runner")]
-pub use aliases::*;

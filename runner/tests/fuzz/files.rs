@@ -1,7 +1,7 @@
 //! The parsers of files: manifests, `schedules.toml`, settings, modules with their sections, and `.sql` handlers.
 
-use hourhand::config::machine::Machine;
-use hourhand::config::{self, Layers};
+use hourhand_admin::config::machine::Machine;
+use hourhand_admin::config::{self, Layers};
 use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Manifest, Operator};
 use hourhand_handlers::schedules_file;
 use hourhand_sandbox::{HandlerMetadata, SCRIPT_BYTES_MAX, check_script, check_sections, declared_in};

@@ -1,7 +1,7 @@
 //! The parsers of what a store holds. Another program, or damage, may have written anything there.
 
-use hourhand::json::schedule_out::ScheduleDetails;
 use hourhand::names::Name;
+use hourhand_admin::json::schedule_out::ScheduleDetails;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::schedule::Record;
 use hourhand_redis::{Raw, read_view};
@@ -96,7 +96,7 @@ pub const CANARIES: Target = Target {
 
 pub const TOKENS: Target = Target {
     parse: |input| {
-        readable(hourhand::api::is_readable_token(&StoredToken {
+        readable(hourhand_web::api::is_readable_token(&StoredToken {
             name: name(),
             record: text(input)?.to_owned(),
         }))

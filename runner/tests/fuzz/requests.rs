@@ -1,7 +1,7 @@
 //! The parsers of what users send or type: jobs, durations and times, schedules, and URLs of stores.
 
-use hourhand::config::StoreUrl;
-use hourhand::json::{job_in, schedule_out};
+use hourhand_admin::config::StoreUrl;
+use hourhand_admin::json::{job_in, schedule_out};
 use hourhand_handlers::schedule::Times;
 use hourhand_util::units;
 
@@ -36,7 +36,7 @@ pub const JOBS: Target = Target {
 };
 
 pub const NDJSON: Target = Target {
-    parse: |input| hourhand::cli::count_jobs(input, NOW_MS).map(drop),
+    parse: |input| hourhand_commands::jobs::enqueue::lines::count_jobs(input, NOW_MS).map(drop),
     texts: &[
         "«{\"kind\":\"a\",\"id\":\"§\",\"delay\":\"3s\",\"payload\":\"}\\\"\"}\r\n\n»",
         "\u{feff}[«{\"kind\":\"a\",\"payload\":[{}]},\n»{\"kind\":\"b\"}]\n",

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{GuestJob, JobLog, Limits, Module, RunReport, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::{GuestJob, JobLog, Limits, Module, RunReport, Sandbox, SandboxConfig, StopSignal};
 
 use super::Guest;
 
@@ -49,7 +49,7 @@ pub fn job(payload: impl Into<Bytes>) -> GuestJob {
         meta: vec![("a".to_owned(), "b".to_owned())],
         facts: Vec::new(),
         payload: payload.into(),
-        run_id: hourhand::sandbox::RunId::default(),
+        run_id: hourhand_sandbox::RunId::default(),
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{JobLog, Limits, Sandbox, SandboxConfig, StopSignal, compile_with};
+use hourhand_sandbox::{JobLog, Limits, Sandbox, SandboxConfig, StopSignal, compile_with};
 
 use crate::guests::{echo, job};
 use crate::own_process::in_a_process_with;

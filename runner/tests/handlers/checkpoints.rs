@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use hourhand::effects::{Progress, StateFound};
 use hourhand::names::Name;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{HostAccess, HostServices, JobLog, Module, Stop, StopSignal};
+use hourhand_sandbox::{HostAccess, HostServices, JobLog, Module, Stop, StopSignal};
 use wasi_preview1_component_adapter_provider::WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER;
 use wasm_encoder::{BlockType, HeapType, Instruction as I, ValType};
 use wasmparser::types::EntityType;

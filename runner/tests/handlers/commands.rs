@@ -4,9 +4,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand::grants::Grants;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{
+use hourhand_sandbox::grants::Grants;
+use hourhand_sandbox::{
     Form, Format, GuestJob, HostAccess, JobLog, Limits, Module, Role, RunReport, Stop, StopSignal, inspect,
 };
 use wasi_preview1_component_adapter_provider::{

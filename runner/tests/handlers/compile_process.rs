@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{JobLog, LoadError, Sandbox, SandboxConfig, StopSignal, compile_with};
+use hourhand_sandbox::{JobLog, LoadError, Sandbox, SandboxConfig, StopSignal, compile_with};
 use wasm_encoder::Instruction as I;
 
 use crate::guests::*;

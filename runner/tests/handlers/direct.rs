@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Module, Recorder, RunReport, Scrub, Stop, StopSignal};
+use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Module, Recorder, RunReport, Scrub, Stop, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 
 use crate::built;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{JobLog, Limits, StopSignal};
+use hourhand_sandbox::{JobLog, Limits, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 
 use crate::guests::*;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{
+use hourhand_sandbox::{
     Format, JobLog, LoadError, Module, Sandbox, SandboxConfig, StopSignal, inspect, sha256_of,
 };
 use wasm_encoder::{BlockType, Instruction as I, ValType};

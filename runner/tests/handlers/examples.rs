@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{GuestJob, JobLog, Limits, Module, RunReport, StopSignal};
+use hourhand_sandbox::{GuestJob, JobLog, Limits, Module, RunReport, StopSignal};
 
 use crate::guests::*;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hourhand::names::Name;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{Asks, GuestJob, HandlerMetadata, JobLog, Limits, Module, StopSignal};
+use hourhand_sandbox::{Asks, GuestJob, HandlerMetadata, JobLog, Limits, Module, StopSignal};
 use serde_json::{Value, json};
 
 use crate::built::guest;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand::clock;
-use hourhand::grants::{DirGrant, Grants, HttpGrant, Origin, Scheme};
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::grants::{DirGrant, Grants, HttpGrant, Origin, Scheme};
+use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, SandboxConfig, StopSignal};
 use serde_json::json;
 use wasm_encoder::{BlockType, Instruction as I, ValType};
 

@@ -6,9 +6,9 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use hourhand::grants::{DirGrant, Grants};
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, StopSignal};
+use hourhand_sandbox::grants::{DirGrant, Grants};
+use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, Sandbox, StopSignal};
 use serde_json::{Value, json};
 
 use crate::built::guest;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hourhand::clock;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{JobLog, Limits, Sandbox, SandboxConfig, Stop, StopSignal};
+use hourhand_sandbox::{JobLog, Limits, Sandbox, SandboxConfig, Stop, StopSignal};
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 
 use crate::guests::*;

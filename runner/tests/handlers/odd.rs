@@ -10,7 +10,7 @@ use std::time::Duration;
 use arbitrary::Unstructured;
 use hourhand::clock;
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{JobLog, Limits, Module, StopSignal};
+use hourhand_sandbox::{JobLog, Limits, Module, StopSignal};
 use wasm_encoder::ValType::{I32, I64};
 use wasm_smith::Config;
 use wit_component::ComponentEncoder;

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand::effects::{Progress, StateFound};
-use hourhand::grants::{
-    DirGrant, EnqueueGrant, Grants, HttpGrant, Origin, SecretGrant, SecretText, StateGrant,
-};
 use hourhand::names::Name;
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{
+use hourhand_sandbox::grants::{
+    DirGrant, EnqueueGrant, Grants, HttpGrant, Origin, SecretGrant, SecretText, StateGrant,
+};
+use hourhand_sandbox::{
     GuestJob, HostAccess, HostServices, JobLog, Journal, Module, Recorder, Scrub, StopSignal,
 };
 use hourhand_sql::{Access, Bounds, CallError, Grant, Peer, Rows, Statement};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{HostAccess, JobLog, Module, Recorder, RunReport, Scrub, StopSignal};
+use hourhand_sandbox::{HostAccess, JobLog, Module, Recorder, RunReport, Scrub, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 
 use crate::guests::*;

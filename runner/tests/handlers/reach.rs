@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand::effects::{Effects, META_DEPTH, META_PARENT, Progress, StateChange, StateFound, StateValue};
-use hourhand::grants::{EnqueueGrant, Grants, SecretGrant, SecretText, StateGrant};
 use hourhand::job::{Due, Priority};
 use hourhand::names::Name;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{
+use hourhand_sandbox::grants::{EnqueueGrant, Grants, SecretGrant, SecretText, StateGrant};
+use hourhand_sandbox::{
     GuestJob, HOST_CALLS_MAX, HostAccess, HostServices, JobLog, Limits, Module, RunId, RunReport, Stop,
     StopSignal,
 };

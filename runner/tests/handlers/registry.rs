@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand::handlers::manifest::Operator;
-use hourhand::handlers::{FileCheck, Registry, RegistryConfig, Snapshot, Status, check_file};
 use hourhand::names::Name;
-use hourhand::sandbox::Limits;
+use hourhand_handlers::manifest::Operator;
+use hourhand_handlers::{FileCheck, Registry, RegistryConfig, Snapshot, Status, check_file};
+use hourhand_sandbox::Limits;
 
 use crate::guests::{Guest, echo, guest, ok, spin};
 use crate::registry::directory::*;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand::outcome::Reason;
-use hourhand::sandbox::{JobLog, StopSignal};
+use hourhand_sandbox::{JobLog, StopSignal};
 use wasm_encoder::{BlockType, Instruction as I};
 
 use crate::guests::*;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand::grants::{Grants, SecretGrant, SecretText};
 use hourhand::names::Name;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{HostAccess, JobLog, Journal, Limits, Module, Recorder, Scrub, StopSignal};
+use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText};
+use hourhand_sandbox::{HostAccess, JobLog, Journal, Limits, Module, Recorder, Scrub, StopSignal};
 use hourhand_sql::{Access, Bounds, CallError, DbError, Grant, Peer, Rows, Statement, Value};
 use serde_json::{Value as Json, json};
 use wasm_encoder::{Encode, ExportKind, RawSection, SectionId};

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::time::SystemTime;
 
-use hourhand::handlers::sha256_of;
+use hourhand_handlers::sha256_of;
 use hourhand_sql::Dialect;
 use serde_json::{Value, json};
 

@@ -39,7 +39,7 @@ pub(crate) fn put_next(here: &Hourhand, mark: &str) -> String {
     let staged = here.handlers().join(".next.staged");
     fs::write(&staged, &module).unwrap();
     fs::rename(staged, here.handlers().join("versioned.next.wasm")).unwrap();
-    hourhand::handlers::sha256_of(&module)[..12].to_owned()
+    hourhand_handlers::sha256_of(&module)[..12].to_owned()
 }
 
 pub(crate) fn does(what: &str) -> String {

@@ -1,7 +1,7 @@
 //! What the record of canaries answers about promotions and earlier candidates, without a runner.
 
-use hourhand::canary::{Canaries, Canary, Promotion, Ramp, State, Versions};
 use hourhand::names::Name;
+use hourhand_handlers::canary::{Canaries, Canary, Promotion, Ramp, State, Versions};
 use serde_json::{Value, json};
 
 fn kinds(names: &str) -> Vec<Name> {

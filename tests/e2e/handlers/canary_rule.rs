@@ -1,8 +1,8 @@
 //! The rule by which candidates are judged, in simulated ramps. `make canaries` runs them at full size.
 
-use hourhand::canary::{Canary, Ramp, State, Versions};
 use hourhand::names::Name;
 use hourhand::queue::minutes::{CanaryCount, KindMinute};
+use hourhand_handlers::canary::{Canary, Ramp, State, Versions};
 
 use crate::harness::scenario::dice::Dice;
 use crate::harness::size::small_or_full;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use hourhand::handlers::sha256_of;
+use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use super::deploy_fleet::{

@@ -25,7 +25,7 @@ fn module(n: u32) -> Vec<u8> {
 }
 
 fn sha12(bytes: &[u8]) -> String {
-    hourhand::handlers::sha256_of(bytes)[..12].to_owned()
+    hourhand_handlers::sha256_of(bytes)[..12].to_owned()
 }
 
 fn world() -> (Backing, Hourhand) {

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use hourhand::handlers::sha256_of;
 use hourhand::names::Name;
+use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use crate::commands::cli::text;
@@ -156,7 +156,7 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
     fails(&one, &["handler", "canary", "versioned", "restart"], 0, "the canary is forgotten\n");
     for runner in &mut both {
         assert!(runner.stop().success());
-        assert!(!runner.log().contains("WARN hourhand::runner::schedules"), "{}", runner.log());
+        assert!(!runner.log().contains("WARN hourhand_engine::schedules"), "{}", runner.log());
     }
     schedules_become(&one, &json!(old));
 

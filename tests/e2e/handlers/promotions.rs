@@ -20,7 +20,7 @@ pub(crate) fn put_stable(here: &Hourhand, module: &[u8]) -> String {
     let staged = here.handlers().join(".stable.staged");
     fs::write(&staged, module).unwrap();
     fs::rename(staged, here.handlers().join("versioned.wasm")).unwrap();
-    hourhand::handlers::sha256_of(module)[..12].to_owned()
+    hourhand_handlers::sha256_of(module)[..12].to_owned()
 }
 
 fn runs_on(here: &Hourhand, id: &str) -> String {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use hourhand::canary::{Canaries, Canary, Ramp, State};
 use hourhand::names::Name;
+use hourhand_handlers::canary::{Canaries, Canary, Ramp, State};
 use hourhand_handlers::release::{
     Change, File, FileHash, MODULES_MAX, Module, Pending, PrivateKey, PublicKey, RELEASES_KEPT, Refused, Set,
     Sets, Upload, What, check_signature,

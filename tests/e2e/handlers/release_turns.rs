@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use hourhand::canary::{Canaries, Canary, Promotion, Ramp, State};
 use hourhand::names::Name;
+use hourhand_handlers::canary::{Canaries, Canary, Promotion, Ramp, State};
 use hourhand_handlers::release::{Candidate, Change, FileHash, PrivateKey, RELEASES_KEPT, Refused};
 use serde_json::{Value, json};
 

@@ -23,7 +23,7 @@ fn marked(mark: &str, padding: usize) -> Vec<u8> {
 }
 
 fn sha12(bytes: &[u8]) -> String {
-    hourhand::handlers::sha256_of(bytes)[..12].to_owned()
+    hourhand_handlers::sha256_of(bytes)[..12].to_owned()
 }
 
 fn on_sqlite(handlers: &[&str]) -> (Backing, Hourhand) {

@@ -247,7 +247,7 @@ fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest(
         let job = eventually("it fails", LONG, || {
             Some(here.job(&id.to_string())).filter(|job| job["error"].is_object())
         });
-        let next = hourhand::handlers::sha256_of(&marked("versioned", "next", 0));
+        let next = hourhand_handlers::sha256_of(&marked("versioned", "next", 0));
         next.starts_with(job["handler"].as_str()?).then(|| job["error"]["message"].to_string())
     };
     let mut id = 0;

@@ -53,7 +53,7 @@ impl Version {
 
     /// Its hash, and the number in its limits and in its variable.
     fn told(self) -> (String, u64) {
-        (hourhand::handlers::sha256_of(&self.bytes())[..12].to_owned(), self.number)
+        (hourhand_handlers::sha256_of(&self.bytes())[..12].to_owned(), self.number)
     }
 }
 

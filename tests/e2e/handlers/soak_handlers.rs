@@ -99,7 +99,7 @@ fn replace(here: &Hourhand, runner: &Runner, name: &str, number: usize) {
     // Old contents under a new name were moved in as a whole.
     fs::File::open(&staged).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH)).expect("its time");
     fs::rename(&staged, here.handlers().join(format!("{name}.wasm"))).expect("rename a version");
-    let hash = &hourhand::handlers::sha256_of(&module)[..12];
+    let hash = &hourhand_handlers::sha256_of(&module)[..12];
     eventually("the version is loaded", PATIENCE, || runner.log().contains(hash).then_some(()));
 }
 

@@ -65,7 +65,7 @@ fn server(
 ) -> String {
     let certificate =
         |name: &str| CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).expect("PEM");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = hourhand_core::tls::provider();
     let key = PrivateKeyDer::from_pem_file(dir.join(format!("{key}.key"))).expect("a key");
     let key = provider.key_provider.load_private_key(key).expect("a key");
     let mut verifier = WebPkiClientVerifier::no_client_auth();

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand::clock::monotonic;
-use hourhand::handlers::{FOLLOW, sha256_of};
+use hourhand_handlers::{FOLLOW, sha256_of};
 use serde_json::{Value, json};
 
 use super::scrubbing::Stored;

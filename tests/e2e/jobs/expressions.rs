@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use hourhand::schedule::Times;
+use hourhand_handlers::schedule::Times;
 use serde_json::{Value, json};
 
 use crate::harness::api::runner_with_api;

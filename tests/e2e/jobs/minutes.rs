@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand::queue::KindMinute;
-use hourhand::store_view::StoreView;
+use hourhand_store::store_view::StoreView;
 
 use crate::harness::backing::{Backing, StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;

@@ -103,7 +103,7 @@ fn the_projects_of_the_second_release_build_and_pass_their_cases() {
         symlink(released.join("wit"), project.join("wit")).expect("a link");
         fs::create_dir(project.join("fixtures")).expect("a directory");
         for case in ["hello.toml", "no_name.toml"] {
-            let template = root.join(format!("templates/common/{case}.txt"));
+            let template = root.join(format!("crates/tools/templates/common/{case}.txt"));
             fs::copy(template, project.join("fixtures").join(case)).expect("a case");
         }
         let installed = Command::new("sh").args(["-c", install]).current_dir(&project).output();

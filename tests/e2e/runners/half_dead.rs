@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use hourhand::config::machine::Machine;
-use hourhand::config::{Layers, LogFormat, LogSettings, RunSettings};
-use hourhand::loop_monitor::Fault;
-use hourhand::runner::Runner;
+use hourhand_admin::config::machine::Machine;
+use hourhand_admin::config::{Layers, LogFormat, LogSettings, RunSettings};
+use hourhand_engine::Runner;
+use hourhand_util::loop_monitor::Fault;
 
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::RedisServer;
@@ -49,7 +49,7 @@ fn a_runner_that_is_made_to_fail() {
     let Ok(fault) = std::env::var(FAULT) else { return };
     let layers = Layers::new([("grace", "1s".to_owned())].into(), std::env::vars_os()).expect("settings");
     let log = LogSettings::resolve(&layers, "info", LogFormat::Text).expect("how to log");
-    hourhand::telemetry::start(&log);
+    hourhand_admin::observe::telemetry::start(&log);
     let settings = RunSettings::resolve(&layers, &Machine::read(), false).expect("settings");
     let mut runner = Runner::new(settings).start().expect("a runner");
     let parts = runner.wait_ready().expect("it serves");

@@ -60,6 +60,11 @@ fn each_crate_uses_only_the_crates_below_it() {
         ("sql", "core sql util"),
         ("sandbox", "core sandbox sql util"),
         ("handlers", "core handlers sandbox sql store util"),
+        ("client", "client core sqlite store"),
+        ("admin", "admin client core handlers redis sandbox sql sqlite store util"),
+        ("engine", "admin client core engine handlers redis sandbox sql sqlite store util"),
+        ("web", "admin client core handlers redis sandbox sql sqlite store util web"),
+        ("commands", "admin client commands core engine handlers redis sandbox sql sqlite store util web"),
     ] {
         let all = tree(&format!("--package hourhand-{name}"));
         let own: Vec<&str> = all.iter().filter_map(|name| name.strip_prefix("hourhand-")).collect();
@@ -102,7 +107,7 @@ fn the_library_is_built_with_the_dependencies_that_programs_get() {
 
 #[test]
 fn only_the_set_up_and_commands_choose_a_store() {
-    let choosers = ["setup.rs", "queue.rs", "config", "cli/"];
+    let choosers = ["queue.rs", "admin/setup.rs", "admin/config", "commands/", "tools/"];
     only_in("hourhand_redis", &choosers);
     only_in("SqliteStore", &[&choosers[..], &["sqlite/"]].concat());
 }
@@ -126,7 +131,7 @@ fn nothing_outside_of_a_crate_is_included() {
 #[test]
 fn only_the_dashboard_makes_html() {
     only_in("maud", &["web/dashboard"]);
-    only_in("web::dashboard", &["cli/", "web/dashboard"]);
+    only_in("crate::dashboard", &["web/dashboard"]);
 }
 
 #[test]
@@ -135,11 +140,6 @@ fn only_the_clock_reads_time() {
     only_in("SystemTime::now", &["core/clock.rs"]);
     only_in("Timestamp::now", &["core/clock.rs"]);
     only_in("Zoned::now", &["core/clock.rs"]);
-}
-
-#[test]
-fn runners_are_started_by_the_command_line_alone() {
-    only_in("crate::runner", &["cli", "main.rs", "runner"]);
 }
 
 #[test]

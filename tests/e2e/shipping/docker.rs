@@ -178,7 +178,7 @@ fn the_context_has_every_file_that_the_build_reads() {
 fn a_link_that_leads_out_of_the_context_and_a_missing_manifest_are_found() {
     // The rules of the second release, whose image did not build.
     let context = context("*\n!Cargo.toml\n!Cargo.lock\n!lua\n!runner\n!sdk\n!wit\n**/target\n");
-    assert!(context.path().join("runner/templates/python/build.sh").is_symlink());
+    assert!(context.path().join("runner/crates/tools/templates/python/build.sh").is_symlink());
     let missing = missing(context.path());
     for file in ["examples/typescript/tsconfig.json", "examples/python/build.sh", "tests/stores/Cargo.toml"] {
         assert!(missing.contains(file), "{file} is not in {missing:#?}");

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hourhand::config::settings;
+use hourhand_admin::config::settings;
 
 use super::pages::anchor;
 use crate::commands::cli::text;

@@ -212,7 +212,7 @@ fn assert_consistent(pod: &Pod<'_>) {
     assert_eq!(service["selector"], pod.all["Deployment"]["spec"]["template"]["metadata"]["labels"]);
     pod.named("Deployment", &pod.all["HorizontalPodAutoscaler"]["spec"]["scaleTargetRef"]["name"]);
     let grace =
-        hourhand::wire::units::duration_ms(settings["grace"].as_str().expect("a text")).expect("a duration");
+        hourhand_util::units::duration_ms(settings["grace"].as_str().expect("a text")).expect("a duration");
     let pause = pod.container()["lifecycle"]["preStop"]["sleep"]["seconds"].as_u64().expect("seconds");
     assert!(pod.spec()["terminationGracePeriodSeconds"].as_u64() >= Some(pause + grace / 1_000 + 15));
 }

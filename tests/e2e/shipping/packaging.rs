@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use hourhand::config::settings;
-use hourhand::wire::units::duration_ms;
+use hourhand_admin::config::settings;
+use hourhand_util::units::duration_ms;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -86,7 +86,7 @@ fn measure(on: StoreKind, jobs_per_second: u64) {
     let here = Hourhand::new(&store.url(), &["noop"]);
     // Jobs that are due evenly over the time, beside the requests.
     let now = hourhand::clock::wall_ms() + 5_000 + seconds * jobs_per_second / 25;
-    let at = |ms: u64| hourhand::wire::units::rfc3339(ms);
+    let at = |ms: u64| hourhand_util::units::rfc3339(ms);
     let lines: String = (0..seconds * jobs_per_second)
         .map(|n| {
             format!(

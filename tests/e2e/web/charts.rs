@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hourhand::names::Name;
 use hourhand::queue::minutes::{Minute, OTHERS, bucket_of, lines};
 use hourhand::queue::{KindMinute, SessionId, Store};
-use hourhand::wire::units::rfc3339;
+use hourhand_util::units::rfc3339;
 use tokio::runtime::Runtime;
 
 use super::dashboard::Browser;

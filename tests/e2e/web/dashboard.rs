@@ -81,7 +81,7 @@ impl Browser {
 
 /// The paths of all pages, from their table, with a job in those that want one.
 pub(super) fn pages() -> Vec<String> {
-    let table = include_str!("../../../runner/src/web/dashboard/visit.rs");
+    let table = include_str!("../../../runner/crates/web/src/dashboard/visit.rs");
     let table =
         table.split("\npages! {").nth(1).and_then(|rest| rest.split("\n}").next()).expect("the table");
     let paths = table.lines().filter_map(|line| line.trim().strip_prefix('"')?.split('"').next());

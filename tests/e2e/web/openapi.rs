@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
-use hourhand::handlers::sha256_of;
+use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
 use super::lenient::DURATIONS;

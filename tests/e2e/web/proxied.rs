@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use hourhand::handlers::sha256_of;
+use hourhand_handlers::sha256_of;
 use ring::hmac;
 use serde_json::json;
 use url::Url;

@@ -94,7 +94,7 @@ impl Web {
         let certificates = CertificateDer::pem_file_iter(certificate).expect("a certificate");
         let certificates: Vec<_> = certificates.map(|found| found.expect("a certificate")).collect();
         let key = PrivateKeyDer::from_pem_file(key).expect("a key");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = hourhand_core::tls::provider();
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")

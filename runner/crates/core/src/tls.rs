@@ -120,7 +120,7 @@ fn read(last: Option<Trust>) -> Result<Trust, String> {
             "this machine has no CA certificates{errors}: install ca-certificates, or name a file of them in SSL_CERT_FILE"
         ));
     };
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
@@ -130,6 +130,12 @@ fn read(last: Option<Trust>) -> Result<Trust, String> {
     // Its users must not share sessions. Each of them that resumes has a copy with a session store of its own.
     config.resumption = Resumption::disabled();
     Ok(Trust { listed, verifier, config: Arc::new(config) })
+}
+
+/// The cryptography of every TLS client and server.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc takes minutes to compile")]
+pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 #[cfg(test)]

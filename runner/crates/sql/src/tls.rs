@@ -38,7 +38,7 @@ impl Connector {
             None if settings.mode == SslMode::VerifyFull => Some(tls::verifier(None).await?),
             None => None,
         };
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = hourhand_core::tls::provider();
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Verifier { authority, checks_name: settings.mode == SslMode::VerifyFull, algorithms };
         let builder = ClientConfig::builder_with_provider(provider)

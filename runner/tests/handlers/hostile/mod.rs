@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::{JobLog, Module, StopSignal};
+use hourhand_sandbox::{JobLog, Module, StopSignal};
 use wasm_encoder::{Instruction as I, ValType};
 use wit_parser::abi::{AbiVariant, WasmType};
 use wit_parser::{Function, Type};

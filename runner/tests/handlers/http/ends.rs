@@ -2,7 +2,7 @@
 
 use hourhand::clock::BootTime;
 use hourhand::outcome::{Reason, RunEnd};
-use hourhand::sandbox::Stop;
+use hourhand_sandbox::Stop;
 use serde_json::json;
 
 use crate::http::support::{get, grants, run, sandbox, start};

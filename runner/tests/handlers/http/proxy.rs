@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use hourhand::grants::Grants;
-use hourhand::sandbox::{
+use hourhand_sandbox::grants::Grants;
+use hourhand_sandbox::{
     GuestJob, HostAccess, JobLog, Limits, NoProxy, Proxy, Sandbox, SandboxConfig, StopSignal,
 };
 use serde_json::json;

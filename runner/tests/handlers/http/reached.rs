@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand::grants::{Injection, SecretGrant, SecretText};
-use hourhand::sandbox::{HostAccess, HttpAnswers};
+use hourhand_sandbox::grants::{Injection, SecretGrant, SecretText};
+use hourhand_sandbox::{HostAccess, HttpAnswers};
 use parking_lot::Mutex;
 use serde_json::json;
 

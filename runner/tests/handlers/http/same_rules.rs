@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand::sandbox::{HostAccess, HttpAnswers};
+use hourhand_sandbox::{HostAccess, HttpAnswers};
 use hourhand_sdk::testing::{Answer, TestHost};
 use serde_json::{Value, json};
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use hourhand::grants::Grants;
-use hourhand::sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, StopSignal};
+use hourhand_sandbox::grants::Grants;
+use hourhand_sandbox::{GuestJob, HostAccess, JobLog, Limits, Module, StopSignal};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

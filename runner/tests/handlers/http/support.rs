@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use async_trait::async_trait;
-use hourhand::grants::{Grants, HttpGrant, Origin, Scheme};
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{
+use hourhand_sandbox::grants::{Grants, HttpGrant, Origin, Scheme};
+use hourhand_sandbox::{
     GuestJob, HostAccess, JobLog, Limits, Module, Resolver, Sandbox, SandboxConfig, StopSignal,
 };
 use parking_lot::Mutex;

@@ -2,9 +2,9 @@
 //! sandbox, and natively.
 
 use hourhand::clock::wall_ms;
-use hourhand::grants::{EnqueueGrant, Grants, StateGrant};
 use hourhand::job::{DELAY_MS_MAX, reserved};
 use hourhand::names::Name;
+use hourhand_sandbox::grants::{EnqueueGrant, Grants, StateGrant};
 use hourhand_sdk::testing::TestHost;
 use serde_json::{Value, json};
 

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hourhand::handlers::{HandlerStatus, Registry, RegistryConfig, Snapshot, Status, sha256_of as hash};
 use hourhand::names::Name;
-use hourhand::sandbox::{Sandbox, SandboxConfig};
+use hourhand_handlers::{HandlerStatus, Registry, RegistryConfig, Snapshot, Status, sha256_of as hash};
+use hourhand_sandbox::{Sandbox, SandboxConfig};
 
 use crate::guests::{self, guest, ok};
 

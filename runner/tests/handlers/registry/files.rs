@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hourhand::handlers::{Registry, RegistryConfig, Status};
+use hourhand_handlers::{Registry, RegistryConfig, Status};
 
 use crate::guests::{guest, ok};
 use crate::registry::directory::*;

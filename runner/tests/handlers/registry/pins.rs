@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use hourhand::handlers::pins::{StoredManifest, StoredVersion};
-use hourhand::handlers::{Registry, RegistryConfig, Snapshot, Status, VERSIONS_KEPT, Versions, pins};
 use hourhand::names::Name;
+use hourhand_handlers::versions::pins::{StoredManifest, StoredVersion};
+use hourhand_handlers::{Registry, RegistryConfig, Snapshot, Status, VERSIONS_KEPT, Versions, pins};
 
 use crate::guests::{echo, guest, ok};
 use crate::registry::directory::*;

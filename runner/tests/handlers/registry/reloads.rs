@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand::outcome::RunEnd;
-use hourhand::sandbox::{JobLog, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::{JobLog, Sandbox, SandboxConfig, StopSignal};
 
 use crate::guests::*;
 use crate::own_process::in_its_own_process;

@@ -5,8 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
-use hourhand::handlers::{Registry, RegistryConfig, Status, Versions};
 use hourhand::names::Name;
+use hourhand_handlers::{Registry, RegistryConfig, Status, Versions};
 
 use crate::registry::directory::*;
 

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use hourhand::canary::Canaries;
 use hourhand::job::reserved::{META_SCHEDULE, value};
 use hourhand::job::{JobView, Key, State};
 use hourhand::names::{JobId, Name};
 use hourhand::queue::{BatchQuery, BatchSeen, JobRef, KeptId, ListQuery, Store};
-use hourhand::schedule::Record;
+use hourhand_handlers::canary::Canaries;
+use hourhand_handlers::schedule::Record;
 
 /// The ids that jobs use again and again, in the first of [`QUEUES`].
 pub const IDS: [&str; 5] = ["id-a", "id-b", "id-c", "id-d", "id-e"];

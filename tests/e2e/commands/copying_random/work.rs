@@ -1,6 +1,5 @@
 //! Random work on one store, as programs, runners and operators do it.
 
-use hourhand::canary::{self, Canaries, Canary, Ramp, Versions};
 use hourhand::job::{Due, IdUntil, Key, NewJob, OnConflict, Priority, State};
 use hourhand::names::JobId;
 use hourhand::outcome::{Outcome, Reason};
@@ -8,6 +7,7 @@ use hourhand::queue::{
     Change, ClaimRequest, Disposition, Edit, IdMemory, Lane, LaneClaim, Retention, RunFacts, SessionId,
     Settled, Settlement, StoredToken,
 };
+use hourhand_handlers::canary::{self, Canaries, Canary, Ramp, Versions};
 use serde_json::json;
 
 use super::contents::{BUCKET, IDS, Job, META_SERIAL, QUEUES, What, name, serial_of};

@@ -25,7 +25,7 @@ impl Verifier {
     pub(super) fn new(listed: Arc<[CertificateDer<'static>]>) -> Option<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = super::provider();
         let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()?;
         Some(Self { web, listed })
     }

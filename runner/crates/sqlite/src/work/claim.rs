@@ -290,7 +290,7 @@ fn take(
     Ok((jobs, damaged))
 }
 
-/// Whether a job has expired, and will not start. runner/src/runner/run/start_check.rs has the same rule.
+/// Whether a job has expired, and will not start. runner/crates/engine/src/run/start_check.rs has the same rule.
 fn has_expired(tx: &Tx<'_>, job: &ClaimedJob) -> Result<bool, StoreError> {
     if job.job.expires_ms().is_none_or(|at| at >= tx.now_ms || at < job.due_ms) {
         return Ok(false);

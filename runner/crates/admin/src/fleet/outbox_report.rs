@@ -1,0 +1,164 @@
+//! What a runner reports about an outbox table in its heartbeat, and what follows for the whole fleet.
+//!
+//! Like a [`DatabaseWait`](super::database_wait::DatabaseWait), a report is an entry of [`RunnerInfo::broken`]. Its
+//! `kind` is `database/NAME/outbox`, and its `error` is JSON. A table that is well has a report too: it shows that one
+//! runner drains what another cannot read.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_store::{BrokenModule, RunnerInfo};
+use serde::{Deserialize, Serialize};
+
+use super::database_wait::PREFIX;
+use super::delay::Delay;
+use crate::observe::verdict::words::span;
+
+const SUFFIX: &str = "/outbox";
+/// The dashboard and the doctor call a table stuck after this time. Alerts have `alert_after`.
+pub const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// What keeps a runner from draining an outbox table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Culprit {
+    /// The application's database.
+    Database,
+    /// Hourhand's store.
+    Store,
+}
+
+/// An outbox table, as one runner has last seen it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutboxReport {
+    pub(crate) is_readable: bool,
+    /// The age of the oldest waiting row, or 0. If the table is not readable, the time since the last read.
+    pub(crate) waited_ms: u64,
+    /// The refused rows; `None` until they are counted, and while the table is not readable.
+    pub refused: Option<u64>,
+    /// Why the runner cannot read or drain the table, and what to do.
+    pub obstacle: Option<(Culprit, String)>,
+}
+
+impl OutboxReport {
+    /// The entry for a heartbeat.
+    pub fn entry(&self, database: &Name) -> BrokenModule {
+        let error = serde_json::to_string(self).expect("numbers and texts are JSON");
+        BrokenModule { kind: format!("{PREFIX}{database}{SUFFIX}"), error }
+    }
+
+    fn of_entry(entry: &BrokenModule) -> Option<(Name, Self)> {
+        let database = entry.kind.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
+        Some((Name::new(database).ok()?, serde_json::from_str(&entry.error).ok()?))
+    }
+
+    pub(crate) fn waited(&self) -> Duration {
+        Duration::from_millis(self.waited_ms)
+    }
+
+    /// Why its rows wait, if they do.
+    pub fn delay(&self) -> Delay {
+        match self.obstacle {
+            Some((Culprit::Store, _)) => Delay::UnavailableStore,
+            None if self.is_readable => Delay::TooSlow,
+            Some((Culprit::Database, _)) | None => Delay::UnavailableDatabase,
+        }
+    }
+
+    /// The same for people.
+    pub fn why(&self) -> String {
+        match &self.obstacle {
+            Some((Culprit::Store, why)) => format!("the store takes no jobs: {why}"),
+            Some((Culprit::Database, why)) => why.clone(),
+            None if self.is_readable => {
+                "the runner that drains it is too slow, or waits for an answer".to_owned()
+            }
+            None => "the runner waits for an answer".to_owned(),
+        }
+    }
+
+    /// What an operator should do about it.
+    pub fn next_step(&self) -> &'static str {
+        match self.obstacle {
+            Some(_) => "remove this cause; no row is lost meanwhile",
+            None => "check the load of the database and of that runner; no row is lost meanwhile",
+        }
+    }
+
+    /// Why its rows wait, and for how long.
+    pub fn explanation(&self) -> String {
+        let (waited, why) = (span(self.waited()), self.why());
+        if self.is_readable {
+            format!("its oldest row has waited for {waited}: {why}")
+        } else {
+            format!("its table has not been read for {waited}: {why}")
+        }
+    }
+
+    /// Adds the report of another runner. One runner that drains is enough, so the better report counts.
+    fn merge(&mut self, mut other: Self) {
+        if (!other.is_readable, other.waited_ms) < (!self.is_readable, self.waited_ms) {
+            std::mem::swap(self, &mut other);
+        }
+        // Runners count at different times, and only the one whose turn it is meets an obstacle.
+        self.refused = self.refused.max(other.refused);
+        if self.obstacle.is_none() && self.is_readable == other.is_readable {
+            self.obstacle = other.obstacle;
+        }
+    }
+}
+
+/// A number of refused rows, with the words for them.
+pub fn refused_rows(count: u64) -> String {
+    if count == 1 { "1 refused row".to_owned() } else { format!("{count} refused rows") }
+}
+
+/// The reports of one runner, by database.
+pub(crate) fn outbox_reports(info: &RunnerInfo) -> impl Iterator<Item = (Name, OutboxReport)> {
+    info.broken.iter().filter_map(OutboxReport::of_entry)
+}
+
+/// One report for each outbox table that any of these runners has.
+pub fn outboxes<'a>(runners: impl Iterator<Item = &'a RunnerInfo>) -> BTreeMap<Name, OutboxReport> {
+    let mut all = BTreeMap::<Name, OutboxReport>::new();
+    for (database, report) in runners.flat_map(outbox_reports) {
+        all.entry(database).and_modify(|known| known.merge(report.clone())).or_insert(report);
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fleet::database_wait::{broken_modules, database_waits};
+    use crate::json::stats_out::tests::{name, session};
+
+    #[test]
+    fn the_runner_that_fares_best_reports_for_the_fleet() {
+        let report = |is_readable, waited_ms, refused, culprit: Option<Culprit>| OutboxReport {
+            is_readable,
+            waited_ms,
+            refused,
+            obstacle: culprit.map(|culprit| (culprit, "why".to_owned())),
+        };
+        let fleet = |reports: [&OutboxReport; 2]| {
+            let runners = reports.map(|report| {
+                let mut info = session(&[], 0).info.expect("info");
+                info.broken.push(report.entry(&name("shop")));
+                assert_eq!((broken_modules(&info).count(), database_waits(&info).count()), (0, 0));
+                info
+            });
+            outboxes(runners.iter()).remove(&name("shop")).expect("a report")
+        };
+        let blind = report(false, 5, None, Some(Culprit::Database));
+        let (waiting, failing) =
+            (report(true, 90, Some(1), None), report(true, 91, Some(2), Some(Culprit::Store)));
+        assert_eq!(
+            [fleet([&blind, &waiting]), fleet([&waiting, &blind])],
+            [waiting.clone(), waiting.clone()]
+        );
+        assert_eq!(fleet([&failing, &waiting]), report(true, 90, Some(2), Some(Culprit::Store)));
+        assert_eq!(fleet([&report(false, 60_000, None, None), &blind]), blind);
+    }
+}

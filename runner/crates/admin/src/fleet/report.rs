@@ -1,0 +1,259 @@
+//! What a runner reports with each heartbeat about the versions that it serves.
+//!
+//! Each claim rewrites the heartbeat in the store, so the report has a short form there. It names no kind: its versions are
+//! in the order of [`RunnerInfo::kinds`].
+
+use std::collections::BTreeMap;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::Trial;
+use hourhand_handlers::which_serves::Source;
+use hourhand_store::{Reports, RunnerInfo, SessionId, SessionSeen};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::json::stats_out::is_live;
+
+/// What one runner serves.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Report {
+    /// The version of each kind that it serves.
+    pub versions: BTreeMap<Name, Serving>,
+    /// The candidates that it has loaded, one for each module.
+    pub trials: Vec<Trial>,
+    /// The first few files that don't load, although another version of their module serves.
+    pub refused: Vec<Refused>,
+    /// The first few schedules that it rejects.
+    pub schedules: Vec<RejectedSchedule>,
+    /// `Some` exactly if it takes its handlers from the store.
+    pub release: Option<ReleaseReport>,
+    /// The first few notes on what the handlers of its release ask for and don't get.
+    pub notes: Vec<String>,
+    /// The version of the canaries' record that it follows.
+    pub follows: u64,
+    /// What keeps it from starting due jobs.
+    pub obstacles: Obstacles,
+}
+
+/// What keeps a runner with free slots from starting due jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Obstacles {
+    /// Why its last claim failed, if it did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<String>,
+    /// Its part in the limits of `[fleet]`, for the kinds that it has claimed lately.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fleet: BTreeMap<Name, LimitUse>,
+    /// Whether all its slots have just been busy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_full: bool,
+    /// The kinds that have just met a limit of this runner alone: the manifest's `concurrency`, memory, or connections.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub no_room: Vec<Name>,
+}
+
+impl Obstacles {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How much one runner uses of a kind's limits over all runners.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitUse {
+    /// The kind's `concurrency`.
+    pub places: Option<u32>,
+    /// The jobs of the kind that run on this runner.
+    pub running: u32,
+    /// The time between two starts at the kind's rate, in microseconds.
+    pub interval_us: Option<u64>,
+    /// The part of that rate which this runner has used lately, in percent.
+    pub percent: u32,
+    /// If a claim has just found nothing more to start, its time on the store's clock, in milliseconds since 1970.
+    pub met_ms: Option<u64>,
+}
+
+/// The version that serves a kind on one runner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Serving {
+    /// Its name: `MODULE+MANIFEST` in short hashes.
+    pub version: String,
+    /// Where it comes from.
+    pub source: Source,
+}
+
+/// A file that a runner cannot load.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refused {
+    /// Its name, without the directory.
+    pub file: String,
+    /// The kinds that another version of its module serves meanwhile.
+    pub kinds: Vec<Name>,
+    /// Why, in one short line.
+    pub error: String,
+}
+
+/// A table of `schedules.toml`, that file, or a schedule in the store, that a runner rejects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RejectedSchedule {
+    /// The name of the schedule, or `schedules.toml` if the whole file is rejected.
+    pub name: String,
+    /// Why, in one short line.
+    pub error: String,
+    /// Whether it is the store's version, which then doesn't fire. Beside a rejected table, the store's version goes on.
+    pub is_stored: bool,
+}
+
+/// How far a runner has followed the releases in the store.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseReport {
+    /// The number of the release that it serves.
+    pub serves: Option<u64>,
+    /// In place of that, the number of the release of which it serves only some modules.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<u64>,
+    /// Whether it has all stable versions of the release that it serves in whole or in part.
+    #[serde(skip)]
+    pub has_stable: bool,
+    /// The number of the current release in the record that it read last.
+    pub current: Option<u64>,
+    /// What it loads beside that: the id of the pending change, or the number of the current release.
+    pub next: Option<(u64, Progress)>,
+}
+
+/// How far a runner has loaded a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Progress {
+    /// It fetches or compiles.
+    Loading,
+    /// It can switch.
+    Ready,
+    /// It can switch to a part, and loses no module that it serves now. The rest fails for this reason.
+    Part(String),
+    /// It cannot load the release, for this reason.
+    Failed(String),
+}
+
+/// A runner with a recent heartbeat that is not stopping. It may still be loading.
+#[derive(Debug, Clone)]
+pub struct LiveRunner {
+    /// Its session.
+    pub session: SessionId,
+    /// Its last heartbeat.
+    pub info: RunnerInfo,
+    /// `None` for a runner of 0.1 or 0.2, whose versions are unknown.
+    pub report: Option<Report>,
+}
+
+/// The live runners, by name. `now_ms` is the store's clock.
+pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<LiveRunner> {
+    let runner = |seen: &SessionSeen| {
+        let info = seen.info.clone().filter(|info| !info.stopping)?;
+        Some(LiveRunner { session: seen.session.clone(), info, report: Report::read(seen, reports) })
+    };
+    let mut live: Vec<LiveRunner> =
+        sessions.iter().filter(|seen| is_live(seen, now_ms)).filter_map(runner).collect();
+    live.sort_by(|a, b| (&a.info.name, &a.session).cmp(&(&b.info.name, &b.session)));
+    live
+}
+
+/// A report in a heartbeat.
+#[derive(Serialize, Deserialize)]
+struct Short {
+    /// The versions of the kinds, separated by commas. An empty one repeats the one before.
+    versions: String,
+    /// The kinds whose source is not the [`usual`] one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    sources: BTreeMap<Name, Source>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    trials: Vec<Trial>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    refused: Vec<Refused>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    schedules: Vec<RejectedSchedule>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    release: Option<ReleaseReport>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
+    follows: u64,
+    #[serde(default, skip_serializing_if = "Obstacles::is_empty")]
+    obstacles: Obstacles,
+}
+
+fn usual(release: Option<&ReleaseReport>) -> Source {
+    if release.is_some() { Source::Release } else { Source::Directory }
+}
+
+impl Report {
+    /// The kinds and the report of a heartbeat. Each is useless with those of another moment.
+    pub fn write(self) -> (Vec<Name>, Box<RawValue>) {
+        let Self { versions, trials, refused, schedules, release, notes, follows, obstacles } = self;
+        let (mut names, mut before) = (Vec::new(), "");
+        for Serving { version, .. } in versions.values() {
+            names.push(if std::mem::replace(&mut before, version) == version { "" } else { version });
+        }
+        let sources = versions.iter().filter(|(_, serving)| serving.source != usual(release.as_ref()));
+        let sources = sources.map(|(kind, serving)| (kind.clone(), serving.source)).collect();
+        let short = Short {
+            versions: names.join(","),
+            sources,
+            trials,
+            refused,
+            schedules,
+            release,
+            notes,
+            follows,
+            obstacles,
+        };
+        let json = serde_json::value::to_raw_value(&short).expect("names and numbers are JSON");
+        (versions.into_keys().collect(), json)
+    }
+
+    /// The report of a session; `None` if it has none that can be read.
+    pub fn read(seen: &SessionSeen, reports: &Reports) -> Option<Self> {
+        let Short {
+            versions: names,
+            sources,
+            trials,
+            refused,
+            schedules,
+            release,
+            notes,
+            follows,
+            obstacles,
+        } = serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
+        let (mut names, mut version, mut versions) = (names.split(','), "", BTreeMap::new());
+        for kind in &seen.info.as_ref()?.kinds {
+            version = Some(names.next()?).filter(|name| !name.is_empty()).unwrap_or(version);
+            let source = sources.get(kind).copied().unwrap_or(usual(release.as_ref()));
+            versions.insert(kind.clone(), Serving { version: version.to_owned(), source });
+        }
+        Some(Self { versions, trials, refused, schedules, release, notes, follows, obstacles })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json::stats_out::tests::{name, session};
+
+    #[test]
+    fn a_report_is_read_as_it_was_written() {
+        let of = |kind, version: &str, source| (name(kind), Serving { version: version.to_owned(), source });
+        let versions = [
+            of("a", "1+2", Source::Pin),
+            of("b", "1+2", Source::Release),
+            of("c", "3+none", Source::Release),
+        ];
+        let release = ReleaseReport { next: Some((7, Progress::Failed("no".into()))), ..Default::default() };
+        let full = Report { versions: versions.into(), release: Some(release), ..Report::default() };
+        for report in [Report::default(), full] {
+            let (kinds, json) = report.clone().write();
+            let mut seen = session(&[], 0);
+            seen.info.as_mut().expect("info").kinds = kinds;
+            assert_eq!(Report::read(&seen, &Reports::new()), None);
+            assert_eq!(Report::read(&seen, &[(seen.session.clone(), json)].into()), Some(report));
+        }
+    }
+}

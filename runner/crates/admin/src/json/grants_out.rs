@@ -1,0 +1,220 @@
+//! The limits and grants of a handler as JSON and as text, without the values of secrets and variables.
+
+use std::fmt;
+
+use hourhand_handlers::manifest::Fleet;
+use hourhand_sandbox::Limits;
+use hourhand_sandbox::grants::{
+    CertificateGrant, DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant,
+};
+use hourhand_store::{self as queue, FleetLimits};
+use serde::Serialize;
+
+/// The limits of a handler.
+#[derive(Debug, Serialize)]
+pub struct LimitsOut {
+    pub timeout_ms: u64,
+    pub memory_bytes: u64,
+    output_bytes: usize,
+    log_bytes: usize,
+    /// Most jobs of the kind that one runner runs at once; `null` without a limit.
+    concurrency: Option<u32>,
+    weight: u32,
+    /// Limits over all runners; `null` without any.
+    pub fleet: Option<FleetOut>,
+}
+
+/// The limits of a kind over all runners.
+#[derive(Debug, Serialize)]
+pub struct FleetOut {
+    #[serde(flatten)]
+    kind: RunsOut,
+    on_dead: &'static str,
+    /// Those of each key.
+    key: KeyOut,
+}
+
+/// How many jobs run at once, and how fast they start.
+#[derive(Debug, Serialize)]
+struct RunsOut {
+    concurrency: Option<u32>,
+    starts_per_second: Option<f64>,
+    burst: Option<u32>,
+}
+
+#[derive(Debug, Serialize)]
+struct KeyOut {
+    /// Where the payload has the key, as a JSON pointer.
+    from: Option<String>,
+    #[serde(flatten)]
+    runs: RunsOut,
+}
+
+impl LimitsOut {
+    pub fn new(limits: &Limits, concurrency: Option<u32>, weight: u32, fleet: &Fleet) -> Self {
+        let Limits { timeout_ms, memory_bytes, output_bytes, log_bytes } = *limits;
+        let fleet = (*fleet != Fleet::default()).then(|| FleetOut::from(fleet));
+        Self { timeout_ms, memory_bytes, output_bytes, log_bytes, concurrency, weight, fleet }
+    }
+}
+
+impl From<&Fleet> for FleetOut {
+    fn from(fleet: &Fleet) -> Self {
+        let FleetLimits { kind, key, dead_keeps_key } = fleet.limits;
+        Self {
+            kind: kind.into(),
+            on_dead: if dead_keeps_key { "hold" } else { "continue" },
+            key: KeyOut { from: fleet.key_from.clone(), runs: key.into() },
+        }
+    }
+}
+
+impl From<queue::Limits> for RunsOut {
+    fn from(limits: queue::Limits) -> Self {
+        Self {
+            concurrency: limits.concurrency,
+            starts_per_second: limits.rate.map(|rate| 1e6 / rate.interval_us as f64),
+            burst: limits.rate.map(|rate| rate.burst),
+        }
+    }
+}
+
+/// In words: `5 at once, 100 starts a second; for each /customer/id: 2 at once`.
+impl fmt::Display for FleetOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let key = self.key.runs.in_words();
+        let of = self.key.from.as_deref().unwrap_or("key");
+        let parts = [
+            self.kind.in_words(),
+            if key.is_empty() { key } else { format!("for each {of}: {key}") },
+            if self.on_dead == "hold" { "a dead letter holds its key".to_owned() } else { String::new() },
+        ];
+        let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        f.write_str(&parts.join("; "))
+    }
+}
+
+impl RunsOut {
+    fn in_words(&self) -> String {
+        let at_once = self.concurrency.map(|most| format!("{most} at once"));
+        let rate = self.starts_per_second.map(|starts| {
+            let day = 86_400.0;
+            let units = [
+                ("a second", 1.0),
+                ("a minute", 60.0),
+                ("an hour", 3_600.0),
+                ("a day", day),
+                ("a week", 7.0 * day),
+                ("a year", 365.25 * day),
+            ];
+            let is_whole = |of: f64| (starts * of - (starts * of).round()).abs() < 0.01 && starts * of > 0.5;
+            // Rounding hardly changes a number this large.
+            let fits = |(_, of): &(&str, f64)| is_whole(*of) || starts * of >= 10_000.0;
+            let (unit, of) = units.into_iter().find(fits).unwrap_or(units[5]);
+            format!("{} starts {unit}", (starts * of).round())
+        });
+        at_once.into_iter().chain(rate).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// The grants of a handler.
+#[derive(Debug, Serialize)]
+pub struct GrantsOut<'a> {
+    http: Option<&'a HttpGrant>,
+    /// Names of environment variables.
+    env: Vec<&'a str>,
+    secrets: Vec<SecretOut<'a>>,
+    certificates: Vec<CertificateOut<'a>>,
+    state: Option<&'a StateGrant>,
+    enqueue: Option<&'a EnqueueGrant>,
+    sql: Vec<SqlOut<'a>>,
+    dirs: Vec<DirOut<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+struct SqlOut<'a> {
+    database: &'a str,
+    access: &'static str,
+}
+
+#[derive(Debug, Serialize)]
+struct SecretOut<'a> {
+    name: &'a str,
+    readable: bool,
+    injected: Vec<InjectionOut<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+struct InjectionOut<'a> {
+    to: String,
+    header: &'a str,
+}
+
+#[derive(Debug, Serialize)]
+struct CertificateOut<'a> {
+    secret: &'a str,
+    to: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct DirOut<'a> {
+    host: String,
+    guest: &'a str,
+    writable: bool,
+}
+
+impl<'a> From<&'a Grants> for GrantsOut<'a> {
+    fn from(grants: &'a Grants) -> Self {
+        Self {
+            http: Some(&grants.http).filter(|http| !http.allow.is_empty()),
+            env: grants.env.iter().map(|(name, _)| name.as_str()).collect(),
+            secrets: grants.secrets.iter().map(secret).collect(),
+            certificates: grants.certificates.iter().map(certificate).collect(),
+            state: grants.state.as_ref(),
+            enqueue: grants.enqueue.as_ref(),
+            sql: grants
+                .sql
+                .iter()
+                .map(|grant| SqlOut { database: grant.name.as_str(), access: grant.access.as_str() })
+                .collect(),
+            dirs: grants.dirs.iter().map(dir).collect(),
+        }
+    }
+}
+
+fn secret(grant: &SecretGrant) -> SecretOut<'_> {
+    let injected = grant.injections.iter().map(|i| InjectionOut { to: i.to.to_string(), header: &i.header });
+    SecretOut { name: &grant.name, readable: grant.readable, injected: injected.collect() }
+}
+
+fn certificate(grant: &CertificateGrant) -> CertificateOut<'_> {
+    CertificateOut { secret: &grant.name, to: grant.to.iter().map(ToString::to_string).collect() }
+}
+
+fn dir(grant: &DirGrant) -> DirOut<'_> {
+    DirOut { host: grant.host.display().to_string(), guest: &grant.guest, writable: grant.writable }
+}
+
+/// The same in one line: `http https://api.example.com; state orders`. Empty without grants.
+pub fn in_short(grants: &Grants) -> String {
+    let out = GrantsOut::from(grants);
+    let mut parts = Vec::new();
+    let mut part = |key: &str, of: Vec<String>| {
+        if !of.is_empty() {
+            parts.push(format!("{key} {}", of.join(", ")));
+        }
+    };
+    let target = |entry| match grants.http.reaches_private(entry) {
+        true => format!("{entry}"),
+        false => format!("{entry} (public addresses only)"),
+    };
+    part("http", grants.http.allow.iter().map(target).collect());
+    part("env", out.env.iter().map(ToString::to_string).collect());
+    part("secrets", out.secrets.iter().map(|secret| secret.name.to_owned()).collect());
+    part("certificates", out.certificates.iter().map(|granted| granted.secret.to_owned()).collect());
+    part("state", out.state.iter().map(|state| state.bucket.to_string()).collect());
+    part("enqueue", out.enqueue.map(|enqueue| enqueue.kinds.clone()).unwrap_or_default());
+    part("sql", out.sql.iter().map(|sql| format!("{} ({})", sql.database, sql.access)).collect());
+    part("dirs", out.dirs.iter().map(|dir| dir.guest.to_owned()).collect());
+    parts.join("; ")
+}

@@ -1,0 +1,286 @@
+//! The JSON of schedules: in answers, and in requests that add one.
+
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{LastRun, Missed, Origin, Overlap, Record, SCHEDULES_FILE, Spent, Wanted};
+use hourhand_util::document::units_of_ms;
+use hourhand_util::problems::cut_short;
+use hourhand_util::units::rfc3339;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+
+use super::fields::cause;
+use crate::fleet::differences::runners;
+
+/// How many of its next times an answer about one schedule has.
+const NEXT: usize = 5;
+
+/// A schedule. Unknown values are `null`, never left out.
+#[derive(Debug, Clone, Serialize)]
+pub struct ScheduleOut {
+    name: Name,
+    cron: String,
+    tz: String,
+    /// The expression in words.
+    words: String,
+    kind: Name,
+    queue: Name,
+    /// `None` where it is empty, or may not be read.
+    pub payload: Option<String>,
+    missed: Missed,
+    overlap: Overlap,
+    jitter_ms: u64,
+    until: Option<String>,
+    paused: bool,
+    next_at: Option<String>,
+    /// The same as clocks show it in its zone, with the offset.
+    next_local: Option<String>,
+    last: Option<LastOut>,
+    /// How many times `overlap = "skip"` has left out since the last job started.
+    left_out: usize,
+    /// Who has added it, or the file that it is in.
+    source: String,
+    /// The runner whose file it is in.
+    runner: Option<String>,
+}
+
+/// The last slot whose job has ended.
+#[derive(Debug, Clone, Serialize)]
+struct LastOut {
+    scheduled_for: String,
+    ended_at: String,
+    state: String,
+}
+
+/// A time at which a schedule fires.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct SlotOut {
+    /// In UTC.
+    pub at: String,
+    /// As clocks show it in its zone, with the offset.
+    pub local: String,
+}
+
+/// One schedule, with its next times.
+#[derive(Debug, Clone, Serialize)]
+pub struct ScheduleDetails {
+    #[serde(flatten)]
+    schedule: ScheduleOut,
+    pub next: Vec<SlotOut>,
+    pub broken: Vec<BrokenSchedule>,
+}
+
+/// A page of schedules.
+#[derive(Debug, Serialize)]
+pub struct SchedulesOut {
+    pub items: Vec<ScheduleOut>,
+    pub cursor: Option<String>,
+    pub broken: Vec<BrokenSchedule>,
+}
+
+/// A table or file that a runner rejects, or a schedule in the store that can't fire.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct BrokenSchedule {
+    /// The name of the schedule, or of the file.
+    pub name: String,
+    pub error: String,
+    /// A runner that rejects it; `None` if this program does.
+    pub runner: Option<String>,
+    /// All runners that reject it with this error.
+    #[serde(skip)]
+    pub runners: Vec<String>,
+    /// Whether the store has an earlier version that fires.
+    pub fires: bool,
+}
+
+impl BrokenSchedule {
+    /// What follows from the error, as a sentence after the name.
+    pub fn consequence(&self) -> String {
+        let fires = match (self.name == SCHEDULES_FILE, self.fires) {
+            (false, true) => "its earlier version still fires",
+            (false, false) => "it does not fire",
+            (true, true) => "the earlier versions of its schedules still fire",
+            (true, false) => "none of its schedules fires",
+        };
+        match &self.runner {
+            Some(_) => format!("is rejected by {}, and {fires}", runners(&self.runners)),
+            None => "is damaged or needs a newer Hourhand, and this version does not fire it".to_owned(),
+        }
+    }
+}
+
+impl std::fmt::Display for BrokenSchedule {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}: {}", self.name, self.consequence(), self.error)
+    }
+}
+
+/// The words for a number of times that are left out; `None` for 0.
+pub fn left_out_words(count: usize) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some("1 time left out".to_owned()),
+        Record::LEFT_OUT_MAX.. => Some(format!("{count} or more times left out")),
+        _ => Some(format!("{count} times left out")),
+    }
+}
+
+impl ScheduleOut {
+    /// As it is at `now_ms`.
+    pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
+        let Record { schedule, origin, paused, last, .. } = record;
+        let times = schedule.times().ok();
+        let next_ms = times.as_ref().and_then(|times| record.next_ms(times, now_ms));
+        let (source, runner) = match origin {
+            Origin::Added { by } => (by.clone(), None),
+            Origin::Declared(declared) => (declared.file.clone(), Some(declared.runner.clone())),
+        };
+        Self {
+            name: name.clone(),
+            cron: schedule.cron.clone(),
+            tz: schedule.tz.clone(),
+            words: times.as_ref().map(hourhand_handlers::schedule::Times::in_words).unwrap_or_default(),
+            kind: schedule.kind.clone(),
+            queue: schedule.queue.clone(),
+            payload: Some(schedule.payload.clone()).filter(|payload| !payload.is_empty()),
+            missed: schedule.missed,
+            overlap: schedule.overlap,
+            jitter_ms: schedule.jitter_ms,
+            until: schedule.until_ms.map(rfc3339),
+            paused: *paused,
+            next_at: next_ms.map(rfc3339),
+            next_local: next_ms.and_then(|ms| Some(times.as_ref()?.local(ms))),
+            last: last.as_ref().map(|LastRun { slot_ms, ended_ms, state }| LastOut {
+                scheduled_for: rfc3339(*slot_ms),
+                ended_at: rfc3339(*ended_ms),
+                state: state.clone(),
+            }),
+            left_out: times.as_ref().map_or(0, |times| record.count_left_out(name, times, now_ms)),
+            source,
+            runner,
+        }
+    }
+
+    /// Its cells in a table: what it is, when it comes next, how it ended last.
+    pub fn cells(&self) -> [String; 8] {
+        let next = match (&self.next_local, self.paused) {
+            (_, true) => "paused".to_owned(),
+            (Some(local), _) => local.clone(),
+            (None, _) => "-".to_owned(),
+        };
+        let last = self.last.as_ref().map(|last| format!("{} {}", last.state, last.ended_at));
+        let last = last.into_iter().chain(left_out_words(self.left_out)).reduce(|a, b| format!("{a}, {b}"));
+        [
+            self.name.to_string(),
+            self.kind.to_string(),
+            self.cron.clone(),
+            self.tz.clone(),
+            self.words.clone(),
+            next,
+            last.unwrap_or_else(|| "-".to_owned()),
+            self.source.clone(),
+        ]
+    }
+}
+
+impl ScheduleDetails {
+    /// As it is at `now_ms`.
+    pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
+        let next = match record.schedule.times() {
+            Ok(times) if !record.paused => {
+                slots(&times, now_ms, NEXT, record.schedule.until_ms, &record.spent)
+            }
+            _ => Vec::new(),
+        };
+        Self { schedule: ScheduleOut::new(name, record, now_ms), next, broken: Vec::new() }
+    }
+
+    /// Its lines for people, each after its label.
+    pub fn lines(&self) -> Vec<(&'static str, String)> {
+        let it = &self.schedule;
+        let [name, kind, cron, tz, words, next, last, source] = it.cells();
+        let mut lines = vec![
+            ("name", name),
+            ("fires", format!("{words} ({cron}, {tz})").trim_start().to_owned()),
+            ("kind", kind),
+        ];
+        lines.push(("queue", it.queue.to_string()));
+        lines.extend(it.payload.clone().map(|payload| ("payload", payload)));
+        lines
+            .extend([("missed", it.missed.as_str().to_owned()), ("overlap", it.overlap.as_str().to_owned())]);
+        lines.extend((it.jitter_ms > 0).then(|| ("jitter", units_of_ms(it.jitter_ms))));
+        lines.extend(it.until.clone().map(|until| ("until", until)));
+        lines.extend([("from", source), ("last", last), ("next", next)]);
+        lines.extend(self.next.iter().skip(1).map(|slot| ("", slot.local.clone())));
+        lines.extend(self.broken.iter().map(|broken| ("error", broken.to_string())));
+        lines
+    }
+
+    /// The same for somebody who may not read payloads.
+    pub fn without_payload(mut self) -> Self {
+        self.schedule.payload = None;
+        self
+    }
+}
+
+/// The first slots after a time that are not spent, until the end of the schedule.
+pub fn slots(
+    times: &hourhand_handlers::schedule::Times,
+    from_ms: u64,
+    count: usize,
+    until_ms: Option<u64>,
+    spent: &Spent,
+) -> Vec<SlotOut> {
+    let mut at = from_ms;
+    let next = || {
+        at = spent
+            .first_free(at, |ms| times.after(ms))
+            .filter(|slot| until_ms.is_none_or(|until| *slot <= until))?;
+        Some(SlotOut { at: rfc3339(at), local: times.local(at) })
+    };
+    std::iter::from_fn(next).take(count).collect()
+}
+
+/// A schedule in a request.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ScheduleIn {
+    name: String,
+    cron: Option<String>,
+    tz: Option<String>,
+    kind: Option<String>,
+    queue: Option<String>,
+    /// `null` is a value, as for jobs.
+    #[serde(default, deserialize_with = "any_value")]
+    payload: Option<Box<RawValue>>,
+    payload_text: Option<String>,
+    missed: Option<String>,
+    overlap: Option<String>,
+    jitter: Option<String>,
+    until: Option<String>,
+}
+
+fn any_value<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Deserialize::deserialize(value).map(Some)
+}
+
+/// Parses a schedule in a request. The payload is any JSON: its text is passed to the handler.
+///
+/// # Errors
+/// When it is not such an object. Its parts are checked by [`Wanted::read`].
+pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
+    // serde would quote all of it, at up to six times its size.
+    if text.trim_ascii_start().starts_with(b"\"") {
+        return Err("expected a schedule as one JSON object, got a text".to_owned());
+    }
+    let schedule: ScheduleIn = serde_json::from_slice(text).map_err(|error| {
+        cut_short(format!("expected a schedule as one JSON object: {error}{}", cause(text)))
+    })?;
+    let ScheduleIn { name, cron, tz, kind, queue, payload, payload_text, missed, overlap, jitter, until } =
+        schedule;
+    let name = Name::new(&name).map_err(|error| format!("name: {error}"))?;
+    if payload.is_some() && payload_text.is_some() {
+        return Err("payload_text: expected either payload or payload_text, got both".to_owned());
+    }
+    let payload = payload_text.or(payload.map(|payload| payload.get().to_owned()));
+    Ok((name, Wanted { cron, tz, kind, queue, payload, missed, overlap, jitter, until }))
+}

@@ -1,0 +1,384 @@
+//! The JSON of counts and runners.
+//!
+//! `overdue` counts jobs that have been due for a second and have not started. A queue is `served` if a live runner
+//! serves one of its kinds and takes jobs from it. A runner is live if its last heartbeat is less than [`FRESH_MS`] old.
+//! Leases do not depend on that.
+
+use std::collections::BTreeMap;
+
+use hourhand_core::names::Name;
+use hourhand_store::operate::counts::OVERDUE_MS;
+use hourhand_store::{BrokenModule, Counts, QueueCounts, Reports, RunnerInfo, SessionSeen};
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+
+use crate::fleet::database_wait::{DatabaseWait, broken_modules, database_waits};
+use crate::fleet::differences::{Difference, differences};
+use crate::fleet::report::{Refused, Report, Serving, live};
+
+/// Age of a heartbeat from which a runner is not live, in milliseconds.
+pub const FRESH_MS: u64 = 10_000;
+
+/// All counts.
+#[derive(Debug, Serialize)]
+pub struct StatsOut<'a> {
+    /// Counts by queue, with those first that need attention.
+    pub queues: Vec<QueueOut<'a>>,
+    /// Whether queues without waiting, running or dead jobs were left out.
+    pub more_queues: bool,
+    /// Index entries that name no job, in quarantine.
+    pub quarantined: u64,
+    /// All known runners.
+    pub runners: Vec<RunnerOut<'a>>,
+    /// Where the live ones differ.
+    pub differences: Vec<Difference>,
+}
+
+/// The list of runners.
+#[derive(Debug, Serialize)]
+pub struct RunnersOut<'a> {
+    /// All known runners, by name.
+    pub items: Vec<RunnerOut<'a>>,
+    /// Always `null`, as this list is complete.
+    pub cursor: Option<String>,
+    /// Where the live ones differ.
+    pub differences: Vec<Difference>,
+}
+
+/// Counts of one queue.
+#[derive(Debug, Serialize)]
+pub struct QueueOut<'a> {
+    /// Name of the queue.
+    pub queue: &'a str,
+    /// Jobs that are due later.
+    pub scheduled: u64,
+    /// Jobs that are due.
+    pub ready: u64,
+    /// Jobs that run.
+    pub running: u64,
+    /// Always 0: no job waits for another one.
+    pub blocked: u64,
+    /// Dead letters.
+    pub dead: u64,
+    /// Completed jobs that are still kept.
+    pub completed: u64,
+    /// Jobs that have been due for a second or longer, and have not started.
+    pub overdue: u64,
+    /// The earliest due time of waiting jobs.
+    pub oldest_due_at: Option<String>,
+    /// Whether it is paused.
+    pub paused: bool,
+    /// Whether a live runner serves it.
+    pub served: bool,
+    /// Jobs ever enqueued.
+    pub enqueued_total: u64,
+    /// Jobs ever completed.
+    pub completed_total: u64,
+    /// Attempts ever failed.
+    pub failed_total: u64,
+    /// Dead letters ever removed because there were too many or too large ones.
+    pub dead_dropped_total: u64,
+}
+
+/// One runner.
+#[derive(Debug, Serialize)]
+pub struct RunnerOut<'a> {
+    /// Its name.
+    pub runner: Option<&'a str>,
+    /// Its session, from start to end.
+    pub session: &'a str,
+    /// Name of its machine.
+    pub host: Option<&'a str>,
+    /// Its process id.
+    pub pid: Option<u32>,
+    /// Its version of Hourhand.
+    pub version: Option<&'a str>,
+    /// When it started.
+    pub started_at: Option<String>,
+    /// Time of its last heartbeat.
+    pub seen_at: Option<String>,
+    /// Whether that is less than [`FRESH_MS`] ago.
+    pub live: bool,
+    /// Most jobs that it runs at once.
+    pub concurrency: Option<u32>,
+    /// Running jobs.
+    pub running: Option<u32>,
+    /// Prefetched jobs that are not due yet.
+    pub held: Option<u32>,
+    /// Kinds that it serves.
+    pub kinds: &'a [Name],
+    /// Whether it has stopped claiming.
+    pub stopping: bool,
+    /// Its lease, in milliseconds.
+    pub lease_ms: Option<u64>,
+    /// The only queues that it takes jobs from; all when empty.
+    pub queues: &'a [Name],
+    /// The first modules that it cannot load.
+    pub broken: Vec<&'a BrokenModule>,
+    /// The databases that its kinds wait for.
+    pub database_waits: Vec<DatabaseWait<'a>>,
+    /// The share of the work that it takes at most, in percent; `null` without a limit.
+    pub share: Option<u8>,
+    /// The version of each kind; `null` if it reports none.
+    pub versions: Option<BTreeMap<Name, Serving>>,
+    /// The first files that it cannot load, although another version serves.
+    pub refused: Vec<Refused>,
+    /// The number of the release that it serves; `null` without one.
+    pub release: Option<u64>,
+}
+
+impl<'a> StatsOut<'a> {
+    /// From counts and sessions that were read together.
+    pub fn new(counts: &'a Counts, sessions: &'a [SessionSeen], reports: &Reports) -> Self {
+        let RunnersOut { items: runners, differences, .. } = runners(sessions, reports, counts.now_ms);
+        let queues = counts.queues.iter().map(|q| QueueOut::new(q, sessions, counts.now_ms)).collect();
+        Self {
+            queues,
+            more_queues: counts.left_out,
+            quarantined: counts.orphans + counts.quarantined,
+            runners,
+            differences,
+        }
+    }
+}
+
+/// Sorts queues by the attention that they need: late jobs without a runner, late jobs (the oldest first), dead letters
+/// (the most first), paused queues, and the others by name.
+pub fn by_attention(counts: &mut Counts, sessions: &[SessionSeen]) {
+    let now_ms = counts.now_ms;
+    counts.queues.sort_by_cached_key(|queue| (attention(queue, sessions, now_ms), queue.queue.clone()));
+}
+
+/// The attention that a queue needs: its rank in the order of [`by_attention`], and its place within that. The lowest
+/// come first.
+pub fn attention(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> (u8, u64) {
+    let due_ms = queue.oldest_due_ms.unwrap_or(u64::MAX);
+    let is_late = due_ms.saturating_add(OVERDUE_MS) <= now_ms;
+    let is_taken = || !queue.paused && is_queue_served(queue, sessions, now_ms);
+    match queue {
+        _ if is_late => (u8::from(is_taken()), due_ms),
+        _ if queue.dead > 0 => (2, u64::MAX - queue.dead),
+        _ if queue.paused => (3, 0),
+        _ => (4, 0),
+    }
+}
+
+impl<'a> QueueOut<'a> {
+    /// One queue's counts at `now_ms`, the store's clock.
+    pub fn new(counts: &'a QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> Self {
+        Self {
+            queue: counts.queue.as_str(),
+            scheduled: counts.scheduled,
+            ready: counts.ready,
+            running: counts.running,
+            blocked: counts.blocked,
+            dead: counts.dead,
+            completed: counts.completed,
+            overdue: counts.overdue,
+            oldest_due_at: counts.oldest_due_ms.map(rfc3339),
+            paused: counts.paused,
+            served: is_queue_served(counts, sessions, now_ms),
+            enqueued_total: counts.enqueued_total,
+            completed_total: counts.completed_total,
+            failed_total: counts.failed_total,
+            dead_dropped_total: counts.dead_dropped_total,
+        }
+    }
+}
+
+/// The runners, by name.
+pub fn runners<'a>(sessions: &'a [SessionSeen], reports: &Reports, now_ms: u64) -> RunnersOut<'a> {
+    let mut items: Vec<_> =
+        sessions.iter().map(|seen| runner(seen, Report::read(seen, reports), now_ms)).collect();
+    items.sort_by(|a, b| (a.runner, a.session).cmp(&(b.runner, b.session)));
+    RunnersOut { items, cursor: None, differences: differences(&live(sessions, reports, now_ms)) }
+}
+
+fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<'_> {
+    let info = seen.info.as_ref();
+    RunnerOut {
+        runner: info.map(|i| i.name.as_str()),
+        session: &seen.session.0,
+        host: info.map(|i| i.host.as_str()),
+        pid: info.map(|i| i.pid),
+        version: info.map(|i| i.version.as_str()),
+        started_at: info.filter(|i| i.started_ms > 0).map(|i| rfc3339(i.started_ms)),
+        seen_at: (seen.beat_ms > 0).then(|| rfc3339(seen.beat_ms)),
+        live: is_live(seen, now_ms),
+        concurrency: info.map(|i| i.concurrency),
+        running: info.map(|i| i.running),
+        held: info.map(|i| i.held),
+        kinds: info.map_or(&[], |i| &i.kinds),
+        stopping: info.is_some_and(|i| i.stopping),
+        lease_ms: Some(seen.lease_ms).filter(|ms| *ms > 0),
+        queues: info.map_or(&[], |i| &i.queues),
+        broken: info.into_iter().flat_map(broken_modules).collect(),
+        database_waits: info.into_iter().flat_map(database_waits).collect(),
+        share: info.and_then(|i| i.share),
+        release: report.as_ref().and_then(|report| report.release.as_ref()?.serves),
+        refused: report.iter().flat_map(|report| report.refused.clone()).collect(),
+        versions: report.map(|report| report.versions),
+    }
+}
+
+/// Whether the last heartbeat is recent. `now_ms` is the store's clock.
+pub fn is_live(seen: &SessionSeen, now_ms: u64) -> bool {
+    seen.beat_ms > 0 && now_ms.saturating_sub(seen.beat_ms) < FRESH_MS
+}
+
+/// Whether a live runner that is not stopping serves `kind`, in some queue.
+pub fn is_served(kind: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
+    serving(sessions, now_ms).any(|info| info.kinds.contains(kind))
+}
+
+/// Whether such a runner takes jobs of `kind` from a queue.
+pub fn is_lane_served(kind: &Name, queue: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
+    serving(sessions, now_ms).any(|info| serves(info, kind, queue))
+}
+
+/// Whether such a runner takes jobs from a queue.
+pub(crate) fn is_queue_served(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> bool {
+    serving(sessions, now_ms).any(|info| queue.kinds.iter().any(|kind| serves(info, kind, &queue.queue)))
+}
+
+/// Live runners that are not stopping.
+pub fn serving(sessions: &[SessionSeen], now_ms: u64) -> impl Iterator<Item = &RunnerInfo> {
+    let live = sessions.iter().filter(move |seen| is_live(seen, now_ms));
+    live.filter_map(|seen| seen.info.as_ref()).filter(|info| !info.stopping)
+}
+
+/// Whether a runner takes jobs of a kind from a queue.
+pub(crate) fn serves(info: &RunnerInfo, kind: &Name, queue: &Name) -> bool {
+    info.kinds.contains(kind) && (info.queues.is_empty() || info.queues.contains(queue))
+}
+
+#[cfg(test)]
+pub mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use hourhand_store::{RunnerInfo, SessionId};
+
+    pub const NOW: u64 = 1_796_115_600_000;
+
+    pub fn name(text: &str) -> Name {
+        Name::new(text).expect("a name")
+    }
+
+    pub fn session(kinds: &[&str], age_ms: u64) -> SessionSeen {
+        SessionSeen {
+            session: SessionId(Arc::from("s1")),
+            beat: 3,
+            beat_ms: NOW - age_ms,
+            info: Some(RunnerInfo {
+                name: "host:7".to_owned(),
+                host: "host".to_owned(),
+                pid: 7,
+                version: "0.1.0".to_owned(),
+                started_ms: NOW - 60_000,
+                concurrency: 128,
+                running: 2,
+                held: 1,
+                kinds: kinds.iter().map(|k| name(k)).collect(),
+                stopping: false,
+                queues: Vec::new(),
+                broken: Vec::new(),
+                candidates: Vec::new(),
+                reports: None,
+                share: None,
+                loading: false,
+            }),
+            lease_ms: 5_000,
+        }
+    }
+
+    pub fn counts() -> Counts {
+        Counts {
+            queues: vec![QueueCounts {
+                queue: name("orders"),
+                kinds: vec![name("order_close"), name("order_notify")],
+                scheduled: 3,
+                ready: 2,
+                overdue: 1,
+                running: 1,
+                blocked: 7,
+                dead: 4,
+                completed: 5,
+                cancelled: 6,
+                oldest_due_ms: Some(NOW - 1),
+                paused: true,
+                enqueued_total: 21,
+                completed_total: 8,
+                failed_total: 9,
+                dead_dropped_total: 10,
+            }],
+            now_ms: NOW,
+            stale_total: 0,
+            orphans: 0,
+            quarantined: 0,
+            left_out: false,
+        }
+    }
+
+    #[test]
+    fn the_json_of_stats() {
+        let (counts, sessions) = (counts(), [session(&["order_notify"], 900)]);
+        let json =
+            serde_json::to_string(&StatsOut::new(&counts, &sessions, &Reports::new())).expect("serialises");
+        let expected = concat!(
+            r#"{"queues":[{"queue":"orders","scheduled":3,"ready":2,"running":1,"blocked":7,"dead":4,"#,
+            r#""completed":5,"overdue":1,"oldest_due_at":"2026-12-01T08:59:59.999Z","paused":true,"#,
+            r#""served":true,"enqueued_total":21,"completed_total":8,"failed_total":9,"dead_dropped_total":10}],"more_queues":false,"quarantined":0,"runners":[{"#,
+            r#""runner":"host:7","session":"s1","host":"host","pid":7,"version":"0.1.0","#,
+            r#""started_at":"2026-12-01T08:59:00.000Z","seen_at":"2026-12-01T08:59:59.100Z","live":true,"#,
+            r#""concurrency":128,"running":2,"held":1,"kinds":["order_notify"],"stopping":false,"lease_ms":5000,"queues":[],"broken":[],"database_waits":[],"share":null,"#,
+            r#""versions":null,"refused":[],"release":null}],"differences":[{"what":"unknown","kinds":[],"#,
+            r#""runners":{"unknown":["host:7"]},"reason":null,"#,
+            r#""message":"the versions on runner host:7 are unknown: earlier releases of Hourhand report none"}]}"#,
+        );
+        assert_eq!(json, expected);
+    }
+
+    #[test]
+    fn queues_that_need_attention_come_first() {
+        let mut counts = counts();
+        let of = |queue: &str, kind: &str, late_ms: u64, dead: u64, paused: bool| QueueCounts {
+            kinds: vec![name(kind)],
+            oldest_due_ms: (late_ms > 0).then(|| NOW - late_ms),
+            dead,
+            paused,
+            ..QueueCounts::none(name(queue))
+        };
+        counts.queues = vec![
+            of("at-rest", "k", 0, 0, false),
+            of("busy", "k", 5, 0, false),
+            of("paused", "k", 0, 0, true),
+            of("few-dead", "k", 0, 1, false),
+            of("many-dead", "k", 0, 9, false),
+            of("late", "k", 2_000, 9, false),
+            of("later", "k", 9_000, 0, false),
+            of("late-and-paused", "k", 2_000, 0, true),
+            of("nobody-serves", "other", 5_000, 0, false),
+        ];
+        by_attention(&mut counts, &[session(&["k"], 0)]);
+        let order: Vec<&str> = counts.queues.iter().map(|queue| queue.queue.as_str()).collect();
+        let wanted = "nobody-serves late-and-paused later late many-dead few-dead paused at-rest busy";
+        assert_eq!(order.join(" "), wanted);
+    }
+
+    #[test]
+    fn a_silent_or_stopping_runner_serves_nothing() {
+        let kind = name("order_close");
+        let served = |session: SessionSeen| is_served(&kind, &[session], NOW);
+        assert!(served(session(&["order_close"], FRESH_MS - 1)));
+        assert!(!served(session(&["order_close"], FRESH_MS)));
+        assert!(!served(session(&["other"], 0)));
+        let mut stopping = session(&["order_close"], 0);
+        stopping.info.as_mut().expect("info").stopping = true;
+        assert!(!served(stopping));
+        let mut known_by_leases_alone = session(&[], 0);
+        (known_by_leases_alone.info, known_by_leases_alone.beat_ms) = (None, 0);
+        assert!(!served(known_by_leases_alone.clone()));
+        assert!(!runners(&[known_by_leases_alone], &Reports::new(), 5).items[0].live);
+    }
+}

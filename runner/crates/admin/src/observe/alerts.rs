@@ -1,0 +1,74 @@
+//! Alerts: what is wrong now, in one log line and one call of a webhook each, and the same when it is over.
+//!
+//! [`watch`] runs in each runner and in `hourhand watch`. A runner reports that its own claims fail. What is wrong with
+//! the store is reported by one runner for all ([`Reporter`](crate::observe::status::Reporter)), and by each `watch`.
+//!
+//! Alerts have no payload, no result and no text of a handler.
+
+use std::sync::Arc;
+
+use hourhand_core::clock::wall_ms;
+use hourhand_sandbox::Proxy;
+use hourhand_store::store_view::StoreView;
+
+use crate::config::AlertSettings;
+use crate::config::alerts::{Format, Webhook};
+use crate::observe::status::RunnerStatus;
+
+mod board;
+mod canaries;
+mod dead_letters;
+mod format;
+mod lasting;
+mod ledger;
+mod message;
+mod outboxes;
+mod overdue;
+mod post;
+mod queues;
+mod versions;
+mod watcher;
+
+use board::Board;
+use ledger::Ledger;
+pub use ledger::open_keys;
+use message::{Context, Message, Status, Subject};
+pub use post::Answer;
+use post::Poster;
+use watcher::Watcher;
+
+/// Watches a store, and the runner of this process if there is one, until it is dropped.
+pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option<RunnerStatus>) {
+    let AlertSettings { name, after, webhook, proxy } = settings;
+    let Some(after) = after else { return std::future::pending().await };
+    if let Some(runner) = &runner {
+        runner.reporter.offer(webhook.is_some());
+    }
+    let board = Board::new(webhook.is_some());
+    let ledger = webhook.as_ref().map(|webhook| Ledger::new(view.clone(), webhook, after));
+    let watcher = Watcher::new(name, after, view, runner, ledger.clone());
+    let poster = webhook.map(|webhook| Poster::new(webhook, proxy));
+    // A slow webhook delays no look.
+    tokio::join!(watcher.run(&board), board.post(poster, after), Ledger::keep(ledger, &board));
+}
+
+/// Sends one message from the process with this name. It leaves no incident open, or returns an error.
+pub async fn test(name: String, webhook: Webhook, proxy: Option<Proxy>) -> Answer {
+    let (key, text) =
+        (format!("test/{name}/{}", wall_ms()), "this is a test, and needs no action".to_owned());
+    let message = Message::new(Subject::Test, key, text, &Context { runner: name, ..Context::default() });
+    let message = Message { status: Status::Info, urgent: false, ..message };
+    let mut poster = Poster::new(webhook, proxy);
+    let mut answer = poster.call(&message).await;
+    // A call without an answer may have arrived.
+    if poster.format() == Format::PagerDuty
+        && (answer.error.is_none() || answer.status.is_none())
+        && let Err(failure) = poster.deliver(&Message { status: Status::Resolved, ..message }).await
+    {
+        answer.error.get_or_insert(format!(
+            "resolve its incident by hand, because that call failed: {}",
+            failure.error
+        ));
+    }
+    answer
+}

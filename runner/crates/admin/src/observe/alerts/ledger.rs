@@ -1,0 +1,195 @@
+//! The alerts that a receiver has as open, kept in the store, so that they end although their process is gone.
+//!
+//! Each receiver has one entry in the bucket of the charts: a JSON object with its open alerts by key. All processes with
+//! that receiver write their changes into it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::Monotonic;
+use hourhand_core::effects::CHARTS_BUCKET;
+use hourhand_core::names::Name;
+use hourhand_sandbox::sha256_of;
+use hourhand_store::store_view::StoreView;
+use hourhand_store::{Store, StoreError};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::board::{Board, Changes};
+use super::lasting::quiet;
+use super::message::{Open, Subject};
+use super::outboxes::Outlet;
+use crate::config::alerts::{Format, Webhook};
+use crate::fleet::delay::Delay;
+use crate::observe::verdict::{Problem, State};
+
+/// How the names of the entries begin.
+const ENTRIES: &str = "alerts/";
+/// An entry with so many alerts takes none about dead letters. The others always have room: there are few of them.
+const ALERTS_MAX: usize = 100;
+/// When a write that has failed is tried again.
+const RETRY: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
+pub(super) struct Ledger {
+    view: Arc<StoreView>,
+    bucket: Name,
+    entry: String,
+    after: Duration,
+    /// Since when each alert of another process has had no problem.
+    quiet_since: BTreeMap<String, Monotonic>,
+}
+
+impl Ledger {
+    pub(super) fn new(view: Arc<StoreView>, webhook: &Webhook, after: Duration) -> Self {
+        // All services of PagerDuty have the same URL.
+        let service = webhook.secret.as_ref().filter(|_| webhook.format == Format::PagerDuty);
+        let receiver =
+            format!("{} {} {}", webhook.format.as_str(), webhook.url, service.map_or("", |key| &key.0));
+        // So short that it tells receivers apart, but can't give their tokens away.
+        let entry = format!("{ENTRIES}{}", &sha256_of(receiver.as_bytes())[..8]);
+        Self { view, bucket: bucket(), entry, after, quiet_since: BTreeMap::new() }
+    }
+
+    /// The entry, with these changes.
+    async fn read(&self, changes: Changes) -> Result<Map<String, Value>, StoreError> {
+        let found = self.view.store().read_state(&self.bucket, std::slice::from_ref(&self.entry)).await?;
+        let stored = found.values.into_iter().flatten().next();
+        let mut alerts: Map<String, Value> =
+            stored.and_then(|stored| serde_json::from_slice(&stored.value).ok()).unwrap_or_default();
+        alerts.retain(|key, _| !changes.contains_key(key));
+        for (key, open) in changes {
+            if let Some(open) =
+                open.filter(|open| open.alert != Subject::DeadLetters || alerts.len() < ALERTS_MAX)
+            {
+                alerts.insert(key, json!(open));
+            }
+        }
+        Ok(alerts)
+    }
+
+    async fn write(&self, changes: Changes) -> Result<(), StoreError> {
+        let (alerts, store) = (self.read(changes).await?, self.view.store());
+        if alerts.is_empty() {
+            return store.delete_state(&self.bucket, &self.entry).await.map(drop);
+        }
+        store
+            .set_state(&self.bucket, &self.entry, Value::Object(alerts).to_string().as_bytes())
+            .await
+            .map(drop)
+    }
+
+    /// Writes the changes of the board until it is dropped. No call of the webhook waits for that.
+    pub(super) async fn keep(ledger: Option<Self>, board: &Board) {
+        let Some(ledger) = ledger else { return };
+        let mut has_failed = false;
+        loop {
+            let changes = board.next_changes().await;
+            let Err(error) = ledger.write(changes.clone()).await else {
+                board.saved(&changes);
+                has_failed = false;
+                continue;
+            };
+            if !std::mem::replace(&mut has_failed, true) {
+                tracing::warn!(%error, "cannot keep the open alerts in the store, trying again later");
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Tells the board what other processes have raised. If that can't be read, the next look does it.
+    pub(super) async fn inherit(&self, board: &Board) {
+        let Ok(alerts) = self.read(board.changes()).await else { return };
+        // A later version may have other subjects.
+        board.inherit(
+            alerts
+                .iter()
+                .filter_map(|(key, open)| Some((key.clone(), Open::deserialize(open).ok()?)))
+                .collect(),
+        );
+    }
+
+    /// Ends the alerts of other processes that this one has not raised again, once their problem has been gone for a while.
+    pub(super) fn end_left(&mut self, problems: &[Problem], now: Monotonic, outlet: &Outlet<'_>) {
+        let before = std::mem::take(&mut self.quiet_since);
+        for (key, open) in outlet.board.left() {
+            if problems.iter().any(|problem| is_about(&key, &open, problem, self.after)) {
+                continue;
+            }
+            let since = before.get(&key).copied().unwrap_or(now);
+            if now.saturating_duration_since(since) < self.after + quiet(open.alert, self.after) {
+                self.quiet_since.insert(key, since);
+                continue;
+            }
+            let what = key.strip_prefix(&format!("{}/", outlet.store)).unwrap_or(&key);
+            let text = format!("the problem {what}, which {} reported, has ended", open.runner);
+            outlet.board.put(open.end(key, text, outlet.context));
+        }
+    }
+}
+
+fn bucket() -> Name {
+    Name::new(CHARTS_BUCKET).expect("it is a name")
+}
+
+/// The keys of the alerts that a store has as open, at any receiver.
+pub async fn open_keys(store: &dyn Store) -> Result<BTreeSet<String>, StoreError> {
+    let (mut keys, mut cursor) = (BTreeSet::new(), None);
+    loop {
+        let page = store.state_page(&bucket(), cursor).await?;
+        for entry in page.items.iter().filter(|entry| entry.key.starts_with(ENTRIES)) {
+            let alerts: Map<String, Value> = serde_json::from_slice(&entry.found.value).unwrap_or_default();
+            keys.extend(alerts.into_iter().map(|(key, _)| key));
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            return Ok(keys);
+        }
+    }
+}
+
+/// The key of a shared alert names no queue, kind or file. Its members are not kept, so each problem of its sort counts.
+fn is_about(key: &str, open: &Open, problem: &Problem, after: Duration) -> bool {
+    let is_shared = open.alert != Subject::Store && key.matches('/').count() == 1;
+    let is_same = is_shared || (&open.queue, &open.name) == (&problem.queue, &problem.name);
+    let has_cause = open.cause.as_deref() == Some(problem.cause.as_str());
+    match open.alert {
+        Subject::Claims => problem.cause == Delay::FailingClaims,
+        Subject::Overdue | Subject::Outbox if problem.age < Some(after / 2) => false,
+        Subject::Overdue if open.cause.is_none() => {
+            problem.is_overdue() && (problem.is_urgent() || !open.urgent)
+        }
+        Subject::Overdue | Subject::Outbox => {
+            is_same && (has_cause || !is_shared && problem.state == State::Late)
+        }
+        _ => is_same && has_cause,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observe::alerts::message::{Context, Message};
+    use crate::observe::verdict::tests::late_by;
+
+    #[test]
+    fn a_shared_alert_lasts_while_any_problem_of_its_sort_does() {
+        let late = Problem { cause: Delay::NoHandler, ..late_by(60_000).remove(0) };
+        let paused = Problem { state: State::Held, cause: Delay::PausedQueue, ..late.clone() };
+        let differs = Problem { state: State::Broken, cause: Delay::Versions, ..late.clone() };
+        for (key, subject, cause, urgent, expected) in [
+            ("s/more-queues", Subject::Overdue, None, true, [true, false, false]),
+            ("s/more-queues", Subject::Overdue, None, false, [true, true, false]),
+            ("s/runners", Subject::Overdue, Some(Delay::NoRunner), true, [false; 3]),
+            ("s/overdue/other", Subject::Overdue, Some(Delay::NoHandler), true, [false; 3]),
+            ("s/versions", Subject::Versions, Some(Delay::Versions), false, [false, false, true]),
+        ] {
+            let message = Message::new(subject, key.to_owned(), String::new(), &Context::default());
+            let open = Open::of(&Message { cause, urgent, name: Some("other".to_owned()), ..message });
+            let found =
+                [&late, &paused, &differs].map(|one| is_about(key, &open, one, Duration::from_secs(30)));
+            assert_eq!(found, expected, "{key}");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Logging: `tracing` to stderr, as text or JSON.
+//!
+//! stdout belongs to a command's answer, and nothing here writes to it. Logging never blocks a runner: `log_thread`
+//! writes its lines.
+
+use std::fmt;
+use std::io::{IsTerminal, Write};
+use std::str::FromStr;
+
+use hourhand_core::clock;
+use hourhand_util::terminal::{escaped, escaped_json};
+use hourhand_util::units;
+use tracing::field::Field;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
+
+mod log_thread;
+
+pub use hourhand_core::throttled::Throttled;
+pub use log_thread::{flush, write_last};
+
+/// How a process writes its log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogSettings {
+    /// A level (`off`, `error`, `warn`, `info`, `debug`, `trace`), or directives as `tracing` has them.
+    pub filter: String,
+    /// The format of log lines.
+    pub format: LogFormat,
+}
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    /// One line of text per message.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl FromStr for LogFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "text" => Ok(Self::Text),
+            "json" => Ok(Self::Json),
+            _ => Err(format!("expected text or json, got {text:?}")),
+        }
+    }
+}
+
+/// Levels that stand alone.
+const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+
+/// The modules that the directives of released versions name, and their names in today's log.
+const MOVED: [(&str, &str); 10] = [
+    ("hourhand::cli::handlers::local", "hourhand_commands::local"),
+    ("hourhand::cli::handlers", "hourhand_tools"),
+    ("hourhand::cli::measure", "hourhand_tools"),
+    ("hourhand::client", "hourhand_client"),
+    ("hourhand::cli", "hourhand_commands"),
+    ("hourhand::observe", "hourhand_admin::observe"),
+    ("hourhand::operate", "hourhand_admin::operate"),
+    ("hourhand::setup", "hourhand_admin::setup"),
+    ("hourhand::runner", "hourhand_engine"),
+    ("hourhand::web", "hourhand_web"),
+];
+
+/// Starts logging for this process. A second call changes nothing.
+pub fn start(settings: &LogSettings) {
+    start_with(settings, BoxMakeWriter::new(std::io::stderr));
+}
+
+/// The same for a runner, which logging must not block. Call [`flush`] before the process ends.
+pub fn start_nonblocking(settings: &LogSettings) {
+    match log_thread::start() {
+        Ok(queue) => start_with(settings, BoxMakeWriter::new(queue)),
+        Err(_) => start(settings),
+    }
+}
+
+fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
+    let is_json_on_terminal = settings.format == LogFormat::Json && std::io::stderr().is_terminal();
+    let writer = if is_json_on_terminal { BoxMakeWriter::new(JsonOnTerminal(writer)) } else { writer };
+    let base = tracing_subscriber::fmt()
+        .with_env_filter(EnvFilter::new(directives(&settings.filter)))
+        .with_writer(writer)
+        .with_timer(UtcMillis);
+    // An error means that there is a subscriber already, as in tests.
+    let _ = match settings.format {
+        LogFormat::Json => base.json().flatten_event(true).try_init(),
+        LogFormat::Text if std::io::stderr().is_terminal() => {
+            let fields = debug_fn(field_on_terminal).delimited(" ");
+            base.with_ansi(colours_wanted()).fmt_fields(fields).try_init()
+        }
+        LogFormat::Text => base.with_ansi(false).try_init(),
+    };
+}
+
+/// Lines of JSON, for a terminal.
+struct JsonOnTerminal<W>(W);
+
+impl<'a> MakeWriter<'a> for JsonOnTerminal<BoxMakeWriter> {
+    type Writer = JsonOnTerminal<Box<dyn Write + 'a>>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        JsonOnTerminal(self.0.make_writer())
+    }
+}
+
+impl Write for JsonOnTerminal<Box<dyn Write + '_>> {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        self.0.write_all(escaped_json(&String::from_utf8_lossy(line)).as_bytes())?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Writes a field as `tracing` does, but escapes its value: a file name or an error may hold escape sequences.
+fn field_on_terminal(to: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let value = format!("{value:?}");
+    let value = escaped(&value);
+    match field.name() {
+        "message" => write!(to, "{value}"),
+        name if to.has_ansi_escapes() => write!(to, "\x1b[3m{name}\x1b[0m\x1b[2m=\x1b[0m{value}"),
+        name => write!(to, "{name}={value}"),
+    }
+}
+
+/// `text` if it is a level or directives as `tracing` has them (`hourhand=debug,redis=warn`).
+///
+/// # Errors
+/// What was expected.
+pub fn checked_filter(text: &str) -> Result<String, String> {
+    let expected = || {
+        format!(
+            "expected off, error, warn, info, debug, trace or directives such as hourhand=debug, got {text:?}"
+        )
+    };
+    // `tracing` takes any other bare word for the name of a module.
+    let plain = text.split(',').all(|d| d.contains('=') || LEVELS.contains(&d));
+    if text.is_empty() || !plain || EnvFilter::builder().parse(text).is_err() {
+        return Err(expected());
+    }
+    Ok(text.to_owned())
+}
+
+/// A bare level counts for Hourhand. Libraries log warnings and errors only.
+fn directives(filter: &str) -> String {
+    match filter {
+        "off" | "error" | "warn" => filter.to_owned(),
+        level if LEVELS.contains(&level) => format!("warn,hourhand={level}"),
+        directives => {
+            MOVED.iter().fold(directives.to_owned(), |text, (before, now)| text.replace(before, now))
+        }
+    }
+}
+
+fn colours_wanted() -> bool {
+    std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty())
+}
+
+/// RFC 3339 in UTC with milliseconds, as everywhere.
+struct UtcMillis;
+
+impl FormatTime for UtcMillis {
+    fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
+        w.write_str(&units::rfc3339(clock::wall_ms()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_in_log_lines_are_escaped_on_terminals() {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let log = tracing_subscriber::fmt()
+            .with_writer(move || writer.try_clone().unwrap())
+            .with_ansi(false)
+            .with_target(false)
+            .without_time()
+            .fmt_fields(debug_fn(field_on_terminal).delimited(" "))
+            .finish();
+        tracing::subscriber::with_default(log, || {
+            tracing::warn!(file = %"a\u{1b}[2J", error = "b\u{7}", n = 1, "not read:\r{}", "\u{9b}x");
+        });
+        let line = std::io::read_to_string(&mut reader).unwrap();
+        assert_eq!(line, " WARN not read:\\r\\u{9b}x file=a\\u{1b}[2J error=\"b\\u{7}\" n=1\n");
+    }
+
+    #[test]
+    fn a_level_or_directives_are_taken_and_a_misspelt_level_is_not() {
+        for good in ["info", "off", "hourhand=debug", "warn,hourhand=trace", "hourhand::runner=debug"] {
+            assert_eq!(checked_filter(good).as_deref(), Ok(good));
+        }
+        for bad in ["", "inf", "verbose", "hourhand=loud", "info,", "=", "debug info"] {
+            assert!(checked_filter(bad).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_bare_level_counts_for_hourhand_alone() {
+        assert_eq!(directives("debug"), "warn,hourhand=debug");
+        assert_eq!(directives("error"), "error");
+        assert_eq!(directives("redis=debug"), "redis=debug");
+    }
+
+    #[test]
+    fn a_directive_reaches_a_module_that_has_moved() {
+        assert_eq!(
+            directives("hourhand::runner::claim=debug,hourhand::client=off,hourhand::cli::jobs=info"),
+            "hourhand_engine::claim=debug,hourhand_client=off,hourhand_commands::jobs=info"
+        );
+    }
+}

@@ -1,0 +1,131 @@
+//! The verdict: the list of problems that the overview, `stats`, the doctor, metrics and alerts all show.
+//!
+//! [`judge`] is pure. [`Verdicts`] reads what it needs from a store.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_store::store_view::{LastHour, Seen};
+use hourhand_store::{KeySeen, StoreError};
+
+use crate::fleet::delay::Delay;
+use crate::fleet::differences::{Difference, of_seen};
+use crate::fleet::report::live;
+
+mod failures;
+mod fleet;
+mod problem;
+mod queues;
+mod reading;
+#[cfg(test)]
+pub mod tests;
+pub mod words;
+
+pub(crate) use failures::dead_letters;
+pub(crate) use fleet::{failing_claims, of_difference, refusing_outbox, stuck_outbox};
+pub use problem::{Problem, State};
+pub(crate) use queues::START_A_RUNNER;
+pub use reading::Verdicts;
+
+/// Most problems that a command prints, or a page of metrics has.
+pub(crate) const SHOWN_MAX: usize = 100;
+
+/// What was read from a store that answers.
+#[derive(Debug)]
+pub struct Known {
+    pub seen: Arc<Seen>,
+    pub hour: Result<Arc<LastHour>, StoreError>,
+    /// The ordering keys that dead letters hold.
+    pub held: Result<Vec<KeySeen>, StoreError>,
+    /// Why it would refuse an enqueue, if it would.
+    pub refusal: Option<StoreError>,
+    /// Why the claims of the runner in this process fail, if they do. Its heartbeats may fail too.
+    pub(crate) own_claims: Option<StoreError>,
+}
+
+/// The problems at one moment.
+#[derive(Debug)]
+pub struct Verdict {
+    /// The worst come first.
+    pub problems: Vec<Problem>,
+    /// The reading that they follow from. `None` if the store doesn't answer, which is then the only problem.
+    pub seen: Option<Arc<Seen>>,
+    /// The runs of the last hour; none if they can't be read.
+    pub hour: Arc<LastHour>,
+    /// Where the live runners differ, also on purpose.
+    pub differences: Vec<Difference>,
+    late_ms: HashMap<Name, u64>,
+}
+
+/// Everything that is wrong, or waits.
+pub fn judge(known: &Known) -> Verdict {
+    let (seen, hour) = (&known.seen, known.hour.clone().unwrap_or_default());
+    let runners = live(&seen.sessions, &seen.reports, seen.counts.now_ms);
+    let (runs, differences) = (failures::lately(&hour), of_seen(seen));
+    let held = known.held.as_deref().unwrap_or_default();
+    // A full store still lets jobs run.
+    let no_writes = known.refusal.as_ref().filter(|error| !matches!(error, StoreError::Full(_)));
+    let mut problems = queues::problems(seen, &runners, &runs, held, known.own_claims.as_ref().or(no_writes));
+    let mut late_ms = HashMap::new();
+    for problem in problems.iter().filter(|problem| problem.is_overdue()) {
+        let oldest: &mut u64 = late_ms.entry(problem.queue.clone().expect("it is of a queue")).or_default();
+        *oldest = problem.age.map_or(0, |age| age.as_millis() as u64).max(*oldest);
+    }
+    problems.extend(failures::problems(seen, &hour, &runs));
+    problems.extend(fleet::problems(&runners, &differences));
+    if let Some(error) = &known.own_claims
+        && !problems.iter().any(|one| (one.state, one.cause) == (State::Failing, Delay::FailingClaims))
+    {
+        problems.push(failing_claims().about("claims", 1).because(format!("on this runner: {error}")));
+    }
+    problems.extend(known.refusal.as_ref().map(|error| {
+        Problem::new(State::Failing, Delay::RefusingStore, "the store takes no new jobs".to_owned())
+            .about("store", 1)
+            .because(error.to_string())
+            .next("remove this cause; until then, enqueues fail and schedules don’t fire")
+    }));
+    let unread = [("counts of runs", known.hour.as_ref().err()), ("keys", known.held.as_ref().err())];
+    problems.extend(unread.into_iter().filter_map(|(what, error)| {
+        let summary = format!("the store’s {what} can’t be read");
+        Some(Problem { summary, name: Some(what.to_owned()), ..unknown(error?) })
+    }));
+    // A store that refuses jobs is the cause of much else. What fails now comes before what has failed.
+    problems.sort_by_key(|one| {
+        let state = if one.cause == Delay::RefusingStore { State::Unknown } else { one.state };
+        ((state, one.state), one.cause == Delay::DeadLetters, Reverse(one.age), Reverse(one.size))
+    });
+    Verdict { problems, seen: Some(Arc::clone(seen)), hour, differences, late_ms }
+}
+
+pub fn unknown(error: &StoreError) -> Problem {
+    Problem::new(State::Unknown, Delay::UnavailableStore, "the store doesn’t answer".to_owned())
+        .because(error.to_string())
+        .next("check the store's server and the way to it; `hourhand doctor` names the error")
+}
+
+impl Verdict {
+    /// That of a store that has not answered for this long.
+    pub(crate) fn without_store(error: &StoreError, age: Duration) -> Self {
+        Self {
+            problems: vec![Problem { age: Some(age), ..unknown(error) }],
+            seen: None,
+            hour: Arc::default(),
+            differences: Vec::new(),
+            late_ms: HashMap::new(),
+        }
+    }
+
+    /// How long the oldest overdue job of a queue has been due, in milliseconds. Jobs that keep to a limit over all
+    /// runners don't count.
+    pub fn late_ms(&self, queue: &Name) -> u64 {
+        self.late_ms.get(queue).copied().unwrap_or(0)
+    }
+
+    /// The first [`SHOWN_MAX`] problems.
+    pub fn shown(&self) -> &[Problem] {
+        &self.problems[..self.problems.len().min(SHOWN_MAX)]
+    }
+}

@@ -1,0 +1,151 @@
+//! The problems that runners report about themselves: files that don't load, databases, outbox tables, and claims.
+
+use std::collections::BTreeMap;
+
+use hourhand_core::names::Name;
+
+use super::words::{NAMED_MAX, listed};
+use super::{Problem, State};
+use crate::fleet::database_wait::{DatabaseWait, broken_modules, database_waits};
+use crate::fleet::delay::Delay;
+use crate::fleet::differences::{Difference, What};
+use crate::fleet::outbox_report::{OutboxReport, STUCK_AFTER, outbox_reports, outboxes, refused_rows};
+use crate::fleet::report::LiveRunner;
+
+/// A thing by its name, and its error on a runner.
+type Fault = (String, String);
+
+fn fault(name: &str, error: &str) -> Fault {
+    (name.to_owned(), error.to_owned())
+}
+
+pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Vec<Problem> {
+    let tables = outboxes(runners.iter().map(|runner| &runner.info));
+    let mut problems = of_outboxes(&tables);
+    let broken = |cause, what: &str, name: &str| {
+        Problem::new(State::Broken, cause, format!("{what} {name} doesn’t load"))
+    };
+    problems.extend(shared(
+        runners,
+        |runner| broken_modules(&runner.info).map(|module| fault(&module.kind, &module.error)).collect(),
+        |name| {
+            broken(Delay::BrokenModule, "module", name)
+                .next("replace or remove its file; `hourhand handler list` has the whole error")
+        },
+    ));
+    problems.extend(shared(
+        runners,
+        |runner| {
+            runner.report.iter().flat_map(|it| &it.schedules).map(|it| fault(&it.name, &it.error)).collect()
+        },
+        |name| {
+            broken(Delay::BrokenSchedule, "schedule", name)
+                .next("correct or remove it; `hourhand cron list` shows whether it still fires")
+        },
+    ));
+    problems.extend(shared(
+        runners,
+        |runner| {
+            let unavailable = database_waits(&runner.info).filter(DatabaseWait::is_unavailable);
+            // Another runner drains such a table.
+            let unread = outbox_reports(&runner.info).filter(|(database, own)| {
+                !own.is_readable && own.waited() >= STUCK_AFTER && tables[database].waited() < STUCK_AFTER
+            });
+            let unread = unread.map(|(database, own)| fault(database.as_str(), &own.explanation()));
+            unavailable.map(|wait| fault(wait.database, wait.message)).chain(unread).collect()
+        },
+        |name| {
+            Problem::new(
+                State::Failing,
+                Delay::UnavailableDatabase,
+                format!("database {name} is unavailable"),
+            )
+            .next("remove this cause; its jobs wait or go to other runners, and use no attempts")
+        },
+    ));
+    problems.extend(shared(
+        runners,
+        |runner| {
+            runner
+                .report
+                .iter()
+                .filter_map(|it| Some(fault("claims", it.obstacles.claims.as_deref()?)))
+                .collect()
+        },
+        |_| failing_claims(),
+    ));
+    problems.extend(differences.iter().filter(|one| one.is_fault()).map(of_difference));
+    problems
+}
+
+pub(crate) fn failing_claims() -> Problem {
+    Problem::new(State::Failing, Delay::FailingClaims, "claims fail".to_owned())
+        .next("run `hourhand doctor` on that runner's machine")
+}
+
+/// One problem for each thing that any runner has a fault with. Runners often share their files and their settings.
+fn shared(
+    runners: &[LiveRunner],
+    faults: impl Fn(&LiveRunner) -> Vec<Fault>,
+    problem: impl Fn(&str) -> Problem,
+) -> Vec<Problem> {
+    let mut all: BTreeMap<String, (String, Vec<&LiveRunner>)> = BTreeMap::new();
+    for runner in runners {
+        for (name, error) in faults(runner) {
+            let (_, on) = all.entry(name).or_insert((error, Vec::new()));
+            if on.last().is_none_or(|last| last.session != runner.session) {
+                on.push(runner);
+            }
+        }
+    }
+    let one = |(name, (error, on)): (String, (String, Vec<&LiveRunner>))| {
+        let names = listed(on.iter().map(|runner| &runner.info.name));
+        problem(&name).about(&name, on.len()).because(format!("on {names}: {error}"))
+    };
+    all.into_iter().map(one).collect()
+}
+
+/// The rows of an outbox table are in no queue yet, so no queue is late.
+fn of_outboxes(tables: &BTreeMap<Name, OutboxReport>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (database, report) in tables {
+        problems.extend((report.waited() >= STUCK_AFTER).then(|| stuck_outbox(database, report)));
+        problems.extend(report.refused.filter(|rows| *rows > 0).map(|rows| refusing_outbox(database, rows)));
+    }
+    problems
+}
+
+pub(crate) fn stuck_outbox(database: &Name, report: &OutboxReport) -> Problem {
+    let problem = Problem::new(State::Late, report.delay(), format!("the outbox of {database} is stuck"));
+    let problem = problem.about(database.as_str(), 1).because(report.why()).next(report.next_step());
+    Problem { age: Some(report.waited()), ..problem }
+}
+
+pub(crate) fn refusing_outbox(database: &Name, rows: u64) -> Problem {
+    Problem::new(
+        State::Held,
+        Delay::RefusedRows,
+        format!("the outbox of {database} has {}", refused_rows(rows)),
+    )
+    .about(database.as_str(), rows as usize)
+    .next(format!("`hourhand outbox list {database}` shows why; then retry or delete them"))
+}
+
+pub(crate) fn of_difference(Difference { what, kinds, runners, reason, message }: &Difference) -> Problem {
+    let name = kinds.first().map_or(what.as_str(), Name::as_str);
+    let summary = match what {
+        What::Release => "runners don’t serve the current release".to_owned(),
+        What::Refused => format!("a new version of {name} doesn’t load"),
+        _ => format!("runners differ in their version of {name}"),
+    };
+    let next = match what {
+        _ if reason.is_some() => "remove the cause on that runner; its log has the whole error",
+        What::Release => "wait until they have loaded it; their logs show what keeps them",
+        _ => {
+            "unless an update is under way, give all machines the same module and manifest, and the same pins"
+        }
+    };
+    let problem = Problem::new(State::Broken, Delay::Versions, summary);
+    let problem = problem.about(name, runners.values().map(Vec::len).sum()).because(message).next(next);
+    Problem { kinds: kinds.iter().take(NAMED_MAX).cloned().collect(), ..problem }
+}

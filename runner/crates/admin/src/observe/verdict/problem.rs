@@ -1,0 +1,135 @@
+//! One problem. Its fields are keys of `stats --json`.
+
+use std::time::Duration;
+
+use hourhand_core::names::{JobId, Name};
+use serde::{Serialize, Serializer};
+
+use super::words::span;
+use crate::fleet::delay::Delay;
+
+/// The sorts of problem, the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// The store doesn't answer, so anything may be wrong.
+    Unknown,
+    /// Jobs are due, and should have started.
+    Late,
+    /// Jobs never start unless an operator acts.
+    Held,
+    /// Attempts fail, or something that they need.
+    Failing,
+    /// A module or schedule doesn't load, or runners differ.
+    Broken,
+    /// Jobs wait on purpose: for a limit, a key, or the end of a pause.
+    Waiting,
+}
+
+impl State {
+    /// All states.
+    pub const ALL: [Self; 6] =
+        [Self::Unknown, Self::Late, Self::Held, Self::Failing, Self::Broken, Self::Waiting];
+
+    /// The name in all output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Late => "late",
+            Self::Held => "held",
+            Self::Failing => "failing",
+            Self::Broken => "broken",
+            Self::Waiting => "waiting",
+        }
+    }
+}
+
+/// Something that is wrong, or waits. It has no payload, key or text of a handler.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    /// Its sort.
+    pub state: State,
+    /// Its cause. No two problems have the same state, cause, queue and name.
+    pub cause: Delay,
+    /// The queue of its jobs, if it is about one.
+    pub queue: Option<Name>,
+    /// Otherwise, the kind, module, schedule or database that it is about.
+    pub name: Option<String>,
+    /// The first few kinds that it affects.
+    pub kinds: Vec<Name>,
+    /// The dead letter that holds a key.
+    pub job: Option<JobId>,
+    /// How many jobs, attempts, rows or runners it affects.
+    pub size: u64,
+    /// How long it has lasted at least; `None` if that is not known.
+    #[serde(rename = "age_seconds", serialize_with = "seconds")]
+    pub age: Option<Duration>,
+    /// What is wrong, in a few words. It names no runner, server or job.
+    pub summary: String,
+    /// Why, in full. It may be empty.
+    pub detail: String,
+    /// What an operator should do.
+    pub next_step: String,
+}
+
+fn seconds<S: Serializer>(age: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+    age.map(|age| age.as_secs()).serialize(serializer)
+}
+
+impl Problem {
+    pub(super) fn new(state: State, cause: Delay, summary: String) -> Self {
+        let (detail, next_step) = (String::new(), String::new());
+        let kinds = Vec::new();
+        Self {
+            state,
+            cause,
+            queue: None,
+            name: None,
+            kinds,
+            job: None,
+            size: 1,
+            age: None,
+            summary,
+            detail,
+            next_step,
+        }
+    }
+
+    pub(super) fn about(self, name: &str, size: usize) -> Self {
+        Self { name: Some(name.to_owned()), size: size as u64, ..self }
+    }
+
+    pub(super) fn because(self, detail: impl Into<String>) -> Self {
+        Self { detail: detail.into(), ..self }
+    }
+
+    pub(super) fn next(self, step: impl Into<String>) -> Self {
+        Self { next_step: step.into(), ..self }
+    }
+
+    /// Whether it should wake an operator, once it has lasted.
+    pub fn is_urgent(&self) -> bool {
+        self.state <= State::Late
+            || [Delay::HeldKey, Delay::FailingClaims, Delay::RefusingStore].contains(&self.cause)
+    }
+
+    /// Whether its jobs are due in a queue, and no key or limit over all runners holds them back. A pause may be
+    /// forgotten, so its due jobs count.
+    pub fn is_overdue(&self) -> bool {
+        self.queue.is_some()
+            && (self.state == State::Late || self.cause == Delay::PausedQueue && self.age.is_some())
+    }
+
+    /// Its age for people. Only the last minutes of failures are known.
+    pub fn lasted(&self) -> Option<String> {
+        let least = if self.state == State::Failing { "at least " } else { "" };
+        Some(format!("{least}{}", span(self.age?)))
+    }
+
+    /// Its summary, age and detail in one line.
+    pub fn text(&self) -> String {
+        let age = self.lasted().map(|age| format!(", for {age}")).unwrap_or_default();
+        let colon = if self.detail.is_empty() { "" } else { ": " };
+        format!("{}{age}{colon}{}", self.summary, self.detail)
+    }
+}

@@ -1,0 +1,311 @@
+//! The problems of queues: jobs that are late, held, or wait on purpose.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_store::operate::counts::OVERDUE_MS;
+use hourhand_store::store_view::Seen;
+use hourhand_store::{Backlog, HELD_KEYS_MAX, KeySeen, Lane, Pile, QueueCounts, StoreError};
+
+use super::failures::{LATELY, Runs};
+use super::words::{NAMED_MAX, jobs, listed, span};
+use super::{Problem, State};
+use crate::fleet::database_wait::{broken_modules, waits_for_database};
+use crate::fleet::delay::Delay;
+use crate::fleet::report::{LimitUse, LiveRunner};
+use crate::json::stats_out::{is_live, serves};
+
+pub(crate) const START_A_RUNNER: &str = "start a runner with `hourhand run`; if one is running, read its log";
+
+/// Runners that start less of a rate are not held back by the rate itself.
+const RATE_USED_PERCENT: u32 = 50;
+
+/// The jobs of one queue that have the same cause.
+#[derive(Default)]
+struct Alike<'a> {
+    pile: Pile,
+    kinds: Vec<&'a Name>,
+    /// What is known of the first kind, beyond its cause.
+    note: String,
+}
+
+pub(super) fn problems(
+    seen: &Seen,
+    runners: &[LiveRunner],
+    runs: &BTreeMap<&str, Runs>,
+    held: &[KeySeen],
+    no_claims: Option<&StoreError>,
+) -> Vec<Problem> {
+    let (now_ms, queues) = (seen.counts.now_ms, &seen.counts.queues);
+    let is_paused = |queue: &Name| {
+        queues.binary_search_by(|counts| counts.queue.cmp(queue)).is_ok_and(|at| queues[at].paused)
+    };
+    let mut alike: BTreeMap<(Name, Delay), Alike<'_>> = BTreeMap::new();
+    for (lane, backlog) in &seen.backlogs.0 {
+        let runs = || runs.get(lane.kind.as_str()).copied().unwrap_or_default();
+        let overdue = (backlog.overdue.jobs > 0)
+            .then(|| (why_due(lane, backlog, is_paused(&lane.queue), runners, runs()), backlog.overdue));
+        // Runners that can't write can't report that, and soon look lost.
+        let overdue = overdue.map(|(why, pile)| match (no_claims, why.0) {
+            (Some(error), Delay::NoRunner | Delay::TooSlow) => {
+                ((Delay::FailingClaims, format!("claims fail: {error}")), pile)
+            }
+            _ => (why, pile),
+        });
+        let has_waited = backlog.blocked.since_ms.is_some_and(|due_ms| due_ms + OVERDUE_MS <= now_ms);
+        let blocked = has_waited.then_some(((Delay::Key, String::new()), backlog.blocked));
+        for ((cause, note), pile) in overdue.into_iter().chain(blocked) {
+            let sum = alike
+                .entry((lane.queue.clone(), cause))
+                .or_insert_with(|| Alike { note, ..Alike::default() });
+            sum.pile.add(pile);
+            if sum.kinds.last() != Some(&&lane.kind) {
+                sum.kinds.push(&lane.kind);
+            }
+        }
+    }
+    let mut problems = held_keys(held, now_ms);
+    for problem in &problems {
+        if let Some(others) =
+            problem.queue.as_ref().and_then(|queue| alike.get_mut(&(queue.clone(), Delay::Key)))
+        {
+            // The oldest blocked job may be a held one.
+            let is_own = |since_ms: &u64| problem.age.is_none_or(|held| age(*since_ms, now_ms) > held);
+            others.pile =
+                Pile::new(others.pile.jobs.saturating_sub(problem.size), others.pile.since_ms.filter(is_own));
+        }
+    }
+    // A lost runner's jobs hold their keys until another runner reclaims them. A runner that is stopping still ends its jobs.
+    if no_claims.is_none() && !seen.sessions.iter().any(|session| is_live(session, now_ms)) {
+        for queue in queues.iter().filter(|queue| queue.running > 0 && !queue.paused) {
+            let blocked = alike.remove(&(queue.queue.clone(), Delay::Key));
+            let Some(blocked) = blocked.filter(|blocked| blocked.pile.jobs > 0) else { continue };
+            let late = alike.entry((queue.queue.clone(), Delay::NoRunner)).or_default();
+            late.pile.add(blocked.pile);
+            late.kinds.extend(blocked.kinds);
+            late.kinds.sort_unstable();
+            late.kinds.dedup();
+        }
+    }
+    // Blocked jobs have their own problem.
+    let waiting = |queue: &QueueCounts| queue.scheduled + queue.ready;
+    for queue in queues.iter().filter(|queue| queue.paused && queue.overdue == 0 && waiting(queue) > 0) {
+        let pile = Pile::new(waiting(queue), None);
+        alike.insert((queue.queue.clone(), Delay::PausedQueue), Alike { pile, ..Alike::default() });
+    }
+    let to_run: u64 = queues.iter().map(|queue| waiting(queue) + queue.blocked + queue.running).sum();
+    if runners.is_empty()
+        && no_claims.is_none()
+        && to_run > 0
+        && !alike.keys().any(|(_, cause)| *cause == Delay::NoRunner)
+    {
+        let problem = Problem::new(State::Held, Delay::NoRunner, "no runner is live".to_owned());
+        problems.push(
+            Problem { size: to_run, ..problem }
+                .because(format!("none has sent a heartbeat lately, so {} will be late", jobs(to_run)))
+                .next(START_A_RUNNER),
+        );
+    }
+    alike.retain(|_, alike| alike.pile.jobs > 0);
+    problems.extend(alike.into_iter().map(|((queue, cause), alike)| described(&queue, cause, alike, now_ms)));
+    problems
+}
+
+fn age(since_ms: u64, now_ms: u64) -> Duration {
+    Duration::from_millis(now_ms.saturating_sub(since_ms))
+}
+
+/// Why the overdue jobs of a lane have not started, with a note. The first cause that applies counts, in the order in
+/// which operators can do something about it.
+fn why_due(
+    lane: &Lane,
+    backlog: &Backlog,
+    is_paused: bool,
+    live: &[LiveRunner],
+    runs: Runs,
+) -> (Delay, String) {
+    let (Lane { queue, kind }, plain) = (lane, |cause| (cause, String::new()));
+    let mut runners: Vec<&LiveRunner> =
+        live.iter().filter(|runner| serves(&runner.info, kind, queue)).collect();
+    if live.is_empty() {
+        return plain(Delay::NoRunner);
+    }
+    if runners.is_empty() {
+        let is_broken =
+            live.iter().flat_map(|it| broken_modules(&it.info)).any(|it| it.kind == kind.as_str());
+        return (
+            Delay::NoHandler,
+            if is_broken { format!("; module {kind} does not load") } else { String::new() },
+        );
+    }
+    if is_paused {
+        return plain(Delay::PausedQueue);
+    }
+    if let Some((cause, text)) = waits_for_database(kind, runners.iter().map(|runner| &runner.info)) {
+        return (cause, format!("kind {kind} waits for {text}"));
+    }
+    if runners.iter().any(|runner| runner.info.share.is_none()) {
+        // Those with a limited share leave the jobs to the others.
+        runners.retain(|runner| runner.info.share.is_none());
+    }
+    let obstacles = || runners.iter().map(|runner| runner.report.as_ref().map(|report| &report.obstacles));
+    let errors: Option<Vec<&String>> = obstacles().map(|met| met?.claims.as_ref()).collect();
+    if let Some(error) = errors.iter().flatten().next() {
+        return (Delay::FailingClaims, format!("claims fail: {error}"));
+    }
+    if let Some(why) = at_its_limit(lane, backlog.overdue, live) {
+        return why;
+    }
+    let lacks_room = obstacles().flatten().any(|met| met.no_room.contains(kind));
+    // Runners of 0.1 and 0.2 report no limits.
+    let is_known = obstacles().all(|met| met.is_some());
+    let (running, slots) = runners.iter().fold((0, 0), |(running, slots), runner| {
+        (running + u64::from(runner.info.running), slots + u64::from(runner.info.concurrency))
+    });
+    let Runs { completed, failed, .. } = runs;
+    if running >= slots {
+        (Delay::FullRunners, format!("all {slots} slots of its runners are busy"))
+    } else if is_known && !lacks_room && backlog.blocked.jobs > 0 && backlog.overdue.jobs <= slots - running {
+        // The next job of a key has been due for long, and starts a moment after the end of the one before.
+        plain(Delay::Key)
+    } else if failed > completed {
+        (
+            Delay::Failing,
+            format!("{failed} attempts failed in the last {LATELY} min, and {} completed", jobs(completed)),
+        )
+    } else if lacks_room || !is_known && running * 2 < slots {
+        (Delay::Limit, format!("its runners use {running} of {slots} slots"))
+    } else {
+        (
+            Delay::TooSlow,
+            format!("its runners are too slow: {} completed in the last {LATELY} min", jobs(completed)),
+        )
+    }
+}
+
+/// Whether a limit over all runners is what holds back the overdue jobs of a lane.
+fn at_its_limit<'a>(
+    Lane { queue, kind }: &Lane,
+    overdue: Pile,
+    live: &'a [LiveRunner],
+) -> Option<(Delay, String)> {
+    let part_of = |runner: &'a LiveRunner| {
+        let met = &runner.report.as_ref()?.obstacles;
+        Some((serves(&runner.info, kind, queue), met, met.fleet.get(kind)?))
+    };
+    let parts: Vec<_> = live.iter().filter_map(part_of).collect();
+    let &LimitUse { places, interval_us, .. } = parts.first()?.2;
+    let sum = |of: fn(&LimitUse) -> u32| parts.iter().map(|(.., part)| of(part)).sum::<u32>();
+    let percent = sum(|part| part.percent).clamp(1, 100);
+    let is_met = parts.iter().filter(|(takes_these, ..)| *takes_these).any(|(_, met, part)| {
+        // A runner that lacks room meets a rate too, for a moment after each start.
+        let has_room = !met.was_full && !met.no_room.contains(kind);
+        // A claim that found nothing to start shows a limit only if these jobs were due by then.
+        part.met_ms >= overdue.since_ms && (has_room || interval_us.is_none() || percent >= RATE_USED_PERCENT)
+    });
+    match (places, interval_us) {
+        (Some(places), _) if is_met || sum(|part| part.running) >= places => {
+            Some((Delay::FleetLimit, String::new()))
+        }
+        (None, Some(interval_us)) if is_met => {
+            let (percent, pace) = match percent {
+                ..RATE_USED_PERCENT => {
+                    (percent, format!("its burst lets only {percent} % of that start, so"))
+                }
+                _ => (100, "at that rate,".to_owned()),
+            };
+            let left =
+                Duration::from_micros(interval_us.saturating_mul(overdue.jobs * 100) / u64::from(percent));
+            Some((Delay::Rate, format!("; {pace} the jobs of {kind} take {}", span(left))))
+        }
+        _ => None,
+    }
+}
+
+fn described(queue: &Name, cause: Delay, Alike { pile, kinds, note }: Alike<'_>, now_ms: u64) -> Problem {
+    let (size, named) = (jobs(pile.jobs), listed(&kinds));
+    let late = |why: &str| Problem::new(State::Late, cause, format!("{queue}: {size} late because {why}"));
+    let waiting = |what: &str| Problem::new(State::Waiting, cause, format!("{queue}: {size} waiting {what}"));
+    let raise = |what: &str| format!("wait, or raise {what} in `[fleet]` of the manifest");
+    let problem = match cause {
+        Delay::NoRunner => late("no runner is live").next(START_A_RUNNER),
+        Delay::NoHandler => late("no runner serves it")
+            .because(format!("no live runner has a handler for {named}, or takes this queue{note}"))
+            .next("add the handler, or delete jobs with a mistyped kind; `hourhand handler list` shows modules with errors"),
+        Delay::UnavailableDatabase => late("a database is unavailable")
+            .because(note)
+            .next("remove this cause; the jobs use no attempts meanwhile"),
+        Delay::BusyDatabase => late("all connections to a database are busy")
+            .because(note)
+            .next("shorten the transactions, or raise the database's `connections`"),
+        Delay::FailingClaims => {
+            late("claims fail").because(note).next("run `hourhand doctor` on a runner's machine")
+        }
+        Delay::FullRunners => late("its runners are full").because(note).next(
+            "add a runner, or raise `concurrency`; `hourhand job list --state running` shows what fills them",
+        ),
+        Delay::Limit => late("it is at its limit")
+            .because(format!(
+                "{note}, and the limit of its kinds or the memory for jobs lets no more of {named} start"
+            ))
+            .next("add a runner, or raise `concurrency` in the manifest, or the memory for jobs"),
+        Delay::Failing => late("its attempts fail")
+            .because(note)
+            .next(format!("`hourhand job list --retrying --queue {queue}` shows the errors")),
+        Delay::PausedQueue => waiting("because it is paused").next(format!("hourhand queue resume {queue}")),
+        Delay::Rate => waiting("for a rate")
+            .because(format!("the rate of {named} is used up{note}"))
+            .next(raise("`rate` or `burst`")),
+        Delay::FleetLimit => waiting("for a limit")
+            .because(format!("the limits of {named} over all runners are used up"))
+            .next(raise("them")),
+        Delay::Key => waiting("for a key or batch")
+            .next(format!("wait; `hourhand job list --queue {queue} --state blocked` lists them")),
+        _ => late("its runners lag behind").because(note).next("add a runner"),
+    };
+    Problem {
+        queue: Some(queue.clone()),
+        kinds: kinds.into_iter().take(NAMED_MAX).cloned().collect(),
+        size: pile.jobs,
+        age: pile.since_ms.map(|since_ms| age(since_ms, now_ms)),
+        ..problem
+    }
+}
+
+/// One problem for each queue in which dead letters hold keys. It names the dead letter with the most jobs behind it.
+fn held_keys(held: &[KeySeen], now_ms: u64) -> Vec<Problem> {
+    let mut by_queue: BTreeMap<&Name, Vec<&KeySeen>> = BTreeMap::new();
+    held.iter().for_each(|key| by_queue.entry(&key.name.queue).or_default().push(key));
+    let problem = |(queue, keys): (&Name, Vec<&KeySeen>)| {
+        let first = &keys.iter().max_by_key(|key| key.due)?.first;
+        let mut pile = Pile::default();
+        keys.iter().for_each(|key| pile.add(Pile::new(key.due, key.oldest_due_ms)));
+        let (id, (by, more)) = (
+            &first.id,
+            match keys.len() {
+                1 => ("a dead letter".to_owned(), String::new()),
+                all => (format!("{all} dead letters"), "; `hourhand dead list` has the others".to_owned()),
+            },
+        );
+        let least = if keys.len() < HELD_KEYS_MAX { "" } else { "at least " };
+        let problem = Problem::new(
+            State::Held,
+            Delay::HeldKey,
+            format!("{queue}: {least}{} held by {by}", jobs(pile.jobs)),
+        )
+        .because(format!(
+            "the dead letter {id} holds its ordering key, and the jobs behind it never start by themselves"
+        ))
+        .next(format!("retry it, edit and retry it, or delete it{more}"));
+        Some(Problem {
+            queue: Some(queue.clone()),
+            kinds: vec![first.kind.clone()],
+            job: Some(id.clone()),
+            size: pile.jobs,
+            age: pile.since_ms.map(|since_ms| age(since_ms, now_ms)),
+            ..problem
+        })
+    };
+    by_queue.into_iter().filter_map(problem).collect()
+}

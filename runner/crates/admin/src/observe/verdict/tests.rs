@@ -1,0 +1,147 @@
+//! The rules that real runners can't show in a few seconds. tests/e2e/web/situations.rs has the others.
+
+use hourhand_store::{
+    Backlog, Backlogs, Counts, KindMinute, Lane, Pile, QueueCounts, SessionId, SessionSeen,
+};
+
+use super::*;
+use crate::fleet::report::{LimitUse, Obstacles, Report, Serving};
+use crate::json::stats_out::tests::{NOW, counts, name, session};
+
+/// A runner with 2 of 128 slots in use, and this backlog of its kind.
+fn known(backlog: Backlog, obstacles: Obstacles, runs: &[(u64, u64, u64)]) -> Known {
+    let mut backlogs = Backlogs::default();
+    backlogs.add(&Lane { queue: name("q"), kind: name("k") }, backlog);
+    let runner = session(&["k"], 0);
+    let serving =
+        Serving { version: "1+none".to_owned(), source: hourhand_handlers::which_serves::Source::Directory };
+    let report = Report { obstacles, versions: [(name("k"), serving)].into(), ..Report::default() };
+    let reports = [(runner.session.clone(), report.write().1)].into();
+    let counts = Counts { queues: vec![QueueCounts::none(name("q"))], ..counts() };
+    let minute = NOW / 60_000;
+    let of_minute = |&(ago, completed, failed): &(u64, u64, u64)| KindMinute {
+        outcomes: [completed, failed, 0, 0, 0, 0, 0],
+        ..KindMinute::new(minute - ago, "k", "")
+    };
+    let hour = LastHour { minute, counts: runs.iter().map(of_minute).collect() };
+    let seen = Seen { counts, backlogs, sessions: vec![runner], reports, took: Duration::ZERO };
+    Known {
+        seen: Arc::new(seen),
+        hour: Ok(Arc::new(hour)),
+        held: Ok(Vec::new()),
+        refusal: None,
+        own_claims: None,
+    }
+}
+
+fn overdue(jobs: u64, late_ms: u64) -> Backlog {
+    Backlog { overdue: Pile::new(jobs, Some(NOW - late_ms)), ..Backlog::default() }
+}
+
+/// The problems of a queue `q` with one job that is so late.
+pub(crate) fn late_by(late_ms: u64) -> Vec<Problem> {
+    judge(&known(overdue(1, late_ms), Obstacles::default(), &[])).problems
+}
+
+fn words(known: &Known) -> String {
+    let word = |one: &Problem| format!("{} {}", one.state.as_str(), one.cause.as_str());
+    judge(known).problems.iter().map(word).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn due_jobs_with_free_slots_have_the_cause_that_runners_report() {
+    let using = |part| Obstacles { fleet: [(name("k"), part)].into(), ..Obstacles::default() };
+    let rate = |percent, met_ms| {
+        using(LimitUse { interval_us: Some(1_000), percent, met_ms: Some(met_ms), ..LimitUse::default() })
+    };
+    let places = |running| using(LimitUse { places: Some(4), running, ..LimitUse::default() });
+    let full = |obstacles| Obstacles { was_full: true, ..obstacles };
+    let (none, due) = (Obstacles::default, overdue(500, 9_000));
+    let keyed = |jobs| Backlog { blocked: Pile::new(50, Some(NOW - 9_000)), ..overdue(jobs, 9_000) };
+    let refused = Obstacles { claims: Some("NOPERM".to_owned()), ..places(4) };
+    for (backlog, obstacles, runs, expected, late_ms) in [
+        (due, none(), &[(0, 9, 3)][..], "late too_slow", 9_000),
+        (due, none(), &[(0, 3, 9)], "late failing, failing failing", 9_000),
+        (due, rate(7, NOW), &[(0, 3, 9)], "failing failing, waiting rate", 0),
+        (due, full(rate(60, NOW)), &[], "waiting rate", 0),
+        (due, full(rate(12, NOW)), &[], "late too_slow", 9_000),
+        (due, full(places(4)), &[], "waiting fleet_limit", 0),
+        (due, full(places(1)), &[], "late too_slow", 9_000),
+        (due, rate(100, NOW - 10_000), &[], "late too_slow", 9_000),
+        (due, Obstacles { no_room: vec![name("k")], ..none() }, &[], "late limit", 9_000),
+        (due, refused, &[], "late failing_claims, failing failing_claims", 9_000),
+        (keyed(3), none(), &[], "waiting key", 0),
+        (keyed(500), none(), &[], "late too_slow, waiting key", 9_000),
+    ] {
+        let known = known(backlog, obstacles, runs);
+        assert_eq!((words(&known).as_str(), judge(&known).late_ms(&name("q"))), (expected, late_ms));
+    }
+}
+
+#[test]
+fn a_limit_that_a_runner_of_other_queues_has_met_explains_nothing() {
+    let part = LimitUse { places: Some(50), met_ms: Some(NOW), ..LimitUse::default() };
+    let mut known = known(
+        overdue(500, 9_000),
+        Obstacles { fleet: [(name("k"), part)].into(), ..Obstacles::default() },
+        &[],
+    );
+    assert_eq!(words(&known), "waiting fleet_limit");
+    let sessions = &mut Arc::get_mut(&mut known.seen).expect("not shared").sessions;
+    sessions.push(SessionSeen { session: SessionId("s2".into()), ..sessions[0].clone() });
+    sessions[0].info.as_mut().expect("info").queues = vec![name("other")];
+    assert_eq!(words(&known), "late limit");
+}
+
+#[test]
+fn a_kind_fails_since_the_first_of_its_last_bad_minutes() {
+    let minutes = |runs: &[_]| {
+        let problems = judge(&known(Backlog::default(), Obstacles::default(), runs)).problems;
+        problems.first().map(|problem| problem.age.map(|age| age.as_secs() / 60))
+    };
+    assert_eq!(minutes(&[(0, 0, 2)]), None, "too few");
+    assert_eq!(minutes(&[(0, 5, 5)]), None, "not most");
+    assert_eq!(minutes(&[(2, 0, 9)]), None, "over");
+    assert_eq!(minutes(&[(0, 1, 15)]), Some(None));
+    assert_eq!(minutes(&[(9, 0, 9), (5, 9, 0), (4, 0, 1), (2, 0, 9), (1, 0, 9)]), Some(Some(3)));
+    assert_eq!(minutes(&[(30, 0, 9), (1, 0, 9)]), Some(Some(0)), "nothing ran between");
+}
+
+#[test]
+fn a_store_that_refuses_writes_comes_first_and_is_the_cause_of_late_jobs_unless_it_is_full() {
+    let with = |refusal| {
+        words(&Known { refusal: Some(refusal), ..known(overdue(5, 9_000), Obstacles::default(), &[]) })
+    };
+    assert_eq!(with(StoreError::Full("OOM".to_owned())), "failing refusing_store, late too_slow");
+    assert_eq!(
+        with(StoreError::NotReady("NOREPLICAS".to_owned())),
+        "failing refusing_store, late failing_claims"
+    );
+}
+
+#[test]
+fn a_part_that_cannot_be_read_is_not_taken_for_healthy() {
+    let healthy = known(Backlog::default(), Obstacles::default(), &[]);
+    assert_eq!(words(&healthy), "");
+    let held = Err(StoreError::Refused("NOPERM".to_owned()));
+    assert_eq!(words(&Known { held, ..healthy }), "unknown unavailable_store");
+}
+
+#[test]
+fn jobs_behind_the_job_of_a_lost_runner_are_late_if_no_runner_is_left() {
+    let with = |running, change: fn(&mut SessionSeen)| {
+        let backlog = Backlog { blocked: Pile::new(19, Some(NOW - 9_000)), ..Backlog::default() };
+        let mut known = known(backlog, Obstacles::default(), &[]);
+        let seen = Arc::get_mut(&mut known.seen).expect("not shared");
+        seen.counts.queues[0] = QueueCounts { running, blocked: 19, ..QueueCounts::none(name("q")) };
+        change(&mut seen.sessions[0]);
+        words(&known)
+    };
+    assert_eq!(with(1, |_| ()), "waiting key");
+    assert_eq!(with(1, |runner| runner.beat_ms = 0), "late no_runner");
+    assert_eq!(with(0, |runner| runner.beat_ms = 0), "held no_runner, waiting key");
+    assert_eq!(
+        with(1, |runner| runner.info.as_mut().expect("info").stopping = true),
+        "held no_runner, waiting key"
+    );
+}

@@ -1,0 +1,19 @@
+//! What people do to jobs, by command line and HTTP alike: finding them by id, cancelling, retrying, deleting, and what
+//! the answers and errors are.
+
+pub mod act;
+pub mod batches;
+pub mod bulk;
+pub mod canaries;
+pub mod dead;
+pub mod enqueue;
+pub mod exit;
+pub mod find;
+pub mod fleet;
+pub mod follow;
+pub mod queues;
+pub mod releases;
+pub mod schedules;
+pub mod search;
+pub mod since;
+pub mod spooled;

@@ -1,0 +1,38 @@
+//! Changes when a job is due.
+
+use hourhand_core::job::{Due, JobView};
+use hourhand_store::{Change, JobRef, Operate, Verdict};
+
+use super::change_released;
+use crate::operate::exit::{CliError, Refusal};
+use crate::operate::find::not_found;
+
+/// Changes the due time of a waiting job. Returns the job; `None` if it has ended since, and its record is gone.
+///
+/// # Errors
+/// When there is no such job, its state does not allow it, or the store fails.
+pub async fn reschedule(
+    store: &dyn Operate,
+    place: &JobRef,
+    due: Due,
+    by: &str,
+) -> Result<Option<JobView>, Refusal> {
+    let JobRef { queue, id } = place;
+    let unsure = |error| CliError::unsure(error, id.as_str(), "rescheduled");
+    match change_released(store, place, Change::Reschedule(due), by).await.map_err(unsure)? {
+        Verdict::Done => {}
+        Verdict::Asked => {
+            return Err(CliError::conflict(format!("{id}: its runner did not release it")).into());
+        }
+        Verdict::NotFound => {
+            return Err(not_found(store, Some(queue), id).await.unwrap_or_else(CliError::from).into());
+        }
+        Verdict::Conflict(state) => {
+            let error = CliError::conflict(format!("{id} is {state}: only a waiting job has a due time"));
+            return Err(Refusal { error, state: Some(state) });
+        }
+    }
+    let found = store.find(Some(queue), id).await;
+    let views = found.map_err(|error| CliError::from(error).and(&format!("{id} has been rescheduled")))?;
+    Ok(views.into_iter().next())
+}

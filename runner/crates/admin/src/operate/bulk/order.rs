@@ -1,0 +1,97 @@
+//! The order in which many jobs are changed, so that those of an ordering key keep theirs.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use hourhand_core::job::{Due, JobView, Key, State};
+use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, Operate, StoreError, Verdict};
+
+use crate::json::job_out::finished_us;
+use crate::operate::act::change_released_all;
+
+/// "Run now" leaves a job that is due within this time. It could become due before the store gets the call, which would
+/// then put it behind the next jobs of its key.
+const SOON_MS: u64 = 1_000;
+
+/// A job of a list, with what decides its turn.
+pub struct Listed {
+    pub job: JobRef,
+    /// Its ordering key.
+    key: Option<String>,
+    /// Jobs are changed by this time in microseconds, then by this due time. Finished jobs come before waiting ones.
+    pub turn: (u64, u64),
+    /// Whether it was cancelled while it held its key. It goes by its start: the jobs behind it may have ended before it.
+    pub(super) held_key: bool,
+    /// Its due time, if it is scheduled.
+    scheduled_ms: Option<u64>,
+}
+
+impl From<&JobView> for Listed {
+    fn from(view: &JobView) -> Self {
+        let key = match view.job.key() {
+            Some(Key::Ordering(key)) => Some(key.to_owned()),
+            _ => None,
+        };
+        let was_in_line = key.is_some() && view.state == State::Cancelled;
+        let requeued = view.history.iter().rfind(|event| event.event == "requeued");
+        let held_us = view.started_us.filter(|us| was_in_line && requeued.is_none_or(|at| at.at_us <= *us));
+        let turn = match (held_us, finished_us(view)) {
+            (Some(held_us), _) => (held_us, 0),
+            (None, Some(ended_us)) => (ended_us, if was_in_line { view.due_ms } else { 0 }),
+            (None, None) => (u64::MAX, view.due_ms),
+        };
+        let job = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
+        let scheduled_ms = (view.state == State::Scheduled).then_some(view.due_ms);
+        Self { job, key, turn, held_key: held_us.is_some(), scheduled_ms }
+    }
+}
+
+/// How many of these sorted jobs can be retried before the next page is read. Stores list the jobs that were cancelled in one
+/// millisecond by their order of enqueue, so that page may have some that go before the last ones here.
+pub(super) fn sure(jobs: &[Listed]) -> usize {
+    let last_ms = jobs.last().map_or(0, |job| job.turn.0 / 1_000);
+    jobs.iter().position(|job| job.turn.0 / 1_000 == last_ms && job.turn.1 > 0).unwrap_or(jobs.len())
+}
+
+/// Parts sorted jobs into calls of [`change_step`]. Jobs that get one due time go by their order of enqueue, so each due time
+/// of a key needs a call of its own.
+pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
+    let (mut rounds, mut last) = (Vec::<Vec<&Listed>>::new(), HashMap::new());
+    for listed @ Listed { job, key, turn, .. } in jobs {
+        let mut round = 0;
+        if let (Some(key), Change::Reschedule(_)) = (key, change) {
+            let before = last.entry((&job.queue, key)).or_insert((0, turn));
+            round = before.0 + usize::from(before.1 != turn);
+            *before = (round, turn);
+        }
+        rounds.resize_with(rounds.len().max(round + 1), Vec::new);
+        rounds[round].push(listed);
+    }
+    rounds.iter().flat_map(|round| round.chunks(BATCH_MAX)).map(<[_]>::to_vec).collect()
+}
+
+/// Changes the jobs of one of the [`steps`]. For "run now", `last_ms` carries a time from step to step, after which the next jobs
+/// become due. It is 0 at first.
+pub async fn change_step(
+    store: &dyn Operate,
+    jobs: &[&Listed],
+    mut change: Change,
+    by: &str,
+    last_ms: &mut u64,
+) -> Result<Vec<Verdict>, StoreError> {
+    let mut soon_ms = 0;
+    if matches!(change, Change::Reschedule(_)) {
+        // Stores take a time in the past as now, so now must be later than in the step before.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        soon_ms = (store.counts_of(Counted::None).await?.now_ms + SOON_MS).max(*last_ms);
+        let left = jobs.iter().filter_map(|job| job.scheduled_ms).filter(|ms| *ms <= soon_ms);
+        *last_ms = left.fold(*last_ms, u64::max) + 1;
+        change = Change::Reschedule(Due::At(*last_ms));
+    }
+    let moves = |job: &Listed| job.scheduled_ms.is_none_or(|ms| ms > soon_ms);
+    let moved: Vec<JobRef> = jobs.iter().filter(|job| moves(job)).map(|job| job.job.clone()).collect();
+    let verdicts =
+        if moved.is_empty() { Vec::new() } else { change_released_all(store, &moved, change, by).await? };
+    let mut verdicts = verdicts.into_iter();
+    Ok(jobs.iter().filter_map(|job| if moves(job) { verdicts.next() } else { Some(Verdict::Done) }).collect())
+}

@@ -1,0 +1,93 @@
+//! What live runners have of a module, and whether they follow a decision.
+
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_handlers::Trial;
+use hourhand_handlers::canary::{State, Versions};
+use hourhand_store::{Store, StoreError};
+
+use super::Decided;
+use crate::fleet::differences::some;
+use crate::fleet::report::{LiveRunner, Serving};
+use crate::operate::fleet;
+
+/// How long to wait until the runners follow a decision. A killed runner counts as live for 10 s.
+const FOLLOWED_WITHIN: Duration = Duration::from_secs(15);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+impl LiveRunner {
+    /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
+    pub fn trial(&self, kinds: &[Name]) -> Option<Trial> {
+        if let Some(report) = &self.report {
+            return report.trials.iter().find(|it| it.kinds.iter().any(|kind| kinds.contains(kind))).cloned();
+        }
+        let seen = self.info.candidates.iter().find(|seen| kinds.contains(&seen.kind))?.clone();
+        let versions = Versions::of_modules(seen.stable, seen.candidate);
+        Some(Trial { module: String::new(), kinds: kinds.to_vec(), versions })
+    }
+
+    /// Its stable version of the module with these kinds, if it reports one.
+    pub fn serving(&self, kinds: &[Name]) -> Option<&Serving> {
+        kinds.iter().find_map(|kind| self.report.as_ref()?.versions.get(kind))
+    }
+
+    /// Whether it has both of these recorded versions.
+    pub(super) fn has_trial(&self, kinds: &[Name], versions: &Versions) -> bool {
+        self.trial(kinds).is_some_and(|trial| versions.matches(&trial.versions))
+    }
+
+    /// Whether it has taken all promotions that it will, up to this version of the record. If it still has a promoted version as
+    /// a candidate, its directory has ended that promotion.
+    pub(super) fn has_taken_promotions(&self, record: u64) -> bool {
+        self.report.as_ref().is_some_and(|report| report.release.is_none() && report.follows >= record)
+    }
+
+    /// Whether it takes its handlers from the store.
+    pub(crate) fn has_releases(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.release.is_some())
+    }
+}
+
+/// Waits until the live runners follow a decision. Returns a line about those that don't, and one about those that it cannot reach.
+///
+/// # Errors
+/// When the store is unavailable.
+pub async fn followed(store: &dyn Store, decided: &Decided) -> Result<Vec<String>, StoreError> {
+    let Decided { kinds, versions, state, record, .. } = decided;
+    let is_promoted = *state == Some(State::Promoted);
+    let is_late = |runner: &&LiveRunner| {
+        let is_behind = runner.report.as_ref().is_some_and(|report| report.follows < *record);
+        runner.serving(kinds).is_some() && (is_behind || is_promoted && runner.has_trial(kinds, versions))
+    };
+    let until = monotonic() + FOLLOWED_WITHIN;
+    let mut live = fleet::live(store).await?;
+    while live.iter().any(|runner| is_late(&runner)) && monotonic() < until {
+        tokio::time::sleep(LOOK_EVERY).await;
+        live = fleet::live(store).await?;
+    }
+    let is_unreached = |runner: &LiveRunner, serving: &Serving| match state {
+        Some(State::Promoted) => !versions.is_candidate(&serving.version),
+        Some(State::Running | State::Shadow) => !runner.has_trial(kinds, versions),
+        Some(State::Aborted) | None => versions.is_candidate(&serving.version),
+    };
+    let (late, others): (Vec<&LiveRunner>, Vec<&LiveRunner>) = live.iter().partition(is_late);
+    let unreached =
+        others.into_iter().filter(|it| it.serving(kinds).is_some_and(|own| is_unreached(it, own)));
+    let named = |runners: Vec<&LiveRunner>| {
+        let names: Vec<&String> = runners.iter().map(|runner| &runner.info.name).collect();
+        (!names.is_empty()).then(|| some(&names))
+    };
+    let (candidate, stable, kind) = (versions.candidate_name(), versions.stable_name(), &decided.kind);
+    let seconds = FOLLOWED_WITHIN.as_secs();
+    let late = named(late)
+        .map(|names| format!("these runners don't follow after {seconds} s, see their logs: {names}"));
+    let unreached = named(unreached.collect()).map(|names| match state {
+        Some(State::Aborted) | None => format!(
+            "{candidate} goes on serving as the stable version on {names}. To go back, run: hourhand handler rollback {kind}"
+        ),
+        Some(_) => format!("this has no effect on runners that lack {candidate} beside {stable}: {names}"),
+    });
+    Ok(late.into_iter().chain(unreached).collect())
+}

@@ -1,0 +1,230 @@
+//! What operators see of canaries.
+
+use hourhand_core::names::Name;
+use hourhand_handlers::Trial;
+use hourhand_handlers::canary::{Canaries, Canary, Example, Ground, Shadow, State, Versions};
+use hourhand_store::{Counted, KindMinute, Store, StoreError};
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+
+use super::{can_withdraw, known, mark_of};
+use crate::fleet::report::LiveRunner;
+use crate::operate::exit::CliError;
+use crate::operate::fleet;
+
+/// The canary of a module.
+#[derive(Debug, Serialize)]
+pub struct CanaryOut {
+    pub kind: Name,
+    /// The module's name; `null` if Hourhand 0.2 has written the canary.
+    module: Option<String>,
+    kinds: Vec<Name>,
+    pub candidate: String,
+    stable: String,
+    /// The candidate's own manifest, and that of the stable version if only the manifests differ.
+    candidate_manifest: Option<String>,
+    stable_manifest: Option<String>,
+    #[serde(skip)]
+    pub versions: Versions,
+    pub state: State,
+    /// Names its state and versions, for a decision over HTTP.
+    pub mark: String,
+    pub percent: u8,
+    /// The step of the ramp, from 1, and how many there are.
+    pub step: usize,
+    pub steps: usize,
+    since: String,
+    #[serde(skip)]
+    pub since_ms: u64,
+    /// Runs that count in this step, and those that speak against each version.
+    pub runs: Vec<RunsOut>,
+    /// Live runners that have both versions or serve the promoted one, and all that serve the module.
+    pub runners_with_it: usize,
+    pub runners: usize,
+    /// Whether an abort would undo a promotion.
+    #[serde(skip)]
+    pub can_withdraw: bool,
+    /// How the candidate compares as a shadow; `null` before the first comparison.
+    shadow: Option<Shadow>,
+    pub events: Vec<EventOut>,
+}
+
+/// How one version compares.
+#[derive(Debug, Serialize)]
+pub struct RunsOut {
+    pub version: String,
+    pub is_candidate: bool,
+    pub runs: u64,
+    pub failed: u64,
+    pub snoozed: u64,
+    pub unfinished: u64,
+    pub slow: u64,
+    pub fat: u64,
+}
+
+/// Something that has happened.
+#[derive(Debug, Serialize)]
+pub struct EventOut {
+    pub at: String,
+    #[serde(skip)]
+    pub at_ms: u64,
+    pub event: &'static str,
+    candidate: String,
+    candidate_manifest: Option<String>,
+    pub percent: u8,
+    pub why: String,
+}
+
+/// All canaries as they are now, without anything from a job.
+///
+/// # Errors
+/// When the store is unavailable.
+pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
+    let canaries = Canaries::read(&store.canaries().await?.record)?;
+    let Some(since) = canaries.kinds.values().map(Canary::counts_since).min() else { return Ok(Vec::new()) };
+    let (minutes, live) = (store.runs_since(since).await?, fleet::live(store).await?);
+    let is_latest =
+        |(key, canary): &(&Name, &Canary)| canaries.latest(&canary.kinds).is_some_and(|(it, _)| it == *key);
+    let out = |(kind, canary)| {
+        let mut out = CanaryOut::new(kind, canary, &minutes, &live);
+        out.shadow.iter_mut().for_each(|shadow| shadow.examples.clear());
+        out
+    };
+    Ok(canaries.kinds.iter().filter(is_latest).map(out).collect())
+}
+
+/// The canary of a kind or a module as it is now.
+///
+/// # Errors
+/// When there is none, or the store is unavailable.
+pub async fn show(store: &dyn Store, name: &Name) -> Result<CanaryOut, CliError> {
+    let canaries = Canaries::read(&store.canaries().await?.record)?;
+    let none = || CliError::not_found(format!("{name} has had no canary: `--percent 10` begins one"));
+    let (key, canary) = known(&canaries, name).ok_or_else(none)?;
+    let (minutes, live) = (store.runs_since(canary.counts_since()).await?, fleet::live(store).await?);
+    let kind = if canary.kinds.contains(name) { name } else { key };
+    let mut canary = CanaryOut::new(kind, canary, &minutes, &live);
+    if let Some(shadow) = &mut canary.shadow {
+        // Runners remove expired examples from the store only some seconds later.
+        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        for example in std::mem::take(&mut shadow.examples) {
+            if !example.has_expired(store, now_ms).await? {
+                shadow.examples.push(example);
+            }
+        }
+    }
+    Ok(canary)
+}
+
+impl CanaryOut {
+    /// The module, with its kinds if they have other names.
+    pub fn name(&self) -> String {
+        let Self { kind, kinds, .. } = self;
+        match self.module.as_deref().unwrap_or(kind.as_str()) {
+            module if kinds.iter().all(|kind| kind.as_str() == module) => module.to_owned(),
+            module => format!("{module} ({})", Vec::from_iter(kinds.iter().map(Name::as_str)).join(", ")),
+        }
+    }
+
+    /// Whether its candidate is that of this trial.
+    pub fn is_about(&self, trial: &Trial) -> bool {
+        self.kinds.iter().any(|kind| trial.kinds.contains(kind))
+            && self.versions.has_candidate_of(&trial.versions)
+    }
+
+    /// The state in lines for people, without anything from a job.
+    pub fn lines(&self) -> Vec<String> {
+        let Self { versions, percent, since, runners_with_it, runners, .. } = self;
+        let (candidate, stable) = (versions.candidate_name(), versions.stable_name());
+        let (name, state) = (self.name(), self.state.as_str());
+        let share = match self.steps {
+            _ if self.state == State::Promoted && *runners > 0 && *runners_with_it == 0 => {
+                "but no runner serves it now".to_owned()
+            }
+            0 | 1 => format!("{percent} % of the jobs"),
+            steps => format!("{percent} % of the jobs, step {} of {steps}", self.step),
+        };
+        let mut lines = vec![
+            format!("{name}: {state} since {since}, {share}"),
+            format!("candidate {candidate} beside {stable}, on {runners_with_it} of {runners} runners"),
+        ];
+        lines.extend(self.shadow_line());
+        lines
+    }
+
+    /// How the candidate compares as a shadow, once it was compared.
+    pub fn shadow_line(&self) -> Option<String> {
+        let Shadow { compared, different, left_out, duration_us, memory_bytes, .. } = self.shadow.as_ref()?;
+        Some(format!(
+            "shadow: {compared} job{} compared, {different} different, {left_out} left out; {:.2} times as long; at most \
+             {:.1} MiB of memory, stable {:.1} MiB",
+            if *compared == 1 { "" } else { "s" },
+            duration_us[1] as f64 / duration_us[0].max(1) as f64,
+            memory_bytes[1] as f64 / f64::from(1 << 20),
+            memory_bytes[0] as f64 / f64::from(1 << 20)
+        ))
+    }
+
+    /// Jobs that a shadow did differently, a line each.
+    pub fn examples(&self) -> Vec<String> {
+        let examples = self.shadow.iter().flat_map(|shadow| &shadow.examples);
+        examples.map(|Example { job, difference, .. }| format!("  {job}: {difference}")).collect()
+    }
+
+    fn new(kind: &Name, canary: &Canary, minutes: &[KindMinute], live: &[LiveRunner]) -> Self {
+        let Canary { kinds, versions, .. } = canary;
+        let Versions { stable, candidate, stable_manifest, .. } = versions.clone();
+        let sides = canary.sides(minutes);
+        let runs = |side: usize, version: &String| RunsOut {
+            version: version.clone(),
+            is_candidate: side == 1,
+            runs: sides.against(Ground::Failed)[side].1,
+            failed: sides.against(Ground::Failed)[side].0,
+            snoozed: sides.against(Ground::Snoozed)[side].0,
+            unfinished: sides.against(Ground::Unfinished)[side].0,
+            slow: sides.against(Ground::Slow)[side].0,
+            fat: sides.against(Ground::Fat)[side].0,
+        };
+        let runners = || live.iter().filter(|runner| canary.is_of(&runner.info.kinds));
+        let has_it = |runner: &&LiveRunner| {
+            let serves_it = runner.serving(kinds).is_some_and(|own| versions.is_candidate(&own.version));
+            match canary.state {
+                // A runner of 0.2 serves a promoted version as its candidate.
+                State::Promoted if runner.report.is_some() => serves_it,
+                _ => runner.has_trial(kinds, versions),
+            }
+        };
+        let event = |event: &hourhand_handlers::canary::Event| EventOut {
+            at: rfc3339(event.at_ms),
+            at_ms: event.at_ms,
+            event: event.what.as_str(),
+            candidate: event.candidate.clone(),
+            candidate_manifest: event.candidate_manifest.clone(),
+            percent: event.percent,
+            why: event.why.clone(),
+        };
+        Self {
+            runs: vec![runs(1, &candidate), runs(0, &stable)],
+            runners_with_it: runners().filter(has_it).count(),
+            runners: runners().count(),
+            events: canary.events.iter().map(event).collect(),
+            shadow: Some(canary.shadow.clone()).filter(|shadow| *shadow != Shadow::default()),
+            kind: kind.clone(),
+            module: canary.module.clone(),
+            kinds: kinds.clone(),
+            versions: versions.clone(),
+            candidate_manifest: versions.own_manifest().map(str::to_owned),
+            stable_manifest,
+            state: canary.state,
+            mark: mark_of(canary),
+            can_withdraw: can_withdraw(live, kinds, canary),
+            since_ms: canary.since_ms,
+            percent: canary.percent(),
+            step: canary.step + 1,
+            steps: canary.ramp.steps.len(),
+            since: rfc3339(canary.since_ms),
+            candidate,
+            stable,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Dead letters, grouped by error.
+
+use hourhand_core::job::JobView;
+
+/// Longest text of a group, in characters.
+const KEY_CHARS_MAX: usize = 160;
+/// The group of dead letters without an error.
+pub const OTHER: &str = "(other)";
+/// A short number after one of these words is a code, and tells errors apart.
+const BEFORE_CODE: &str = "http status statuscode code exit errno error signal sqlstate";
+/// After one of these, only an error status of HTTP is a code.
+const BEFORE_STATUS: &str = "answered returned responded response received got with";
+/// The longest code: an SQLSTATE.
+const CODE_CHARS_MAX: usize = 5;
+/// A word of this length with a digit inside is an id.
+const ID_CHARS_MIN: usize = 8;
+
+/// Dead letters that are counted together.
+#[derive(Debug)]
+pub struct Group {
+    pub count: u64,
+    pub first_ms: u64,
+    pub last_ms: u64,
+}
+
+impl Group {
+    /// None yet. The first one dies at this time.
+    pub fn from(at_ms: u64) -> Self {
+        Self { count: 0, first_ms: at_ms, last_ms: at_ms }
+    }
+
+    pub fn add(&mut self, at_ms: u64) {
+        self.count += 1;
+        self.first_ms = self.first_ms.min(at_ms);
+        self.last_ms = self.last_ms.max(at_ms);
+    }
+}
+
+/// The reason and the headline of the error, with ids and numbers as `#`: jobs that failed alike have the same.
+pub fn error_group(view: &JobView) -> String {
+    let group = view.error.as_ref().map(|error| format!("{}: {}", error.reason, error_key(&error.message)));
+    group.unwrap_or_else(|| OTHER.to_owned())
+}
+
+/// The reason and the first line of the error, with every number as `#`. Programs rely on this form of `dead list --by error`.
+pub fn coarse_group(view: &JobView) -> String {
+    let Some(error) = &view.error else { return OTHER.to_owned() };
+    let line: String = error.message.lines().next().unwrap_or_default().chars().take(KEY_CHARS_MAX).collect();
+    format!("{}: {}", error.reason, without_numbers(&line.replace(char::is_control, " ")))
+}
+
+/// The first line of a message. If that ends with a colon, as a panic's does, the second line follows.
+pub fn headline(message: &str) -> String {
+    let lines = if message.lines().next().is_some_and(|first| first.ends_with(':')) { 2 } else { 1 };
+    // A form would change a line end.
+    message.lines().take(lines).collect::<Vec<_>>().join(" ").replace(char::is_control, " ")
+}
+
+/// The headline of a message with `#` for each id and each number that is no code.
+fn error_key(message: &str) -> String {
+    let line = headline(message).replace("HTTP/1.1", "HTTP");
+    let is_of_word = |c: char| c.is_ascii_alphanumeric() || c == '-';
+    let (mut key, mut before, mut rest) = (String::new(), "", line.as_str());
+    while !rest.is_empty() {
+        let (gap, word) = rest.split_at(rest.find(is_of_word).unwrap_or(rest.len()));
+        let (word, after) = word.split_at(word.find(|c| !is_of_word(c)).unwrap_or(word.len()));
+        key += gap;
+        if !word.contains(|c: char| c.is_ascii_digit()) || is_code(before, gap, word) {
+            key += word;
+        } else if word.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
+            key.push('#');
+        } else {
+            key += &word.split('-').map(without_id).collect::<Vec<_>>().join("-");
+        }
+        (before, rest) = (word, after);
+    }
+    key.chars().take(KEY_CHARS_MAX).collect()
+}
+
+/// Whether a word with a digit is a code. Its size can't tell: `HTTP 402` has one, and `order 402` has none.
+fn is_code(before: &str, gap: &str, word: &str) -> bool {
+    let follows = |words: &str| words.split(' ').any(|word| before.eq_ignore_ascii_case(word));
+    let is_short = word.len() <= CODE_CHARS_MAX && !word.contains(char::is_lowercase);
+    let stands_alone = before.is_empty() || gap.ends_with(": ") || gap.ends_with(" (");
+    let is_status = word.parse().is_ok_and(|status: u16| (400..600).contains(&status));
+    follows(BEFORE_CODE) && is_short && !gap.contains(['/', '#', '.', ','])
+        || is_status && (follows(BEFORE_STATUS) || stands_alone && !follows("id"))
+}
+
+/// `#` for an id. In any other word, such as `250ms`, only the numbers become `#`.
+fn without_id(word: &str) -> String {
+    let is_digit = |c: char| c.is_ascii_digit();
+    if word.len() >= ID_CHARS_MIN && word.trim_start_matches(is_digit).contains(is_digit) {
+        return "#".to_owned();
+    }
+    without_numbers(word)
+}
+
+fn without_numbers(text: &str) -> String {
+    let mut chars: Vec<char> = text.chars().collect();
+    chars.dedup_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit());
+    chars.into_iter().map(|c| if c.is_ascii_digit() { '#' } else { c }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_that_differ_in_numbers_are_one() {
+        assert_eq!(error_key("bad id 7 at src/lib.rs:10:5\nmore"), "bad id # at src/lib.rs:#:#");
+        assert_eq!(error_key("50 %\rdone"), "# % done");
+        assert_eq!(error_key(""), "");
+        assert_eq!(error_key(&"é".repeat(500)).chars().count(), KEY_CHARS_MAX);
+    }
+
+    #[test]
+    fn codes_and_the_message_of_a_panic_stay() {
+        for (message, key) in [
+            ("HTTP 402 for order 402", "HTTP 402 for order #"),
+            ("HTTP/1.1 503 after 1200ms", "HTTP 503 after #ms"),
+            (r#"{"status":429,"id": 429}"#, r#"{"status":429,"id": #}"#),
+            ("charge ch_3Nk2aLxQ9 failed: 402", "charge ch_# failed: 402"),
+            ("got 502, returned 17 rows, status 250ms", "got 502, returned # rows, status #ms"),
+            ("no table (SQLSTATE 42P01), code 1234567", "no table (SQLSTATE 42P01), code #"),
+            ("GET /status/17 at 2026-12-01T09:00:01Z", "GET /status/# at #-#-#T#:#:#Z"),
+            ("user 0b9e1c1e-abcd-4f6a-9d1e-5a7c2e8f0a11 of order-17", "user # of order-#"),
+            ("panicked at src/main.rs:4:9:\nno such file\nmore", "panicked at src/main.rs:#:#: no such file"),
+        ] {
+            assert_eq!(error_key(message), key);
+        }
+    }
+}

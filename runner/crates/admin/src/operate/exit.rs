@@ -1,0 +1,162 @@
+//! Exit codes, and the error of a command with its exit code.
+
+use std::fmt;
+
+use hourhand_store::StoreError;
+
+use crate::config::Problems;
+use hourhand_client::{EnqueueError, SpoolError};
+
+/// Exit codes of every command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ExitCode {
+    /// Done.
+    Done = 0,
+    /// It failed.
+    Failed = 1,
+    /// Wrong use or invalid input.
+    Usage = 2,
+    /// Not found.
+    NotFound = 3,
+    /// In conflict with what exists, or ambiguous.
+    Conflict = 4,
+    /// The store is unavailable: the same command may succeed later.
+    Unavailable = 5,
+}
+
+impl From<ExitCode> for std::process::ExitCode {
+    fn from(code: ExitCode) -> Self {
+        Self::from(code as u8)
+    }
+}
+
+/// Why a command failed. The message goes to stderr.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CliError {
+    /// The exit code.
+    pub code: ExitCode,
+    /// The problems, one a line.
+    pub message: String,
+}
+
+impl CliError {
+    /// It failed.
+    pub fn failed(message: impl Into<String>) -> Self {
+        Self { code: ExitCode::Failed, message: message.into() }
+    }
+
+    /// Wrong use or invalid input.
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self { code: ExitCode::Usage, message: message.into() }
+    }
+
+    /// Not found.
+    pub fn not_found(message: impl Into<String>) -> Self {
+        Self { code: ExitCode::NotFound, message: message.into() }
+    }
+
+    /// The error of a store call that changes `what`. If the reply was lost, it adds that `what` may have been `done`.
+    pub fn unsure(error: StoreError, what: &str, done: &str) -> Self {
+        let lost = matches!(error, StoreError::Unreachable(_));
+        let error = Self::from(error);
+        if lost { error.and(&format!("{what} may or may not have been {done}")) } else { error }
+    }
+
+    /// The same error with another line.
+    pub fn and(self, line: &str) -> Self {
+        Self { message: format!("{}\n{line}", self.message), ..self }
+    }
+
+    /// In conflict with what exists, or ambiguous.
+    pub fn conflict(message: impl Into<String>) -> Self {
+        Self { code: ExitCode::Conflict, message: message.into() }
+    }
+}
+
+/// Why a job was not changed.
+pub struct Refusal {
+    pub error: CliError,
+    /// The state of the job, if that is the cause.
+    pub state: Option<hourhand_core::job::State>,
+}
+
+impl From<CliError> for Refusal {
+    fn from(error: CliError) -> Self {
+        Self { error, state: None }
+    }
+}
+
+impl From<Refusal> for CliError {
+    fn from(refusal: Refusal) -> Self {
+        refusal.error
+    }
+}
+
+impl fmt::Display for CliError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl From<Problems> for CliError {
+    fn from(problems: Problems) -> Self {
+        Self::usage(problems.to_string())
+    }
+}
+
+impl From<SpoolError> for CliError {
+    fn from(error: SpoolError) -> Self {
+        let code = match &error {
+            SpoolError::Full(_) | SpoolError::Busy(_) => ExitCode::Unavailable,
+            SpoolError::Unusable(_) => ExitCode::Failed,
+        };
+        Self { code, message: error.to_string() }
+    }
+}
+
+impl From<EnqueueError> for CliError {
+    fn from(error: EnqueueError) -> Self {
+        let message = error.to_string();
+        let error = match error {
+            EnqueueError::Store(error) => Self::from(error),
+            EnqueueError::Spool(spool) | EnqueueError::Neither { spool, .. } => Self::from(spool),
+        };
+        Self { message, ..error }
+    }
+}
+
+impl From<StoreError> for CliError {
+    fn from(error: StoreError) -> Self {
+        let code = match &error {
+            StoreError::Invalid(_) => ExitCode::Usage,
+            StoreError::Unreachable(_)
+            | StoreError::Unreplicated(_)
+            | StoreError::NotReady(_)
+            | StoreError::Full(_) => ExitCode::Unavailable,
+            // Passwords and certificates change while scripts run, and those retry on this code.
+            StoreError::Refused(_) if error.is_locked_out() => ExitCode::Unavailable,
+            StoreError::Refused(_) => ExitCode::Failed,
+        };
+        Self { code, message: error.to_string() }
+    }
+}
+
+/// The error of a flag with a wrong value.
+pub fn flag(flag: &str, message: &str) -> CliError {
+    CliError::usage(format!("{flag}: {message}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_speaks_of_passwords_does_not_put_the_store_out_of_reach() {
+        let login =
+            StoreError::caused_by(hourhand_store::Cause::Login, StoreError::Refused, "h wants a password");
+        assert_eq!(CliError::from(login).code, ExitCode::Unavailable);
+        let foreign =
+            StoreError::Refused("h: key q:password_reset is not ours: it holds a string".to_owned());
+        assert_eq!(CliError::from(foreign).code, ExitCode::Failed);
+    }
+}

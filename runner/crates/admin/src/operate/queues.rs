@@ -1,0 +1,72 @@
+//! Looking at queues, pausing and resuming them.
+
+use hourhand_core::names::Name;
+use hourhand_store::{CountJobs, Counted, Counts, Operate, QueueCounts, Registered, SessionSeen};
+use serde::Serialize;
+
+use super::exit::CliError;
+use crate::json::stats_out::{QueueOut, by_attention};
+
+/// A queue in lists of queues: as in `stats`, with more keys.
+#[derive(Debug, Serialize)]
+pub struct QueueDetails<'a> {
+    #[serde(flatten)]
+    pub counts: QueueOut<'a>,
+    pub cancelled: u64,
+    pub kinds: &'a [Name],
+}
+
+/// The answer to pausing or resuming a queue.
+#[derive(Debug, Serialize)]
+pub struct PausedOut<'a> {
+    pub queue: &'a str,
+    pub paused: bool,
+}
+
+/// Reads sessions, and counts of queues, with those first that need attention.
+pub async fn look(store: &dyn Operate, queues: Counted<'_>) -> Result<(Counts, Registered), CliError> {
+    let runners = store.registered().await?;
+    let mut counts = store.counts_of(queues).await?;
+    by_attention(&mut counts, &runners.sessions);
+    Ok((counts, runners))
+}
+
+/// Stops claims from a queue. Returns whether it has ever had a job.
+///
+/// # Errors
+/// When the store fails.
+pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, CliError> {
+    let known = is_known(store, queue).await?;
+    let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "paused");
+    store.pause(queue).await.map_err(unsure)?;
+    Ok(known)
+}
+
+/// Lets claims take from a queue again.
+///
+/// # Errors
+/// When there is no such queue, or the store fails.
+pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), CliError> {
+    if !is_known(store, queue).await? {
+        return Err(unknown(queue));
+    }
+    let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "resumed");
+    store.resume(queue).await.map_err(unsure)
+}
+
+async fn is_known(store: &dyn CountJobs, queue: &Name) -> Result<bool, CliError> {
+    Ok(!store.counts_of(Counted::One(queue)).await?.queues.is_empty())
+}
+
+pub fn unknown(queue: &Name) -> CliError {
+    CliError::not_found(format!("there is no queue {queue}"))
+}
+
+/// The JSON of a queue.
+pub fn details<'a>(counts: &'a QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> QueueDetails<'a> {
+    QueueDetails {
+        counts: QueueOut::new(counts, sessions, now_ms),
+        cancelled: counts.cancelled,
+        kinds: &counts.kinds,
+    }
+}

@@ -1,0 +1,123 @@
+//! What operators see of the releases.
+
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::Canaries;
+use hourhand_handlers::release::{Change, Changes, Module, Release, Sets, What, bytes_of, files};
+use hourhand_store::Store;
+use hourhand_util::units::rfc3339;
+use serde::{Deserialize, Serialize};
+
+use super::{Holder, Record};
+use crate::operate::exit::CliError;
+
+/// All releases of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The current one first.
+    #[serde(rename = "items")]
+    pub releases: Vec<ReleaseOut>,
+    /// Always `null`, as this list is complete.
+    pub cursor: Option<String>,
+    /// The change that is under way.
+    pub pending: Option<Holder>,
+    /// The number of the release that a rollback goes to.
+    pub rollback_to: Option<u64>,
+    /// The size of the files of all releases, each counted once.
+    pub bytes: u64,
+}
+
+/// One release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseOut {
+    pub number: u64,
+    pub at: String,
+    pub by: String,
+    /// Such as `deploy` or `pin of shop`.
+    pub what: String,
+    /// The first 12 digits of the id of its set.
+    pub set: String,
+    /// Whether one key has signed all its sets. Runners check whose it is.
+    pub signed: bool,
+    /// Whether a rollback has left it.
+    pub left: bool,
+    /// From the kept release before it. Empty if all earlier ones were dropped.
+    pub changes: Changes,
+    pub modules: Vec<ModuleOut>,
+}
+
+/// A module of a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModuleOut {
+    pub name: String,
+    pub kinds: Vec<Name>,
+    /// `MODULE+MANIFEST` in short hashes.
+    pub version: String,
+    pub pinned: bool,
+    /// The version of its candidate.
+    pub candidate: Option<String>,
+    /// The state of that candidate's canary, if it has one now.
+    pub canary: Option<String>,
+}
+
+/// The record with the indexes of all its sets.
+///
+/// # Errors
+/// When the store is unavailable, or this version can't read them.
+pub async fn read(store: &dyn Store) -> Result<(Canaries, Sets), CliError> {
+    let canaries = Canaries::read(&store.canaries().await?.record)?;
+    let sets = files::read_sets(store, &Vec::from_iter(canaries.releases.all())).await?;
+    Ok((canaries, sets))
+}
+
+/// All releases as they are now.
+///
+/// # Errors
+/// As [`read`].
+pub async fn all(store: &dyn Store) -> Result<Listing, CliError> {
+    let Record { mut canaries, now_ms, .. } = Record::read(store).await?;
+    let pending = canaries.releases.pending.take().and_then(|pending| Holder::of(&pending, now_ms));
+    let (releases, list) = (&canaries.releases, &canaries.releases.list);
+    let sets = files::read_sets(store, &Vec::from_iter(list)).await?;
+    let out = |at: usize| ReleaseOut::new(&list[at], list[..at].last(), &sets, &canaries);
+    Ok(Listing {
+        releases: (0..list.len()).rev().map(out).collect(),
+        cursor: None,
+        pending,
+        rollback_to: match releases.plan(&Change::Rollback { to: None }, 0, "", &sets) {
+            Ok(Release { what: What::Rollback(number), .. }) => Some(number),
+            _ => None,
+        },
+        bytes: bytes_of(&releases.files(&sets)),
+    })
+}
+
+impl ReleaseOut {
+    fn new(release: &Release, before: Option<&Release>, sets: &Sets, canaries: &Canaries) -> Self {
+        let module = |(name, module): (String, Module)| {
+            let candidate = release.candidates.get(&name);
+            let canary = candidate.and_then(|candidate| canaries.of(&candidate.kinds, &candidate.versions));
+            ModuleOut {
+                version: module.version().full_name(),
+                kinds: module.kinds,
+                pinned: release.pins.contains_key(&name),
+                candidate: candidate.and_then(|it| Some(it.place.module(&name, sets)?.version().full_name())),
+                canary: canary.map(|canary| canary.state.as_str().to_owned()),
+                name,
+            }
+        };
+        Self {
+            number: release.number,
+            at: rfc3339(release.at_ms),
+            by: release.by.clone(),
+            what: release.what.to_string(),
+            set: release.set.short().to_owned(),
+            signed: release.is_signed(),
+            left: release.left,
+            changes: match before.is_some() || release.number == 1 {
+                true => Changes::between(before, release, sets),
+                false => Changes::default(),
+            },
+            modules: release.modules(sets).into_iter().flatten().map(module).collect(),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! A rollback in one call, for a caller that can't make the steps itself.
+
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_handlers::release::Change;
+use hourhand_store::Store;
+
+use super::{Begin, Begun, Holder, Progress, Record, RunnerState, Stage, advance, begin, give_up, new_id};
+use crate::config::DeploySettings;
+use crate::operate::exit::CliError;
+
+/// Less than a request may take.
+const WITHIN: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Does what `deploy rollback` does, if the release `from` is still the current one. Returns a line about each runner
+/// that doesn't serve the result yet, or not fully.
+///
+/// # Errors
+/// When no switch was made, or the store is unavailable.
+pub async fn roll_back(
+    store: &dyn Store,
+    from: u64,
+    by: &str,
+    settings: &DeploySettings,
+) -> Result<Vec<String>, CliError> {
+    let (id, change) = (new_id()?, Change::Rollback { to: None });
+    let request = Begin { id, change, beside_directories: false, waited_for: None };
+    if let Begun::Busy(Holder { what, by, .. }) = begin(store, &request, by, settings).await? {
+        return Err(CliError::conflict(format!("the {what} by {by} is under way: nothing was done")));
+    }
+    let switched = switch(store, id, from).await;
+    if switched.is_err() {
+        give_up(store, id).await?;
+    }
+    switched
+}
+
+async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, CliError> {
+    // A release that comes after this check makes the switch fail.
+    let releases = Record::read(store).await?.canaries.releases;
+    if releases.current().is_none_or(|current| current.number != from) {
+        return Err(CliError::conflict(format!(
+            "release {from} is no longer the current one: nothing was done"
+        )));
+    }
+    let until = monotonic() + WITHIN;
+    loop {
+        let Progress { stage, release, runners, .. } = advance(store, id, false).await?;
+        if !matches!(stage, Stage::Done | Stage::Failed | Stage::Uploading) && monotonic() < until {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        let mut lines = Vec::new();
+        for runner in runners {
+            let is_loading = runner.state == RunnerState::Loading;
+            let late = runner.reason.or(is_loading.then(|| "it is still loading".to_owned()));
+            lines.extend(late.iter().chain(&runner.notes).map(|line| format!("{}: {line}", runner.name)));
+        }
+        if release.is_some() {
+            return Ok(lines);
+        }
+        lines.push(format!("release {from} goes on serving. To wait longer, run: hourhand deploy rollback"));
+        return Err(CliError::conflict(format!(
+            "the runners have not loaded the rollback: {}",
+            lines.join("; ")
+        )));
+    }
+}

@@ -1,0 +1,325 @@
+//! Looking at schedules, and changing them. A change and what it does to waiting jobs are one step of the store.
+
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::{NewJob, State};
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{
+    Declared, Origin, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, unseen,
+};
+use hourhand_store::{
+    Counted, Enqueued, Lane, ListQuery, Records, ScheduleChange, ScheduleChanged, SessionSeen, Store,
+    StoreError, StoredSchedule,
+};
+use serde::Serialize;
+
+use self::slot_jobs::{follow, jobs_of};
+use super::exit::CliError;
+
+pub mod listed;
+pub mod slot_jobs;
+
+/// How long a runner may take to release a prefetched job of a schedule that changes.
+const GIVE_BACK_MAX: Duration = Duration::from_secs(2);
+/// The pause before another try.
+const AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// How many pages of a kind's scheduled jobs are searched for old slots that an operator has postponed. The kind may have millions.
+const SCHEDULED_PAGES: usize = 10;
+
+/// Refuses a change of a schedule. It sees the schedule as the change finds it, so no other writer can come between.
+pub(crate) type Guard<'a> = &'a (dyn Fn(&Record) -> Result<(), CliError> + Sync);
+
+/// The guard that allows every change.
+pub const ANY: Guard<'static> = &|_| Ok(());
+
+/// The answer to a change.
+#[derive(Debug, Serialize)]
+pub struct ScheduleAnswer<'a> {
+    pub name: &'a str,
+    pub result: &'static str,
+    /// What may surprise about a schedule that was added.
+    pub warnings: Vec<String>,
+}
+
+type Unreadable = Vec<(Name, StoreError)>;
+
+/// All schedules in order of name, and the store's clock. Those that this version cannot read are returned as errors.
+pub async fn all(store: &dyn Records) -> Result<(Vec<(Name, Record)>, Unreadable, u64), StoreError> {
+    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    let (mut schedules, mut errors, mut cursor) = (Vec::new(), Vec::new(), None);
+    loop {
+        let page = store.schedules(cursor).await?;
+        for stored in page.items {
+            match Record::read(&stored) {
+                Ok(record) => schedules.push((stored.name, record)),
+                Err(error) => errors.push((stored.name, error)),
+            }
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    schedules.sort_by(|(a, _), (b, _)| a.cmp(b));
+    schedules.dedup_by(|(a, _), (b, _)| a == b);
+    Ok((schedules, errors, now_ms))
+}
+
+/// One schedule, and the store's clock.
+///
+/// # Errors
+/// When there is none of this name, or the store fails.
+pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), CliError> {
+    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    let stored =
+        store.schedules_named(std::slice::from_ref(name)).await?.pop().ok_or_else(|| unknown(name))?;
+    Ok((follow(store, name, Record::read(&stored)?, now_ms).await?, now_ms))
+}
+
+pub fn unknown(name: &Name) -> CliError {
+    CliError::not_found(format!("there is no schedule {name}"))
+}
+
+/// What [`add`] did.
+pub struct Added {
+    /// `added`, `changed` or `unchanged`.
+    pub result: &'static str,
+    pub is_paused: bool,
+    /// The warning that a bound token's schedule has lost the name.
+    pub yielded: Option<String>,
+    /// The times that get no job again.
+    pub spent: Spent,
+}
+
+/// Adds a schedule, or puts it in the place of the one of this name.
+///
+/// # Errors
+/// When it would never fire, when the schedule of this name is in a file, or the store fails.
+pub async fn add(
+    store: &dyn Store,
+    name: &Name,
+    schedule: &Schedule,
+    by: &str,
+    guard: Guard<'_>,
+) -> Result<Added, CliError> {
+    let times = schedule.times().map_err(CliError::failed)?;
+    let origin = || Origin::Added { by: by.to_owned() };
+    let done = |result, record: &Record| Added {
+        result,
+        is_paused: record.paused,
+        yielded: None,
+        spent: record.spent.clone(),
+    };
+    change(store, name, guard, Deleted::StayGone, |known, now_ms| {
+        schedule.first_ms(&times, now_ms).map_err(CliError::usage)?;
+        let fresh = || Record::new(schedule.clone(), origin(), now_ms);
+        let Some((stored, record)) = known else {
+            return Ok((done("added", &fresh()), Some(fresh().look_after(name, 0, now_ms, None)?)));
+        };
+        if record.schedule.yields_to(schedule) {
+            let added = Added { yielded: Some(record.yielded()), ..done("added", &fresh()) };
+            return Ok((added, Some(record.yield_to(fresh(), stored, now_ms)?)));
+        }
+        if let Origin::Declared(Declared { file, .. }) = &record.origin {
+            let how = if file == SCHEDULES_FILE {
+                "change it there".to_owned()
+            } else {
+                format!("to change it, add a table [{name}] to {SCHEDULES_FILE} beside it")
+            };
+            return Err(CliError::conflict(format!("schedule {name} is in {file} of a runner: {how}")));
+        }
+        if record.schedule == *schedule {
+            return Ok((done("unchanged", record), None));
+        }
+        let new = Record { schedule: schedule.clone(), origin: origin(), ..record.clone() };
+        Ok((done("changed", record), Some(record.change_to(new, stored, now_ms, None)?)))
+    })
+    .await
+}
+
+/// Deletes a schedule, with its jobs that have not started.
+///
+/// # Errors
+/// When there is none, when it is in a file of a live runner, or the store fails.
+pub async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> Result<(), CliError> {
+    let live = store.sessions().await?;
+    let is_live = |session: &str| live.iter().any(|seen: &SessionSeen| &*seen.session.0 == session);
+    if let Some(stored) = store.schedules_named(std::slice::from_ref(name)).await?.pop()
+        && Record::read(&stored).is_err()
+    {
+        // This version can't read the record, so it does not know which jobs wait. They stay.
+        let gone = ScheduleChange::new(stored.name, stored.version, None);
+        return match store.change_schedules(&[gone]).await?[..] {
+            [ScheduleChanged::Done] => Ok(()),
+            _ => Err(CliError::conflict(format!("schedule {name} has just changed: try again"))),
+        };
+    }
+    let lane = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
+        let (stored, record) = known.ok_or_else(|| unknown(name))?;
+        if let Origin::Declared(declared) = &record.origin
+            && declared.upheld.iter().any(|by| is_live(&by.session))
+        {
+            return Err(CliError::conflict(format!(
+                "schedule {name} is in {} of a runner: remove it there, or pause it here",
+                declared.file
+            )));
+        }
+        Ok((record.lane(), Some(record.remove(stored, now_ms))))
+    })
+    .await?;
+    withdraw_late(store, name, &lane).await
+}
+
+/// Deletes the jobs of a removed or paused schedule that wait although many later times have passed too, as in a paused
+/// queue: a change of a schedule withdraws only the last ones.
+async fn withdraw_late(store: &dyn Store, name: &Name, lane: &Lane) -> Result<(), CliError> {
+    for (state, pages) in [(State::Ready, usize::MAX), (State::Scheduled, SCHEDULED_PAGES)] {
+        let mut query = ListQuery {
+            queue: Some(lane.queue.clone()),
+            kind: Some(lane.kind.clone()),
+            states: vec![state],
+            limit: 1_000,
+            ..ListQuery::default()
+        };
+        for _ in 0..pages {
+            let page = store.list(&query).await?;
+            let jobs = page.items.into_iter().map(|view| view.job);
+            let own =
+                jobs.filter(|job| Slot::of(&job.id, &job.meta).is_some_and(|slot| slot.schedule == *name));
+            let late: Vec<_> = own.map(|job| (lane.clone(), job.id)).collect();
+            if !late.is_empty() {
+                change(store, name, ANY, Deleted::StayGone, |known, _| {
+                    let unchanged = match known {
+                        None => Some(ScheduleChange::new(name.clone(), 0, None)),
+                        // If it was added or resumed meanwhile, its jobs stay.
+                        Some((stored, record)) => record.paused.then(|| record.noted(stored)),
+                    };
+                    Ok(((), unchanged.map(|change| ScheduleChange { withdrawn: late.clone(), ..change })))
+                })
+                .await?;
+            }
+            query.cursor = page.cursor;
+            if query.cursor.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Pauses or resumes a schedule. Slots that pass while it is paused are left out.
+///
+/// # Errors
+/// When there is none, or the store fails.
+pub async fn pause(store: &dyn Store, name: &Name, paused: bool, guard: Guard<'_>) -> Result<(), CliError> {
+    let late = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
+        let (stored, record) = known.ok_or_else(|| unknown(name))?;
+        let late = paused.then(|| record.lane());
+        if record.paused == paused {
+            return Ok((late, None));
+        }
+        let new = Record { paused, ..record.clone() };
+        Ok((late, Some(record.change_to(new, stored, now_ms, None)?)))
+    })
+    .await?;
+    match late {
+        Some(lane) => withdraw_late(store, name, &lane).await,
+        None => Ok(()),
+    }
+}
+
+/// Enqueues a job of a schedule now, beside its slots.
+///
+/// # Errors
+/// When there is none, or the store fails.
+pub async fn trigger(
+    store: &dyn Store,
+    name: &Name,
+    by: &str,
+    guard: Guard<'_>,
+) -> Result<Enqueued, CliError> {
+    let (record, now_ms) = find(store, name).await?;
+    guard(&record)?;
+    let times = record.schedule.times().map_err(CliError::failed)?;
+    let job = NewJob { source: by.to_owned(), ..record.schedule.job_now(name, &times, now_ms) };
+    let mut answers =
+        store.enqueue(&[job]).await.map_err(|error| CliError::unsure(error, "a job", "enqueued"))?;
+    answers.pop().ok_or_else(|| CliError::failed("the store returned no answer for the job"))
+}
+
+/// Enqueues the next jobs of the schedules of a queue again, after all that waited there were deleted. Returns how many
+/// schedules there are.
+pub async fn renew(store: &dyn Store, queue: &Name) -> Result<usize, CliError> {
+    let (all, ..) = self::all(store).await?;
+    let of_queue = all.iter().filter(|(_, record)| record.schedule.queue == *queue && !record.paused);
+    let mut renewed = 0;
+    for (name, _) in of_queue {
+        change(store, name, ANY, Deleted::ComeAgain, |known, now_ms| {
+            let Some((stored, record)) = known else { return Ok(((), None)) };
+            Ok(((), Some(record.change_to(record.clone(), stored, now_ms, None)?)))
+        })
+        .await?;
+        renewed += 1;
+    }
+    Ok(renewed)
+}
+
+type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
+
+/// Whether a change enqueues the deleted jobs of slots that lie ahead.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Deleted {
+    StayGone,
+    ComeAgain,
+}
+
+/// Makes the change that `decide` wants of the schedule as it is, until the store has taken it.
+async fn change<T>(
+    store: &dyn Store,
+    name: &Name,
+    guard: Guard<'_>,
+    deleted: Deleted,
+    decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), CliError>,
+) -> Result<T, CliError> {
+    let began = monotonic();
+    // After a lost reply, the store may have taken a change and say that it is stale.
+    let mut tried = None;
+    loop {
+        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let stored = store.schedules_named(std::slice::from_ref(name)).await?.pop();
+        let mut record = stored.as_ref().map(Record::read).transpose()?;
+        // Also after a try: the schedule is then another's, who was first.
+        record.as_ref().map_or(Ok(()), guard)?;
+        if let Some(known) = record.take() {
+            // The jobs of past slots stay as they are, unless runners have missed them.
+            let has_missed =
+                unseen(stored.as_ref().and_then(|stored| stored.wake_ms), now_ms, None).is_some();
+            let is_wanted = |slot| slot > now_ms || has_missed;
+            let mut jobs = jobs_of(store, name, &known, is_wanted).await?;
+            jobs.retain(|(_, job)| *job != SlotJob::Gone || deleted == Deleted::StayGone);
+            record = Some(known.following(name, &jobs, now_ms));
+        }
+        let decided = decide(stored.as_ref().zip(record.as_ref()), now_ms);
+        let (answer, change) = match (decided, tried.take()) {
+            (Ok((answer, Some(change))), _) => (answer, change),
+            (_, Some(answer)) => return Ok(answer),
+            (Ok((answer, None)), None) => return Ok(answer),
+            (Err(error), None) => return Err(error),
+        };
+        let unsure = |error| CliError::unsure(error, &format!("schedule {name}"), "changed");
+        let changed = store.change_schedules(&[change]).await.map_err(unsure)?;
+        let why = match changed.first() {
+            Some(ScheduleChanged::Done) => return Ok(answer),
+            Some(ScheduleChanged::Held) => "a runner has prefetched its next job, and does not release it",
+            _ => {
+                tried = Some(answer);
+                "others keep changing it"
+            }
+        };
+        if monotonic().duration_since(began) > GIVE_BACK_MAX {
+            return Err(CliError::conflict(format!("schedule {name} was not changed: {why}. Try again")));
+        }
+        tokio::time::sleep(AGAIN_AFTER).await;
+    }
+}

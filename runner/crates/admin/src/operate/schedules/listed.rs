@@ -1,0 +1,121 @@
+//! The schedules of a store, with those that are broken: in the store, or in the files of live runners.
+
+use std::collections::HashMap;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Origin, Record, SCHEDULES_FILE};
+use hourhand_store::{Counted, Store, StoreError};
+
+use super::slot_jobs::follow;
+use super::{Unreadable, unknown};
+use crate::fleet::report::RejectedSchedule;
+use crate::json::schedule_out::BrokenSchedule;
+use crate::operate::exit::CliError;
+use crate::operate::fleet;
+
+/// Schedules in order of name, and the store's clock.
+pub struct Listed {
+    pub schedules: Vec<(Name, Record)>,
+    pub broken: Vec<BrokenSchedule>,
+    pub now_ms: u64,
+}
+
+impl Listed {
+    pub async fn all(store: &dyn Store) -> Result<Self, StoreError> {
+        let (schedules, unreadable, now_ms) = super::all(store).await?;
+        Self::of(store, schedules, unreadable, now_ms).await
+    }
+
+    /// Only what concerns one name.
+    pub async fn named(store: &dyn Store, name: &Name) -> Result<Self, StoreError> {
+        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+        let (mut schedules, mut unreadable) = (Vec::new(), Vec::new());
+        for stored in store.schedules_named(std::slice::from_ref(name)).await? {
+            match Record::read(&stored) {
+                Ok(record) => schedules.push((stored.name, follow(store, name, record, now_ms).await?)),
+                Err(error) => unreadable.push((stored.name, error)),
+            }
+        }
+        // Without a record, it may be in the file that is rejected.
+        let may_be_in_file = schedules.iter().all(|(_, record)| is_in_file(record)) && unreadable.is_empty();
+        let mut listed = Self::of(store, schedules, unreadable, now_ms).await?;
+        listed.broken.retain(|it| it.name == name.as_str() || it.name == SCHEDULES_FILE && may_be_in_file);
+        Ok(listed)
+    }
+
+    async fn of(
+        store: &dyn Store,
+        schedules: Vec<(Name, Record)>,
+        unreadable: Unreadable,
+        now_ms: u64,
+    ) -> Result<Self, StoreError> {
+        let unreadable = unreadable.into_iter().map(|(name, error)| (name, why(error)));
+        // Parsing is the slowest part of a long list, and many schedules share their times.
+        let mut parsed = HashMap::new();
+        let without_times = schedules.iter().filter_map(|(name, Record { schedule, .. })| {
+            let error =
+                parsed.entry((&schedule.cron, &schedule.tz)).or_insert_with(|| schedule.times().err());
+            error.clone().map(|error| (name.clone(), error))
+        });
+        let stored = |(name, error): (Name, _)| BrokenSchedule {
+            name: name.into(),
+            error,
+            runner: None,
+            runners: Vec::new(),
+            fires: false,
+        };
+        let mut broken: Vec<_> = unreadable.chain(without_times).map(stored).collect();
+        let runners = match fleet::live(store).await {
+            // This user may have the permission for schedules only.
+            Err(StoreError::Refused(_)) => Vec::new(),
+            runners => runners?,
+        };
+        for runner in runners {
+            for RejectedSchedule { name, error, is_stored } in runner.report.unwrap_or_default().schedules {
+                let is_same = |it: &BrokenSchedule| it.error == error || is_stored && it.runner.is_none();
+                if let Some(same) = broken.iter_mut().find(|it| it.name == name && is_same(it)) {
+                    same.runners.push(runner.info.name.clone());
+                    continue;
+                }
+                let fires = !is_stored
+                    && schedules.iter().any(|(own, record)| {
+                        (own.as_str() == name || name == SCHEDULES_FILE && is_in_file(record))
+                            && record
+                                .schedule
+                                .times()
+                                .is_ok_and(|times| record.next_ms(&times, now_ms).is_some())
+                    });
+                let runners = vec![runner.info.name.clone()];
+                broken.push(BrokenSchedule { name, error, runner: runners.first().cloned(), runners, fires });
+            }
+        }
+        broken.sort_by(|a, b| a.name.cmp(&b.name));
+        broken.dedup();
+        Ok(Self { schedules, broken, now_ms })
+    }
+
+    /// The record of [`named`](Self::named).
+    ///
+    /// # Errors
+    /// When there is none, or it can't be read. The message has the reason if one is known.
+    pub fn record(&self, name: &Name) -> Result<&Record, CliError> {
+        match (self.schedules.first(), self.broken.first()) {
+            (Some((_, record)), _) => Ok(record),
+            (None, Some(broken)) if broken.runner.is_none() => Err(CliError::failed(broken.error.clone())),
+            (None, Some(broken)) => Err(unknown(name).and(&broken.to_string())),
+            (None, None) => Err(unknown(name)),
+        }
+    }
+}
+
+fn is_in_file(record: &Record) -> bool {
+    matches!(&record.origin, Origin::Declared(declared) if declared.file == SCHEDULES_FILE)
+}
+
+/// Why a stored schedule can't be read or planned. The store itself has refused nothing.
+pub fn why(error: StoreError) -> String {
+    match error {
+        StoreError::Refused(why) => why,
+        other => other.to_string(),
+    }
+}

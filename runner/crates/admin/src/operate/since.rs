@@ -1,0 +1,39 @@
+//! Since when jobs are listed.
+
+use hourhand_store::{CountJobs, Counted, StoreError};
+use hourhand_util::units;
+
+/// The beginning of a list.
+pub enum Since {
+    /// None.
+    Always,
+    /// So long before now by the store's clock, in milliseconds.
+    Ago(u64),
+    /// In milliseconds since 1970.
+    At(u64),
+}
+
+impl Since {
+    /// Parses an instant, or a duration back from now.
+    ///
+    /// # Errors
+    /// When the text has another form.
+    pub fn read(text: Option<&str>) -> Result<Self, String> {
+        let Some(text) = text else { return Ok(Self::Always) };
+        if let Ok(ms) = units::rounded_ms(text) {
+            return Ok(Self::Ago(ms));
+        }
+        units::instant_ms(text).map(Self::At).map_err(|_| {
+            format!("expected an instant such as 2026-12-01T09:00:00Z or a duration such as 1h, got {text:?}")
+        })
+    }
+
+    /// The time in milliseconds since 1970.
+    pub async fn ms(self, store: &dyn CountJobs) -> Result<Option<u64>, StoreError> {
+        Ok(match self {
+            Self::Always => None,
+            Self::Ago(ms) => Some(store.counts_of(Counted::None).await?.now_ms.saturating_sub(ms)),
+            Self::At(ms) => Some(ms),
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! The context of every command: the settings, the store and the output.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use hourhand_store::{Store, StoreError};
+
+use super::print::output::{Out, note};
+use hourhand_admin::config::layers::FILE_DEFAULT;
+use hourhand_admin::config::machine::Machine;
+use hourhand_admin::config::{Layers, NAMESPACE_DEFAULT, SpoolSettings, StoreSettings};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::setup;
+use hourhand_client::Client;
+
+/// The settings, the output and the machine of a command.
+pub struct Context {
+    /// Settings from flags, variables and the file.
+    pub layers: Layers,
+    /// The output.
+    pub out: Out,
+    /// Facts about this machine.
+    pub machine: Machine,
+}
+
+impl Context {
+    /// Reads flags, variables and file.
+    ///
+    /// # Errors
+    /// When the settings file or a variable cannot be read.
+    pub fn new(
+        flags: BTreeMap<&'static str, String>,
+        config: Option<&str>,
+        json: bool,
+    ) -> Result<Self, CliError> {
+        let layers = Layers::new(flags, std::env::vars_os())?.with_file(config, Path::new(""))?;
+        hourhand_util::own_dir::set_private_volumes(hourhand_admin::config::private_volumes(&layers)?);
+        if let Some(error) = layers.cannot_look() {
+            note(&format!(
+                "warning: a {FILE_DEFAULT} in the working directory would not count, because this user may not look into \
+                 it: {error}"
+            ));
+        }
+        Ok(Self { layers, out: Out::stdout(json), machine: Machine::read() })
+    }
+
+    /// Opens the store, for a command that works on existing data. A missing file of an embedded store is an error:
+    /// most likely the user meant another store. An unavailable Redis is detected only by the first call.
+    ///
+    /// # Errors
+    /// When the settings are wrong, or the store cannot be opened.
+    pub fn store(&self) -> Result<Arc<dyn Store>, CliError> {
+        let settings = StoreSettings::resolve(&self.layers)?;
+        if let Some(file) = settings.missing_file() {
+            return Err(CliError::from(StoreError::Unreachable(format!(
+                "{}: no such file: --store names another store, and `hourhand run` or the first job creates this one",
+                file.display()
+            ))));
+        }
+        Ok(setup::open_store(&settings)?)
+    }
+
+    /// Opens the store, or creates it, for a command that may write the first entry.
+    ///
+    /// # Errors
+    /// When the settings are wrong, or the store cannot be opened.
+    pub fn store_or_new(&self) -> Result<Arc<dyn Store>, CliError> {
+        open_or_create(&StoreSettings::resolve(&self.layers)?)
+    }
+}
+
+/// Opens a store. Creates the file of an embedded store if it is missing, with a note on stderr.
+///
+/// # Errors
+/// When the store cannot be opened.
+pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>, CliError> {
+    let missing = settings.missing_file();
+    let store = setup::open_store(settings)?;
+    if let Some(file) = missing {
+        note(&format!("creating the store {}", file.display()));
+    }
+    Ok(store)
+}
+
+/// The flags with which other commands use the same store, from any working directory. A password is never shown.
+pub fn store_flags(store: &StoreSettings) -> String {
+    let url = match store.url.file().and_then(|file| std::path::absolute(file).ok()) {
+        Some(file) => format!("sqlite://{}", file.display()),
+        None => store.url.to_string(),
+    };
+    let url = for_shell(url);
+    match store.namespace.as_str() {
+        NAMESPACE_DEFAULT => format!("--store {url}"),
+        other => format!("--store {url} --namespace {other}"),
+    }
+}
+
+/// A word that a shell takes as it is.
+fn for_shell(word: String) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "/:._-+@,=%".contains(c);
+    if word.chars().all(is_plain) { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// A client of a store, with a spool if the settings turn it on.
+///
+/// # Errors
+/// When the settings are wrong.
+pub(super) fn client(context: &Context, store: &Arc<dyn Store>) -> Result<Client, CliError> {
+    let settings = SpoolSettings::resolve(&context.layers, &context.machine)?;
+    let client = Client::new(Arc::clone(store));
+    client.set_spool(settings.on.then(|| setup::spool(&settings)));
+    Ok(client)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_is_quoted_where_a_shell_would_split_it() {
+        assert_eq!(for_shell("sqlite:///a/dev.db".to_owned()), "sqlite:///a/dev.db");
+        assert_eq!(for_shell("sqlite:///ada's dir/dev.db".to_owned()), r"'sqlite:///ada'\''s dir/dev.db'");
+    }
+}

@@ -1,0 +1,4 @@
+//! Reads arguments and payloads.
+
+pub mod args;
+pub mod payload;

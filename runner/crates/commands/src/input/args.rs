@@ -1,0 +1,79 @@
+//! Arguments that several commands share, and their parsers.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use clap::Args;
+use hourhand_core::clock;
+use hourhand_core::job::Due;
+use hourhand_util::units;
+
+use hourhand_admin::operate::exit::{CliError, flag};
+use hourhand_admin::operate::since::Since;
+
+/// A part of a list.
+#[derive(Debug, Args)]
+pub struct PageArgs {
+    /// Only jobs that were enqueued or have finished since this time: a timestamp, or a duration back from now
+    #[arg(long, value_name = "WHEN", value_parser = filter::<String>)]
+    pub since: Option<String>,
+    /// Maximum number of jobs to list
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    pub limit: u64,
+    /// Continue an earlier list: the cursor that it printed
+    #[arg(long)]
+    pub cursor: Option<String>,
+}
+
+/// The time from `--since`.
+///
+/// # Errors
+/// When the text has another form.
+pub(crate) fn since(text: Option<&str>) -> Result<Since, CliError> {
+    Since::read(text).map_err(|error| flag("--since", &error))
+}
+
+/// Parses a filter. An empty filter is an error and never matches everything: most likely a script's variable is not set.
+pub(crate) fn filter<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+    if text.trim().is_empty() {
+        return Err("an empty filter: name what is meant, or leave the option out".to_owned());
+    }
+    text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+/// Parses `KEY=VALUE`.
+pub fn meta(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(format!("expected KEY=VALUE, got {text:?}")),
+    }
+}
+
+/// The due time from `--delay` or `--at`; now without either.
+///
+/// # Errors
+/// When the text has another form.
+pub(crate) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, CliError> {
+    let now_ms = clock::wall_ms();
+    match (delay, at) {
+        (Some(text), _) => units::delay_ms(text, now_ms).map(Due::In).map_err(|e| flag("--delay", &e)),
+        (None, Some(text)) => units::due_instant_ms(text, now_ms).map(Due::At).map_err(|e| flag("--at", &e)),
+        (None, None) => Ok(Due::NOW),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_core::names::Name;
+
+    #[test]
+    fn an_empty_filter_is_none() {
+        for text in ["", " ", "\t\n"] {
+            assert!(filter::<String>(text).is_err_and(|error| error.contains("an empty filter")), "{text:?}");
+            assert!(filter::<Name>(text).is_err_and(|error| error.contains("an empty filter")), "{text:?}");
+        }
+        assert_eq!(filter::<String>(" no route "), Ok(" no route ".to_owned()), "as it was typed");
+        assert!(filter::<Name>("a b").is_err_and(|error| error.contains("invalid name")));
+    }
+}

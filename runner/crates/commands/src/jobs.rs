@@ -1,0 +1,15 @@
+//! Commands on jobs, batches, queues, schedules and state.
+
+pub(crate) mod action;
+pub mod batch;
+pub mod cron;
+pub mod dead;
+pub mod enqueue;
+pub mod job;
+pub mod listing;
+pub mod outage;
+pub mod outbox;
+pub mod queue;
+pub mod spool;
+pub mod state;
+pub mod stats;

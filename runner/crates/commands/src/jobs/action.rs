@@ -1,0 +1,57 @@
+//! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
+
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, Store};
+
+use super::listing;
+use crate::context::Context;
+use crate::print::output::note;
+use hourhand_admin::config::SpoolSettings;
+use hourhand_admin::operate::act::{Answer, act};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::spooled::check_sent;
+use hourhand_admin::setup;
+
+/// Makes a change to the jobs with these ids, and prints an answer for each, in the same order.
+pub(crate) async fn run(
+    context: &mut Context,
+    change: Change,
+    ids: &[JobId],
+    queue: Option<&Name>,
+) -> Result<ExitCode, CliError> {
+    let store = context.store()?;
+    check_spool(context, &*store, ids, queue).await?;
+    let (answers, ended) = act(&*store, change, &context.machine.source(), ids, queue).await;
+    let worst = answers.iter().map(|a| a.code).max().unwrap_or(ExitCode::Done);
+    report(context, answers);
+    ended.map(|()| worst)
+}
+
+/// Fails if one of the jobs waits in this user's spool. The spool may be off: `enqueue --spool` fills it too.
+pub(super) async fn check_spool(
+    context: &mut Context,
+    store: &dyn Store,
+    ids: &[JobId],
+    queue: Option<&Name>,
+) -> Result<(), CliError> {
+    let spool = SpoolSettings::resolve(&context.layers, &context.machine).ok().as_ref().map(setup::spool);
+    let sent = check_sent(store, spool, (ids, queue), |_| true).await?;
+    sent.map_err(|message| CliError { code: ExitCode::Unavailable, message })
+}
+
+/// Prints the answers to stdout, and errors to stderr.
+fn report(context: &mut Context, answers: Vec<Answer<'_>>) {
+    for answer in &answers {
+        if answer.code != ExitCode::Done {
+            note(&format!("error: {}", answer.message));
+        } else if !context.out.json() {
+            context.out.line(&answer.message);
+        }
+        if let Some(warning) = &answer.warning {
+            note(&format!("warning: {warning}"));
+        }
+    }
+    if context.out.json() {
+        listing::whole(context, answers);
+    }
+}

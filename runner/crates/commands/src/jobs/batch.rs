@@ -1,0 +1,115 @@
+//! `batch`: lists, shows and deletes batches.
+
+use clap::Subcommand;
+
+use super::listing::PAGE_MAX;
+use crate::context::Context;
+use crate::print::output::{note, plain};
+use crate::print::table::Table;
+use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::operate::batches::{Reach, sort};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+
+/// Commands of `batch`.
+#[derive(Debug, Subcommand)]
+pub enum BatchCommand {
+    /// List batches with their job counts
+    List {
+        /// Stop after about N batches
+        #[arg(long, value_name = "N", default_value_t = PAGE_MAX, value_parser = clap::value_parser!(u64).range(1..))]
+        limit: u64,
+        /// Continue an earlier list: the cursor that it printed
+        #[arg(long)]
+        cursor: Option<String>,
+    },
+    /// Show the job counts of a batch, and the last jobs that wait for its end
+    Show {
+        /// Name of the batch
+        name: String,
+    },
+    /// Delete the job counts of a batch, so that its name starts again at 0. The jobs stay
+    ///
+    /// The exit code is 4 while a job of the batch hasn't ended, or a last job waits for the batch.
+    Delete {
+        /// Name of the batch
+        name: String,
+    },
+}
+
+/// Runs `batch`.
+pub async fn run(context: &mut Context, command: &BatchCommand) -> Result<ExitCode, CliError> {
+    let store = context.store()?;
+    let batches = Reach::new(&*store, None);
+    match command {
+        BatchCommand::List { limit, cursor } => list(context, &batches, *limit, cursor.clone()).await?,
+        BatchCommand::Show { name } => show(context, &batches, name).await?,
+        BatchCommand::Delete { name } => {
+            batches.delete(name).await?;
+            context.out.answer(&DeletedOut::new(name), &format!("{name} deleted"));
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn list(
+    context: &mut Context,
+    batches: &Reach<'_>,
+    limit: u64,
+    mut cursor: Option<String>,
+) -> Result<(), CliError> {
+    let mut all = Vec::new();
+    loop {
+        let page = batches.page((limit - all.len() as u64).min(PAGE_MAX) as usize, cursor).await?;
+        all.extend(page.items);
+        cursor = page.cursor;
+        if cursor.is_none() || all.len() as u64 >= limit {
+            break;
+        }
+    }
+    sort(&mut all);
+    if context.out.json() {
+        context.out.value(&List { items: all.iter().map(BatchOut::from).collect(), cursor });
+        return Ok(());
+    }
+    let mut table =
+        Table::new(&["name", "state", "jobs", "open", "completed", "dead", "cancelled", "changed"]);
+    for batch in &all {
+        let out = BatchOut::from(batch);
+        let numbers = [out.jobs, batch.open, batch.completed, batch.dead, batch.cancelled];
+        let [jobs, open, completed, dead, cancelled] = numbers.map(|number| number.to_string());
+        let (name, state) = (batch.name.clone(), batch.state.as_str().to_owned());
+        table.row([name, state, jobs, open, completed, dead, cancelled, out.changed_at.unwrap_or_default()]);
+    }
+    table.print(&mut context.out, "no batches");
+    context.out.flush();
+    if let Some(cursor) = cursor.filter(|_| !context.out.is_closed()) {
+        note(&format!("there may be more: --cursor {cursor}"));
+    }
+    Ok(())
+}
+
+async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<(), CliError> {
+    let batch = batches.find(name).await?;
+    let out = BatchOut::from(&batch);
+    if context.out.json() {
+        context.out.value(&out);
+        return Ok(());
+    }
+    let mut fields = vec![("name", plain(&batch.name)), ("state", batch.state.as_str().to_owned())];
+    let numbers = [
+        ("jobs", out.jobs),
+        ("open", batch.open),
+        ("completed", batch.completed),
+        ("dead", batch.dead),
+        ("cancelled", batch.cancelled),
+    ];
+    fields.extend(numbers.map(|(name, number)| (name, number.to_string())));
+    fields.extend(out.changed_at.map(|at| ("changed", at)));
+    fields
+        .extend(batch.last_jobs.iter().map(|job| ("last job", format!("{} in queue {}", job.id, job.queue))));
+    for (name, text) in fields {
+        context.out.line(&format!("{name:11} {text}"));
+    }
+    Ok(())
+}

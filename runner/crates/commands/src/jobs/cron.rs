@@ -1,0 +1,319 @@
+//! `cron`: lists, adds, changes and removes schedules, and prints when they fire.
+
+use clap::{Args, Subcommand};
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Record, Schedule, Spent, Times, Wanted};
+use hourhand_store::Store;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::input::payload;
+use crate::print::output::{note, plain};
+use crate::print::table::Table;
+use hourhand_admin::json::job_out::EnqueuedOut;
+use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleOut, SchedulesOut, slots};
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::schedules::listed::Listed;
+use hourhand_admin::operate::schedules::slot_jobs::{follow_next, piling_up};
+use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
+
+mod check;
+
+/// Most warnings of schedules whose jobs pile up.
+const PILES_SHOWN: usize = 10;
+
+/// Commands of `cron`.
+#[derive(Debug, Subcommand)]
+pub enum CronCommand {
+    /// List schedules with their next time and last outcome, and broken schedules with their errors
+    List,
+    /// Show the settings and the next times of a schedule, and its error if it has one
+    Show {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Check a file of schedules as a runner does, without a runner or a store
+    ///
+    /// The command prints the same warnings as `cron add`. After an error, the exit code is 2.
+    Check {
+        /// File to check [default: schedules.toml in the handlers directory]
+        file: Option<std::path::PathBuf>,
+    },
+    /// Add a schedule, or replace the one with this name
+    Add(AddArgs),
+    /// Remove a schedule, with its jobs that have not started
+    Remove {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Pause a schedule: its times are skipped until you resume it
+    Pause {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Resume a paused schedule
+    Resume {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Enqueue an extra job of a schedule now
+    Trigger {
+        /// Name of the schedule
+        name: Name,
+    },
+    /// Print the next times of a schedule, or of an expression that is not in use yet
+    Next(NextArgs),
+}
+
+/// Arguments of `cron add`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Put the expression in quotes: `0 2 * * *` (minute, hour, day, month, weekday), the same with seconds first, \
+                        `@daily`, `@every 30s`, or a single time such as `2026-12-31 18:00`. The forms of Kubernetes, Spring, \
+                        Quartz and AWS work too."
+)]
+pub struct AddArgs {
+    /// Name of the schedule
+    name: Name,
+    /// When the schedule fires
+    #[arg(value_name = "EXPRESSION")]
+    cron: String,
+    /// Kind of its jobs [default: the name of the schedule]
+    kind: Option<Name>,
+    /// Payload of its jobs: text, @FILE or - for stdin [default: empty]
+    payload: Option<std::ffi::OsString>,
+    /// Time zone of the expression, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    tz: Option<String>,
+    /// Queue of its jobs [default: the name of their kind]
+    #[arg(long)]
+    queue: Option<Name>,
+    /// What to do about times that passed while no runner was live: skip, once or all [default: once]
+    #[arg(long, value_name = "HOW")]
+    missed: Option<String>,
+    /// What to do if the previous job has not ended: allow or skip [default: allow]
+    #[arg(long, value_name = "HOW")]
+    overlap: Option<String>,
+    /// Delay each job by a random time of up to this duration, at most 24h
+    #[arg(long, value_name = "DURATION")]
+    jitter: Option<String>,
+    /// Last time or day on which the schedule fires
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+}
+
+/// Arguments of `cron next`.
+#[derive(Debug, Args)]
+pub struct NextArgs {
+    /// Name of a schedule, or an expression in quotes
+    #[arg(value_name = "NAME|EXPRESSION")]
+    what: String,
+    /// Time zone of an expression [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    tz: Option<String>,
+    /// Time to start from, in RFC 3339 [default: now]
+    #[arg(long, value_name = "TIME")]
+    from: Option<String>,
+    /// How many times to print
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    count: u64,
+}
+
+/// Runs `cron`.
+pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCode, CliError> {
+    match command {
+        CronCommand::List => list(context).await?,
+        CronCommand::Show { name } => show(context, name).await?,
+        CronCommand::Check { file } => return check::run(context, file.clone()),
+        CronCommand::Add(args) => add(context, args).await?,
+        CronCommand::Next(args) => next(context, args).await?,
+        CronCommand::Remove { name } => {
+            schedules::remove(&*context.store()?, name, schedules::ANY).await?;
+            say(context, name, "removed");
+        }
+        CronCommand::Pause { name } => {
+            schedules::pause(&*context.store()?, name, true, schedules::ANY).await?;
+            say(context, name, "paused");
+        }
+        CronCommand::Resume { name } => {
+            schedules::pause(&*context.store()?, name, false, schedules::ANY).await?;
+            say(context, name, "resumed");
+        }
+        CronCommand::Trigger { name } => {
+            let source = context.machine.source();
+            let enqueued = schedules::trigger(&*context.store()?, name, &source, schedules::ANY).await?;
+            context.out.answer(&EnqueuedOut::from(&enqueued), enqueued.id.as_str());
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+fn say(context: &mut Context, name: &Name, result: &'static str) {
+    let answer = ScheduleAnswer { name: name.as_str(), result, warnings: Vec::new() };
+    context.out.answer(&answer, &format!("{name} {result}"));
+}
+
+async fn list(context: &mut Context) -> Result<(), CliError> {
+    let store = context.store()?;
+    let Listed { schedules, broken, now_ms } = Listed::all(&*store).await?;
+    warn_of_piles(&*store, &schedules).await;
+    let schedules = follow_next(&*store, schedules, now_ms).await?;
+    let items = schedules.iter().map(|(name, record)| ScheduleOut::new(name, record, now_ms));
+    if context.out.json() {
+        context.out.value(&SchedulesOut { items: items.collect(), cursor: None, broken });
+        return Ok(());
+    }
+    let mut table = Table::new(&["name", "kind", "cron", "zone", "in words", "next", "last", "from"]);
+    items.for_each(|item| table.row(item.cells()));
+    table.print(&mut context.out, "no schedules");
+    for broken in broken {
+        context.out.line(&format!("error: {}", plain(&broken.to_string())));
+    }
+    Ok(())
+}
+
+async fn show(context: &mut Context, name: &Name) -> Result<(), CliError> {
+    let store = context.store()?;
+    let listed = Listed::named(&*store, name).await?;
+    let mut details = ScheduleDetails::new(name, listed.record(name)?, listed.now_ms);
+    details.broken = listed.broken;
+    let lines: Vec<_> =
+        details.lines().iter().map(|(label, text)| format!("{label:8} {}", plain(text))).collect();
+    context.out.answer(&details, &lines.join("\n"));
+    warn_of_piles(&*store, &listed.schedules).await;
+    Ok(())
+}
+
+/// Warns of the schedules that go on adding jobs to a queue that was just paused.
+pub(super) async fn warn_of_piles_in(store: &dyn Store, queue: &Name) {
+    let Ok((mut schedules, ..)) = schedules::all(store).await else { return };
+    schedules.retain(|(_, record)| record.schedule.queue == *queue);
+    warn_of_piles(store, &schedules).await;
+}
+
+async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
+    let piling = piling_up(store, schedules).await.unwrap_or_default();
+    for (name, why) in piling.iter().take(PILES_SHOWN) {
+        note(&format!(
+            "warning: {why}, but schedule {name} adds a job for every time, and all run later. To stop that: hourhand cron \
+             pause {name}"
+        ));
+    }
+    if piling.len() > PILES_SHOWN {
+        note(&format!("warning: the jobs of {} more schedules pile up too", piling.len() - PILES_SHOWN));
+    }
+}
+
+async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
+    let mut wanted = Wanted {
+        cron: Some(args.cron.clone()),
+        tz: args.tz.clone(),
+        kind: args.kind.as_ref().map(Name::to_string),
+        queue: args.queue.as_ref().map(Name::to_string),
+        payload: None,
+        missed: args.missed.clone(),
+        overlap: args.overlap.clone(),
+        jitter: args.jitter.clone(),
+        until: args.until.clone(),
+    };
+    let read = |wanted: &Wanted| {
+        wanted.read(&args.name).map_err(|wrong| match wrong.key {
+            "cron" => CliError::usage(format!("EXPRESSION: {}", wrong.message)),
+            "payload" => CliError::usage(format!("PAYLOAD: {}", wrong.message)),
+            key => flag(&format!("--{key}"), &wrong.message),
+        })
+    };
+    let schedule = read(&wanted)?;
+    let (times, now_ms) = (times_of(&schedule)?, clock::wall_ms());
+    // Last, so that wrong flags are reported before stdin is read.
+    let payload = payload::read(args.payload.as_deref(), None)?;
+    let text = String::from_utf8(payload.to_vec())
+        .map_err(|_| CliError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload"))?;
+    wanted.payload = Some(text).filter(|text| !text.is_empty());
+    let schedule = read(&wanted)?;
+    let store = context.store_or_new()?;
+    let schedules::Added { result, is_paused, yielded, spent } =
+        schedules::add(&*store, &args.name, &schedule, &context.machine.source(), schedules::ANY).await?;
+    let mut warnings = schedule.warnings(now_ms);
+    warnings.extend(yielded);
+    for surprise in &warnings {
+        note(&format!("warning: {surprise}"));
+    }
+    note_translation(&args.cron, &times);
+    let name = args.name.as_str();
+    context.out.answer(&ScheduleAnswer { name, result, warnings }, &format!("{name} {result}"));
+    if is_paused {
+        note_paused(&args.name);
+    } else if !context.out.json() {
+        for slot in slots(&times, now_ms, 3, schedule.until_ms, &spent) {
+            context.out.line(&format!("  {}", slot.local));
+        }
+    }
+    super::enqueue::warn_unserved(&*store, [(&schedule.kind, Some(&schedule.queue))]).await;
+    Ok(())
+}
+
+fn times_of(schedule: &Schedule) -> Result<Times, CliError> {
+    schedule.times().map_err(CliError::failed)
+}
+
+fn note_translation(written: &str, times: &Times) {
+    if written.trim() != times.expression() {
+        note(&format!("read as {:?} in {}", times.expression(), times.zone()));
+    }
+}
+
+fn note_paused(name: &Name) {
+    note(&format!("{name} is paused and does not fire: hourhand cron resume {name}"));
+}
+
+async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
+    #[derive(Serialize)]
+    struct Next<'a> {
+        cron: &'a str,
+        tz: &'a str,
+        words: String,
+        items: Vec<hourhand_admin::json::schedule_out::SlotOut>,
+        warnings: &'a [String],
+    }
+    let from_ms = match &args.from {
+        Some(text) => hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?,
+        None => clock::wall_ms(),
+    };
+    let (cron, times, until_ms, spent) = match Name::new(&args.what) {
+        Ok(name) if args.tz.is_some() => {
+            return Err(flag("--tz", &format!("expected an expression beside it, got the name {name}")));
+        }
+        Ok(name) => {
+            let (record, _) = schedules::find(&*context.store()?, &name).await?;
+            if record.paused {
+                note_paused(&name);
+            }
+            // All past times are spent, and `--from` may ask for them.
+            let spent = if args.from.is_none() { record.spent } else { Spent::default() };
+            (record.schedule.cron.clone(), times_of(&record.schedule)?, record.schedule.until_ms, spent)
+        }
+        _ => {
+            let times = Times::parse(&args.what, args.tz.as_deref()).map_err(|(key, error)| match key {
+                "tz" => flag("--tz", &error),
+                _ => CliError::usage(error),
+            })?;
+            note_translation(&args.what, &times);
+            (args.what.clone(), times, None, Spent::default())
+        }
+    };
+    let items = slots(&times, from_ms, args.count as usize, until_ms, &spent);
+    let warnings = &times.surprises(from_ms, until_ms);
+    if context.out.json() {
+        context.out.value(&Next { cron: &cron, tz: times.zone(), words: times.in_words(), items, warnings });
+    } else if items.is_empty() {
+        note("it fires no more");
+    } else {
+        items.iter().for_each(|slot| context.out.line(&format!("{}  {}", slot.at, slot.local)));
+    }
+    for surprise in warnings {
+        note(&format!("warning: {surprise}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,302 @@
+//! `dead`: lists, counts, retries and deletes dead letters.
+//!
+//! Retrying or deleting many goes page by page. After an interruption, run the same command again. Jobs that die after
+//! the command has started are left alone.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand, ValueEnum};
+use hourhand_core::job::{JobView, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, ListQuery};
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+
+use super::action;
+use super::listing::{self, PAGE_MAX};
+use crate::context::Context;
+use crate::input::args::{PageArgs, filter, since};
+use crate::print::output::note;
+use crate::print::table::Table;
+use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms, superseded_text};
+use hourhand_admin::operate::dead::{Group, OTHER, coarse_group, error_group};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::search::Wanted;
+
+/// Commands of `dead`.
+#[derive(Debug, Subcommand)]
+pub enum DeadCommand {
+    /// List dead letters, or count them by day, kind, error or message
+    ///
+    /// `--by message` and the dashboard group dead letters by the reason and the first line of the error. If that line ends
+    /// with a colon, as in a panic, the second line counts too.
+    ///
+    /// Ids and numbers become `#`, but codes stay, as in `HTTP 402 for order #`. A code has up to 5 characters and follows
+    /// a word such as `HTTP`, `status`, `code`, `exit`, `error` or `SQLSTATE`. The numbers 400 to 599 also stay at the
+    /// start, after a colon, in parentheses, or after a word such as `returned`.
+    List {
+        /// Count them instead, grouped by day, kind, error or message
+        #[arg(long, conflicts_with_all = ["limit", "cursor"])]
+        by: Option<By>,
+        #[command(flatten)]
+        filter: DeadFilter,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+    /// Run dead letters again. They keep their ids, and their attempts count from 1 again
+    ///
+    /// Jobs are retried in the order of the given ids, or else the oldest first. So the jobs of an ordering key keep their
+    /// order.
+    Retry(DeadSelection),
+    /// Delete dead letters
+    Delete(DeadSelection),
+}
+
+/// How dead letters are grouped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum By {
+    /// The day (UTC) of their last attempt
+    Day,
+    /// The kind
+    Kind,
+    /// The reason and the first line of the error, with numbers shown as #
+    Error,
+    /// The error as the dashboard groups it: status codes and the message of a panic stay
+    Message,
+}
+
+/// Which dead letters to list.
+#[derive(Debug, Args)]
+pub struct DeadFilter {
+    /// Only dead letters of this kind
+    #[arg(long, value_parser = filter::<Name>)]
+    kind: Option<Name>,
+    /// Only dead letters in this queue
+    #[arg(long, value_parser = filter::<Name>)]
+    queue: Option<Name>,
+    /// Only dead letters whose reason or message contains this text
+    #[arg(long, value_name = "TEXT", value_parser = filter::<String>)]
+    error: Option<String>,
+}
+
+/// Which dead letters to change.
+#[derive(Debug, Args)]
+pub struct DeadSelection {
+    /// Ids of the jobs
+    #[arg(conflicts_with_all = ["kind", "error", "since", "all"])]
+    id: Vec<JobId>,
+    #[command(flatten)]
+    filter: DeadFilter,
+    /// Only dead letters since this time: a timestamp, or a duration back from now
+    #[arg(long, value_name = "WHEN", value_parser = filter::<String>)]
+    since: Option<String>,
+    /// All dead letters, or all in the queue with --queue
+    #[arg(long, conflicts_with_all = ["kind", "error", "since"])]
+    all: bool,
+}
+
+/// Most groups. Further dead letters are counted as one group.
+const GROUPS_MAX: usize = 10_000;
+
+/// Runs `dead`.
+pub async fn run(context: &mut Context, command: &DeadCommand) -> Result<ExitCode, CliError> {
+    match command {
+        DeadCommand::List { by, filter, page } => list(context, *by, filter, page).await,
+        DeadCommand::Retry(selection) => change(context, Change::RequeueDead, selection).await,
+        DeadCommand::Delete(selection) => change(context, Change::DeleteDead, selection).await,
+    }
+}
+
+fn query(filter: &DeadFilter, since_ms: Option<u64>) -> ListQuery {
+    ListQuery {
+        queue: filter.queue.clone(),
+        kind: filter.kind.clone(),
+        states: vec![State::Dead],
+        error: filter.error.clone(),
+        since_ms,
+        limit: PAGE_MAX as usize,
+        ..ListQuery::default()
+    }
+}
+
+async fn list(
+    context: &mut Context,
+    by: Option<By>,
+    filter: &DeadFilter,
+    page: &PageArgs,
+) -> Result<ExitCode, CliError> {
+    let from = since(page.since.as_deref())?;
+    let store = context.store()?;
+    let mut query = query(filter, from.ms(&*store).await?);
+    let Some(by) = by else {
+        query.cursor.clone_from(&page.cursor);
+        return listing::jobs(context, &*store, query, &Wanted::default(), page.limit).await;
+    };
+    let mut groups = Groups::default();
+    loop {
+        let page = store.list(&query).await?;
+        for view in &page.items {
+            groups.add(key_of(by, view), view.ended_us.unwrap_or_default() / 1_000);
+        }
+        query.cursor = page.cursor;
+        if query.cursor.is_none() {
+            break;
+        }
+    }
+    groups.print(context, by);
+    Ok(ExitCode::Done)
+}
+
+#[derive(Debug, Default)]
+struct Groups(BTreeMap<String, Group>);
+
+impl Groups {
+    fn add(&mut self, key: String, at_ms: u64) {
+        let key = if self.0.len() < GROUPS_MAX || self.0.contains_key(&key) { key } else { OTHER.to_owned() };
+        self.0.entry(key).or_insert_with(|| Group::from(at_ms)).add(at_ms);
+    }
+
+    /// Prints the groups: days in order, others with the largest first.
+    fn print(self, context: &mut Context, by: By) {
+        let name = match by {
+            By::Day => "day",
+            By::Kind => "kind",
+            By::Error => "error",
+            By::Message => "message",
+        };
+        let mut groups: Vec<(String, Group)> = self.0.into_iter().collect();
+        if by != By::Day {
+            groups.sort_by(|a, b| b.1.count.cmp(&a.1.count).then_with(|| a.0.cmp(&b.0)));
+        }
+        if context.out.json() {
+            let items: Vec<GroupOut> = groups
+                .into_iter()
+                .map(|(key, group)| GroupOut {
+                    key: BTreeMap::from([(name, key)]),
+                    count: group.count,
+                    first_at: rfc3339(group.first_ms),
+                    last_at: rfc3339(group.last_ms),
+                })
+                .collect();
+            listing::whole(context, items);
+            return;
+        }
+        let mut table = Table::new(&["count", name, "first", "last"]);
+        for (key, group) in groups {
+            table.row([group.count.to_string(), key, rfc3339(group.first_ms), rfc3339(group.last_ms)]);
+        }
+        table.print(&mut context.out, "no dead letters");
+    }
+}
+
+/// One group: `{"kind": ..., "count", "first_at", "last_at"}`.
+#[derive(Debug, Serialize)]
+struct GroupOut {
+    #[serde(flatten)]
+    key: BTreeMap<&'static str, String>,
+    count: u64,
+    first_at: String,
+    last_at: String,
+}
+
+fn key_of(by: By, view: &JobView) -> String {
+    match by {
+        By::Day => rfc3339(view.ended_us.unwrap_or_default() / 1_000)[..10].to_owned(),
+        By::Kind => view.job.kind.to_string(),
+        By::Error => coarse_group(view),
+        By::Message => error_group(view),
+    }
+}
+
+/// The answer: counts of dead letters.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+struct Changed {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    requeued: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<u64>,
+    /// Dead letters that another command has changed, or that are newer than this command.
+    skipped: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+/// Retries or deletes the selected dead letters. `to` builds the change from a cutoff time: jobs that died later are skipped.
+async fn change(
+    context: &mut Context,
+    to: fn(u64) -> Change,
+    selection: &DeadSelection,
+) -> Result<ExitCode, CliError> {
+    if !selection.id.is_empty() {
+        return action::run(context, to(u64::MAX), &selection.id, selection.filter.queue.as_ref()).await;
+    }
+    let filter = &selection.filter;
+    if !selection.all && filter.kind.is_none() && filter.error.is_none() && selection.since.is_none() {
+        return Err(CliError::usage(
+            "expected ids, --kind, --error, --since or --all: nothing selects the dead letters",
+        ));
+    }
+    let from = since(selection.since.as_deref())?;
+    let store = context.store()?;
+    let query = query(filter, from.ms(&*store).await?);
+    // Jobs that die later, maybe because of this retry, are not selected.
+    let change = to(cutoff_ms(&*store).await?);
+    let (counts, ended) = change_all(
+        &*store,
+        change,
+        &context.machine.source(),
+        (query, &Wanted::default()),
+        |_| true,
+        |_| true,
+    )
+    .await;
+    let Counts { done, changed, later, superseded, .. } = counts;
+    let warning = superseded_text(superseded);
+    let requeued = matches!(change, Change::RequeueDead(_)).then_some(done);
+    let deleted = matches!(change, Change::DeleteDead(_)).then_some(done);
+    context.out.answer(
+        &Changed { requeued, deleted, skipped: changed + later, warning: warning.clone() },
+        &format!("{done} {}", if requeued.is_some() { "requeued" } else { "deleted" }),
+    );
+    if let Some(warning) = warning {
+        note(&format!("warning: {warning}"));
+    }
+    if changed > 0 {
+        note(&format!("{changed} skipped: another command has retried or deleted them"));
+    }
+    if later > 0 {
+        note(&format!(
+            "{later} skipped: they died after this command started, or while the store's clock was ahead. Name their ids to include them"
+        ));
+    }
+    if ended.is_err() {
+        note("run the same command again for the rest");
+    }
+    ended.map(|()| ExitCode::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_admin::json::job_out::tests::sample;
+
+    #[test]
+    fn dead_letters_are_counted_by_day_kind_and_error() {
+        let view = sample();
+        assert_eq!(key_of(By::Day, &view), "2026-12-01");
+        assert_eq!(key_of(By::Kind, &view), "order_close");
+        assert_eq!(key_of(By::Error, &view), "panic: bad id #");
+    }
+
+    #[test]
+    fn groups_are_bounded() {
+        let mut groups = Groups::default();
+        for n in 0..GROUPS_MAX as u64 + 5 {
+            groups.add(n.to_string(), n);
+        }
+        groups.add("3".to_owned(), 50_000);
+        assert_eq!(groups.0.len(), GROUPS_MAX + 1);
+        assert_eq!(groups.0[OTHER].count, 5);
+        assert_eq!((groups.0["3"].count, groups.0["3"].first_ms, groups.0["3"].last_ms), (2, 3, 50_000));
+    }
+}

@@ -1,0 +1,333 @@
+//! `enqueue`: enqueues one job, and waits for its end if asked to. `ndjson` enqueues many.
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Args;
+use hourhand_core::clock;
+use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, reserved};
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
+use hourhand_util::units;
+use serde::Serialize;
+
+use super::outage::Outage;
+use crate::context::{Context, client};
+use crate::input::args::{due, meta};
+use crate::input::payload;
+use crate::print::output::{note, plain};
+use crate::print::show::{completion_note, outcome_line};
+use hourhand_admin::json::job_in::id_until;
+use hourhand_admin::json::job_out::{EnqueuedOut, JobOut};
+use hourhand_admin::observe::traces::TraceContext;
+use hourhand_admin::operate::enqueue::{conflict, unsure};
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::find::{removed_job, state_word};
+use hourhand_admin::operate::follow::{Followed, make_awaited};
+use hourhand_client::{Accepted, Spooled};
+
+mod items;
+pub mod lines;
+mod ndjson;
+mod remarks;
+
+pub(crate) use remarks::warn_unserved;
+use remarks::{kept_text, last_job_text, other_batch};
+
+/// Flags of `enqueue`.
+#[derive(Debug, Args)]
+#[command(after_help = "The payload is kept byte for byte. If its text starts with `@`, pass it on stdin \
+                  or in a file.\nWith --wait, the exit code is 1 if the job did not complete. It is 5 if the job \
+                  went to the spool, where it is not lost. With --ndjson, it is 4 if a job was rejected \
+                  because its id is taken.")]
+pub struct EnqueueArgs {
+    /// Kind of the job, which decides the handler
+    #[arg(required_unless_present = "ndjson")]
+    kind: Option<Name>,
+    /// Payload: text, @FILE for the bytes of a file, or - for stdin [default: empty]
+    #[arg(allow_negative_numbers = true, conflicts_with = "payload_file")]
+    payload: Option<OsString>,
+    /// Use the bytes of this file as payload
+    #[arg(long, value_name = "FILE")]
+    payload_file: Option<PathBuf>,
+    /// Time until the job is due, such as 30m or 1h30m: at most 100 years
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true, conflicts_with = "at")]
+    delay: Option<String>,
+    /// Time at which the job is due, in RFC 3339; one in the past means now
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// Cancel the job if it has not started within this duration
+    #[arg(long, value_name = "DURATION")]
+    expires_in: Option<String>,
+    /// Id of the job, unique within its queue [default: a new id]
+    #[arg(long)]
+    id: Option<JobId>,
+    /// How long no other job may have the id: started, ended, or a duration from now [default: 12h after the end]
+    #[arg(long, value_name = "WHEN", requires = "id", value_parser = id_until)]
+    id_until: Option<IdUntil>,
+    /// When debouncing with --on-conflict replace or reschedule: the longest total delay of the waiting job
+    #[arg(long, value_name = "DURATION", requires = "id")]
+    at_latest: Option<String>,
+    /// Jobs with the same ordering key in a queue run one at a time, in order; no limit in [fleet.key] applies to them
+    #[arg(long, value_name = "KEY", conflicts_with = "limit_key")]
+    ordering_key: Option<String>,
+    /// Jobs with the same limit key share the limits in [fleet.key] of their kind, and start in order, whatever their priorities
+    #[arg(long, value_name = "KEY")]
+    limit_key: Option<String>,
+    /// Add the job, or all jobs of the file, to this batch instead of any that they name
+    #[arg(long, value_name = "NAME")]
+    batch: Option<String>,
+    /// Also enqueue a last job of this kind. It starts once all jobs of the batch have ended, and gets their counts
+    #[arg(long, value_name = "KIND", requires = "batch")]
+    then: Option<Name>,
+    /// What to do if the id exists: keep, replace, reschedule or reject [default: keep]
+    #[arg(long, value_name = "HOW", requires = "id")]
+    on_conflict: Option<OnConflict>,
+    /// Queue of the job [default: the name of its kind]
+    #[arg(long)]
+    queue: Option<Name>,
+    /// Priority: high, normal or low. It decides between keys, not among the jobs of one key [default: normal]
+    #[arg(long)]
+    priority: Option<Priority>,
+    /// Maximum number of attempts [default: the handler's value, else 5]
+    #[arg(long, value_name = "N")]
+    max_attempts: Option<u32>,
+    /// Timeout of an attempt, at most that of the handler [default: the handler's value, else 30s]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
+    timeout: Option<String>,
+    /// Metadata for the handler and for operators; may be given several times
+    #[arg(long, value_name = "KEY=VALUE", value_parser = meta)]
+    meta: Vec<(String, String)>,
+    /// Wait until the job has finished, print its outcome and result, and exit 0 only if it completed
+    #[arg(long, conflicts_with = "ndjson")]
+    wait: bool,
+    /// File with many jobs as JSON, one per line or in an array, keys named like these options; - for stdin
+    #[arg(long, value_name = "FILE", conflicts_with_all = SINGLE)]
+    ndjson: Option<PathBuf>,
+    /// Line of the file to start at, counted from 1; in an array each job counts as a line
+    #[arg(long, value_name = "N", requires = "ndjson", value_parser = clap::value_parser!(u64).range(1..))]
+    from_line: Option<u64>,
+}
+
+/// The batch of the jobs (`--batch`), and the kind of its follow-up job (`--then`).
+#[derive(Debug, Clone, Copy)]
+struct InBatch<'a> {
+    name: Option<&'a str>,
+    then: Option<&'a Name>,
+}
+
+impl InBatch<'_> {
+    /// The follow-up job of the batch. Its id is fixed, so repeating the command enqueues no second one.
+    fn follower(self, source: &str) -> Option<NewJob> {
+        let (name, kind) = self.name.zip(self.then)?;
+        let id = JobId::new(&format!("after {name}")).ok();
+        let job = NewJob { id, source: source.to_owned(), ..NewJob::new(kind.clone()) };
+        Some(job.with_key(Key::AfterBatch(name)))
+    }
+}
+
+/// An answer, with that for the job of `--then`.
+#[derive(Debug, Serialize)]
+struct WithLast<'a, T> {
+    #[serde(flatten)]
+    answer: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    then: Option<EnqueuedOut<'a>>,
+}
+
+/// Arguments of a single job. In NDJSON each line has its own.
+const SINGLE: [&str; 17] = [
+    "kind",
+    "payload",
+    "payload_file",
+    "delay",
+    "at",
+    "expires_in",
+    "id",
+    "id_until",
+    "at_latest",
+    "ordering_key",
+    "limit_key",
+    "on_conflict",
+    "queue",
+    "priority",
+    "max_attempts",
+    "timeout",
+    "meta",
+];
+
+/// Runs `enqueue`.
+pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, CliError> {
+    let of_batch = InBatch { name: args.batch.as_deref(), then: args.then.as_ref() };
+    if let Some(path) = &args.ndjson {
+        return ndjson::run(context, path, args.from_line.unwrap_or(1), of_batch).await;
+    }
+    let mut job = new_job(args, context.machine.source())?;
+    if args.wait {
+        make_awaited(&mut job)?;
+    }
+    let store = context.store_or_new()?;
+    let client = client(context, &store)?;
+    let meta = job.meta.iter().filter(|(key, _)| key == TraceContext::NAME).cloned();
+    let last = of_batch.follower(&job.source).map(|mut last| {
+        last.meta.extend(meta);
+        last
+    });
+    let jobs: Vec<NewJob> = std::iter::once(job.clone()).chain(last).collect();
+    let answers = client.enqueue(&jobs).await.map_err(|error| unsure(error, &job))?;
+    let then = answers.get(1).inspect(|last| note(&last_job_text(last))).map(EnqueuedOut::from);
+    let answer = match &answers[..] {
+        [Accepted::Stored(answer), ..] => answer,
+        [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, args.wait),
+        _ => return Err(CliError::failed("the store returned no answer for the job")),
+    };
+    if answer.disposition == Disposition::Conflict {
+        return Err(conflict(&*store, &job, answer).await);
+    }
+    let waits = args.wait && context.out.json();
+    if !waits {
+        context.out.answer(&WithLast { answer: EnqueuedOut::from(answer), then }, answer.id.as_str());
+        context.out.flush();
+    }
+    if answer.disposition == Disposition::Kept {
+        let text = match answer.state.is_finished() {
+            true => kept_text(&*store, &job.queue, answer).await,
+            false => {
+                let state = state_word(&*store, &job.queue, &answer.id, answer.state).await;
+                format!("{} exists and is {state}: nothing was enqueued", answer.id)
+            }
+        };
+        note(&text);
+    }
+    if !answer.state.is_finished() {
+        warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
+    }
+    if args.wait { wait(context, &*store, &job, answer).await } else { Ok(ExitCode::Done) }
+}
+
+/// Prints the answer for a job in the spool.
+fn say_spooled(
+    context: &mut Context,
+    spooled: &Spooled,
+    then: Option<EnqueuedOut<'_>>,
+    wait: bool,
+) -> Result<ExitCode, CliError> {
+    context.out.answer(&WithLast { answer: EnqueuedOut::from(spooled), then }, spooled.id.as_str());
+    context.out.flush();
+    let Spooled { id, position, why, .. } = spooled;
+    note(&format!("spooled: {}; {id} waits on this machine, at position {position}", plain(why)));
+    if wait {
+        return Err(CliError {
+            code: ExitCode::Unavailable,
+            message: format!(
+                "{id} is not lost: it waits in the spool, and runs after the spool is drained. --wait cannot wait for that"
+            ),
+        });
+    }
+    Ok(ExitCode::Done)
+}
+
+fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
+    // clap requires a kind without --ndjson.
+    let kind = args.kind.clone().ok_or_else(|| CliError::usage("expected a KIND"))?;
+    let timeout = args.timeout.as_deref().map(units::rounded_ms).transpose();
+    let mut keys = HashSet::new();
+    if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
+        return Err(flag("--meta", &format!("expected each key once, got {key:?} twice")));
+    }
+    reserved::check_given(&args.meta, &[]).map_err(|e| flag("--meta", &e))?;
+    let mut job = NewJob {
+        id: args.id.clone(),
+        queue: args.queue.clone().unwrap_or_else(|| kind.clone()),
+        priority: args.priority.unwrap_or_default(),
+        due: due(args.delay.as_deref(), args.at.as_deref())?,
+        max_attempts: args.max_attempts,
+        timeout_ms: timeout.map_err(|e| flag("--timeout", &e))?,
+        meta: args.meta.clone(),
+        source,
+        on_conflict: args.on_conflict.unwrap_or_default(),
+        ..NewJob::new(kind)
+    };
+    if let Some(text) = &args.expires_in {
+        let ms = units::rounded_ms(text).map_err(|e| flag("--expires-in", &e))?;
+        job = job
+            .expiring_in(ms, clock::wall_ms())
+            .map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
+    }
+    if let Some(until) = args.id_until {
+        job = job.id_until(until);
+    }
+    if let Some(text) = &args.at_latest {
+        job = job.at_latest(units::rounded_ms(text).map_err(|e| flag("--at-latest", &e))?);
+    }
+    let ordering = args.ordering_key.as_deref().map(Key::Ordering);
+    if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
+        job = job.with_key(key);
+    }
+    if let Some(batch) = &args.batch {
+        other_batch(&job, batch).iter().for_each(|warning| note(warning));
+        job = job.in_batch(batch);
+    }
+    job.validate().map_err(CliError::usage)?;
+    // Last, so that wrong flags are reported before stdin is read.
+    job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
+    Ok(job)
+}
+
+/// Waits until the job has finished, and prints its outcome.
+async fn wait(
+    context: &mut Context,
+    store: &dyn Operate,
+    job: &NewJob,
+    answer: &Enqueued,
+) -> Result<ExitCode, CliError> {
+    let view = finished(store, job, answer).await;
+    if view.is_err() && context.out.json() {
+        // The caller needs the id even if the store has failed.
+        context.out.value(&EnqueuedOut::from(answer));
+    }
+    let Some(view) = view? else {
+        note(&format!("the record of {} was removed by retention", answer.id));
+        // While a chosen id is taken, the store knows how its job ended.
+        let state = removed_job(store, &job.queue, &answer.id).await?.map_or(answer.state, |kept| kept.state);
+        let answer = Enqueued { state, ..answer.clone() };
+        context.out.answer(&EnqueuedOut::from(&answer), state.as_str());
+        return Ok(code_of(state));
+    };
+    if context.out.json() {
+        context.out.value(&JobOut::from(&view));
+    } else {
+        context.out.line(&outcome_line(&view));
+        match view.result.as_deref().map(std::str::from_utf8) {
+            Some(Ok(text)) => context.out.line(text),
+            Some(Err(_)) => {
+                note(&format!("the result is not text: hourhand job show {} --json prints it", view.job.id))
+            }
+            // If the job's result was not kept, prints why.
+            None => completion_note(&view).into_iter().for_each(note),
+        }
+    }
+    Ok(code_of(view.state))
+}
+
+fn code_of(state: State) -> ExitCode {
+    if state == State::Completed { ExitCode::Done } else { ExitCode::Failed }
+}
+
+/// Waits until the job has finished. `None` if its record was removed first.
+async fn finished(
+    store: &dyn FindJobs,
+    job: &NewJob,
+    answer: &Enqueued,
+) -> Result<Option<JobView>, CliError> {
+    let (mut job, mut outage) = (Followed::enqueued(job, answer), Outage::new());
+    loop {
+        if let Some(view) = outage.bridge(job.read(store).await)?
+            && view.as_ref().is_none_or(|view| view.state.is_finished())
+        {
+            return Ok(view);
+        }
+        tokio::time::sleep(job.pause()).await;
+    }
+}

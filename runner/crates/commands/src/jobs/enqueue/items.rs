@@ -1,0 +1,266 @@
+//! Divides a text into single jobs, without parsing them.
+//!
+//! A job is a line (NDJSON), an object over several lines as `jq .` prints it, or an element of one array.
+
+use std::io::{self, BufRead, BufReader, Read};
+
+use hourhand_util::text::TextReader;
+use serde::de::IgnoredAny;
+
+use hourhand_admin::json::fields::cause;
+
+/// Longest job, in bytes. A payload of 1 MiB fits in base64, with all other keys.
+const ITEM_BYTES_MAX: usize = 4 << 20;
+/// The default size of a pipe.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// How the jobs are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// Each begins a line.
+    Lines,
+    /// They are the elements of an array.
+    Array,
+}
+
+/// The jobs of a text, one after the other.
+pub(super) struct Items<R> {
+    input: BufReader<TextReader<R>>,
+    /// Decided by the first character.
+    layout: Option<Layout>,
+    text: Vec<u8>,
+    /// The line at which the current job begins, counted from 1.
+    first_line: u64,
+    /// Line ends that were read.
+    line_ends: u64,
+    /// Elements of the array so far.
+    elements: u64,
+}
+
+impl<R: Read> Items<R> {
+    pub(super) fn new(input: R) -> Self {
+        Self {
+            input: BufReader::with_capacity(BUFFER_BYTES, TextReader::new(input)),
+            layout: None,
+            text: Vec::new(),
+            first_line: 1,
+            line_ends: 0,
+            elements: 0,
+        }
+    }
+
+    /// Whether reading the next job may block, because the buffer holds no complete job.
+    pub(super) fn may_block(&self) -> bool {
+        let end = if self.layout == Some(Layout::Array) { b'}' } else { b'\n' };
+        let mut nesting = Nesting::default();
+        !self.input.buffer().split_inclusive(|byte| *byte == end).any(|part| {
+            nesting.add(part);
+            part.ends_with(&[end]) && nesting.is_closed(end)
+        })
+    }
+
+    /// Reads the next job, or a blank line. Lines before `from_line` are skipped. False at the end.
+    ///
+    /// # Errors
+    /// When the input cannot be read, a job is too long, or the array is not one.
+    pub(super) fn next(&mut self, from_line: u64) -> Result<bool, String> {
+        self.text.clear();
+        let layout = match self.layout {
+            Some(layout) => layout,
+            None => self.begin()?,
+        };
+        if layout == Layout::Array {
+            return self.next_element();
+        }
+        while self.line_ends + 1 < from_line {
+            if self.input.skip_until(b'\n').map_err(unreadable)? == 0 {
+                return Ok(false);
+            }
+            self.line_ends += 1;
+        }
+        self.next_lines()
+    }
+
+    /// The text of the job.
+    pub(super) fn text(&self) -> &[u8] {
+        self.text.trim_ascii_end()
+    }
+
+    /// The numbers of its first and last line. Each element of an array counts as a line.
+    pub(super) fn numbers(&self) -> (u64, u64) {
+        match self.layout {
+            Some(Layout::Array) => (self.elements, self.elements),
+            _ => (self.first_line, self.line_ends + u64::from(!self.text.ends_with(b"\n"))),
+        }
+    }
+
+    /// The unit of `numbers`: `line`, or `job` in an array.
+    pub(super) fn unit(&self) -> &'static str {
+        if self.layout == Some(Layout::Array) { "job" } else { "line" }
+    }
+
+    /// The place of a line of the job, counted from 1, for messages.
+    pub(super) fn place(&self, line: u64) -> String {
+        let line = self.first_line + line - 1;
+        match self.layout {
+            Some(Layout::Array) if self.elements > 0 => format!("job {} in line {line}", self.elements),
+            _ => format!("line {line}"),
+        }
+    }
+
+    fn begin(&mut self) -> Result<Layout, String> {
+        let bytes = self.input.fill_buf().map_err(unreadable)?;
+        let blank = bytes.len() - bytes.trim_ascii_start().len();
+        // Lines of a log may begin with a bracket too.
+        let is_array = match bytes[blank..].split_first() {
+            Some((b'[', rest)) => matches!(rest.trim_ascii_start().first(), None | Some(b'{' | b']')),
+            _ => false,
+        };
+        let layout = if is_array { Layout::Array } else { Layout::Lines };
+        if layout == Layout::Array {
+            self.line_ends = line_ends(&bytes[..blank]);
+            self.input.consume(blank + 1);
+        }
+        self.layout = Some(layout);
+        Ok(layout)
+    }
+
+    /// Reads a line, and more of them while an object is not finished.
+    fn next_lines(&mut self) -> Result<bool, String> {
+        self.first_line = self.line_ends + 1;
+        let mut nesting = Nesting::default();
+        let mut last = None;
+        loop {
+            let before = self.text.len();
+            if self.read_to(b'\n')? == 0 {
+                return Ok(before > 0);
+            }
+            let line = &self.text[before..];
+            // A nested object can only begin after `:`, `,` or `[`. Otherwise the previous job is unterminated, which its parser reports.
+            let is_value = matches!(last, None | Some(b':' | b',' | b'['));
+            if !is_value && line.trim_ascii_start().starts_with(b"{") {
+                self.text.truncate(before);
+                return Ok(true);
+            }
+            last = line.trim_ascii_end().last().copied().or(last);
+            self.line_ends += line_ends(line);
+            nesting.add(line);
+            if nesting.is_closed(b'\n') {
+                return Ok(true);
+            }
+        }
+    }
+
+    fn next_element(&mut self) -> Result<bool, String> {
+        let found = self.skip_to_element();
+        self.first_line = self.line_ends + 1;
+        if !found? {
+            return Ok(false);
+        }
+        self.elements += 1;
+        let mut nesting = Nesting::default();
+        loop {
+            let before = self.text.len();
+            if self.read_to(b'}')? == 0 {
+                return Ok(true);
+            }
+            let part = &self.text[before..];
+            self.line_ends += line_ends(part);
+            nesting.add(part);
+            if nesting.is_closed(b'}') {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Skips what is between two elements. False after the last one.
+    fn skip_to_element(&mut self) -> Result<bool, String> {
+        let mut has_comma = self.elements == 0;
+        loop {
+            match self.skip_blank()? {
+                Some(b']') => break,
+                Some(b',') if !has_comma => has_comma = true,
+                Some(_) if has_comma => return Ok(true),
+                Some(_) => return Err("expected , or ] after it".to_owned()),
+                None => return Err("expected ] at the end of the array, got the end of the file".to_owned()),
+            }
+            self.input.consume(1);
+        }
+        self.input.consume(1);
+        match self.skip_blank()? {
+            None => Ok(false),
+            Some(_) => Err("expected one array, got more after its ]".to_owned()),
+        }
+    }
+
+    /// Skips white space. Returns the next character, which is not read yet.
+    fn skip_blank(&mut self) -> Result<Option<u8>, String> {
+        loop {
+            let bytes = self.input.fill_buf().map_err(unreadable)?;
+            let rest = bytes.trim_ascii_start();
+            let (next, blank) = (rest.first().copied(), bytes.len() - rest.len());
+            self.line_ends += line_ends(&bytes[..blank]);
+            self.input.consume(blank);
+            if next.is_some() || blank == 0 {
+                return Ok(next);
+            }
+        }
+    }
+
+    /// Appends the input to the text, up to and with `end`. Returns the number of bytes.
+    fn read_to(&mut self, end: u8) -> Result<usize, String> {
+        let room = ITEM_BYTES_MAX - self.text.len();
+        let read = self.input.by_ref().take(room as u64).read_until(end, &mut self.text);
+        let read = read.map_err(unreadable)?;
+        if read == room && (room == 0 || self.text.last() != Some(&end)) {
+            // A missing quote or bracket merges many jobs into one: report the syntax error, if there is one.
+            let broken =
+                serde_json::from_slice::<IgnoredAny>(&self.text).err().filter(|error| !error.is_eof());
+            return Err(match broken {
+                Some(error) => format!("expected one JSON object: {error}{}", cause(&self.text)),
+                None => format!("expected at most {ITEM_BYTES_MAX} bytes, got a longer {}", self.unit()),
+            });
+        }
+        Ok(read)
+    }
+}
+
+fn unreadable(error: io::Error) -> String {
+    format!("cannot be read: {error}")
+}
+
+fn line_ends(bytes: &[u8]) -> u64 {
+    memchr::memchr_iter(b'\n', bytes).count() as u64
+}
+
+/// Tracks the depth of brackets, and whether the position is inside a string.
+#[derive(Debug, Default)]
+struct Nesting {
+    depth: usize,
+    in_string: bool,
+    is_escaped: bool,
+}
+
+impl Nesting {
+    /// Whether a job that ends with `end` may end here. A string never continues on the next line.
+    fn is_closed(&self, end: u8) -> bool {
+        if end == b'\n' { self.depth == 0 || self.in_string } else { self.depth == 0 && !self.in_string }
+    }
+
+    fn add(&mut self, mut text: &[u8]) {
+        loop {
+            if self.in_string && !self.is_escaped {
+                text = &text[memchr::memchr2(b'"', b'\\', text).unwrap_or(text.len())..];
+            }
+            let Some(byte) = text.split_off_first() else { return };
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' => self.is_escaped = self.in_string,
+                b'"' => self.in_string = !self.in_string,
+                b'{' | b'[' => self.depth += 1,
+                b'}' | b']' => self.depth = self.depth.saturating_sub(1),
+                _ => {}
+            }
+        }
+    }
+}

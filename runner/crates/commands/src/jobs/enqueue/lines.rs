@@ -1,0 +1,323 @@
+//! Parses jobs and groups them into batches, one for each call of the store. `items` divides the text.
+//!
+//! Lines end in LF or CRLF. Blank lines are skipped, but still count.
+
+use std::io::Read;
+
+use hourhand_core::job::NewJob;
+use hourhand_store::batch::CallSize;
+use hourhand_util::text::{not_utf8, pasted};
+use serde::de::IgnoredAny;
+
+use super::items::Items;
+use hourhand_admin::json::job_in;
+use hourhand_admin::operate::exit::CliError;
+
+/// Consecutive jobs of one source.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    /// The jobs, in the order of their lines.
+    pub(super) jobs: Vec<NewJob>,
+    /// The line of the first job, counted from 1.
+    pub(super) first_line: u64,
+    /// The line of the last job.
+    pub(super) last_line: u64,
+    /// What these numbers count: each job of an array counts as a line.
+    pub(super) unit: &'static str,
+    size: CallSize,
+}
+
+impl Batch {
+    fn push(&mut self, job: NewJob, lines: (u64, u64), unit: &'static str) {
+        if self.jobs.is_empty() {
+            self.first_line = lines.0;
+        }
+        self.last_line = lines.1;
+        self.unit = unit;
+        self.jobs.push(job);
+    }
+}
+
+/// How to read the lines.
+#[derive(Debug, Clone)]
+pub(super) struct Reading {
+    /// Name of the source in messages.
+    pub(super) shown: String,
+    /// The first line to read, counted from 1.
+    pub(super) from_line: u64,
+    /// For [`job_in::parse`], in milliseconds since 1970.
+    pub(super) now_ms: u64,
+    /// The `source` of the jobs: who enqueues them.
+    pub(super) source: String,
+    /// Whether to return a batch early rather than wait for more input. True for a pipe.
+    pub(super) eager: bool,
+}
+
+impl Reading {
+    /// Reads `input` to its end, and calls `take` with each batch until it returns false.
+    ///
+    /// # Errors
+    /// When the input cannot be read, or a line is not a job. The message names the line. `take` gets the jobs before
+    /// it.
+    pub(super) fn batches(
+        &self,
+        input: impl Read,
+        mut take: impl FnMut(Batch) -> bool,
+    ) -> Result<(), CliError> {
+        let mut items = Items::new(input);
+        let mut batch = Batch::default();
+        let ended = loop {
+            if self.eager && !batch.jobs.is_empty() && items.may_block() && !take(std::mem::take(&mut batch))
+            {
+                return Ok(());
+            }
+            let job = match items.next(self.from_line) {
+                Ok(true) if self.is_skipped(&items) => continue,
+                Ok(true) => self.job(&items),
+                Ok(false) => break Ok(()),
+                Err(message) => Err(self.wrong(&items, 1, &message)),
+            };
+            let job = match job {
+                Ok(job) => job,
+                Err(error) => break Err(error),
+            };
+            if !batch.size.add(1, job.payload.len()) {
+                if !take(std::mem::take(&mut batch)) {
+                    return Ok(());
+                }
+                batch.size.add(1, job.payload.len());
+            }
+            batch.push(job, items.numbers(), items.unit());
+        };
+        if !batch.jobs.is_empty() {
+            take(batch);
+        }
+        ended
+    }
+
+    fn is_skipped<R: Read>(&self, items: &Items<R>) -> bool {
+        items.numbers().0 < self.from_line || items.text().trim_ascii().is_empty()
+    }
+
+    fn job<R: Read>(&self, items: &Items<R>) -> Result<NewJob, CliError> {
+        let text = items.text();
+        job_in::parse(text, self.now_ms, &self.source).map_err(|message| {
+            let Ok(text) = std::str::from_utf8(text) else {
+                return self.wrong(items, 1, &not_utf8(text));
+            };
+            // The message has the column of a syntax error, but not its line: parse again to find the line.
+            match serde_json::from_str::<IgnoredAny>(text) {
+                Ok(_) => self.wrong(items, 1, &message),
+                Err(error) => self.wrong(items, error.line() as u64, &format!("{message}{}", pasted(text))),
+            }
+        })
+    }
+
+    /// The error for an invalid job. `line` counts from 1 within the job's text.
+    fn wrong<R: Read>(&self, items: &Items<R>, line: u64, message: &str) -> CliError {
+        CliError::usage(format!("{}, {}: {message}", self.shown, items.place(line)))
+    }
+}
+
+/// Counts the jobs of a text, as `enqueue --ndjson` reads them from a pipe. For the fuzzer.
+///
+/// # Errors
+/// The message about the first invalid job.
+pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
+    let reading =
+        Reading { shown: "stdin".to_owned(), from_line: 1, now_ms, source: String::new(), eager: true };
+    let mut jobs = 0;
+    let ended = reading.batches(text, |batch| {
+        jobs += batch.jobs.len();
+        true
+    });
+    ended.map(|()| jobs).map_err(|error| error.message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+    use hourhand_store::BATCH_MAX;
+
+    fn reading(eager: bool) -> Reading {
+        Reading { shown: "f".to_owned(), from_line: 1, now_ms: 0, source: String::new(), eager }
+    }
+
+    /// Returns the job ids of each batch, and the result of reading.
+    fn read(reading: &Reading, input: impl Read) -> (Vec<Vec<String>>, Result<(), CliError>) {
+        let mut batches = Vec::new();
+        let ended = reading.batches(input, |batch| {
+            let ids = batch.jobs.iter().map(|j| j.id.as_ref().map_or("-".to_owned(), |id| id.to_string()));
+            batches.push(ids.collect());
+            assert!(batch.first_line <= batch.last_line);
+            true
+        });
+        (batches, ended)
+    }
+
+    fn line(id: usize, payload_bytes: usize) -> String {
+        let payload = "x".repeat(payload_bytes.saturating_sub(2));
+        format!("{{\"kind\":\"k\",\"id\":\"{id}\",\"payload\":\"{payload}\"}}\n")
+    }
+
+    #[test]
+    fn marks_blank_lines_and_either_line_end_are_fine() {
+        let input = "\u{feff}{\"kind\":\"k\",\"id\":\"1\"}\r\n\r\n  \n{\"kind\":\"k\",\"id\":\"2\"}\n\n{\"kind\":\"k\",\"id\":\"3\"}";
+        let (batches, ended) = read(&reading(false), input.as_bytes());
+        assert_eq!(ended, Ok(()));
+        assert_eq!(batches, [["1", "2", "3"]]);
+        assert_eq!(read(&reading(false), &b""[..]), (Vec::new(), Ok(())));
+    }
+
+    #[test]
+    fn batches_keep_the_bounds_and_the_order() {
+        let input: String = (0..1_203).map(|id| line(id, 2)).collect();
+        let (batches, ended) = read(&reading(false), input.as_bytes());
+        assert_eq!(ended, Ok(()));
+        assert_eq!(
+            batches.iter().map(Vec::len).collect::<Vec<_>>(),
+            [BATCH_MAX, BATCH_MAX, BATCH_MAX, BATCH_MAX, 203]
+        );
+        let ids: Vec<usize> = batches.iter().flatten().map(|id| id.parse().expect("a number")).collect();
+        assert!(ids.iter().copied().eq(0..1_203));
+
+        let sizes = [100_000, 100_000, 62_144, 1, 300_000, 1, 1_048_576, 1_048_576];
+        let input: String = sizes.iter().enumerate().map(|(id, bytes)| line(id, *bytes)).collect();
+        let (batches, _) = read(&reading(false), input.as_bytes());
+        assert_eq!(batches, [vec!["0", "1", "2"], vec!["3"], vec!["4"], vec!["5"], vec!["6"], vec!["7"]]);
+    }
+
+    #[test]
+    fn a_malformed_line_is_named_and_what_came_before_is_handed_on() {
+        let mut input: String = (1..517).map(|id| line(id, 2)).collect();
+        input += "{\"kind\":\"k\",}\n";
+        input += &line(518, 2);
+        let (batches, ended) = read(&reading(false), input.as_bytes());
+        let error = ended.expect_err("line 517");
+        assert!(error.message.starts_with("f, line 517: expected one JSON object: "), "{error}");
+        assert_eq!(batches.iter().map(Vec::len).sum::<usize>(), 516);
+    }
+
+    #[test]
+    fn an_array_and_objects_over_several_lines_are_jobs_too() {
+        let pretty = |id: usize| {
+            format!(
+                "{{\n  \"kind\": \"k\",\n  \"id\": \"{id}\",\n\n  \"payload\": {{\"}}]\\\"\": [\n    {{}}]}}\n}}"
+            )
+        };
+        let (one, two, three) = (pretty(1), pretty(2), pretty(3));
+        let compact = [line(1, 2), line(2, 2), line(3, 2)].map(|line| line.trim_end().to_owned());
+        for text in [
+            format!("{one}\n{two}\r\n{three}"),
+            format!("{one}\n{}{three}\n", line(2, 2)),
+            format!("[{one},{two},{three}]"),
+            format!(" \n[\n{one}\n,\n{two}, {three}\n]\n\n"),
+            format!("[{}]", compact.join(",")),
+            // A trailing comma, as left by deleting the last job.
+            format!("[{},]", compact.join(",\n")),
+        ] {
+            let utf16: Vec<u8> =
+                format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for input in [text.as_bytes(), &utf16] {
+                for eager in [false, true] {
+                    let (batches, ended) = read(&reading(eager), input);
+                    assert_eq!(
+                        (batches.concat(), ended),
+                        (vec!["1".to_owned(), "2".to_owned(), "3".to_owned()], Ok(())),
+                        "{text}"
+                    );
+                }
+            }
+        }
+        assert_eq!(read(&reading(false), &b"[ ]"[..]), (Vec::new(), Ok(())));
+        let last = |text: &str, from_line| {
+            let mut last = (0, "");
+            let reading = Reading { from_line, ..reading(false) };
+            let ended = reading.batches(text.as_bytes(), |batch| {
+                last = (batch.last_line, batch.unit);
+                true
+            });
+            ended.map(|()| last)
+        };
+        assert_eq!(last(&format!("{one}\n{two}"), 1), Ok((14, "line")));
+        assert_eq!(last(&format!("{one}\n{two}"), 8), Ok((14, "line")));
+        assert_eq!(last(&format!("[{one},\n{two}]"), 2), Ok((2, "job")), "a job counts as a line");
+    }
+
+    #[test]
+    fn an_error_names_its_place_in_every_layout() {
+        let good = "{\n \"kind\": \"k\"\n}";
+        for (text, said) in [
+            (format!("{good}\n{{\n \"kind\": }}\n"), "f, line 5: expected one JSON object: expected value"),
+            (format!("{{\"kind\":\"k\"\n{good}"), "f, line 1: expected one JSON object: EOF"),
+            (format!("{good}\n{{\n \"kind\": \"a b\"}}"), "f, line 4: kind: invalid name"),
+            (format!("[{good},\n{{\n \"kind\": }}]"), "f, job 2 in line 5: expected one JSON object"),
+            (format!("[{good},{{\"kind\":\"k\",\"priority\":\"now\"}}]"), "f, job 2 in line 3: priority: "),
+            (format!("[{good} {good}]"), "f, job 1 in line 3: expected , or ] after it"),
+            (format!("[{good},\n"), "f, job 1 in line 4: expected ] at the end"),
+            (format!("[{good}]\n{good}"), "expected one array, got more after its ]"),
+            ("```json\n".to_owned(), "at column 1: delete the code fence"),
+            ("[1, 2]".to_owned(), "f, line 1: expected one JSON object"),
+            (
+                format!("[{{\"kind\":\"k,\"id\":\"0\"}}{}]", ",{}".repeat(2 << 20)),
+                "f, job 1 in line 1: expected one JSON object: ",
+            ),
+        ] {
+            let error = read(&reading(false), text.as_bytes()).1.expect_err(&text);
+            assert!(error.message.contains(said), "{text}: {error}");
+        }
+        let latin = b"{\"kind\":\"k\"}\n{\"kind\":\"k\",\"payload\":\"Zo\xeb\"}\n";
+        let error = read(&reading(false), &latin[..]).1.expect_err("Latin-1");
+        assert!(error.message.starts_with("f, line 2: expected UTF-8, got Windows-1252"), "{error}");
+    }
+
+    #[test]
+    fn reading_starts_where_it_is_told_to_whatever_is_before() {
+        let input = format!("rubbish\n\n{}{}", line(3, 2), line(4, 2));
+        let from = |from_line| read(&Reading { from_line, ..reading(false) }, input.as_bytes());
+        assert_eq!(from(3), (vec![vec!["3".to_owned(), "4".to_owned()]], Ok(())));
+        assert_eq!(from(4).0, [["4"]]);
+        assert_eq!(from(99), (Vec::new(), Ok(())));
+        let log = format!("[info] two jobs\n{}", line(2, 2));
+        assert_eq!(read(&Reading { from_line: 2, ..reading(false) }, log.as_bytes()).0, [["2"]]);
+        assert!(from(1).1.is_err());
+    }
+
+    #[test]
+    fn a_line_without_end_is_not_kept_in_memory() {
+        let endless = io::repeat(b' ').take(64 << 20);
+        let error = read(&reading(false), endless).1.expect_err("too long");
+        assert!(error.message.contains("line 1: expected at most 4194304 bytes"), "{error}");
+    }
+
+    #[test]
+    fn an_eager_reader_hands_on_what_is_there_before_it_waits() {
+        /// Returns one piece per read, like a pipe with a slow writer.
+        struct Pieces(Vec<Vec<u8>>);
+        impl Read for Pieces {
+            fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+                let Some(piece) = (!self.0.is_empty()).then(|| self.0.remove(0)) else { return Ok(0) };
+                buffer[..piece.len()].copy_from_slice(&piece);
+                Ok(piece.len())
+            }
+        }
+        let all = line(1, 2) + &line(2, 2) + &line(3, 2);
+        let (start, end) = all.as_bytes().split_at(all.len() - 10);
+        let pieces = || Pieces(vec![start.to_vec(), end.to_vec()]);
+        assert_eq!(read(&reading(true), pieces()).0, [vec!["1", "2"], vec!["3"]]);
+        assert_eq!(read(&reading(false), pieces()).0, [["1", "2", "3"]]);
+    }
+
+    #[test]
+    fn reading_ends_when_nobody_takes_any_more() {
+        let input = line(1, 2).repeat(2_000);
+        let mut taken = 0;
+        let ended = reading(false).batches(input.as_bytes(), |_| {
+            taken += 1;
+            false
+        });
+        assert_eq!((ended, taken), (Ok(()), 1));
+    }
+}

@@ -1,0 +1,330 @@
+//! `enqueue --ndjson`: enqueues many jobs in the order of the file. The next batch is parsed while one is in flight.
+//!
+//! A file is read twice, first to check every line. So nothing is enqueued from a file with a mistake, and it need not
+//! fit into memory. A pipe is enqueued while it is read. After an error the command prints the last enqueued line, and
+//! `--from-line` continues after it.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use hourhand_core::clock;
+use hourhand_core::job::NewJob;
+use hourhand_core::names::Name;
+use hourhand_store::{Disposition, Enqueued, FindJobs, StoreError};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use super::lines::{Batch, Reading};
+use super::remarks::{last_job_text, other_batch, warn_unserved};
+use super::{InBatch, WithLast};
+use crate::context::{Context, client};
+use crate::print::output::{note, plain};
+use hourhand_admin::json::job_out::EnqueuedOut;
+use hourhand_admin::operate;
+use hourhand_admin::operate::enqueue::conflict_text;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_client::{Accepted, Client, EnqueueError};
+
+/// Most conflicts that are printed. The others are only counted.
+const CONFLICTS_NAMED: u64 = 10;
+/// Most kinds that are checked for live runners.
+const KINDS_MAX: usize = 100;
+
+/// The answer: counts of all lines.
+#[derive(Debug, Default, Serialize)]
+struct Tally {
+    created: u64,
+    kept: u64,
+    replaced: u64,
+    rescheduled: u64,
+    conflicts: u64,
+    /// Jobs in the spool of this machine.
+    spooled: u64,
+    /// How many of the kept jobs have finished.
+    #[serde(skip)]
+    kept_ended: u64,
+    /// The last enqueued line, counted from 1; `null` without any.
+    last_line: Option<u64>,
+    #[serde(skip)]
+    kinds: BTreeSet<Name>,
+    /// What `last_line` counts: lines, or the jobs of an array.
+    #[serde(skip)]
+    unit: &'static str,
+    /// Whether the lines after `last_line` may have been enqueued too.
+    #[serde(skip)]
+    unsure: bool,
+}
+
+/// The source of the lines.
+enum Source {
+    /// A file, with the number of bytes that were checked.
+    File { file: File, bytes: u64, jobs: u64 },
+    /// A pipe or a device, which can be read only once.
+    Stream(Box<dyn Read + Send>),
+}
+
+/// Enqueues the jobs in a file, or from stdin for `-`.
+pub(super) async fn run(
+    context: &mut Context,
+    path: &Path,
+    from_line: u64,
+    of_batch: InBatch<'_>,
+) -> Result<ExitCode, CliError> {
+    if let Some(name) = of_batch.name {
+        // A wrong name is reported before anything is read.
+        NewJob::new(Name::new("any").map_err(|error| CliError::usage(error.to_string()))?)
+            .in_batch(name)
+            .validate()
+            .map_err(CliError::usage)?;
+    }
+    let (shown, opened) = open(path)?;
+    let mut reading = Reading {
+        shown,
+        from_line,
+        now_ms: clock::wall_ms(),
+        source: context.machine.source(),
+        eager: false,
+    };
+    let source = match opened {
+        Source::File { file, .. } => checked(&reading, file)?,
+        stream => {
+            reading.eager = true;
+            stream
+        }
+    };
+    // Last, so that a file with mistakes creates no store.
+    let store = context.store_or_new()?;
+    let client = client(context, &store)?;
+    let bar = progress(&source);
+    let mut tally = Tally::default();
+    let mut ended = enqueue(&*store, &client, (reading, of_batch), source, &bar, &mut tally).await;
+    let mut then = None;
+    if ended.is_ok()
+        && let Some(last) = of_batch.follower(&context.machine.source())
+    {
+        // Last, so that it does not start before all jobs of the file are there.
+        match client.enqueue(std::slice::from_ref(&last)).await {
+            Ok(mut answers) => then = answers.pop(),
+            Err(error) => ended = Err(operate::enqueue::unsure(error, &last)),
+        }
+    }
+    bar.finish_and_clear();
+    report(context, &tally, then.as_ref());
+    // The store has just failed: do not ask it for runners.
+    if tally.spooled == 0 {
+        warn_unserved(&*store, tally.kinds.iter().map(|kind| (kind, None))).await;
+    }
+    match ended {
+        Err(error) => Err(with_last_line(error, &tally)),
+        Ok(()) if tally.conflicts > 0 => Ok(ExitCode::Conflict),
+        Ok(()) => Ok(ExitCode::Done),
+    }
+}
+
+fn open(path: &Path) -> Result<(String, Source), CliError> {
+    if path == Path::new("-") {
+        return Ok(("stdin".to_owned(), Source::Stream(Box::new(io::stdin()))));
+    }
+    let shown = path.display().to_string();
+    let unreadable = |error: io::Error| CliError::usage(format!("cannot read {shown}: {error}"));
+    let file = File::open(path).map_err(unreadable)?;
+    let facts = file.metadata().map_err(unreadable)?;
+    if facts.is_dir() {
+        return Err(unreadable(io::ErrorKind::IsADirectory.into()));
+    }
+    if !facts.is_file() {
+        note(&format!("{shown} can be read only once: its lines are not checked first"));
+        return Ok((shown, Source::Stream(Box::new(file))));
+    }
+    Ok((shown, Source::File { file, bytes: facts.len(), jobs: 0 }))
+}
+
+/// Checks every line of a file. Lines that are appended meanwhile are ignored.
+fn checked(reading: &Reading, file: File) -> Result<Source, CliError> {
+    let unreadable = |error: io::Error| CliError::usage(format!("cannot read {}: {error}", reading.shown));
+    let bytes = file.metadata().map_err(unreadable)?.len();
+    let mut jobs = 0;
+    reading
+        .batches((&file).take(bytes), |batch| {
+            jobs += batch.jobs.len() as u64;
+            true
+        })
+        .map_err(|mut error| {
+            error.message += "; nothing was enqueued";
+            error
+        })?;
+    io::Seek::rewind(&mut &file).map_err(unreadable)?;
+    Ok(Source::File { file, bytes, jobs })
+}
+
+/// A progress bar, which is visible on a terminal only.
+fn progress(source: &Source) -> ProgressBar {
+    let (bar, template) = match source {
+        Source::File { jobs, .. } => {
+            (ProgressBar::new(*jobs), "{bar:30} {human_pos}/{human_len} jobs, {eta} to go")
+        }
+        Source::Stream(_) => (ProgressBar::no_length(), "{spinner} {human_pos} jobs"),
+    };
+    match ProgressStyle::with_template(template) {
+        Ok(style) => bar.with_style(style.progress_chars("=> ")),
+        Err(_) => bar,
+    }
+}
+
+/// Parses in another thread, and enqueues batch after batch.
+async fn enqueue(
+    store: &dyn FindJobs,
+    client: &Client,
+    (reading, of_batch): (Reading, InBatch<'_>),
+    source: Source,
+    bar: &ProgressBar,
+    tally: &mut Tally,
+) -> Result<(), CliError> {
+    let (sender, mut batches) = mpsc::channel::<Batch>(1);
+    let parser = std::thread::spawn(move || {
+        let take = |batch| sender.blocking_send(batch).is_ok();
+        match source {
+            Source::File { file, bytes, .. } => reading.batches(file.take(bytes), take),
+            Source::Stream(input) => reading.batches(input, take),
+        }
+    });
+    let interrupted = async {
+        if tokio::signal::ctrl_c().await.is_err() {
+            // Without a handler, Ctrl-C simply ends the process.
+            std::future::pending::<()>().await;
+        }
+    };
+    tokio::pin!(interrupted);
+    let mut has_warned = false;
+    loop {
+        // A call in flight is not interrupted, so that the printed counts are right.
+        let batch = tokio::select! {
+            batch = batches.recv() => batch,
+            () = &mut interrupted => return Err(CliError::failed("interrupted")),
+        };
+        let Some(mut batch) = batch else { break };
+        if let Some(name) = of_batch.name {
+            if !has_warned && let Some(warning) = batch.jobs.iter().find_map(|job| other_batch(job, name)) {
+                note(&warning);
+                has_warned = true;
+            }
+            batch.jobs = batch.jobs.into_iter().map(|job| job.in_batch(name)).collect();
+        }
+        let answers = client.enqueue(&batch.jobs).await.map_err(|error| {
+            (tally.unsure, tally.unit) = (error.is_unsure(), batch.unit);
+            unsure(error, &batch)
+        })?;
+        if tally.spooled == 0
+            && let Some(Accepted::Spooled(first)) = answers.first()
+        {
+            note(&format!(
+                "spooled: {}; from {} {} on, jobs wait on this machine",
+                plain(&first.why),
+                batch.unit,
+                batch.first_line
+            ));
+        }
+        for (job, answer) in tally.count(&batch, &answers) {
+            note(&format!("conflict: {}", conflict_text(store, job, answer).await));
+        }
+        bar.inc(batch.jobs.len() as u64);
+    }
+    parser.join().unwrap_or_else(|_| Err(CliError::failed("the thread that reads the lines panicked")))
+}
+
+impl Tally {
+    /// Counts the answers to a batch. Returns the conflicts to print.
+    fn count<'a>(&mut self, batch: &'a Batch, answers: &'a [Accepted]) -> Vec<(&'a NewJob, &'a Enqueued)> {
+        let mut named = Vec::new();
+        for (job, answer) in batch.jobs.iter().zip(answers) {
+            if self.kinds.len() < KINDS_MAX {
+                self.kinds.insert(job.kind.clone());
+            }
+            let answer = match answer {
+                Accepted::Stored(answer) => answer,
+                Accepted::Spooled(_) => {
+                    self.spooled += 1;
+                    continue;
+                }
+            };
+            let counter = match answer.disposition {
+                Disposition::Created => &mut self.created,
+                Disposition::Kept => &mut self.kept,
+                Disposition::Replaced => &mut self.replaced,
+                Disposition::Rescheduled => &mut self.rescheduled,
+                Disposition::Conflict => &mut self.conflicts,
+            };
+            *counter += 1;
+            self.kept_ended +=
+                u64::from(answer.disposition == Disposition::Kept && answer.state.is_finished());
+            if answer.disposition == Disposition::Conflict && self.conflicts <= CONFLICTS_NAMED {
+                named.push((job, answer));
+            }
+        }
+        (self.last_line, self.unit) = (Some(batch.last_line), batch.unit);
+        named
+    }
+}
+
+/// The error of a failed call, with what it means for its lines.
+fn unsure(error: EnqueueError, batch: &Batch) -> CliError {
+    let unit = batch.unit;
+    let lines = format!("{unit}s {} to {}", batch.first_line, batch.last_line);
+    let fate = match &error {
+        EnqueueError::Store(StoreError::Unreplicated(_)) => {
+            format!(
+                "{lines} are enqueued on too few replicas: {unit}s with an id are safe to repeat, unless they replace or reschedule"
+            )
+        }
+        error if error.is_unsure() => {
+            format!(
+                "{lines} may or may not have been enqueued: {unit}s with an id are safe to repeat, unless they replace or reschedule"
+            )
+        }
+        _ => format!("{lines} were not enqueued"),
+    };
+    CliError::from(error).and(&fate)
+}
+
+fn with_last_line(error: CliError, tally: &Tally) -> CliError {
+    let unit = if tally.unit.is_empty() { "line" } else { tally.unit };
+    let last = match tally.last_line {
+        Some(line) if tally.unsure => format!("{unit} {line} is the last one that is certain"),
+        None if tally.unsure => format!("no {unit} is certain"),
+        Some(line) => {
+            format!("{unit} {line} was the last one enqueued: continue with --from-line {}", line + 1)
+        }
+        None => format!("no {unit} was enqueued"),
+    };
+    error.and(&last)
+}
+
+fn report(context: &mut Context, tally: &Tally, then: Option<&Accepted>) {
+    then.iter().for_each(|last| note(&last_job_text(last)));
+    if tally.kept_ended > 0 {
+        note(&format!(
+            "{} not enqueued, because finished jobs still have their ids: \"on_conflict\": \"replace\" runs them again",
+            tally.kept_ended
+        ));
+    }
+    if context.out.json() {
+        context.out.value(&WithLast { answer: tally, then: then.map(EnqueuedOut::from) });
+        return;
+    }
+    let mut parts = vec![format!("{} created", tally.created)];
+    for (count, word) in [
+        (tally.kept, "kept"),
+        (tally.replaced, "replaced"),
+        (tally.rescheduled, "rescheduled"),
+        (tally.conflicts, "in conflict"),
+        (tally.spooled, "spooled"),
+    ] {
+        if count > 0 {
+            parts.push(format!("{count} {word}"));
+        }
+    }
+    context.out.line(&parts.join(", "));
+}

@@ -1,0 +1,79 @@
+//! Notes on stderr about enqueued jobs.
+
+use hourhand_core::job::{NewJob, State};
+use hourhand_core::names::Name;
+use hourhand_store::checks::lasting_record;
+use hourhand_store::{Counted, Counts, Disposition, Enqueued, JobIds, Store};
+use hourhand_util::units::rfc3339;
+
+use crate::print::output::{note, plain};
+use hourhand_admin::json::job_out::EnqueuedOut;
+use hourhand_admin::json::stats_out;
+use hourhand_client::Accepted;
+
+/// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
+pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueued) -> String {
+    let Enqueued { id, state, .. } = answer;
+    // An error here only makes the note shorter.
+    let kept = store.kept_ids(Some(queue), id).await.unwrap_or_default().into_iter().next();
+    let until = kept.as_ref().map(|kept| format!(" until {}", rfc3339(kept.until_ms))).unwrap_or_default();
+    let retry = match kept {
+        Some(kept) if kept.has_record && *state == State::Dead => {
+            format!("; hourhand job retry {id} runs it again, and job edit --retry with another payload")
+        }
+        Some(kept) if kept.has_record => format!("; hourhand job retry {id} runs it again"),
+        _ => String::new(),
+    };
+    // `ID~NUMBER` names one job forever, and no new job can have it.
+    let other = match lasting_record(id) {
+        Some(_) => "another id",
+        None => "--on-conflict replace",
+    };
+    format!(
+        "nothing was enqueued: {id} is {state}, and its id is taken{until}\n{other} enqueues a new job{retry}"
+    )
+}
+
+/// What became of the job of `--then`.
+pub(super) fn last_job_text(last: &Accepted) -> String {
+    let EnqueuedOut { id, result, .. } = last.into();
+    match last {
+        Accepted::Stored(kept) if kept.disposition == Disposition::Kept && kept.state.is_finished() => {
+            format!("last job {:?}: kept. It is {} already, and does not run again", id, kept.state)
+        }
+        _ => format!("last job {id:?}: {result}"),
+    }
+}
+
+/// The warning for a job that names another batch than `--batch`.
+pub(super) fn other_batch(job: &NewJob, name: &str) -> Option<String> {
+    let own = job.batch().filter(|own| *own != name)?;
+    Some(format!("warning: a job names the batch {own:?}, but --batch puts every job into {name:?}"))
+}
+
+/// Warns of kinds, and queues where they are given, that no live runner serves. Errors of the store are ignored.
+pub(crate) async fn warn_unserved(
+    store: &dyn Store,
+    lanes: impl IntoIterator<Item = (&Name, Option<&Name>)>,
+) {
+    let Ok(sessions) = store.sessions().await else { return };
+    if sessions.is_empty() {
+        // Often the runner works in another directory, and so on another store.
+        note(&format!(
+            "warning: no runner uses the store {}: jobs wait until one does. If your runner uses another store, name that \
+             one with --store",
+            plain(&store.address())
+        ));
+        return;
+    }
+    let Ok(Counts { now_ms, .. }) = store.counts_of(Counted::None).await else { return };
+    for (kind, queue) in lanes {
+        if !stats_out::is_served(kind, &sessions, now_ms) {
+            note(&format!("warning: no live runner serves kind {kind}: its jobs wait until one does"));
+        } else if let Some(queue) = queue
+            && !stats_out::is_lane_served(kind, queue, &sessions, now_ms)
+        {
+            note(&format!("warning: no live runner takes jobs of queue {queue}: they wait until one does"));
+        }
+    }
+}

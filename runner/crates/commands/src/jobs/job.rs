@@ -1,0 +1,239 @@
+//! `job`: lists, shows and changes jobs by id.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::slice;
+use std::str::FromStr;
+
+use clap::{Args, Subcommand};
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, Edit, ListQuery, Operate};
+
+use super::action;
+use super::listing;
+use crate::context::Context;
+use crate::input::args::{PageArgs, due, filter, since};
+use crate::input::payload;
+use crate::print::output::note;
+use crate::print::show;
+use hourhand_admin::config;
+use hourhand_admin::json::job_out::JobOut;
+use hourhand_admin::operate::act;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what_waits};
+use hourhand_admin::operate::search::Wanted;
+
+mod logs;
+mod replay;
+
+use replay::ReplayArgs;
+
+/// Commands of `job`.
+#[derive(Debug, Subcommand)]
+pub enum JobCommand {
+    /// List jobs: waiting ones by due time, then running ones, then finished ones with the newest first
+    List(ListArgs),
+    /// Show all details of a job, including what it waits for
+    Show(OneJob),
+    /// Print the logs of a job's last 20 attempts
+    Logs {
+        #[command(flatten)]
+        job: OneJob,
+        /// Keep printing until the job has finished
+        #[arg(long)]
+        follow: bool,
+    },
+    /// Run a recorded attempt again on this machine, without any effect, and compare the outcomes
+    Replay(ReplayArgs),
+    /// Cancel waiting or running jobs. A running job is asked to stop
+    Cancel(SomeJobs),
+    /// Run finished jobs again as new, and scheduled ones now, in the order of the given ids
+    Retry(SomeJobs),
+    /// Change the due time of a waiting job
+    Reschedule {
+        #[command(flatten)]
+        job: OneJob,
+        /// Time from now until the job is due
+        #[arg(long, value_name = "DURATION", allow_hyphen_values = true, required_unless_present = "at")]
+        delay: Option<String>,
+        /// Time at which the job is due, in RFC 3339
+        #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "delay")]
+        at: Option<String>,
+    },
+    /// Change the payload of a job that is not running
+    ///
+    /// The job keeps its id, history, key and batch, even a limit key that came from its old payload. A ready or blocked
+    /// job keeps its place.
+    ///
+    /// Without --retry, a scheduled job keeps its due time and its attempts, and a finished job stays finished. With
+    /// --retry, a dead letter that holds its ordering key runs before the other jobs of that key.
+    ///
+    /// The exit code is 4 if the job is running. The last job of a batch can't be edited, because its payload is the
+    /// batch's job counts.
+    Edit(EditArgs),
+    /// Delete jobs that are not running, with their logs and history
+    Delete(SomeJobs),
+}
+
+/// One job.
+#[derive(Debug, Args)]
+pub struct OneJob {
+    /// Id of the job
+    id: JobId,
+    /// Queue of the job [default: search all]
+    #[arg(long, value_parser = filter::<Name>)]
+    queue: Option<Name>,
+}
+
+/// A job and its new payload.
+#[derive(Debug, Args)]
+pub struct EditArgs {
+    #[command(flatten)]
+    job: OneJob,
+    /// New payload: text, @FILE for the bytes of a file, or - for stdin
+    #[arg(allow_negative_numbers = true, required_unless_present = "payload_file")]
+    payload: Option<OsString>,
+    /// Use the bytes of this file as payload
+    #[arg(long, value_name = "FILE", conflicts_with = "payload")]
+    payload_file: Option<PathBuf>,
+    /// Also retry the job: run a finished one again as new, and a scheduled one now
+    #[arg(long)]
+    retry: bool,
+}
+
+/// Several jobs.
+#[derive(Debug, Args)]
+pub struct SomeJobs {
+    /// Ids of the jobs
+    #[arg(required = true)]
+    id: Vec<JobId>,
+    /// Queue of the jobs [default: search all]
+    #[arg(long, value_parser = filter::<Name>)]
+    queue: Option<Name>,
+}
+
+/// Which jobs to list.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// List only jobs of this kind
+    #[arg(long, value_parser = filter::<Name>)]
+    kind: Option<Name>,
+    /// List only jobs in this queue
+    #[arg(long, value_parser = filter::<Name>)]
+    queue: Option<Name>,
+    /// List only jobs in these states, such as ready,running
+    #[arg(long, value_delimiter = ',', value_parser = filter::<StateWord>)]
+    state: Vec<StateWord>,
+    /// List only jobs that have failed and wait for another attempt
+    #[arg(long)]
+    retrying: bool,
+    #[command(flatten)]
+    page: PageArgs,
+}
+
+/// A state name as typed for `--state`, already validated.
+#[derive(Debug, Clone)]
+struct StateWord(String);
+
+impl FromStr for StateWord {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        ListQuery::default().in_states([text]).map(|_| Self(text.to_owned()))
+    }
+}
+
+/// Runs `job`.
+pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode, CliError> {
+    match command {
+        JobCommand::List(args) => list(context, args).await,
+        JobCommand::Show(job) => {
+            let store = context.store()?;
+            let view = match find(&*store, job.queue.as_ref(), &job.id).await {
+                Err(error) if error.code == ExitCode::NotFound && context.out.json() => {
+                    let gone = removed_jobs(&*store, job.queue.as_ref(), &job.id).await?.into_iter().next();
+                    gone.into_iter().for_each(|kept| context.out.value(&RemovedOut::new(&job.id, kept)));
+                    return Err(error);
+                }
+                found => found?,
+            };
+            show(context, &*store, &view).await
+        }
+        JobCommand::Logs { job, follow } => logs::run(context, job.queue.as_ref(), &job.id, *follow).await,
+        JobCommand::Replay(args) => replay::run(context, args).await,
+        JobCommand::Cancel(jobs) => {
+            let retention = config::retention(&context.layers)?.finished;
+            action::run(context, Change::Cancel(retention), &jobs.id, jobs.queue.as_ref()).await
+        }
+        JobCommand::Retry(jobs) => action::run(context, Change::Requeue, &jobs.id, jobs.queue.as_ref()).await,
+        JobCommand::Delete(jobs) => action::run(context, Change::Delete, &jobs.id, jobs.queue.as_ref()).await,
+        JobCommand::Edit(args) => edit(context, args).await,
+        JobCommand::Reschedule { job, delay, at } => {
+            reschedule(context, job, delay.as_deref(), at.as_deref()).await
+        }
+    }
+}
+
+/// Prints all details of a job, with what it waits for.
+async fn show(context: &mut Context, store: &dyn Operate, view: &JobView) -> Result<ExitCode, CliError> {
+    let (waits, now_ms) = what_waits(store, view).await?;
+    if context.out.json() {
+        context.out.value(&JobOut::from(view).waiting_for(&waits));
+    } else {
+        show::job(&mut context.out, view, &waits, now_ms);
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliError> {
+    let from = since(args.page.since.as_deref())?;
+    let store = context.store()?;
+    let query = ListQuery {
+        queue: args.queue.clone(),
+        kind: args.kind.clone(),
+        since_ms: from.ms(&*store).await?,
+        cursor: args.page.cursor.clone(),
+        ..ListQuery::default()
+    };
+    let query = query.in_states(args.state.iter().map(|word| &*word.0)).map_err(CliError::usage)?;
+    let wanted = Wanted { retrying: args.retrying, ..Wanted::default() };
+    listing::jobs(context, &*store, query, &wanted, args.page.limit).await
+}
+
+async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliError> {
+    let payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
+    let store = context.store()?;
+    action::check_spool(context, &*store, slice::from_ref(&args.job.id), args.job.queue.as_ref()).await?;
+    let place = locate(&*store, args.job.queue.as_ref(), &args.job.id).await?;
+    let edit = Edit { payload, requeue: args.retry, scope: None };
+    let answer = act::edit(&*store, &place, &edit, &context.machine.source()).await?;
+    context.out.answer(&answer, &answer.message);
+    if let Some(warning) = &answer.warning {
+        note(&format!("warning: {warning}"));
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn reschedule(
+    context: &mut Context,
+    job: &OneJob,
+    delay: Option<&str>,
+    at: Option<&str>,
+) -> Result<ExitCode, CliError> {
+    let due = due(delay, at)?;
+    let store = context.store()?;
+    action::check_spool(context, &*store, slice::from_ref(&job.id), job.queue.as_ref()).await?;
+    let place = locate(&*store, job.queue.as_ref(), &job.id).await?;
+    let Some(view) = act::reschedule(&*store, &place, due, &context.machine.source()).await? else {
+        note(&format!("{} was rescheduled, and has ended since: its record is gone", job.id));
+        return Ok(ExitCode::Done);
+    };
+    if context.out.json() {
+        context.out.value(&JobOut::from(&view));
+    } else {
+        let due = hourhand_util::units::rfc3339(view.due_ms);
+        context.out.line(&format!("{} is {} and due {due}", view.job.id, view.state_word()));
+    }
+    Ok(ExitCode::Done)
+}

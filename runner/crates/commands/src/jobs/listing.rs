@@ -1,0 +1,109 @@
+//! Lists of jobs, read from the store page by page.
+//!
+//! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
+//! continues from there.
+
+use hourhand_store::{FindJobs, ListQuery};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::print::show::{job_row, job_table};
+use hourhand_admin::json::job_out::{JobOut, List};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::search::Wanted;
+
+/// Most items in one page of a store.
+pub(crate) const PAGE_MAX: u64 = 1_000;
+
+/// Lists at most `limit` jobs, from the cursor of `query` on.
+pub async fn jobs(
+    context: &mut Context,
+    store: &dyn FindJobs,
+    query: ListQuery,
+    wanted: &Wanted,
+    limit: u64,
+) -> Result<ExitCode, CliError> {
+    if context.out.json() {
+        jobs_json(context, store, query, wanted, limit).await
+    } else {
+        jobs_table(context, store, query, wanted, limit).await
+    }
+}
+
+async fn jobs_json(
+    context: &mut Context,
+    store: &dyn FindJobs,
+    mut query: ListQuery,
+    wanted: &Wanted,
+    limit: u64,
+) -> Result<ExitCode, CliError> {
+    let mut left = limit;
+    let mut separator = "";
+    let mut ended = Ok(ExitCode::Done);
+    let mut open = false;
+    while left > 0 && !context.out.is_closed() {
+        query.limit = left.min(PAGE_MAX) as usize;
+        let page = match wanted.list(store, &query, |_| true).await {
+            Ok(page) => page,
+            // Nothing was written yet that needs closing.
+            Err(error) if !open => return Err(error.into()),
+            Err(error) => {
+                ended = Err(error.into());
+                break;
+            }
+        };
+        if !open {
+            context.out.bytes(b"{\"items\":[");
+            open = true;
+        }
+        for view in &page.items {
+            let text =
+                serde_json::to_string(&JobOut::from(view)).map_err(|e| CliError::failed(e.to_string()))?;
+            context.out.bytes(format!("{separator}\n{text}").as_bytes());
+            separator = ",";
+        }
+        left = left.saturating_sub(page.items.len() as u64);
+        query.cursor = page.cursor;
+        if query.cursor.is_none() {
+            break;
+        }
+    }
+    let cursor = serde_json::to_string(&query.cursor).map_err(|e| CliError::failed(e.to_string()))?;
+    let newline = if separator.is_empty() { "" } else { "\n" };
+    context.out.line(&format!("{newline}],\"cursor\":{cursor}}}"));
+    ended
+}
+
+async fn jobs_table(
+    context: &mut Context,
+    store: &dyn FindJobs,
+    mut query: ListQuery,
+    wanted: &Wanted,
+    limit: u64,
+) -> Result<ExitCode, CliError> {
+    let mut left = limit;
+    let mut table = job_table();
+    loop {
+        query.limit = left.min(PAGE_MAX) as usize;
+        let page = wanted.list(store, &query, |_| true).await?;
+        for view in &page.items {
+            job_row(&mut table, view);
+        }
+        left = left.saturating_sub(page.items.len() as u64);
+        query.cursor = page.cursor;
+        if left == 0 || query.cursor.is_none() {
+            break;
+        }
+    }
+    table.print(&mut context.out, "no jobs");
+    context.out.flush();
+    if let Some(cursor) = query.cursor.filter(|_| !context.out.is_closed()) {
+        crate::print::output::note(&format!("there may be more: --cursor {cursor}"));
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Writes a complete list as one line of JSON.
+pub fn whole<T: Serialize>(context: &mut Context, items: Vec<T>) {
+    context.out.value(&List { items, cursor: None });
+}

@@ -1,0 +1,270 @@
+//! `outbox`: lists, retries and deletes rows of an outbox table. It needs the application's database, and no store.
+
+use std::sync::Arc;
+
+use clap::{Args, Subcommand, ValueEnum};
+use hourhand_core::names::Name;
+use hourhand_sql::Error;
+use hourhand_sql::outbox::{self, Row, State};
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+use serde_json::json;
+
+use super::listing::PAGE_MAX;
+use crate::context::Context;
+use crate::print::output::note;
+use crate::print::table::Table;
+use hourhand_admin::config;
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::observe::verdict::words::listed;
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+
+/// The characters of a job in a list for people.
+const JOB_SHOWN: usize = 200;
+
+/// Commands of `outbox`.
+#[derive(Debug, Subcommand)]
+pub enum OutboxCommand {
+    /// List refused rows with their reasons, or waiting rows
+    List {
+        /// A database of the settings file; needed if several have an outbox
+        database: Option<String>,
+        /// Which rows to list
+        #[arg(long, default_value = "refused")]
+        state: Listed,
+        /// Maximum number of rows to list, 1 to 1000
+        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=PAGE_MAX))]
+        limit: u64,
+        /// Continue an earlier list: the cursor that it printed
+        #[arg(long)]
+        cursor: Option<i64>,
+    },
+    /// Retry refused rows
+    ///
+    /// First correct the row or the setting, or a runner refuses the row again. If one of the rows is not a refused row,
+    /// the command changes nothing, and exits with 3.
+    #[command(override_usage = "hourhand outbox retry [OPTIONS] [DATABASE] <ROW...|--all>")]
+    Retry(Selection),
+    /// Delete refused rows
+    ///
+    /// If one of the rows is not a refused row, the command changes nothing, and exits with 3.
+    #[command(override_usage = "hourhand outbox delete [OPTIONS] [DATABASE] <ROW...|--all>")]
+    Delete(Selection),
+}
+
+/// The states that can be listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Listed {
+    /// Rows that a runner has refused
+    Refused,
+    /// Rows that no runner has taken yet
+    Waiting,
+}
+
+/// Which refused rows to change.
+#[derive(Debug, Args)]
+pub struct Selection {
+    /// Row numbers, from the column `seq`. If several databases have an outbox, name the database first
+    #[arg(value_name = "ROW")]
+    words: Vec<String>,
+    /// All refused rows, without asking for confirmation
+    #[arg(long)]
+    all: bool,
+}
+
+impl Selection {
+    /// The name of the database, if the first word is one, and the numbers of the rows.
+    fn split(&self, context: &Context) -> (Option<&str>, &[String]) {
+        let is_known = |word| context.layers.operator().databases.keys().any(|name| name.as_str() == word);
+        match &self.words[..] {
+            [first, rows @ ..] if first.parse::<i64>().is_err() || is_known(first) => (Some(first), rows),
+            rows => (None, rows),
+        }
+    }
+}
+
+/// A row in the JSON of `list`.
+#[derive(Debug, Serialize)]
+struct RowOut<'a> {
+    seq: i64,
+    action: &'a str,
+    created_at: Option<String>,
+    age_ms: u64,
+    error: Option<&'a str>,
+    job: String,
+    is_cut: bool,
+}
+
+impl<'a> From<&'a Row> for RowOut<'a> {
+    fn from(row: &'a Row) -> Self {
+        Self {
+            seq: row.seq,
+            action: &row.action,
+            created_at: (row.created_ms > 0).then(|| rfc3339(row.created_ms)),
+            age_ms: row.age().as_millis() as u64,
+            error: row.error.as_deref(),
+            job: String::from_utf8_lossy(&row.job).into_owned(),
+            is_cut: row.is_cut,
+        }
+    }
+}
+
+/// Runs `outbox`.
+pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitCode, CliError> {
+    config::all_problems(&context.layers, &context.machine).or(())?;
+    let (database, words) = match command {
+        OutboxCommand::List { database, .. } => (database.as_deref(), &[][..]),
+        OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => selection.split(context),
+    };
+    let table = table_of(context, database)?;
+    let done = match *command {
+        OutboxCommand::List { state, limit, cursor, .. } => {
+            list(context, &table, state, limit as usize, cursor).await
+        }
+        OutboxCommand::Retry(Selection { all, .. }) => {
+            change(context, &table, (words, all), "retried", outbox::Table::retry).await
+        }
+        OutboxCommand::Delete(Selection { all, .. }) => {
+            change(context, &table, (words, all), "deleted", outbox::Table::delete).await
+        }
+    };
+    table.close().await;
+    done.map(|()| ExitCode::Done)
+}
+
+/// The table of the database with this name, or else the only one.
+fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, CliError> {
+    let all = || context.layers.operator().databases.values().filter(|settings| settings.outbox.is_some());
+    let named: Vec<_> =
+        all().filter(|settings| name.is_none_or(|name| name == settings.name.as_str())).collect();
+    if let [settings] = named[..] {
+        return Ok(outbox::Table::new(Arc::clone(settings)));
+    }
+    if all().next().is_none() {
+        return Err(CliError::usage(
+            "expected a database with the setting `outbox`, and the settings have none: name the runners' settings file \
+             with --config",
+        ));
+    }
+    // An invalid name is not quoted: it may be a URL with its password.
+    let got = name.map_or("no name", |name| if Name::new(name).is_ok() { name } else { "another text" });
+    let known = listed(all().map(|settings| &settings.name));
+    Err(CliError::usage(format!("expected the name of a database with an outbox ({known}), got {got}")))
+}
+
+/// The error of a call. The table's check has the better message for a missing table, column or right.
+async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result<T, CliError> {
+    let (code, error) = match result {
+        Ok(value) => return Ok(value),
+        Err(error @ (Error::Unavailable(_) | Error::Broken(_) | Error::Conflict(_))) => {
+            (ExitCode::Unavailable, error)
+        }
+        Err(error) => (ExitCode::Failed, table.check().await.err().unwrap_or(error)),
+    };
+    Err(CliError { code, message: format!("database {}: {error}", table.settings().name) })
+}
+
+async fn list(
+    context: &mut Context,
+    table: &outbox::Table,
+    listed: Listed,
+    limit: usize,
+    after: Option<i64>,
+) -> Result<(), CliError> {
+    let (state, empty) = match listed {
+        Listed::Refused => (State::Refused, "no refused rows"),
+        Listed::Waiting => (State::Waiting, "no waiting rows"),
+    };
+    let mut rows = explained(table, table.list(state, after, limit + 1).await).await?;
+    let cursor = (rows.len() > limit).then(|| rows[limit - 1].seq.to_string());
+    rows.truncate(limit);
+    if context.out.json() {
+        context.out.value(&List { items: rows.iter().map(RowOut::from).collect(), cursor });
+        return Ok(());
+    }
+    let mut shown = Table::new(&["row", "age", "action", "error", "job"]);
+    for row in &rows {
+        let mut job = String::from_utf8_lossy(&row.job).into_owned();
+        if let Some((end, _)) = job.char_indices().nth(JOB_SHOWN) {
+            job.replace_range(end.., "..");
+        }
+        let error = row.error.clone().unwrap_or_default();
+        shown.row([row.seq.to_string(), span(row.age()), row.action.clone(), error, job]);
+    }
+    shown.print(&mut context.out, empty);
+    context.out.flush();
+    if let Some(cursor) = cursor {
+        note(&format!("there are more: --cursor {cursor}"));
+    }
+    Ok(())
+}
+
+/// Retries or deletes rows, page by page and in the order of their numbers. `done` is the word for that.
+async fn change(
+    context: &mut Context,
+    table: &outbox::Table,
+    selection: (&[String], bool),
+    done: &str,
+    apply: impl AsyncFn(&outbox::Table, &[i64]) -> Result<u64, Error>,
+) -> Result<(), CliError> {
+    let rows = match selection {
+        ([], false) => {
+            return Err(CliError::usage("expected numbers of rows or --all: nothing selects the rows"));
+        }
+        ([_, ..], true) => return Err(CliError::usage("expected numbers of rows or --all, got both")),
+        ([], true) => explained(table, all_refused(table).await).await?,
+        (words, false) => named(table, words, done).await?,
+    };
+    let mut changed = 0;
+    for page in rows.chunks(PAGE_MAX as usize) {
+        let so_far = |error: CliError| {
+            error.and(&format!(
+                "at least {changed} of {} rows were {done}: `hourhand outbox list` shows the rest",
+                rows.len()
+            ))
+        };
+        changed += explained(table, apply(table, page).await).await.map_err(so_far)?;
+    }
+    let skipped = (rows.len() as u64).saturating_sub(changed);
+    let answer = json!({"database": table.settings().name, done: changed, "skipped": skipped});
+    context.out.answer(&answer, &format!("{changed} {done}"));
+    if skipped > 0 {
+        note(&format!("{skipped} skipped: another command has retried or deleted them"));
+    }
+    Ok(())
+}
+
+/// The rows that are refused now. They are read before any change, so a row that is refused again counts once.
+async fn all_refused(table: &outbox::Table) -> Result<Vec<i64>, Error> {
+    let mut all = Vec::new();
+    loop {
+        let page = table.list(State::Refused, all.last().copied(), PAGE_MAX as usize).await?;
+        all.extend(page.iter().map(|row| row.seq));
+        if page.len() < PAGE_MAX as usize {
+            return Ok(all);
+        }
+    }
+}
+
+/// The rows with these numbers, in order, if all are refused.
+async fn named(table: &outbox::Table, words: &[String], done: &str) -> Result<Vec<i64>, CliError> {
+    let number = |(place, word): (usize, &String)| {
+        let wrong =
+            |_| CliError::usage(format!("expected numbers of rows, got another text in place {}", place + 1));
+        word.parse::<i64>().map_err(wrong)
+    };
+    let mut rows = words.iter().enumerate().map(number).collect::<Result<Vec<_>, _>>()?;
+    rows.sort_unstable();
+    rows.dedup();
+    for &seq in &rows {
+        let found = explained(table, table.list(State::Refused, seq.checked_sub(1), 1).await).await?;
+        if found.first().is_none_or(|row| row.seq != seq) {
+            return Err(CliError::not_found(format!(
+                "database {} has no refused row {seq}, so nothing was {done}: `hourhand outbox list` has the numbers",
+                table.settings().name
+            )));
+        }
+    }
+    Ok(rows)
+}

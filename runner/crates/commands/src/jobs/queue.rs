@@ -1,0 +1,230 @@
+//! `queue`: lists, pauses, resumes and purges queues.
+
+use clap::Subcommand;
+use hourhand_core::names::Name;
+use hourhand_store::{Counted, Registered, Store};
+use serde::Serialize;
+
+use super::listing;
+use crate::context::Context;
+use crate::print::confirm::confirm;
+use crate::print::output::{Out, note};
+use crate::print::table::Table;
+use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::queues::{PausedOut, QueueDetails, details, look, pause, resume, unknown};
+use hourhand_admin::operate::schedules::renew;
+
+/// Commands of `queue`.
+#[derive(Debug, Subcommand)]
+pub enum QueueCommand {
+    /// List all queues with their job counts, including idle ones that `stats` leaves out
+    List,
+    /// Show the job counts of one queue
+    Show {
+        /// Name of the queue
+        queue: Name,
+    },
+    /// Pause a queue: runners take no jobs from it. It need not have jobs yet
+    Pause {
+        /// Name of the queue
+        queue: Name,
+    },
+    /// Resume a paused queue
+    Resume {
+        /// Name of the queue
+        queue: Name,
+    },
+    /// Delete the scheduled, ready and blocked jobs of a queue
+    ///
+    /// The command asks for confirmation, and spares jobs that arrive while it asks. Schedules continue with their next time.
+    Purge {
+        /// Name of the queue
+        queue: Name,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Runs `queue`.
+pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCode, CliError> {
+    // A pause may be the first write, so it creates a missing store.
+    let pauses = matches!(command, QueueCommand::Pause { .. });
+    let store = if pauses { context.store_or_new()? } else { context.store()? };
+    match command {
+        QueueCommand::List => {
+            let (counts, Registered { sessions, reports }) = look(&*store, Counted::All).await?;
+            if context.out.json() {
+                let items = counts.queues.iter().map(|q| details(q, &sessions, counts.now_ms)).collect();
+                listing::whole(context, items);
+            } else {
+                queue_table(&mut context.out, &StatsOut::new(&counts, &sessions, &reports));
+            }
+        }
+        QueueCommand::Show { queue } => {
+            let (counts, Registered { sessions, .. }) = look(&*store, Counted::One(queue)).await?;
+            let found = counts.queues.first().ok_or_else(|| unknown(queue))?;
+            let details = details(found, &sessions, counts.now_ms);
+            if context.out.json() {
+                context.out.value(&details);
+            } else {
+                show(&mut context.out, &details);
+            }
+        }
+        QueueCommand::Pause { queue } => {
+            if !pause(&*store, queue).await? {
+                note(&format!("queue {queue} has no job yet: later jobs will wait"));
+            }
+            say_paused(context, queue, true);
+            super::cron::warn_of_piles_in(&*store, queue).await;
+        }
+        QueueCommand::Resume { queue } => {
+            resume(&*store, queue).await?;
+            say_paused(context, queue, false);
+        }
+        QueueCommand::Purge { queue, yes } => purge(context, &*store, queue, *yes).await?,
+    }
+    Ok(ExitCode::Done)
+}
+
+fn say_paused(context: &mut Context, queue: &Name, paused: bool) {
+    context.out.answer(
+        &PausedOut { queue: queue.as_str(), paused },
+        &format!("{queue} {}", if paused { "paused" } else { "resumed" }),
+    );
+}
+
+/// Deletes the waiting jobs of a queue. Asks first unless `yes`. Jobs that arrive meanwhile stay.
+async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool) -> Result<(), CliError> {
+    #[derive(Serialize)]
+    struct Purged<'a> {
+        queue: &'a str,
+        deleted: u64,
+    }
+    let waiting = async || {
+        let counts = store.counts_of(Counted::One(queue)).await?;
+        counts.queues.first().map(|q| q.scheduled + q.ready + q.blocked).ok_or_else(|| unknown(queue))
+    };
+    let mark = store.purge_mark(queue).await?;
+    if yes {
+        waiting().await?;
+    } else {
+        confirm("queue purge", async || {
+            let waiting = waiting().await?;
+            Ok(format!("delete the {waiting} scheduled and ready jobs of {queue}? [y/N] "))
+        })
+        .await?;
+    }
+    let mut deleted = 0;
+    loop {
+        let step = store.purge_step(queue, Some(mark)).await.map_err(|error| {
+            if deleted > 0 {
+                note(&format!("jobs deleted before the store failed: {deleted}"));
+            }
+            CliError::unsure(error, "more jobs", "deleted")
+        })?;
+        deleted += step.jobs;
+        if !step.more {
+            break;
+        }
+    }
+    let schedules = renew(store, queue).await?;
+    if schedules > 0 {
+        note(&format!(
+            "the next jobs of {schedules} schedules were enqueued again: hourhand cron pause stops them"
+        ));
+    }
+    context.out.answer(&Purged { queue: queue.as_str(), deleted }, &format!("{deleted} deleted"));
+    Ok(())
+}
+
+pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
+    let mut table =
+        Table::new(&["queue", "scheduled", "ready", "running", "dead", "completed", "oldest due", "notes"]);
+    for queue in &stats.queues {
+        table.row([
+            queue.queue.to_owned(),
+            queue.scheduled.to_string(),
+            queue.ready.to_string(),
+            queue.running.to_string(),
+            queue.dead.to_string(),
+            queue.completed.to_string(),
+            queue.oldest_due_at.clone().unwrap_or_default(),
+            notes(queue),
+        ]);
+    }
+    table.print(out, if stats.more_queues { "no queue has jobs to run" } else { "no queues yet" });
+}
+
+/// The notes on a queue: paused, not served, and the number of blocked jobs.
+fn notes(queue: &QueueOut<'_>) -> String {
+    let mut notes = Vec::new();
+    if queue.paused {
+        notes.push("paused".to_owned());
+    }
+    if !queue.served {
+        notes.push("not served".to_owned());
+    }
+    if queue.blocked > 0 {
+        notes.push(format!("{} blocked", queue.blocked));
+    }
+    notes.join(", ")
+}
+
+fn show(out: &mut Out, details: &QueueDetails<'_>) {
+    let queue = &details.counts;
+    let kinds: Vec<&str> = details.kinds.iter().map(Name::as_str).collect();
+    for (name, text) in [
+        ("queue", queue.queue.to_owned()),
+        ("kinds", kinds.join(", ")),
+        ("scheduled", queue.scheduled.to_string()),
+        ("ready", queue.ready.to_string()),
+        ("blocked", queue.blocked.to_string()),
+        ("running", queue.running.to_string()),
+        ("dead", queue.dead.to_string()),
+        ("completed", queue.completed.to_string()),
+        ("cancelled", details.cancelled.to_string()),
+        ("oldest due", queue.oldest_due_at.clone().unwrap_or_else(|| "-".to_owned())),
+        (
+            "total",
+            format!(
+                "{} enqueued, {} completed, {} attempts failed, {} dead letters dropped by a limit",
+                queue.enqueued_total, queue.completed_total, queue.failed_total, queue.dead_dropped_total
+            ),
+        ),
+        ("notes", notes(queue)),
+    ] {
+        out.line(format!("{name:11} {text}").trim_end());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::print::output::tests::captured;
+    use hourhand_admin::json::stats_out::tests::{NOW, counts};
+    use hourhand_util::units::rfc3339;
+
+    #[test]
+    fn a_paused_queue_without_runners_has_notes() {
+        let counts = counts();
+        let (mut out, captured) = captured(false, None);
+        show(&mut out, &details(&counts.queues[0], &[], NOW));
+        queue_table(&mut out, &StatsOut::new(&counts, &[], &Default::default()));
+        out.flush();
+        let text = captured.text();
+        assert!(text.contains("kinds       order_close, order_notify\n"), "{text}");
+        assert!(text.contains("notes       paused, not served, 7 blocked\n"), "{text}");
+        assert!(text.contains(&rfc3339(NOW - 1)), "{text}");
+    }
+
+    #[test]
+    fn the_json_of_a_queue_is_that_of_stats_and_more() {
+        let counts = counts();
+        let json = serde_json::to_value(details(&counts.queues[0], &[], NOW)).expect("serialises");
+        assert_eq!(json["queue"], "orders");
+        assert_eq!(json["cancelled"], 6);
+        assert_eq!(json["kinds"], serde_json::json!(["order_close", "order_notify"]));
+    }
+}

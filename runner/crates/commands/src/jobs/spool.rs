@@ -1,0 +1,261 @@
+//! `spool`: lists, drains and deletes jobs that wait on this machine for the store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Subcommand;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::StoreError;
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::input::args::filter;
+use crate::print::output::{note, plain};
+use crate::print::table::Table;
+use hourhand_admin::config::{SpoolSettings, StoreSettings};
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
+use hourhand_client::{Client, DrainError, Drained, Spool, SpoolDeleted, SpoolEntry, SpoolRest};
+
+/// The pause between two attempts while another process is draining.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Commands of `spool`.
+#[derive(Debug, Subcommand)]
+pub enum SpoolCommand {
+    /// List the jobs in the spool, in order
+    List {
+        /// Maximum number of jobs to list, 1 to 1000
+        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1000))]
+        limit: u64,
+        /// Continue an earlier list: the cursor that it printed
+        #[arg(long)]
+        cursor: Option<String>,
+    },
+    /// Send the jobs in the spool to the store, in order
+    ///
+    /// The exit code is 1 if the spool has jobs that the store has refused.
+    Drain {
+        /// Also send jobs for stores with other addresses: use it if the address of the store has changed
+        #[arg(long)]
+        all: bool,
+    },
+    /// Delete jobs that the store has refused
+    Delete {
+        /// Ids of the jobs
+        #[arg(required = true)]
+        id: Vec<JobId>,
+        /// Queue of the jobs
+        #[arg(long, value_parser = filter::<Name>)]
+        queue: Option<Name>,
+        /// Also delete jobs that still wait, which are then never enqueued
+        #[arg(long)]
+        waiting: bool,
+    },
+}
+
+/// Runs `spool`.
+pub async fn run(context: &mut Context, command: &SpoolCommand) -> Result<ExitCode, CliError> {
+    let settings = SpoolSettings::resolve(&context.layers, &context.machine)?;
+    let spool = setup::spool(&settings);
+    match command {
+        SpoolCommand::List { limit, cursor } => list(context, &spool, *limit, cursor.as_deref()),
+        SpoolCommand::Drain { all } => drain(context, spool, *all).await,
+        SpoolCommand::Delete { id, queue, waiting } => delete(context, &spool, id, queue.as_ref(), *waiting),
+    }
+}
+
+/// A job in the spool.
+#[derive(Debug, Serialize)]
+struct EntryOut<'a> {
+    id: &'a str,
+    queue: &'a str,
+    kind: &'a str,
+    state: &'static str,
+    store: &'a str,
+    accepted_at: String,
+    due_at: String,
+    payload_bytes: u64,
+    /// Why the store refused it.
+    reason: Option<&'a str>,
+}
+
+impl<'a> From<&'a SpoolEntry> for EntryOut<'a> {
+    fn from(entry: &'a SpoolEntry) -> Self {
+        Self {
+            id: &entry.id,
+            queue: &entry.queue,
+            kind: &entry.kind,
+            state: if entry.aside.is_some() { "set_aside" } else { "waiting" },
+            store: &entry.store,
+            accepted_at: rfc3339(entry.accepted_ms),
+            due_at: rfc3339(entry.due_ms),
+            payload_bytes: entry.payload_bytes,
+            reason: entry.aside.as_deref(),
+        }
+    }
+}
+
+fn list(
+    context: &mut Context,
+    spool: &Spool,
+    limit: u64,
+    cursor: Option<&str>,
+) -> Result<ExitCode, CliError> {
+    let after = match cursor {
+        None => 0,
+        Some(text) => place_in(text).ok_or_else(|| {
+            CliError::usage(format!("--cursor: expected the cursor of an earlier list, got {text:?}"))
+        })?,
+    };
+    let entries = spool.list(after, limit)?;
+    let full = entries.len() as u64 == limit;
+    let cursor = entries.last().filter(|_| full).map(|last| last.place.to_string());
+    let items: Vec<EntryOut<'_>> = entries.iter().map(EntryOut::from).collect();
+    if context.out.json() {
+        context.out.value(&List { items, cursor });
+        return Ok(ExitCode::Done);
+    }
+    let mut table = Table::new(&["id", "queue", "kind", "state", "accepted", "due", "store", "reason"]);
+    for item in items {
+        let reason = item.reason.unwrap_or_default();
+        let (accepted, due) = (&item.accepted_at, &item.due_at);
+        table.row([item.id, item.queue, item.kind, item.state, accepted, due, item.store, reason]);
+    }
+    table.print(&mut context.out, "the spool is empty");
+    if let Some(cursor) = cursor {
+        note(&format!("there may be more: --cursor {cursor}"));
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Parses a cursor into a position in the spool. The file stores positions as `i64`, so larger values are invalid.
+fn place_in(cursor: &str) -> Option<u64> {
+    cursor.parse().ok().filter(|place| i64::try_from(*place).is_ok())
+}
+
+/// The error for a drain that a store error has interrupted, with the counts so far.
+fn cut_short(error: StoreError, sent: u64, waiting: u64) -> CliError {
+    let mut error = CliError::from(error);
+    error.message = format!(
+        "{}\n{sent} drained; {waiting} still wait in the spool, and none is lost",
+        plain(&error.message)
+    );
+    error
+}
+
+async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCode, CliError> {
+    #[derive(Serialize)]
+    struct DrainedOut {
+        drained: u64,
+        set_aside: u64,
+        left: u64,
+        for_other_stores: u64,
+    }
+    let settings = StoreSettings::resolve(&context.layers)?;
+    let missing = settings.missing_file();
+    let store = setup::open_store(&settings)?;
+    let before = spool.rest(&store.address())?;
+    let to_do = before.waiting > 0 || all && !before.others.is_empty();
+    if let Some(file) = missing.filter(|_| to_do) {
+        note(&format!("creating the store {}", file.display()));
+    }
+    let client = Client::new(Arc::clone(&store));
+    client.set_spool(Some(spool.clone()));
+    let ended = loop {
+        match client.drain_with_refusal(None, all).await {
+            Err(DrainError::Busy) => tokio::time::sleep(LOOK_EVERY).await,
+            ended => break ended,
+        }
+    };
+    let rest = spool.rest(&store.address())?;
+    let waits = |rest: &SpoolRest| {
+        rest.waiting + if all { rest.others.iter().map(|(_, jobs)| jobs).sum() } else { 0 }
+    };
+    let (Drained { sent, set_aside, .. }, held) = match ended {
+        Ok(drained) => drained,
+        Err(DrainError::Spool(error)) => return Err(error.into()),
+        Err(DrainError::Busy) => (Drained::default(), None),
+        Err(DrainError::Store(error)) => {
+            // The jobs that were sent are those that no longer wait, minus the refused ones.
+            let left = waits(&before).saturating_sub(waits(&rest));
+            let sent = left.saturating_sub(rest.aside.saturating_sub(before.aside));
+            return Err(cut_short(error, sent, waits(&rest)));
+        }
+    };
+    if let Some(error) = held {
+        return Err(cut_short(error, sent, waits(&rest)));
+    }
+    let others = rest.others.iter().map(|(_, jobs)| jobs).sum();
+    context.out.answer(
+        &DrainedOut { drained: sent, set_aside, left: rest.waiting, for_other_stores: others },
+        &format!("{sent} drained"),
+    );
+    for (other, jobs) in &rest.others {
+        note(&format!(
+            "{jobs} wait for {}: name that store with --store, or use --all if it is this store at an old address",
+            plain(other)
+        ));
+    }
+    if rest.aside > 0 {
+        note(&format!("the store refused {}: hourhand spool list shows why", rest.aside));
+    }
+    Ok(if rest.aside > 0 { ExitCode::Failed } else { ExitCode::Done })
+}
+
+fn delete(
+    context: &mut Context,
+    spool: &Spool,
+    ids: &[JobId],
+    queue: Option<&Name>,
+    waiting: bool,
+) -> Result<ExitCode, CliError> {
+    let mut answers = Vec::with_capacity(ids.len());
+    let mut worst = ExitCode::Done;
+    for id in ids {
+        let (result, code, message) = match spool.delete(queue.map(Name::as_str), id.as_str(), waiting)? {
+            SpoolDeleted::Deleted(_) => ("deleted", ExitCode::Done, format!("{id} deleted")),
+            SpoolDeleted::NotFound => {
+                ("not_found", ExitCode::NotFound, format!("there is no job {id} in the spool"))
+            }
+            SpoolDeleted::Waiting => (
+                "conflict",
+                ExitCode::Conflict,
+                format!("{id} still waits for the store: --waiting deletes it too"),
+            ),
+            SpoolDeleted::Ambiguous(queues) => (
+                "ambiguous",
+                ExitCode::Conflict,
+                format!("{id} is in several queues: name the queue, one of {}", queues.join(", ")),
+            ),
+        };
+        worst = worst.max(code);
+        answers.push(json!({ "id": id.as_str(), "result": result }));
+        match (context.out.json(), code) {
+            (false, ExitCode::Done) => context.out.line(&message),
+            (_, ExitCode::Done) => {}
+            _ => note(&format!("error: {message}")),
+        }
+    }
+    if context.out.json() {
+        context.out.value(&answers);
+    }
+    Ok(worst)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_out_of_range_is_refused() {
+        assert_eq!(place_in("0"), Some(0));
+        assert_eq!(place_in("9223372036854775807"), Some(u64::MAX / 2));
+        for text in ["9223372036854775808", "18446744073709551615", "18446744073709551616", "-1", "x", ""] {
+            assert_eq!(place_in(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! `state`: lists, reads, sets and deletes the state of handlers.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use clap::Subcommand;
+use hourhand_core::effects::{BucketSeen, StateEntry, StateValue, reserved_for};
+use hourhand_core::names::Name;
+use hourhand_store::{HandlerState, Page, StoreError};
+use serde::Serialize;
+use serde_json::json;
+
+use super::listing;
+use crate::context::Context;
+use crate::input::payload;
+use crate::print::confirm::confirm;
+use crate::print::output::note;
+use crate::print::show::bytes_shown;
+use crate::print::table::Table;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+
+/// Commands of `state`.
+#[derive(Debug, Subcommand)]
+pub enum StateCommand {
+    /// List all buckets, or the entries of one
+    List {
+        /// Name of the bucket
+        bucket: Option<Name>,
+    },
+    /// Print the value of an entry, byte for byte
+    Get {
+        /// Name of the bucket
+        bucket: Name,
+        /// Key of the entry
+        key: String,
+    },
+    /// Set an entry, and replace its old value
+    Set {
+        /// Name of the bucket
+        bucket: Name,
+        /// Key of the entry
+        key: String,
+        /// Value of the entry: text, @FILE or - for stdin
+        #[arg(value_name = "VALUE|@FILE|-", allow_hyphen_values = true)]
+        value: OsString,
+    },
+    /// Delete an entry, or a whole bucket
+    ///
+    /// For a whole bucket, the command asks for confirmation. It deletes nothing if the bucket gains entries meanwhile.
+    Delete {
+        /// Name of the bucket
+        bucket: Name,
+        /// Key of the entry [default: the whole bucket]
+        key: Option<String>,
+        /// Do not ask for confirmation before deleting a whole bucket
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// An entry in JSON. A value that is not text is `value_base64`.
+#[derive(Debug, Serialize)]
+struct EntryOut<'a> {
+    bucket: &'a str,
+    key: &'a str,
+    #[serde(flatten)]
+    value: ValueOut<'a>,
+    version: u64,
+}
+
+#[derive(Debug, Serialize)]
+enum ValueOut<'a> {
+    #[serde(rename = "value")]
+    Text(&'a str),
+    #[serde(rename = "value_base64")]
+    Bytes(String),
+}
+
+impl<'a> EntryOut<'a> {
+    fn new(bucket: &'a Name, key: &'a str, found: &'a StateValue) -> Self {
+        let value = match std::str::from_utf8(&found.value) {
+            Ok(text) => ValueOut::Text(text),
+            Err(_) => ValueOut::Bytes(BASE64.encode(&found.value)),
+        };
+        Self { bucket: bucket.as_str(), key, value, version: found.version }
+    }
+}
+
+/// Runs `state`.
+pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, CliError> {
+    if let StateCommand::List { bucket: Some(bucket) }
+    | StateCommand::Get { bucket, .. }
+    | StateCommand::Set { bucket, .. }
+    | StateCommand::Delete { bucket, .. } = command
+        && let Some(purpose) = reserved_for(bucket)
+    {
+        let command = if purpose == "releases" { "deploy list" } else { "dashboard" };
+        return Err(CliError::usage(format!(
+            "expected a bucket of handlers, got {bucket}, which is reserved for {purpose}: `hourhand {command}` shows them"
+        )));
+    }
+    // Setting an entry may be the first write, so it creates a missing store.
+    let sets = matches!(command, StateCommand::Set { .. });
+    let store = if sets { context.store_or_new()? } else { context.store()? };
+    match command {
+        StateCommand::List { bucket: None } => list_buckets(context, &*store).await?,
+        StateCommand::List { bucket: Some(bucket) } => list_entries(context, &*store, bucket).await?,
+        StateCommand::Get { bucket, key } => get(context, &*store, bucket, key).await?,
+        StateCommand::Set { bucket, key, value } => {
+            let value = payload::read(Some(value), None)?;
+            let unsure = |error| CliError::unsure(error, &entry_named(bucket, key), "set");
+            let version = store.set_state(bucket, key, &value).await.map_err(unsure)?;
+            context.out.answer(
+                &EntryOut::new(bucket, key, &StateValue { value, version }),
+                &format!("{} set", entry_named(bucket, key)),
+            );
+        }
+        StateCommand::Delete { bucket, key: Some(key), .. } => {
+            let unsure = |error| CliError::unsure(error, &entry_named(bucket, key), "deleted");
+            if !store.delete_state(bucket, key).await.map_err(unsure)? {
+                return Err(missing(bucket, key));
+            }
+            say_deleted(context, bucket, 1);
+        }
+        StateCommand::Delete { bucket, key: None, yes } => {
+            empty(context, &*store, bucket, *yes).await?;
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+fn entry_named(bucket: &Name, key: &str) -> String {
+    format!("{key:?} in bucket {bucket}")
+}
+
+fn missing(bucket: &Name, key: &str) -> CliError {
+    CliError::not_found(format!("there is no {}", entry_named(bucket, key)))
+}
+
+/// Reads all pages.
+async fn all<T>(
+    mut page: impl AsyncFnMut(Option<String>) -> Result<Page<T>, StoreError>,
+) -> Result<Vec<T>, StoreError> {
+    let (mut items, mut cursor) = (Vec::new(), None);
+    loop {
+        let next = page(cursor).await?;
+        items.extend(next.items);
+        if next.cursor.is_none() {
+            return Ok(items);
+        }
+        cursor = next.cursor;
+    }
+}
+
+async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result<(), CliError> {
+    #[derive(Serialize)]
+    struct BucketOut {
+        bucket: Name,
+        entries: u64,
+        bytes: u64,
+    }
+    let mut buckets = all(async |cursor| store.buckets(cursor).await).await?;
+    buckets.retain(|seen| reserved_for(&seen.bucket).is_none());
+    if context.out.json() {
+        let out = |BucketSeen { bucket, entries, bytes }| BucketOut { bucket, entries, bytes };
+        listing::whole(context, buckets.into_iter().map(out).collect());
+        return Ok(());
+    }
+    let mut table = Table::new(&["bucket", "entries", "bytes"]);
+    for seen in buckets {
+        table.row([seen.bucket.to_string(), seen.entries.to_string(), seen.bytes.to_string()]);
+    }
+    table.print(&mut context.out, "no state yet");
+    Ok(())
+}
+
+async fn list_entries(
+    context: &mut Context,
+    store: &dyn HandlerState,
+    bucket: &Name,
+) -> Result<(), CliError> {
+    // Two pages may have the same entry.
+    let entries = all(async |cursor| store.state_page(bucket, cursor).await).await?;
+    let entries: BTreeMap<String, StateValue> =
+        entries.into_iter().map(|StateEntry { key, found }| (key, found)).collect();
+    if entries.is_empty() {
+        return Err(no_bucket(bucket));
+    }
+    if context.out.json() {
+        let items = entries.iter().map(|(key, found)| EntryOut::new(bucket, key, found)).collect();
+        listing::whole(context, items);
+        return Ok(());
+    }
+    let mut table = Table::new(&["key", "version", "value"]);
+    for (key, found) in &entries {
+        table.row([key.clone(), found.version.to_string(), bytes_shown(&found.value)]);
+    }
+    table.print(&mut context.out, "");
+    Ok(())
+}
+
+fn no_bucket(bucket: &Name) -> CliError {
+    CliError::not_found(format!("bucket {bucket} is empty"))
+}
+
+/// Prints a value byte for byte, or as text on a terminal.
+async fn get(
+    context: &mut Context,
+    store: &dyn HandlerState,
+    bucket: &Name,
+    key: &str,
+) -> Result<(), CliError> {
+    let mut found = store.read_state(bucket, &[key.to_owned()]).await?;
+    let Some(found) = found.values.pop().flatten() else { return Err(missing(bucket, key)) };
+    if context.out.json() {
+        context.out.value(&EntryOut::new(bucket, key, &found));
+    } else if context.out.columns().is_some() {
+        context.out.line(&bytes_shown(&found.value));
+    } else {
+        context.out.bytes(&found.value);
+    }
+    Ok(())
+}
+
+/// Deletes a whole bucket. Asks first unless `yes`.
+async fn empty(
+    context: &mut Context,
+    store: &dyn HandlerState,
+    bucket: &Name,
+    yes: bool,
+) -> Result<(), CliError> {
+    let held = store.read_state(bucket, &[]).await?;
+    if held.entries == 0 {
+        return Err(no_bucket(bucket));
+    }
+    if !yes {
+        let question = format!("delete the {} entries in bucket {bucket}? [y/N] ", held.entries);
+        confirm("state delete", async || Ok(question)).await?;
+        let entries = store.read_state(bucket, &[]).await?.entries;
+        if entries > held.entries {
+            return Err(CliError::conflict(format!(
+                "bucket {bucket} has {entries} entries now: nothing was deleted. Run the command again"
+            )));
+        }
+    }
+    let mut deleted = 0;
+    loop {
+        let (count, more) = store.empty_bucket(bucket).await.map_err(|error| {
+            if deleted > 0 {
+                note(&format!("entries deleted before the store failed: {deleted}"));
+            }
+            CliError::unsure(error, "more entries", "deleted")
+        })?;
+        deleted += count;
+        if !more {
+            break;
+        }
+    }
+    say_deleted(context, bucket, deleted);
+    Ok(())
+}
+
+fn say_deleted(context: &mut Context, bucket: &Name, deleted: u64) {
+    let answer = json!({ "bucket": bucket.as_str(), "deleted": deleted });
+    context.out.answer(&answer, &format!("{deleted} deleted"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_is_not_text_is_base64() {
+        let bucket = Name::new("b").expect("a name");
+        let json = |value: &'static [u8]| {
+            let found = StateValue { value: value.into(), version: 7 };
+            serde_json::to_string(&EntryOut::new(&bucket, "k", &found)).expect("serialises")
+        };
+        assert_eq!(json(b"1"), r#"{"bucket":"b","key":"k","value":"1","version":7}"#);
+        assert_eq!(json(b"\xff"), r#"{"bucket":"b","key":"k","value_base64":"/w==","version":7}"#);
+    }
+}

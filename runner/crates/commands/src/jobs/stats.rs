@@ -1,0 +1,54 @@
+//! `stats`: counts of all queues, the runners, and the problems.
+
+use serde::Serialize;
+
+use super::queue::queue_table;
+use crate::context::Context;
+use crate::print::output::note;
+use crate::print::problems::ProblemsOut;
+use crate::runners::runner::runner_table;
+use hourhand_admin::json::stats_out::{StatsOut, by_attention};
+use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+
+#[derive(Serialize)]
+struct Answer<'a> {
+    #[serde(flatten)]
+    stats: &'a StatsOut<'a>,
+    #[serde(flatten)]
+    problems: &'a ProblemsOut,
+}
+
+/// Runs `stats`.
+pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+    let (verdict, seen) = Verdicts::once(context.store()?).await?;
+    let mut counts = seen.counts.clone();
+    by_attention(&mut counts, &seen.sessions);
+    let (stats, problems) =
+        (StatsOut::new(&counts, &seen.sessions, &seen.reports), ProblemsOut::new(&verdict));
+    if context.out.json() {
+        context.out.value(&Answer { stats: &stats, problems: &problems });
+    } else {
+        queue_table(&mut context.out, &stats);
+        if stats.more_queues {
+            context.out.line(
+                "some queues without waiting, running or dead jobs are left out: hourhand queue list shows all",
+            );
+        }
+        if !stats.runners.is_empty() {
+            context.out.line("");
+        }
+        runner_table(&mut context.out, &stats.runners, &stats.differences);
+        if !problems.problems.is_empty() {
+            context.out.line("");
+        }
+        problems.print(&mut context.out);
+    }
+    if stats.quarantined > 0 {
+        note(&format!(
+            "warning: {} index entries name no job and are in quarantine: hourhand doctor lists them with their queues",
+            stats.quarantined
+        ));
+    }
+    Ok(ExitCode::Done)
+}

@@ -1,0 +1,56 @@
+//! Trying handlers without a store: builds projects, loads their modules through a registry like a runner, and runs
+//! jobs on them. So manifests, limits and errors are those of a runner. State and answers come from fixtures.
+
+pub mod content;
+pub mod databases;
+pub mod http_answers;
+pub mod load;
+pub mod project;
+pub mod released;
+pub mod report;
+pub mod sql_answers;
+pub mod state;
+pub mod trial;
+
+/// `text` on one line, cut after `max` characters.
+pub fn brief(text: &str, max: usize) -> String {
+    let text = crate::print::output::plain(text);
+    match text.char_indices().nth(max) {
+        Some((end, _)) => format!("{}... ({} characters)", &text[..end], text.chars().count()),
+        None => text,
+    }
+}
+
+/// A duration in units: `250ms`, `15s`, `1h30m`.
+pub fn span(ms: u64) -> String {
+    let mut rest = ms;
+    let mut text = String::new();
+    for (unit, name) in [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")] {
+        if rest >= unit {
+            text.push_str(&format!("{}{name}", rest / unit));
+            rest %= unit;
+        }
+    }
+    if text.is_empty() { "0ms".to_owned() } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_reads_back() {
+        for (ms, text) in
+            [(0, "0ms"), (250, "250ms"), (15_000, "15s"), (5_400_000, "1h30m"), (61_001, "1m1s1ms")]
+        {
+            assert_eq!(span(ms), text);
+            assert_eq!(hourhand_util::units::duration_ms(text), Ok(ms));
+        }
+    }
+
+    #[test]
+    fn a_long_text_is_cut_and_says_so() {
+        assert_eq!(brief("a\nb", 10), "a\\nb");
+        assert_eq!(brief(&"é".repeat(12), 4), "éééé... (12 characters)");
+    }
+}

@@ -1,0 +1,205 @@
+//! What answers the statements of a trial: real databases that are rolled back, or the answers of a case.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use clap::Args;
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{Reason, RunEnd, capped};
+use hourhand_sandbox::JobLog;
+use hourhand_sql::rules::{STATEMENTS_MAX, after_failure, ignored_failure, too_many_statements};
+use hourhand_sql::{
+    Access, Address, Attempt, Bounds, CallError, Control, Databases, Dialect, Grant, Peer, Rows, Settings,
+    Statement, UrlSource,
+};
+use parking_lot::Mutex;
+
+use super::brief;
+use super::load::LoadedHandlers;
+use super::sql_answers::{self, SqlAnswer, one_line};
+use crate::context::Context;
+use crate::print::output::note;
+use hourhand_admin::operate::exit::{CliError, flag};
+
+const FLAG: &str = "--database";
+/// The variable with the values of the flag, one on each line.
+pub const DATABASES_VARIABLE: &str = "HOURHAND_TRIAL_DATABASES";
+/// The most bytes that are kept of a statement.
+const STATEMENT_BYTES_MAX: usize = 64 << 10;
+/// The most characters of a statement in an error.
+const STATEMENT_SHOWN_MAX: usize = 200;
+
+/// The flag that names real databases.
+#[derive(Debug, Args)]
+pub struct DatabaseArgs {
+    /// Send statements to this database, and roll them back. Without =URL, the URL comes from hourhand.toml. May be given
+    /// several times
+    #[arg(long, value_name = "NAME[=URL]", env = DATABASES_VARIABLE, hide_env_values = true, value_delimiter = '\n')]
+    database: Vec<String>,
+}
+
+/// The databases that `--database` names.
+pub struct RealDatabases {
+    settings: BTreeMap<Name, Arc<Settings>>,
+    pools: Arc<Databases>,
+}
+
+impl DatabaseArgs {
+    /// Reads the flag of a command whose argument is `path`. No error quotes a URL.
+    ///
+    /// # Errors
+    /// When a name or a URL is wrong.
+    pub fn read(&self, context: &Context, path: &Path) -> Result<RealDatabases, CliError> {
+        if !self.database.is_empty() && path.to_string_lossy().contains("://") {
+            return Err(flag(FLAG, "expected NAME=URL, got a space before the URL"));
+        }
+        let mut all = BTreeMap::new();
+        for text in self.database.iter().filter(|text| !text.is_empty()) {
+            let settings =
+                settings(text, &context.layers.operator().databases).map_err(|why| flag(FLAG, &why))?;
+            if let Some(twice) = all.insert(settings.name.clone(), Arc::new(settings)) {
+                return Err(flag(FLAG, &format!("expected each database once, got {} twice", twice.name)));
+            }
+        }
+        Ok(RealDatabases { settings: all, pools: Arc::default() })
+    }
+}
+
+fn settings(text: &str, of_operator: &BTreeMap<Name, Arc<Settings>>) -> Result<Settings, String> {
+    let (name, url) = text.split_once('=').map_or((text, None), |(name, url)| (name, Some(url)));
+    let name = Name::new(name).map_err(|_| "expected NAME or NAME=URL, such as shop=sqlite:shop.db")?;
+    let url = url.map(Address::parse).transpose().map_err(|why| format!("{name}: {why}"))?;
+    let settings = match (url.map(|url| UrlSource::Given(Box::new(url))), of_operator.get(&name)) {
+        (Some(url), None) => Settings::new(name, url),
+        (Some(url), Some(known)) => Settings { url, ..Settings::clone(known) },
+        (None, Some(known)) => Settings::clone(known),
+        (None, None) => return Err(format!("expected {name}=URL, or [databases.{name}] in hourhand.toml")),
+    };
+    Ok(Settings { receipts: false, ..settings })
+}
+
+impl RealDatabases {
+    /// Checks that a handler may use each database, and that it answers.
+    ///
+    /// # Errors
+    /// When one of them does not.
+    pub async fn check(&self, loaded: &LoadedHandlers) -> Result<(), CliError> {
+        for (name, settings) in &self.settings {
+            let grants = loaded.handlers().flat_map(|handler| &handler.grants.sql);
+            let Some(access) = grants.filter(|grant| grant.name == *name).map(|grant| grant.access).max()
+            else {
+                return Err(flag(
+                    FLAG,
+                    &format!("expected a database that the manifest's allow.sql grants, got {name}"),
+                ));
+            };
+            let unavailable = |why| CliError::failed(format!("database {name} is unavailable: {why}"));
+            self.pools.get(settings).check(access).await.map_err(|trouble| unavailable(trouble.message))?;
+            note(&format!(
+                "using the database {name} at {}, and rolling back",
+                settings.address().map_err(unavailable)?
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The databases of one trial.
+pub(super) struct TrialDatabases {
+    real: BTreeMap<Name, Arc<Settings>>,
+    rehearsal: Attempt,
+    log: Arc<JobLog>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` outside of a test case.
+    answers: Option<Vec<SqlAnswer>>,
+    statements: Vec<String>,
+    count: u32,
+    /// The error of an answer that has spoiled the transaction, and its database.
+    spoiled_by: Option<(String, Name)>,
+    is_ended: bool,
+}
+
+impl TrialDatabases {
+    pub(super) fn new(real: &RealDatabases, answers: Option<Vec<SqlAnswer>>, log: &Arc<JobLog>) -> Self {
+        Self {
+            real: real.settings.clone(),
+            rehearsal: Attempt::rehearsal(Arc::clone(&real.pools)),
+            log: Arc::clone(log),
+            state: Mutex::new(State { answers, ..State::default() }),
+        }
+    }
+
+    /// Rolls back. Returns the statements, and the end of the run: a failure if it could not have committed.
+    pub(super) async fn end(&self, end: RunEnd) -> (Vec<String>, RunEnd) {
+        let why = self.rehearsal.roll_back().await;
+        let State { statements, spoiled_by, is_ended, .. } = std::mem::take(&mut *self.state.lock());
+        let why =
+            why.or(spoiled_by.map(|(error, name)| format!("database {name}: {}", ignored_failure(&error))));
+        let end = match why.filter(|_| is_ended || matches!(end, RunEnd::Completed(_))) {
+            Some(why) => RunEnd::Failed {
+                reason: Reason::Error,
+                message: self.log.scrub().marked(&why),
+                after_ms: None,
+            },
+            None => end,
+        };
+        (statements, end)
+    }
+
+    /// Answers without a database, by the rules of a real attempt.
+    fn answer(&self, grant: &Grant, statement: Statement<'_>, state: &mut State) -> Result<Rows, CallError> {
+        if state.count > STATEMENTS_MAX {
+            return Err(CallError::Limit(too_many_statements()));
+        }
+        // The dialects differ only in rare forms of comments.
+        let control = statement.control(Dialect::Postgres, grant.access).map_err(CallError::Invalid)?;
+        let is_write = grant.access == Access::Write;
+        if let Some((error, _)) =
+            state.spoiled_by.as_ref().filter(|_| is_write && control != Control::RollbackToSavepoint)
+        {
+            return Err(CallError::Invalid(after_failure(error)));
+        }
+        let answer = match &mut state.answers {
+            Some(answers) => sql_answers::take(answers, grant, statement),
+            None => Err(format!("add {FLAG} {}=URL", grant.name)),
+        };
+        let rows = answer.unwrap_or_else(|why| {
+            let text = brief(&self.log.scrub().marked(&one_line(statement.text)), STATEMENT_SHOWN_MAX);
+            let message = format!("nothing answers the statement \"{text}\": {why}");
+            self.log.note(&message);
+            Err(CallError::Invalid(message))
+        })?;
+        state.spoiled_by.take_if(|_| is_write);
+        Ok(rows)
+    }
+}
+
+#[async_trait]
+impl Peer for TrialDatabases {
+    async fn run(&self, grant: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError> {
+        let settings = {
+            let state = &mut *self.state.lock();
+            state.count += 1;
+            if state.count <= STATEMENTS_MAX {
+                state.statements.push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));
+            }
+            let Some(settings) = self.real.get(&grant.name) else {
+                let answer = self.answer(grant, statement, state);
+                if let (Err(error), Access::Write) = (&answer, grant.access) {
+                    state.spoiled_by.get_or_insert_with(|| (error.to_string(), grant.name.clone()));
+                }
+                return answer;
+            };
+            Some(Arc::clone(settings))
+        };
+        let answer = self.rehearsal.run(&Grant { settings, ..grant.clone() }, statement, bounds).await;
+        self.state.lock().is_ended = answer == Err(CallError::Ends);
+        answer
+    }
+}

@@ -1,0 +1,209 @@
+//! Loads modules like a runner, with their manifests: through a registry, from a temporary handlers directory.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::{Operator, OperatorSettings};
+use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook, served_stem};
+use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Format, Proxy, Sandbox, SandboxConfig};
+use tempfile::TempDir;
+
+use crate::context::Context;
+use hourhand_admin::config;
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::setup;
+
+/// A module and its manifest.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Artifact {
+    /// The module's file.
+    pub module: PathBuf,
+    /// The manifest's file.
+    pub manifest: Option<PathBuf>,
+}
+
+impl Artifact {
+    /// A module with the manifest of the same name in `folder`, if there is one. A candidate may use the stable version's.
+    pub fn with_manifest_in(module: PathBuf, folder: &Path) -> Self {
+        let stem = module.file_stem().unwrap_or_default().to_string_lossy();
+        let manifests = [&stem, served_stem(&stem)].map(|stem| folder.join(format!("{stem}.toml")));
+        // A dangling symlink is an error, not a missing manifest.
+        let is_there = |file: &PathBuf| file.symlink_metadata().is_ok_and(|file| !file.is_dir());
+        Self { module, manifest: manifests.into_iter().find(is_there) }
+    }
+
+    /// The name of its file without the extension.
+    pub fn stem(&self) -> String {
+        self.module.file_stem().unwrap_or_default().to_string_lossy().into_owned()
+    }
+}
+
+/// Handlers that were loaded for this command.
+pub struct LoadedHandlers {
+    /// The sandbox that runs them.
+    pub sandbox: Arc<Sandbox>,
+    snapshot: Arc<Snapshot>,
+    _registry: Registry,
+    _dir: TempDir,
+}
+
+impl LoadedHandlers {
+    /// Loads these modules.
+    ///
+    /// # Errors
+    /// When one of them does not load, with the reason for each.
+    pub async fn load(context: &Context, artifacts: &[Artifact]) -> Result<Self, CliError> {
+        let operator = setup::operator_for_tests(context.layers.operator())?;
+        Self::load_with(context, operator, artifacts).await
+    }
+
+    /// Loads a module for the replay of a journal. Secrets may be missing on this machine.
+    ///
+    /// # Errors
+    /// When it does not load.
+    pub(crate) async fn load_for_replay(context: &Context, artifact: &Artifact) -> Result<Self, CliError> {
+        let mut operator = setup::operator_for_replays(context.layers.operator());
+        if config::DeploySettings::resolve(&context.layers)?.is_from_store() {
+            operator = operator.for_releases();
+        }
+        Self::load_with(context, operator, std::slice::from_ref(artifact)).await
+    }
+
+    async fn load_with(
+        context: &Context,
+        operator: Operator,
+        artifacts: &[Artifact],
+    ) -> Result<Self, CliError> {
+        let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+        let dir =
+            tempfile::tempdir().map_err(|e| CliError::failed(format!("cannot create a directory: {e}")))?;
+        let mut sources = BTreeMap::new();
+        for artifact in artifacts {
+            // A candidate that is named alone takes the place of its stable version.
+            let stem = artifact.stem();
+            let stem = if artifacts.len() == 1 { served_stem(&stem) } else { &stem };
+            sources.insert(place(artifact, stem, dir.path())?, &artifact.module);
+        }
+        let settings = context.layers.operator();
+        // A replay sends nothing, and may lack the file with the proxy's password as it lacks other secrets.
+        let proxy = if operator.stands_in { None } else { config::proxy::resolve(&context.layers)? };
+        let config =
+            RegistryConfig { operator: Arc::new(operator), ..RegistryConfig::new(dir.path().to_owned()) };
+        let (registry, sandbox) = load(config, cache_dir, settings, proxy).await?;
+        let snapshot = registry.snapshot();
+        let broken = snapshot.files.iter().filter(|file| file.status == Status::Broken);
+        let problems: Vec<String> = broken
+            .map(|file| {
+                let shown = sources.get(&file.file).unwrap_or(&&file.file).display().to_string();
+                format!("{shown}: {}", file.error.as_deref().unwrap_or("it does not load"))
+            })
+            .collect();
+        if !problems.is_empty() {
+            // Removes the path of the temporary directory from the messages: it means nothing to the user.
+            let place = format!("{}/", dir.path().display());
+            return Err(CliError::usage(problems.join("\n").replace(&place, "")));
+        }
+        Ok(Self { sandbox, snapshot, _registry: registry, _dir: dir })
+    }
+
+    /// All handlers.
+    pub fn handlers(&self) -> impl Iterator<Item = &Arc<Handler>> {
+        self.snapshot.handlers.values()
+    }
+
+    /// The handler of a kind, or the only handler.
+    ///
+    /// # Errors
+    /// When there is no handler for the kind, or several without a kind.
+    pub fn handler(&self, kind: Option<&Name>) -> Result<&Arc<Handler>, String> {
+        let handlers = &self.snapshot.handlers;
+        let all = || handlers.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
+        match kind {
+            Some(kind) => handlers
+                .get(kind)
+                .ok_or_else(|| format!("no handler serves {kind}: served kinds are {}", all())),
+            None if handlers.len() == 1 => Ok(handlers.values().next().expect("there is one")),
+            None => Err(format!("expected a kind, as there are several: {}", all())),
+        }
+    }
+}
+
+/// Loads a handlers directory like a runner, and waits until all modules are loaded.
+///
+/// # Errors
+/// When the sandbox cannot start, or the directory cannot be read.
+pub async fn load(
+    config: RegistryConfig,
+    cache_dir: Option<PathBuf>,
+    settings: &OperatorSettings,
+    proxy: Option<Proxy>,
+) -> Result<(Registry, Arc<Sandbox>), CliError> {
+    let sandbox = sandbox(cache_dir, settings, proxy)?;
+    let registry = Registry::start(config, Arc::clone(&sandbox));
+    let registry = registry.map_err(|error| CliError::failed(error.to_string()))?;
+    registry.settled().await;
+    Ok((registry, sandbox))
+}
+
+/// A sandbox for one job at a time, which shares compiled code with the runners of this machine.
+///
+/// # Errors
+/// When it cannot start.
+pub fn sandbox(
+    cache_dir: Option<PathBuf>,
+    settings: &OperatorSettings,
+    proxy: Option<Proxy>,
+) -> Result<Arc<Sandbox>, CliError> {
+    let memory_bytes_max = setup::memory_bytes_max(settings);
+    // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
+    let memory_bytes_total =
+        SandboxConfig::default().memory_bytes_total.max(BACKGROUND_MEMORY_PART * memory_bytes_max);
+    let sandbox = SandboxConfig {
+        concurrency: 1,
+        memory_bytes_max,
+        memory_bytes_total,
+        cache_dir,
+        proxy,
+        ..SandboxConfig::default()
+    };
+    Sandbox::new(sandbox).map_err(|error| CliError::failed(error.to_string()))
+}
+
+/// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits
+/// before it loads a recent file, which may be incomplete. Returns the module's copy.
+fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliError> {
+    let format = check_module(&artifact.module)?;
+    let files = [(Some(&artifact.module), format.extension()), (artifact.manifest.as_ref(), "toml")];
+    for (source, extension) in files {
+        let Some(source) = source else { continue };
+        let target = dir.join(format!("{stem}.{extension}"));
+        let placed = fs::copy(source, &target).and_then(|_| {
+            let file = File::options().write(true).open(&target)?;
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(86_400))
+        });
+        placed.map_err(|error| CliError::usage(format!("cannot read {}: {error}", source.display())))?;
+    }
+    Ok(dir.join(format.file_name(stem)))
+}
+
+/// The format of a module file. Refuses files that a runner would ignore.
+///
+/// # Errors
+/// When it is not a file, or has another name than a module.
+pub fn check_module(file: &Path) -> Result<Format, CliError> {
+    let shown = file.display();
+    let facts =
+        fs::metadata(file).map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
+    if !facts.is_file() {
+        return Err(CliError::usage(format!("cannot read {shown}: not a file")));
+    }
+    Format::of_file(file).filter(|format| *format != Format::Webhook || is_webhook(file)).ok_or_else(|| {
+        CliError::usage(format!(
+            "{shown}: runners load only *.wasm, *.sql and *.toml with [webhook], and no file whose name starts with a dot"
+        ))
+    })
+}

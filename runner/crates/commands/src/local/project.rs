@@ -1,0 +1,316 @@
+//! Builds the project of a handler, and finds its modules.
+//!
+//! A project is a Rust crate or workspace (`Cargo.toml`), an npm project (`package.json` with `scripts.build`), or has
+//! a script `build.sh`. A directory with `.sql` handlers or webhooks is a project that needs no build.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+
+use hourhand_handlers::is_webhook;
+use hourhand_sandbox::Format;
+use serde_json::Value;
+
+pub use self::stop::BuildStop;
+use self::stop::wait_and_reap;
+use super::load::Artifact;
+
+mod stop;
+
+/// Directories in which npm projects and scripts leave their modules.
+const OUTPUT_FOLDERS: [&str; 3] = ["", "dist", "build"];
+/// Describes a project directory, for error messages.
+pub const WHAT_IS_ONE: &str = "a directory with a Cargo.toml, a package.json with a build script, or a build.sh, or with NAME.sql and NAME.toml, or with a NAME.toml that has [webhook]";
+
+/// Builds call `handler snapshot` of this binary. It is read once: after an upgrade, Linux appends "(deleted)".
+static BINARY: LazyLock<Option<PathBuf>> =
+    LazyLock::new(|| crate::binary::launcher().or_else(|| std::env::current_exe().ok()));
+
+/// How a project is built.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tool {
+    Cargo,
+    Npm,
+    Script,
+    /// `.sql` handlers and webhooks are only copied.
+    Copy,
+}
+
+/// A directory that can be built.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Project {
+    /// The directory.
+    pub dir: PathBuf,
+    tool: Tool,
+}
+
+/// Why a build failed.
+#[derive(Debug, thiserror::Error)]
+pub enum BuildError {
+    /// The tool ran and failed.
+    #[error("{tool} failed ({status}): see its output above")]
+    Failed {
+        /// The tool.
+        tool: String,
+        /// Its exit status.
+        status: std::process::ExitStatus,
+    },
+    /// The build of an npm project failed, and its packages are not installed.
+    #[error("npm failed, and {0} has no node_modules: run `npm ci` there")]
+    NotInstalled(String),
+    /// The tool could not start.
+    #[error("cannot run {tool}: {error}")]
+    NoTool {
+        /// The tool.
+        tool: String,
+        /// The error.
+        error: std::io::Error,
+    },
+    /// The build made no module.
+    #[error("{0}")]
+    NoModule(String),
+    /// The build was stopped.
+    #[error("the build was stopped")]
+    Stopped,
+}
+
+impl Project {
+    /// The project in this directory, if there is one.
+    pub fn find(dir: &Path) -> Option<Self> {
+        let tool = if dir.join("Cargo.toml").is_file() {
+            Tool::Cargo
+        } else if has_npm_build(dir) {
+            Tool::Npm
+        } else if dir.join("build.sh").is_file() {
+            Tool::Script
+        } else if !native_handlers_in(dir).is_empty() {
+            Tool::Copy
+        } else {
+            return None;
+        };
+        Some(Self { dir: dir.to_owned(), tool })
+    }
+
+    /// Its name in messages.
+    pub fn name(&self) -> String {
+        let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
+        dir.file_name().map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned())
+    }
+
+    /// The name of its build tool in messages.
+    pub fn tool_name(&self) -> &'static str {
+        match self.tool {
+            Tool::Cargo => "cargo",
+            Tool::Npm => "npm",
+            Tool::Script => "build.sh",
+            Tool::Copy => "no compiler",
+        }
+    }
+
+    /// Builds the project and returns its modules. The tool's output goes to stderr.
+    ///
+    /// # Errors
+    /// [`BuildError`].
+    pub fn build(&self, stop: &BuildStop) -> Result<Vec<Artifact>, BuildError> {
+        let artifacts = match self.tool {
+            Tool::Cargo => self.cargo(stop)?,
+            Tool::Npm => self.run(stop, Command::new("npm").args(["run", "--silent", "build"]))?,
+            Tool::Script => self.run(stop, Command::new("sh").arg("build.sh"))?,
+            Tool::Copy => native_handlers_in(&self.dir),
+        };
+        if artifacts.is_empty() {
+            return Err(BuildError::NoModule(self.no_module()));
+        }
+        Ok(artifacts)
+    }
+
+    fn no_module(&self) -> String {
+        match self.tool {
+            Tool::Cargo => format!(
+                "{}: the build made no module: the crate needs crate-type = [\"cdylib\"], or must be a program",
+                self.dir.display()
+            ),
+            Tool::Npm | Tool::Script => {
+                format!("{}: no *.wasm in it, nor in its dist or build", self.dir.display())
+            }
+            Tool::Copy => {
+                format!("{}: no NAME.sql with a NAME.toml in it, and no webhook", self.dir.display())
+            }
+        }
+    }
+
+    fn cargo(&self, stop: &BuildStop) -> Result<Vec<Artifact>, BuildError> {
+        let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        command.args(["build", "--release", "--target", "wasm32-wasip1"]);
+        command.arg("--message-format=json-render-diagnostics").stdout(Stdio::piped());
+        let mut found = BTreeSet::new();
+        let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
+        self.wait(stop, &mut command, |child| {
+            let Some(stdout) = child.stdout.take() else { return };
+            // Other lines are output of build scripts.
+            for line in BufReader::new(stdout).lines().map_while(Result::ok) {
+                if let Ok(message) = serde_json::from_str::<Value>(&line) {
+                    found.extend(modules_of(&message, &dir));
+                }
+            }
+        })?;
+        Ok(found.into_iter().collect())
+    }
+
+    fn run(&self, stop: &BuildStop, command: &mut Command) -> Result<Vec<Artifact>, BuildError> {
+        // stdout is for the answer of this command.
+        command.stdout(std::io::stderr());
+        command.envs(BINARY.iter().map(|binary| ("HOURHAND_BIN", binary)));
+        let lacks_packages = self.tool == Tool::Npm && !self.dir.join("node_modules").exists();
+        match self.wait(stop, command, |_| {}) {
+            Err(BuildError::Failed { .. }) if lacks_packages => Err(BuildError::NotInstalled(self.name())),
+            ended => ended.map(|()| self.modules_beside()),
+        }
+    }
+
+    fn wait(
+        &self,
+        stop: &BuildStop,
+        command: &mut Command,
+        meanwhile: impl FnOnce(&mut Child),
+    ) -> Result<(), BuildError> {
+        let tool = command.get_program().to_string_lossy().into_owned();
+        command.current_dir(&self.dir).stdin(Stdio::null());
+        let child = stop.spawn(command).map_err(|error| BuildError::NoTool { tool: tool.clone(), error })?;
+        let Some(mut child) = child else { return Err(BuildError::Stopped) };
+        meanwhile(&mut child);
+        let status = wait_and_reap(&mut child, stop)
+            .map_err(|error| BuildError::NoTool { tool: tool.clone(), error })?;
+        match status {
+            _ if stop.is_stopped() => Err(BuildError::Stopped),
+            status if status.success() => Ok(()),
+            status => Err(BuildError::Failed { tool, status }),
+        }
+    }
+
+    fn modules_beside(&self) -> Vec<Artifact> {
+        OUTPUT_FOLDERS
+            .iter()
+            .flat_map(|folder| modules_in(Format::Wasm, &self.dir.join(folder), &self.dir))
+            .collect()
+    }
+}
+
+fn has_npm_build(dir: &Path) -> bool {
+    let text = std::fs::read(dir.join("package.json")).ok();
+    let package = text.and_then(|text| serde_json::from_slice::<Value>(&text).ok());
+    package.is_some_and(|package| package["scripts"]["build"].is_string())
+}
+
+/// The modules in a message of cargo, if it is about a handler below `dir`.
+fn modules_of(message: &Value, dir: &Path) -> Vec<Artifact> {
+    let strings = |value: &Value| -> Vec<String> {
+        value.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
+    };
+    let kinds = strings(&message["target"]["kind"]);
+    let is_handler = kinds.iter().any(|kind| kind == "cdylib" || kind == "bin");
+    let manifest = Path::new(message["manifest_path"].as_str().unwrap_or_default());
+    let manifest_dir = manifest.parent().unwrap_or(dir);
+    let ours = manifest_dir.canonicalize().is_ok_and(|found| found.starts_with(dir));
+    if message["reason"] != "compiler-artifact" || !is_handler || !ours {
+        return Vec::new();
+    }
+    let files = strings(&message["filenames"]).into_iter().map(PathBuf::from);
+    let modules = files.filter(|file| file.extension().is_some_and(|extension| extension == "wasm"));
+    modules.map(|module| Artifact::with_manifest_in(module, manifest_dir)).collect()
+}
+
+/// The `.sql` files in `dir` that have a manifest, and the webhooks. Other files, such as a schema, are no handlers.
+fn native_handlers_in(dir: &Path) -> Vec<Artifact> {
+    let scripts = modules_in(Format::Sql, dir, dir).into_iter().filter(|it| it.manifest.is_some());
+    scripts
+        .chain(modules_in(Format::Webhook, dir, dir).into_iter().filter(|it| is_webhook(&it.module)))
+        .collect()
+}
+
+/// The modules in `folder`, with their manifests in `manifests`.
+fn modules_in(format: Format, folder: &Path, manifests: &Path) -> Vec<Artifact> {
+    let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
+    let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
+    let is_module = |file: &PathBuf| Format::of_file(file) == Some(format) && file.is_file();
+    let mut modules: Vec<Artifact> =
+        files.filter(is_module).map(|module| Artifact::with_manifest_in(module, manifests)).collect();
+    modules.sort();
+    modules
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_project_is_known_by_its_files() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let tool = || Project::find(dir.path()).map(|project| project.tool);
+        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("a file");
+        assert_eq!(tool(), None);
+        write("build.sh", "");
+        assert_eq!(tool(), Some(Tool::Script));
+        write("package.json", "{\"scripts\":{\"test\":\"x\"}}");
+        assert_eq!(tool(), Some(Tool::Script), "it has no build script");
+        write("package.json", "{\"scripts\":{\"build\":\"x\"}}");
+        assert_eq!(tool(), Some(Tool::Npm));
+        write("Cargo.toml", "");
+        assert_eq!(tool(), Some(Tool::Cargo));
+    }
+
+    #[test]
+    fn only_modules_of_handlers_below_the_folder_are_taken() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let dir = dir.path().canonicalize().expect("a path");
+        fs::write(dir.join("greet.toml"), "").expect("a manifest");
+        let message = |kind: &str, manifest: &Path| {
+            json!({
+                "reason": "compiler-artifact", "manifest_path": manifest, "target": {"kind": [kind]},
+                "filenames": ["/t/greet.wasm", "/t/greet.d"]
+            })
+        };
+        let ours = dir.join("Cargo.toml");
+        let artifact = Artifact { module: "/t/greet.wasm".into(), manifest: Some(dir.join("greet.toml")) };
+        assert_eq!(modules_of(&message("cdylib", &ours), &dir), std::slice::from_ref(&artifact));
+        assert_eq!(modules_of(&message("bin", &ours), &dir), [artifact]);
+        assert_eq!(modules_of(&message("rlib", &ours), &dir), []);
+        assert_eq!(modules_of(&message("cdylib", Path::new("/elsewhere/Cargo.toml")), &dir), []);
+        assert_eq!(modules_of(&json!({"reason": "build-finished"}), &dir), []);
+    }
+
+    #[test]
+    fn a_build_is_stopped_with_all_that_it_started() {
+        let dir = tempfile::tempdir().expect("a folder");
+        fs::write(dir.path().join("build.sh"), "sleep 1000 & echo $! > child\nwait\n").expect("a script");
+        let project = Project::find(dir.path()).expect("a project");
+        let stop = BuildStop::default();
+        let building = {
+            let stop = stop.clone();
+            std::thread::spawn(move || project.build(&stop))
+        };
+        let child: i32 = loop {
+            let text = fs::read_to_string(dir.path().join("child")).unwrap_or_default();
+            match text.strip_suffix('\n') {
+                Some(pid) => break pid.parse().expect("a pid"),
+                None => std::thread::sleep(std::time::Duration::from_millis(5)),
+            }
+        };
+        stop.stop();
+        let ended = building.join().expect("no panic");
+        assert!(matches!(ended, Err(BuildError::Stopped)), "{ended:?}");
+        // The child is an orphan now, so init reaps it. Waits until it is gone or a zombie.
+        let stat = PathBuf::from(format!("/proc/{child}/stat"));
+        while fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z ")) {
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+        let again = Project::find(dir.path()).expect("a project").build(&stop);
+        assert!(matches!(again, Err(BuildError::Stopped)), "{again:?}");
+    }
+}

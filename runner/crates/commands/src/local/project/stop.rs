@@ -1,0 +1,99 @@
+//! Stops a build with all its processes.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// How long a stopped build may take to end before it is killed.
+const BUILD_GRACE: Duration = Duration::from_secs(3);
+
+/// Stops the running build, and prevents new ones.
+#[derive(Debug, Clone, Default)]
+pub struct BuildStop(Arc<Mutex<Stopping>>);
+
+#[derive(Debug, Default)]
+struct Stopping {
+    stopped: bool,
+    /// The process group of the running build.
+    group: Option<i32>,
+}
+
+impl BuildStop {
+    /// Stops the running build with all its processes, and prevents new builds. Kills it after [`BUILD_GRACE`].
+    pub fn stop(&self) {
+        let mut stopping = self.0.lock();
+        stopping.stopped = true;
+        let Some(group) = stopping.group else { return };
+        signal(group, libc::SIGTERM);
+        drop(stopping);
+        let builds = self.clone();
+        let kill = move || {
+            std::thread::sleep(BUILD_GRACE);
+            if builds.0.lock().group == Some(group) {
+                signal(group, libc::SIGKILL);
+            }
+        };
+        // If the thread cannot start, the build gets only SIGTERM.
+        let _ = std::thread::Builder::new().name("dev-kill".to_owned()).spawn(kill);
+    }
+
+    /// Whether builds are stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.0.lock().stopped
+    }
+
+    /// Starts a process in its own group, unless builds are stopped.
+    pub(super) fn spawn(&self, command: &mut Command) -> std::io::Result<Option<Child>> {
+        let mut stopping = self.0.lock();
+        if stopping.stopped {
+            return Ok(None);
+        }
+        let child = command.process_group(0).spawn()?;
+        stopping.group = i32::try_from(child.id()).ok();
+        Ok(Some(child))
+    }
+
+    /// Forgets the group of a build that has ended. Must be called before the process is reaped, as its id may be
+    /// reused after that.
+    fn ended(&self) {
+        self.0.lock().group = None;
+    }
+}
+
+fn signal(group: i32, signal: i32) {
+    // SAFETY: kill() has no memory effects. The group is that of our own child, which is not reaped yet.
+    #[allow(unsafe_code, reason = "the standard library signals no groups")]
+    unsafe {
+        libc::kill(-group, signal);
+    }
+}
+
+/// Waits until the process has ended, forgets its group, and only then reaps it.
+pub(super) fn wait_and_reap(
+    child: &mut Child,
+    stop: &BuildStop,
+) -> std::io::Result<std::process::ExitStatus> {
+    let mut info = std::mem::MaybeUninit::<libc::siginfo_t>::uninit();
+    loop {
+        // SAFETY: the pointer is to a siginfo_t of ours, which the call fills; WNOWAIT leaves the child to be waited
+        // for.
+        #[allow(unsafe_code, reason = "the standard library cannot wait without reaping")]
+        let waited = unsafe {
+            libc::waitid(libc::P_PID, child.id(), info.as_mut_ptr(), libc::WEXITED | libc::WNOWAIT)
+        };
+        if waited == 0 || std::io::Error::last_os_error().kind() != std::io::ErrorKind::Interrupted {
+            break;
+        }
+    }
+    if stop.is_stopped()
+        && let Ok(group) = i32::try_from(child.id())
+    {
+        // Kills processes that the build has left behind.
+        signal(group, libc::SIGKILL);
+    }
+    stop.ended();
+    child.wait()
+}

@@ -1,0 +1,194 @@
+//! Answers to statements from a test case, in place of a database.
+
+use hourhand_core::names::Name;
+use hourhand_sql::{CallError, DbError, Grant, Rows, Statement, Value};
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use super::content::{self, BASE64};
+
+/// TOML has no null, so it is written as a table with this key.
+const NULL: &str = "$null";
+/// The key of a table with an array of the database. Other arrays are JSON.
+const ARRAY: &str = "$array";
+/// The key under which `toml` passes a date or a time.
+const TOML_TIME: &str = "$__toml_private_datetime";
+
+/// A table `[[sql]]`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AnswerTable {
+    database: Option<Name>,
+    statement: String,
+    parameters: Option<Vec<Json>>,
+    columns: Option<Vec<String>>,
+    rows: Option<Vec<Vec<Json>>>,
+    changed: Option<u64>,
+    last_id: Option<u64>,
+    error: Option<ErrorTable>,
+    times: Option<u32>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ErrorTable {
+    sqlstate: String,
+    message: String,
+    #[serde(default)]
+    code: u32,
+    constraint: Option<String>,
+}
+
+/// A checked answer.
+#[derive(Debug, Clone)]
+pub struct SqlAnswer {
+    /// Any database if `None`.
+    database: Option<Name>,
+    statement: String,
+    /// Any parameters if `None`.
+    parameters: Option<Vec<Value>>,
+    reply: Result<Rows, DbError>,
+    /// How many more statements get this answer; all if `None`.
+    left: Option<u32>,
+}
+
+/// Checks the tables `[[sql]]` of a case.
+///
+/// # Errors
+/// When an answer is wrong.
+pub fn read(tables: &[Json]) -> Result<Vec<SqlAnswer>, String> {
+    let read = |(at, table): (usize, &Json)| {
+        let table = AnswerTable::deserialize(table).map_err(|error| error.to_string());
+        table.and_then(SqlAnswer::new).map_err(|error| format!("sql answer {}: {error}", at + 1))
+    };
+    tables.iter().enumerate().map(read).collect()
+}
+
+/// The first answer that fits the statement and is not used up.
+///
+/// # Errors
+/// Why none fits. The message has no parameter.
+pub(super) fn take(
+    answers: &mut [SqlAnswer],
+    grant: &Grant,
+    statement: Statement<'_>,
+) -> Result<Result<Rows, CallError>, String> {
+    let (text, mut nearest) = (one_line(statement.text), None);
+    for (number, answer) in (1..).zip(answers) {
+        if answer.database.as_ref().is_some_and(|name| *name != grant.name) || !fits(&answer.statement, &text)
+        {
+            continue;
+        }
+        let why_not = match answer.other_parameter(statement.parameters) {
+            Some(place) => format!("parameter {} differs from that of answer {number}", place + 1),
+            None if answer.left == Some(0) => format!("answer {number} is used up"),
+            None => {
+                answer.left = answer.left.map(|left| left - 1);
+                return Ok(answer.reply.clone().map_err(CallError::Failed));
+            }
+        };
+        nearest.get_or_insert(why_not);
+    }
+    Err(nearest.unwrap_or_else(|| format!("add an answer [[sql]], or --database {}=URL", grant.name)))
+}
+
+/// A statement with one space in place of each run of white space.
+pub fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Whether a statement is the expected one, whose `*` at the end matches any text. Both come from [`one_line`].
+pub fn fits(expected: &str, statement: &str) -> bool {
+    expected.strip_suffix('*').map_or(expected == statement, |start| statement.starts_with(start))
+}
+
+impl SqlAnswer {
+    fn new(table: AnswerTable) -> Result<Self, String> {
+        let AnswerTable { database, statement, parameters, columns, rows, changed, last_id, error, times } =
+            table;
+        let has_answer = columns.is_some() || rows.is_some() || changed.is_some() || last_id.is_some();
+        let reply = match error {
+            None if has_answer => {
+                let (columns, rows) = (columns.unwrap_or_default(), rows.unwrap_or_default());
+                if let Some(row) = rows.iter().find(|row| row.len() != columns.len()) {
+                    let (expected, got) = (columns.len(), row.len());
+                    return Err(format!(
+                        "rows: expected a value for each of the {expected} columns, got {got}"
+                    ));
+                }
+                let values = values("rows", &rows.concat())?;
+                let columns = columns.into_iter().map(|name| (name, String::new())).collect();
+                Ok(Rows { columns, values, changed: changed.unwrap_or(0), last_id })
+            }
+            Some(ErrorTable { sqlstate, message, code, constraint }) if !has_answer => {
+                if sqlstate.len() != 5 {
+                    return Err(format!(
+                        "sqlstate: expected five characters, such as 23505, got {sqlstate:?}"
+                    ));
+                }
+                if ["40001", "40P01"].contains(&&*sqlstate) {
+                    return Err(format!(
+                        "sqlstate: expected an error that handlers see, got {sqlstate}: the runner reruns such a job"
+                    ));
+                }
+                Err(DbError { sqlstate, code, message, constraint })
+            }
+            _ => {
+                return Err("expected either error, or some of columns, rows, changed and last_id".to_owned());
+            }
+        };
+        let parameters = parameters.map(|parameters| values("parameters", &parameters)).transpose()?;
+        Ok(Self { database, statement: one_line(&statement), parameters, reply, left: times })
+    }
+
+    /// The place of the first parameter that differs.
+    fn other_parameter(&self, got: &[Value]) -> Option<usize> {
+        let expected = self.parameters.as_ref()?;
+        (0..expected.len().max(got.len())).find(|place| match (expected.get(*place), got.get(*place)) {
+            (Some(expected), Some(got)) => !is_same(expected, got),
+            _ => true,
+        })
+    }
+}
+
+/// Whether two values are equal, whatever their types in the database: 1 and 1.0 are, and so are two arrays.
+fn is_same(one: &Value, other: &Value) -> bool {
+    let json = |value: &Value| match value {
+        Value::Integer(number) => Some(json!(number)),
+        Value::Real(number) => Some(json!(number)),
+        Value::Json(text) => serde_json::from_str(text).ok(),
+        Value::Texts(texts) => Some(json!(texts)),
+        Value::Null | Value::Boolean(_) | Value::Text(_) | Value::Bytes(_) => None,
+    };
+    one == other || json(one).zip(json(other)).is_some_and(|(one, other)| content::same(&one, &other))
+}
+
+fn values(key: &str, values: &[Json]) -> Result<Vec<Value>, String> {
+    values.iter().map(value).collect::<Result<_, _>>().map_err(|error| format!("{key}: {error}"))
+}
+
+fn value(json: &Json) -> Result<Value, String> {
+    let element = |json: &Json| match value(json)? {
+        Value::Null => Ok(None),
+        Value::Text(text) => Ok(Some(text)),
+        _ => Err(format!("expected texts in {ARRAY}, got {json}")),
+    };
+    Ok(match (json, content::only_entry(json).map(|(key, value)| (key.as_str(), value))) {
+        (_, Some((NULL, Json::Bool(true)))) => Value::Null,
+        (_, Some((BASE64, Json::String(text)))) => Value::Bytes(content::from_base64(text)?.into()),
+        (_, Some((ARRAY, Json::Array(all)))) => {
+            Value::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
+        }
+        (Json::String(text), _) | (_, Some((TOML_TIME, Json::String(text)))) => Value::Text(text.clone()),
+        (_, Some((NULL | BASE64 | ARRAY, _))) | (Json::Null, _) => {
+            return Err(format!(
+                "expected a value, {{ \"{NULL}\" = true }}, {{ \"{BASE64}\" = \"...\" }} or {{ \"{ARRAY}\" = [...] }}, got {json}"
+            ));
+        }
+        (Json::Bool(value), _) => Value::Boolean(*value),
+        (Json::Number(number), _) => {
+            number.as_i64().map_or_else(|| Value::Real(number.as_f64().unwrap_or_default()), Value::Integer)
+        }
+        (Json::Array(_) | Json::Object(_), _) => Value::Json(json.to_string()),
+    })
+}

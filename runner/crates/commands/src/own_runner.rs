@@ -1,0 +1,79 @@
+//! A runner that a command starts for itself in this process, with the command's settings.
+
+use std::sync::Arc;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::{Registry, Status};
+
+use super::runners::run::code_of;
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::operate::exit::CliError;
+use hourhand_engine::{Runner, RunnerEvents, RunnerHandle};
+
+/// A runner in this process. Dropping it stops the runner, and waits until it has ended.
+pub struct OwnRunner {
+    /// Its purpose, for error messages.
+    what: &'static str,
+    kind: Option<Name>,
+    runner: RunnerHandle,
+}
+
+impl OwnRunner {
+    /// Starts the runner. If `kind` is given, the runner is ready only once it serves that kind.
+    ///
+    /// # Errors
+    /// When its thread cannot start.
+    pub fn start(
+        what: &'static str,
+        settings: RunSettings,
+        kind: Option<&Name>,
+        events: Option<Arc<dyn RunnerEvents>>,
+    ) -> Result<Self, CliError> {
+        let runner = Runner::new(settings).with_events(events).without_warnings().start();
+        let runner = runner
+            .map_err(|error| CliError::failed(format!("cannot make a runner for {what}: {error:#}")))?;
+        Ok(Self { what, kind: kind.cloned(), runner })
+    }
+
+    /// Waits until the runner is ready and serves its kind. Returns its handler registry.
+    ///
+    /// # Errors
+    /// When the runner ends first, or its handler does not load.
+    pub async fn ready(&mut self) -> Result<Registry, CliError> {
+        let what = self.what;
+        let Some(parts) = self.runner.ready().await else {
+            // `end` returns the reason why it ended.
+            return Err(CliError::failed(format!("the runner for {what} ended before it served")));
+        };
+        if let Some(kind) = &self.kind {
+            let served = serves(&parts.registry, kind).await;
+            served.map_err(|problem| {
+                CliError::failed(format!("the handler of {what} does not load: {problem}"))
+            })?;
+        }
+        Ok(parts.registry)
+    }
+
+    /// Stops the runner as SIGTERM would, and waits until it has ended.
+    ///
+    /// # Errors
+    /// When the runner failed.
+    pub async fn end(self) -> Result<(), CliError> {
+        let Self { what, mut runner, .. } = self;
+        runner.stop();
+        let ended = tokio::task::spawn_blocking(move || runner.wait()).await;
+        code_of(ended.map_err(|error| CliError::failed(format!("the runner for {what}: {error}")))?).map(drop)
+    }
+}
+
+/// Waits until the module is loaded.
+async fn serves(registry: &Registry, kind: &Name) -> Result<(), String> {
+    registry.settled().await;
+    let snapshot = registry.snapshot();
+    let file = snapshot.files.iter().find(|file| file.kind == kind.as_str());
+    match file.map(|file| (file.status, &file.error)) {
+        Some((Status::Active, _)) => Ok(()),
+        Some((_, Some(error))) => Err(error.clone()),
+        _ => Err("it was not found".to_owned()),
+    }
+}

@@ -1,0 +1,7 @@
+//! Prints answers and questions.
+
+pub(crate) mod confirm;
+pub mod output;
+pub(crate) mod problems;
+pub mod show;
+pub mod table;

@@ -1,0 +1,26 @@
+//! Asks for confirmation before a deletion.
+
+use std::io::{BufRead, IsTerminal, Write};
+
+use hourhand_admin::operate::exit::CliError;
+
+/// Asks on the terminal. Without a terminal the command needs `--yes`.
+///
+/// # Errors
+/// When the answer is no, or there is no terminal.
+pub(crate) async fn confirm(
+    command: &str,
+    question: impl AsyncFnOnce() -> Result<String, CliError>,
+) -> Result<(), CliError> {
+    if !std::io::stdin().is_terminal() {
+        return Err(CliError::usage(format!("{command}: expected --yes, as there is no terminal to ask")));
+    }
+    let (question, mut stderr) = (question().await?, std::io::stderr());
+    let asked = stderr.write_all(question.as_bytes()).and_then(|()| stderr.flush());
+    let mut answer = String::new();
+    let read = asked.and_then(|()| std::io::stdin().lock().read_line(&mut answer));
+    if read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes") {
+        return Ok(());
+    }
+    Err(CliError::failed("nothing was deleted"))
+}

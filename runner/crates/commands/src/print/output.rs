@@ -1,0 +1,250 @@
+//! Output: the answer of a command goes to stdout, everything else to stderr.
+//!
+//! A closed stdout (`| head -1`) is no error: the rest is dropped, and the command keeps its exit code. Any other
+//! failure to write the answer is exit code 1. Nothing here panics.
+//!
+//! Pipes and files get every byte unchanged. For terminals, control characters are escaped.
+
+use std::borrow::Cow;
+use std::ffi::OsString;
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::os::fd::AsRawFd;
+
+use hourhand_util::terminal::{escaped, escaped_json};
+use serde::Serialize;
+
+use hourhand_admin::config::store::redacted;
+use hourhand_admin::observe::telemetry;
+use hourhand_admin::operate::exit::CliError;
+
+/// The answer of a command, on its way to stdout.
+pub struct Out {
+    answer: Box<dyn Write + Send>,
+    /// The first error in writing.
+    broken: Option<io::Error>,
+    json: bool,
+    /// Width of the terminal; `None` for a pipe or a file.
+    columns: Option<usize>,
+    /// The file descriptor to poll for a closed reader.
+    watched: Option<i32>,
+}
+
+impl Out {
+    /// Writes to stdout.
+    pub fn stdout(json: bool) -> Self {
+        let stdout = io::stdout();
+        let columns = stdout.is_terminal().then(|| {
+            terminal_size::terminal_size_of(&stdout)
+                .map_or(80, |(terminal_size::Width(w), _)| usize::from(w.max(20)))
+        });
+        // stdout itself would write line by line.
+        let watched = Some(stdout.as_raw_fd());
+        let answer = Box::new(BufWriter::with_capacity(64 << 10, stdout));
+        Self { answer, broken: None, json, columns, watched }
+    }
+
+    /// Whether the answer is JSON.
+    pub fn json(&self) -> bool {
+        self.json
+    }
+
+    /// Width of the terminal; `None` for a pipe or a file.
+    pub(crate) fn columns(&self) -> Option<usize> {
+        self.columns
+    }
+
+    /// Writes bytes, escaped for a terminal.
+    pub fn bytes(&mut self, bytes: &[u8]) {
+        let text = self.columns.map(|_| String::from_utf8_lossy(bytes));
+        let shown = text.as_deref().map(|text| if self.json { escaped_json(text) } else { escaped(text) });
+        let bytes = shown.as_deref().map_or(bytes, str::as_bytes);
+        if self.broken.is_none()
+            && let Err(error) = self.answer.write_all(bytes)
+        {
+            self.broken = Some(error);
+        }
+    }
+
+    /// Writes a line.
+    pub fn line(&mut self, text: &str) {
+        self.bytes(text.as_bytes());
+        self.bytes(b"\n");
+    }
+
+    /// Writes a value as one line of JSON.
+    pub fn value(&mut self, value: &impl Serialize) {
+        match serde_json::to_string(value) {
+            Ok(text) => self.line(&text),
+            Err(error) => self.broken = Some(error.into()),
+        }
+    }
+
+    /// Writes an answer: `value` as one line of JSON, or else `text` as a line.
+    pub fn answer(&mut self, value: &impl Serialize, text: &str) {
+        if self.json { self.value(value) } else { self.line(text) }
+    }
+
+    /// Flushes what was written so far.
+    pub fn flush(&mut self) {
+        if self.broken.is_none()
+            && let Err(error) = self.answer.flush()
+        {
+            self.broken = Some(error);
+        }
+    }
+
+    /// Whether stdout has failed or its reader has closed it, so that a long command may stop.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.broken.is_some() || self.watched.is_some_and(has_no_reader)
+    }
+
+    /// Flushes the rest.
+    ///
+    /// # Errors
+    /// When the answer could not be written. A broken pipe is no error.
+    pub fn finish(&mut self) -> Result<(), CliError> {
+        self.flush();
+        match self.broken.take() {
+            Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                Err(CliError::failed(format!("cannot write the answer: {error}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether the other end of a pipe, socket or terminal is closed. Never blocks.
+fn has_no_reader(fd: i32) -> bool {
+    let mut asked = libc::pollfd { fd, events: 0, revents: 0 };
+    // SAFETY: poll() gets one valid pollfd that outlives the call, and its count.
+    #[allow(unsafe_code, reason = "the standard library does not poll")]
+    let answered = unsafe { libc::poll(&raw mut asked, 1, 0) };
+    answered == 1 && asked.revents & (libc::POLLERR | libc::POLLHUP) != 0
+}
+
+/// Writes a line to stderr. A closed stderr is no error.
+pub fn note(text: &str) {
+    let _ = writeln!(io::stderr().lock(), "{}", for_stderr(text));
+}
+
+/// Text for stderr, escaped for a terminal.
+fn for_stderr(text: &str) -> Cow<'_, str> {
+    if io::stderr().is_terminal() { escaped(text) } else { Cow::Borrowed(text) }
+}
+
+/// Prints help, or what is wrong with `args`. A closed output is no error.
+pub fn explain(message: &clap::Error, args: &[OsString]) {
+    let is_unsafe = |arg: &OsString| matches!(escaped(&arg.to_string_lossy()), Cow::Owned(_));
+    let is_escaped = io::stderr().is_terminal() && args.iter().any(is_unsafe);
+    let urls: Vec<&str> =
+        args.iter().filter_map(|arg| arg.to_str()).filter(|arg| arg.contains("://")).collect();
+    let _ = if message.use_stderr() && (is_escaped || !urls.is_empty()) {
+        // The message quotes the arguments, so it is redacted and escaped. Colours are escape sequences too, and are left out.
+        let text =
+            urls.iter().fold(message.render().to_string(), |text, url| text.replace(url, &redacted(url)));
+        io::stderr().lock().write_all(for_stderr(&text).as_bytes())
+    } else {
+        message.print()
+    };
+}
+
+/// Prints an error to stderr, with `error:` before each line.
+pub fn complain(error: &CliError) {
+    let text: String = error.message.lines().map(|line| format!("error: {line}\n")).collect();
+    let text = for_stderr(&text);
+    if !telemetry::write_last(&text) {
+        let _ = io::stderr().lock().write_all(text.as_bytes());
+    }
+}
+
+/// `text` with all control characters escaped, so that it stays on one line.
+pub fn plain(text: &str) -> String {
+    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use super::*;
+
+    /// An answer that a test can read.
+    #[derive(Clone, Default)]
+    pub(crate) struct Captured(Arc<Mutex<Vec<u8>>>);
+
+    impl Captured {
+        pub fn text(&self) -> String {
+            String::from_utf8(self.bytes()).expect("UTF-8")
+        }
+
+        fn bytes(&self) -> Vec<u8> {
+            self.0.lock().expect("not poisoned").clone()
+        }
+    }
+
+    impl Write for Captured {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.lock().expect("not poisoned").extend_from_slice(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn captured(json: bool, columns: Option<usize>) -> (Out, Captured) {
+        let captured = Captured::default();
+        (Out { answer: Box::new(captured.clone()), broken: None, json, columns, watched: None }, captured)
+    }
+
+    struct Failing(io::ErrorKind, usize);
+
+    impl Write for Failing {
+        fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+            self.1 += 1;
+            assert!(self.1 == 1, "written to after it broke");
+            Err(self.0.into())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_reader_that_goes_away_is_no_error_and_a_full_disk_is() {
+        for (kind, fine) in [(io::ErrorKind::BrokenPipe, true), (io::ErrorKind::StorageFull, false)] {
+            let mut out = Out {
+                answer: Box::new(Failing(kind, 0)),
+                broken: None,
+                json: false,
+                columns: None,
+                watched: None,
+            };
+            out.line("a");
+            assert!(out.is_closed());
+            out.line("b");
+            assert_eq!(out.finish().is_ok(), fine);
+        }
+    }
+
+    #[test]
+    fn a_terminal_gets_no_control_characters_and_a_pipe_gets_every_byte() {
+        let bytes = b"\x1b[2J\xff\r\n";
+        let (mut pipe, seen) = captured(false, None);
+        pipe.bytes(bytes);
+        assert_eq!(seen.bytes(), bytes);
+        let (mut terminal, seen) = captured(false, Some(80));
+        terminal.bytes(bytes);
+        assert_eq!(seen.text(), "\\u{1b}[2J\u{fffd}\\r\n");
+        let (mut terminal, seen) = captured(true, Some(80));
+        terminal.value(&"\u{9b}2J\u{1b}");
+        assert_eq!(seen.text(), "\"\\u009b2J\\u001b\"\n");
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(plain("a\u{1b}[2Jé\n\t\u{9b}"), "a\\u{1b}[2Jé\\n\\t\\u{9b}");
+    }
+}

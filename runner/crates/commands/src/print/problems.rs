@@ -1,0 +1,31 @@
+//! The list of problems, as `stats` and the doctor show it.
+
+use serde::Serialize;
+
+use super::output::{Out, plain};
+use hourhand_admin::observe::verdict::{Problem, Verdict};
+
+/// The keys that both commands have.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct ProblemsOut {
+    pub(crate) problems: Vec<Problem>,
+    /// How many were left out.
+    more_problems: usize,
+}
+
+impl ProblemsOut {
+    pub(crate) fn new(verdict: &Verdict) -> Self {
+        let problems = verdict.shown().to_vec();
+        Self { more_problems: verdict.problems.len() - problems.len(), problems }
+    }
+
+    pub(crate) fn print(&self, out: &mut Out) {
+        for problem in &self.problems {
+            out.line(&format!("{}: {}", problem.state.as_str(), plain(&problem.text())));
+            out.line(&format!("  next step: {}", plain(&problem.next_step)));
+        }
+        if self.more_problems > 0 {
+            out.line(&format!("and {} more", self.more_problems));
+        }
+    }
+}

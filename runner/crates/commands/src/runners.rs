@@ -1,0 +1,11 @@
+//! Commands that start runners, watch them, or call their API.
+
+pub mod alerts;
+pub mod api;
+pub mod beside;
+pub mod dashboard;
+pub mod observe;
+pub mod run;
+pub mod runner;
+pub mod token;
+pub mod watch;

@@ -1,0 +1,53 @@
+//! `alerts test`: sends one message to the webhook, as a runner would. It needs no store.
+
+use clap::Subcommand;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::print::output::note;
+use hourhand_admin::config::AlertSettings;
+use hourhand_admin::observe::alerts::{self, Answer};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+
+/// Commands of `alerts`.
+#[derive(Debug, Subcommand)]
+pub enum AlertsCommand {
+    /// Send one message to alert_webhook, and print the receiver's answer
+    ///
+    /// The command needs no store. It exits with 1 if the receiver refuses the message.
+    Test,
+}
+
+/// Runs `alerts`.
+pub async fn run(context: &mut Context, AlertsCommand::Test: &AlertsCommand) -> Result<ExitCode, CliError> {
+    let AlertSettings { name, after, webhook, proxy } =
+        AlertSettings::resolve(&context.layers, &context.machine)?;
+    let Some(webhook) = webhook else {
+        return Err(CliError::usage(
+            "alert_webhook is not set: give this command the runner's variables and settings file, or --alert-webhook",
+        ));
+    };
+    if after.is_none() {
+        note("warning: alert_after is off, so a runner with these settings sends no alerts");
+    }
+    let has_variable = ["HTTPS_PROXY", "https_proxy"].iter().any(|name| std::env::var_os(name).is_some());
+    let (format, lacks_proxy) = (webhook.format.as_str(), has_variable && proxy.is_none());
+    let Answer { status, answer, error, .. } = alerts::test(name, webhook, proxy).await;
+    if context.out.json() {
+        let accepted = error.is_none();
+        context.out.value(&json!({"format": format, "accepted": accepted, "status": status, "answer": answer, "error": error}));
+    } else if let (None, Some(status), Some(answer)) = (&error, status, &answer) {
+        let colon = if answer.is_empty() { "" } else { ": " };
+        context.out.line(&format!(
+            "the webhook accepted a message in the format {format}, with status {status}{colon}{answer}"
+        ));
+    }
+    let Some(error) = error else { return Ok(ExitCode::Done) };
+    let error = CliError::failed(format!("the test of the webhook failed, in the format {format}: {error}"));
+    Err(match status {
+        None if lacks_proxy => {
+            error.and("HTTPS_PROXY is ignored: if only a proxy leads there, set HOURHAND_PROXY")
+        }
+        _ => error,
+    })
+}

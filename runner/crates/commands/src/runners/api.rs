@@ -1,0 +1,185 @@
+//! `api`: sends a request to the HTTP API of this machine's runner, with the user's token.
+
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use serde::Deserialize;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+
+use crate::context::Context;
+use crate::print::output::note;
+use hourhand_admin::config::http::HttpAddress;
+use hourhand_admin::config::{self, HttpSettings};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_web::api::{LocalToken, pinned, reached_here};
+
+mod listener;
+pub mod remote;
+
+/// Timeout of a request.
+const ANSWER_WITHIN: Duration = Duration::from_secs(35);
+
+/// Timeout of the request for a sign-in link.
+const LINK_WITHIN: Duration = Duration::from_secs(3);
+
+/// The answer of `POST /v1/sign-in`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct SignInLink {
+    pub path: String,
+    pub store: String,
+}
+
+/// A request.
+#[derive(Debug, Args)]
+pub struct ApiArgs {
+    /// Path, such as /readyz or /v1/jobs?state=dead
+    path: String,
+    /// Method [default: GET, or POST with a body]
+    #[arg(long, short = 'X', value_name = "METHOD")]
+    method: Option<Method>,
+    /// Body, as JSON
+    #[arg(long, short = 'd', value_name = "JSON")]
+    data: Option<String>,
+}
+
+/// Runs `api`.
+pub async fn run(context: &mut Context, args: &ApiArgs) -> Result<ExitCode, CliError> {
+    let (settings, state_dir) = config::http(&context.layers, &context.machine)?;
+    let token = token(&settings, &state_dir)?;
+    let request = request(args, token.as_deref())?;
+    let (status, body) = timeout(ANSWER_WITHIN, send(&settings, request))
+        .await
+        .map_err(|_| unavailable("the runner does not answer"))??;
+    context.out.bytes(&body);
+    if !body.ends_with(b"\n") {
+        context.out.bytes(b"\n");
+    }
+    Ok(exit_code(status))
+}
+
+fn exit_code(status: StatusCode) -> ExitCode {
+    match status {
+        status if status.is_success() => ExitCode::Done,
+        StatusCode::NOT_FOUND => ExitCode::NotFound,
+        StatusCode::CONFLICT => ExitCode::Conflict,
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => ExitCode::Unavailable,
+        status if status.is_client_error() => ExitCode::Usage,
+        _ => ExitCode::Failed,
+    }
+}
+
+/// Asks the runner on this machine for a new sign-in link. Its response also identifies its store. `None` if there is
+/// no runner, or it belongs to another user.
+pub(crate) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> Option<SignInLink> {
+    let (token, owner) = LocalToken::new(state_dir).read().ok()?;
+    if let Some(HttpAddress::Tcp(address)) = &settings.address
+        && listener::user_of(address.port()) != Some(owner)
+    {
+        return None;
+    }
+    let args = ApiArgs { path: "/v1/sign-in".to_owned(), method: Some(Method::POST), data: None };
+    let (status, body) =
+        timeout(LINK_WITHIN, send(settings, request(&args, Some(&token)).ok()?)).await.ok()?.ok()?;
+    if status.is_success() { serde_json::from_slice(&body).ok() } else { None }
+}
+
+/// The token in `HOURHAND_TOKEN`.
+pub fn given_token() -> Option<String> {
+    std::env::var("HOURHAND_TOKEN").ok().filter(|token| !token.is_empty())
+}
+
+/// The token in `HOURHAND_TOKEN`, or else the local token of the runner's user.
+/// The local token is not sent to a port on which another user's process listens.
+fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, CliError> {
+    if let Some(token) = given_token() {
+        return Ok(Some(token));
+    }
+    let file = LocalToken::new(state_dir);
+    let (token, owner) = match file.read() {
+        Ok(read) => read,
+        Err(error) => {
+            note(&format!(
+                "warning: no token: {}: {error}. Run this as the runner's user, with its state directory, or set HOURHAND_TOKEN",
+                file.path().display()
+            ));
+            return Ok(None);
+        }
+    };
+    if let Some(HttpAddress::Tcp(address)) = &settings.address
+        && let Some(other) = listener::user_of(address.port()).filter(|user| *user != owner)
+    {
+        return Err(CliError::failed(format!(
+            "a program of user {other} has port {}, and the token belongs to user {owner}: it is not sent",
+            address.port()
+        )));
+    }
+    Ok(Some(token))
+}
+
+fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, CliError> {
+    let method = args.method.clone().unwrap_or(if args.data.is_some() { Method::POST } else { Method::GET });
+    let mut request = Request::builder().method(method).uri(&args.path).header(HOST, "localhost");
+    if let Some(token) = token {
+        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+    }
+    if args.data.is_some() {
+        request = request.header(CONTENT_TYPE, "application/json");
+    }
+    let wrong =
+        |error| CliError::usage(format!("expected a path such as /v1/jobs, got {:?}: {error}", args.path));
+    if !args.path.starts_with('/') {
+        return Err(wrong("it does not begin with /".to_owned()));
+    }
+    let body = Full::new(Bytes::from(args.data.clone().unwrap_or_default()));
+    request.body(body).map_err(|error| wrong(error.to_string()))
+}
+
+async fn send(
+    settings: &HttpSettings,
+    request: Request<Full<Bytes>>,
+) -> Result<(StatusCode, Bytes), CliError> {
+    let Some(address) = &settings.address else {
+        return Err(CliError::usage("the HTTP API is off: --http says where it is"));
+    };
+    let away = |error| {
+        unavailable(&format!("no runner serves the HTTP API at {address}: {error}. --http says where it is"))
+    };
+    match address {
+        HttpAddress::Unix(path) => exchange(UnixStream::connect(path).await.map_err(away)?, request).await,
+        HttpAddress::Tcp(to) => {
+            let stream = TcpStream::connect(reached_here(*to)).await.map_err(away)?;
+            let Some(files) = &settings.tls else { return exchange(stream, request).await };
+            let tls = pinned::connector(files).map_err(CliError::usage)?;
+            let shaken = tls.connect(ServerName::from(to.ip()), stream).await.map_err(|error| {
+                unavailable(&format!("{error}: does {address} have the certificate in http_cert?"))
+            });
+            exchange(shaken?, request).await
+        }
+    }
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<Full<Bytes>>,
+) -> Result<(StatusCode, Bytes), CliError> {
+    let failed = |error: hyper::Error| unavailable(&format!("the HTTP API does not answer: {error}"));
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
+    tokio::spawn(connection);
+    let response = sender.send_request(request).await.map_err(failed)?;
+    let status = response.status();
+    Ok((status, response.into_body().collect().await.map_err(failed)?.to_bytes()))
+}
+
+fn unavailable(message: &str) -> CliError {
+    CliError { code: ExitCode::Unavailable, message: message.to_owned() }
+}

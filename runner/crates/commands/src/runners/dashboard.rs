@@ -1,0 +1,94 @@
+//! `dashboard`: prints a link to the dashboard of this machine's runner, or serves one without running jobs.
+
+use std::io::{self, IsTerminal};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::Arc;
+
+use hourhand_store::store_view::StoreView;
+
+use super::api::sign_in_link;
+use super::beside::Beside;
+use crate::context::{Context, store_flags};
+use crate::print::output::note;
+use crate::stop::Stop;
+use hourhand_admin::config::http::HttpAddress;
+use hourhand_admin::config::{self, HttpSettings, StoreSettings};
+use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_client::Client;
+use hourhand_web::api::access::sign_in::mark_of;
+use hourhand_web::api::{Api, Certificate, LocalToken, reached_here};
+use hourhand_web::dashboard;
+
+/// Port 0 on localhost: the system picks a free port.
+pub const ANY_PORT: HttpAddress = HttpAddress::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
+
+/// Runs `dashboard`.
+pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+    let (settings, state_dir) = config::http(&context.layers, &context.machine)?;
+    let retention = config::retention(&context.layers)?;
+    let store = context.store()?;
+    let mark = mark_of(&*store);
+    if let Some(link) = sign_in_link(&settings, &state_dir).await.filter(|link| link.store == mark)
+        && let Some(url) = url_of(&settings)
+    {
+        note(&format!("the runner on this machine serves the dashboard of {}", store.describe()));
+        show(&url, &link.path);
+        return Ok(ExitCode::Done);
+    }
+    let certificate = settings.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
+    note(&format!("no runner of this user serves {}: this command does, and runs no jobs", store.describe()));
+    // Leaves the usual address to a runner, as programs enqueue there.
+    let is_named = context.layers.find("http").is_some_and(|http| http.origin.starts_with("--"));
+    let address = settings.address.clone().filter(|_| is_named).unwrap_or(ANY_PORT);
+    if let HttpAddress::Tcp(at) = &address
+        && let Err(error) = TcpListener::bind(at)
+    {
+        return Err(CliError::failed(format!(
+            "cannot listen on {at}: {error}. Without --http, a free port is used"
+        )));
+    }
+    let local = LocalToken::new(&state_dir);
+    let failed = |error| CliError::failed(format!("cannot make {}: {error}", local.path().display()));
+    local.make().map_err(failed)?;
+    let status = RunnerStatus::without_runner();
+    let deploy = config::DeploySettings::resolve(&context.layers)?;
+    let api = Arc::new(Api::new(&settings, status, local.clone(), retention, deploy, &context.machine.host));
+    let client = Client::new(Arc::clone(&store));
+    api.open(Arc::new(StoreView::new(store)), client);
+    let router = dashboard::router(&api, store_flags(&StoreSettings::resolve(&context.layers)?));
+    let mut stop = Stop::new()?;
+    let opened = |url: Option<String>| {
+        let (url, path) = (url.unwrap_or_default(), api.own_sign_in_path().unwrap_or_default());
+        show(&url, &path);
+    };
+    let requests = Beside::start("requests", |stopped| async { _ = stopped.await })?;
+    let routes = (Arc::clone(&api), router, requests.runtime.clone());
+    hourhand_web::api::serve(routes, address, certificate, opened, stop.requested()).await;
+    Ok(ExitCode::Done)
+}
+
+/// The URL of the runner on this machine.
+fn url_of(settings: &HttpSettings) -> Option<String> {
+    let Some(HttpAddress::Tcp(address)) = &settings.address else { return None };
+    let scheme = if settings.tls.is_some() { "https" } else { "http" };
+    Some(format!("{scheme}://{}", reached_here(*address)))
+}
+
+/// Prints a sign-in link for the user of this process, but only to a terminal: others might read it in a file or a log.
+pub(crate) fn announce(api: &Api, url: Option<String>) {
+    if let Some(url) = url
+        && io::stderr().is_terminal()
+        && let Some(path) = api.own_sign_in_path()
+    {
+        show(&url, &path);
+    }
+}
+
+fn show(url: &str, path: &str) {
+    if io::stderr().is_terminal() {
+        note(&format!("dashboard: {url}{path} (works once, for 5 minutes)"));
+    } else {
+        note(&format!("dashboard: {url} (in a terminal, this command prints a link that signs in)"));
+    }
+}

@@ -1,0 +1,183 @@
+//! `run --observe`: loads the handlers like a runner, claims nothing, and logs what it would have claimed beside what the
+//! fleet has claimed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::Canaries;
+use hourhand_handlers::{Registry, RegistryConfig};
+use hourhand_store::store_view::StoreView;
+use hourhand_store::{KindMinute, StoreError};
+
+use crate::context::Context;
+use crate::local::load::{load, sandbox};
+use crate::local::released;
+use crate::stop::Stop;
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::json::stats_out::is_served;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
+
+/// How often it reports. Runners report their runs every 5 s.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// Most kinds in one report.
+const KINDS_MAX: usize = 100;
+
+/// Observes until a signal.
+pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+    let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
+    settings
+        .directory()
+        .map_or(Ok(()), setup::check_handlers_dir)
+        .map_err(|e| CliError::usage(format!("{e:#}")))?;
+    if settings.queues.is_some() {
+        return Err(CliError::usage(
+            "`run --observe` compares by kind and cannot look at single queues: leave out --queues, or `queues` in the \
+             configuration"
+                .to_owned(),
+        ));
+    }
+    let store = context.store()?;
+    let mut stop = Stop::new()?;
+    let operator = Arc::new(setup::operator(&settings.operator)?);
+    let config = RegistryConfig {
+        scan_every: settings.handlers_scan,
+        events: settings.handlers_events,
+        operator,
+        ..RegistryConfig::new(settings.handlers.clone())
+    };
+    let (cache_dir, operator) = (settings.cache_dir.clone(), &settings.operator);
+    let registry = match settings.directory() {
+        Some(_) => load(config, cache_dir, operator, None).await?.0,
+        None => Registry::of_releases(config, sandbox(cache_dir, operator, None)?),
+    };
+    let mut observer =
+        Observer { settings, registry, view: StoreView::new(store), seen: BTreeMap::new(), release_ms: None };
+    if observer.settings.deploy.is_from_store() {
+        observer.follow().await?;
+    }
+    let kinds: Vec<Name> = observer.kinds().into_iter().collect();
+    let kinds: Vec<&str> = kinds.iter().map(Name::as_str).collect();
+    tracing::info!(kinds = kinds.join(","), "observing: this runner claims no jobs");
+    // Notifies a service manager that waits for readiness.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    tokio::select! {
+        () = observer.observe() => {}
+        () = stop.requested() => {}
+    }
+    Ok(ExitCode::Done)
+}
+
+struct Observer {
+    settings: RunSettings,
+    registry: Registry,
+    view: StoreView,
+    /// The run counts at the last poll, by minute, kind and version.
+    seen: BTreeMap<(u64, String, String), u64>,
+    /// The time of the release that is loaded, if the handlers come from the store.
+    release_ms: Option<u64>,
+}
+
+/// The number of jobs of one kind that the fleet has claimed, and the versions that ran them.
+#[derive(Default)]
+struct Claimed {
+    jobs: u64,
+    versions: BTreeSet<String>,
+}
+
+impl Observer {
+    async fn observe(&mut self) {
+        let mut is_first = true;
+        loop {
+            match self.look().await {
+                // The first poll only sets the baseline: earlier runs are not reported.
+                Ok(_) if is_first => is_first = false,
+                Ok(claimed) => self.report(&claimed).await,
+                Err(error) => tracing::warn!(%error, "cannot see what the fleet has claimed"),
+            }
+            tokio::time::sleep(REPORT_EVERY).await;
+            let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
+        }
+    }
+
+    /// The kinds that it would claim.
+    fn kinds(&self) -> BTreeSet<Name> {
+        let handlers = &self.registry.snapshot().handlers;
+        let is_wanted = |kind: &&Name| self.settings.kinds.as_ref().is_none_or(|only| only.contains(*kind));
+        handlers.keys().filter(is_wanted).cloned().collect()
+    }
+
+    /// The jobs that the fleet has claimed since the last poll, by kind.
+    async fn look(&mut self) -> Result<BTreeMap<String, Claimed>, StoreError> {
+        let minute = self.view.look().await?.counts.now_ms / 60_000;
+        let runs = self.view.store().runs_since(minute.saturating_sub(2)).await?;
+        let mut claimed: BTreeMap<String, Claimed> = BTreeMap::new();
+        let mut seen = BTreeMap::new();
+        for counts in runs.iter().filter(|counts| !counts.is_of_canary()) {
+            let key = (counts.minute, counts.kind.clone(), counts.handler.clone());
+            let jobs = KindMinute::runs(counts);
+            let new = jobs.saturating_sub(self.seen.get(&key).copied().unwrap_or(0));
+            if new > 0 {
+                let of_kind = claimed.entry(counts.kind.clone()).or_default();
+                of_kind.jobs += new;
+                of_kind.versions.insert(counts.handler.clone());
+            }
+            seen.insert(key, jobs);
+        }
+        self.seen = seen;
+        Ok(claimed)
+    }
+
+    /// Loads the versions that the store's record names: promotions, or the current release.
+    async fn follow(&mut self) -> Result<(), CliError> {
+        let store = self.view.store();
+        let canaries = Arc::new(Canaries::read(&store.canaries().await?.record)?);
+        self.registry.follow(Arc::clone(&canaries));
+        let release = canaries.releases.current().filter(|_| self.settings.deploy.is_from_store());
+        if let Some(release) = release.filter(|release| Some(release.at_ms) != self.release_ms) {
+            let is_read =
+                released::serve(&self.registry, &**store, &self.settings.deploy, Some(release)).await?;
+            self.release_ms = is_read.then_some(release.at_ms);
+        }
+        Ok(())
+    }
+
+    async fn report(&mut self, claimed: &BTreeMap<String, Claimed>) {
+        if let Err(error) = self.follow().await {
+            tracing::warn!(%error, "cannot follow the versions of the fleet");
+        }
+        let (snapshot, kinds) = (self.registry.snapshot(), self.kinds());
+        for (kind, Claimed { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
+            let handler = Name::new(kind).ok().filter(|kind| kinds.contains(kind));
+            let handler = handler.and_then(|kind| snapshot.handlers.get(&kind));
+            let would_claim = if handler.is_some() { jobs * u64::from(self.settings.share) / 100 } else { 0 };
+            let fleet: Vec<&str> = versions.iter().map(String::as_str).collect();
+            let here = handler.map_or("none", |handler| &handler.hash);
+            tracing::info!(
+                kind,
+                claimed = jobs,
+                would_claim,
+                version = here,
+                fleet = fleet.join(","),
+                "observed"
+            );
+        }
+        self.report_waiting(&kinds).await;
+    }
+
+    /// Logs queues with overdue jobs for which only this runner has a handler.
+    async fn report_waiting(&self, kinds: &BTreeSet<Name>) {
+        let Ok(seen) = self.view.look().await else { return };
+        for queue in seen.counts.queues.iter().filter(|queue| queue.overdue > 0 && !queue.paused) {
+            let unserved = |kind: &&Name| !is_served(kind, &seen.sessions, seen.counts.now_ms);
+            if let Some(kind) = queue.kinds.iter().filter(unserved).find(|kind| kinds.contains(kind)) {
+                tracing::info!(
+                    %kind, queue = %queue.queue, overdue = queue.overdue,
+                    "observed jobs that no other runner serves: this one would claim them"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! `runner`: lists runners.
+
+use clap::Subcommand;
+use hourhand_core::names::Name;
+use hourhand_store::Counted;
+
+use crate::context::Context;
+use crate::print::output::{Out, plain};
+use crate::print::table::Table;
+use hourhand_admin::fleet::differences::Difference;
+use hourhand_admin::json::stats_out::{RunnerOut, runners};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::queues::look;
+
+/// Commands of `runner`.
+#[derive(Debug, Subcommand)]
+pub enum RunnerCommand {
+    /// List the runners that are registered in the store
+    List,
+}
+
+/// Runs `runner`.
+pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitCode, CliError> {
+    let RunnerCommand::List = command;
+    let store = context.store()?;
+    let (counts, all) = look(&*store, Counted::None).await?;
+    let runners = runners(&all.sessions, &all.reports, counts.now_ms);
+    if context.out.json() {
+        context.out.value(&runners);
+    } else {
+        runner_table(&mut context.out, &runners.items, &runners.differences);
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Writes a table of runners, and what keeps them from serving alike.
+pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences: &[Difference]) {
+    let mut table = Table::new(&["runner", "state", "running", "held", "slots", "seen", "version", "kinds"]);
+    for runner in runners {
+        let number = |n: Option<u32>| n.map(|n| n.to_string()).unwrap_or_default();
+        let state = match (runner.live, runner.stopping) {
+            (false, _) => "silent",
+            (true, true) => "stopping",
+            (true, false) => "live",
+        };
+        let kinds: Vec<&str> = runner.kinds.iter().map(Name::as_str).collect();
+        let release = runner.release.map(|number| format!(", release {number}")).unwrap_or_default();
+        table.row([
+            runner.runner.unwrap_or(runner.session).to_owned(),
+            runner.share.map_or(state.to_owned(), |share| format!("{state}, {share} %")),
+            number(runner.running),
+            number(runner.held),
+            number(runner.concurrency),
+            runner.seen_at.clone().unwrap_or_default(),
+            format!("{}{release}", runner.version.unwrap_or_default()),
+            kinds.join(", "),
+        ]);
+    }
+    table.print(out, "no runners");
+    differences.iter().for_each(|difference| out.line(&plain(&difference.message)));
+    for runner in runners.iter().filter(|runner| runner.live) {
+        let name = runner.runner.unwrap_or(runner.session);
+        for wait in runner.database_waits.iter().filter(|wait| wait.is_unavailable()) {
+            out.line(&plain(&format!(
+                "database {} is unavailable on {name}: {}",
+                wait.database, wait.message
+            )));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::print::output::tests::captured;
+    use hourhand_admin::json::stats_out::tests::{NOW, session};
+
+    #[test]
+    fn a_runner_that_went_silent_is_shown_as_such() {
+        let sessions = [session(&["k"], 0), session(&["k"], 60_000)];
+        let (mut out, captured) = captured(false, None);
+        runner_table(&mut out, &runners(&sessions, &Default::default(), NOW).items, &[]);
+        out.flush();
+        let text = captured.text();
+        assert!(text.contains("live") && text.contains("silent"), "{text}");
+    }
+}

@@ -1,0 +1,161 @@
+//! `token`: adds, lists and revokes tokens of the HTTP API.
+
+use clap::Subcommand;
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_store::StoredToken;
+use hourhand_util::units::rfc3339;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::jobs::listing;
+use crate::print::output::note;
+use crate::print::table::Table;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_web::api::access::tokens::{NewToken, Rights, Role, StoredRecord, check_name};
+
+/// Commands of `token`.
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Add a token and print it: this is the only time that it is shown
+    Add {
+        /// Name of the token, shown on the jobs that it enqueues or changes
+        name: Name,
+        /// Roles of the token, separated by commas
+        #[arg(long, required = true, value_delimiter = ',')]
+        role: Vec<Role>,
+        /// Kinds that the token may enqueue, change and see [default: all]
+        #[arg(long, value_delimiter = ',', value_name = "A,B")]
+        kinds: Vec<Name>,
+        /// Queues that the token may use and see [default: those with the names of its kinds, or all]
+        #[arg(long, value_delimiter = ',', value_name = "A,B")]
+        queues: Vec<Name>,
+        /// Let the token read payloads, results and logs
+        #[arg(long)]
+        payloads: bool,
+    },
+    /// List the tokens, without their secrets
+    List,
+    /// Revoke a token. It stops working within a second
+    Revoke {
+        /// Name of the token
+        name: Name,
+    },
+}
+
+/// A token in the answers.
+#[derive(Debug, Serialize)]
+struct TokenOut<'a> {
+    name: &'a str,
+    #[serde(flatten)]
+    rights: Rights,
+    created_at: String,
+    created_by: String,
+}
+
+/// Runs `token`.
+pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, CliError> {
+    match command {
+        TokenCommand::Add { name, role, kinds, queues, payloads } => {
+            check_name(name).map_err(CliError::usage)?;
+            let queues = if queues.is_empty() { kinds } else { queues }.clone();
+            if role.contains(&Role::Deploy) && !queues.is_empty() {
+                return Err(CliError::usage(
+                    "a token with the role deploy replaces the handlers of all kinds and queues: leave out --kinds and --queues",
+                ));
+            }
+            let rights = Rights { roles: role.clone(), queues, kinds: kinds.clone(), payloads: *payloads };
+            let record = StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
+            let token = NewToken::new(name.clone(), record)
+                .map_err(|error| CliError::failed(format!("cannot make a token: {error}")))?;
+            let store = context.store()?;
+            let others = store.tokens().await?;
+            if !store.add_token(&token.stored).await? {
+                return Err(CliError::conflict(format!(
+                    "there is a token {name}: revoke it first, or choose another name"
+                )));
+            }
+            #[derive(Serialize)]
+            struct Added<'a> {
+                name: &'a str,
+                token: &'a str,
+            }
+            context.out.answer(&Added { name: name.as_str(), token: &token.text }, &token.text);
+            if let Some(warning) = weak_bounds(&rights, &others) {
+                note(&format!("warning: {warning}"));
+            }
+        }
+        TokenCommand::List => list(context).await?,
+        TokenCommand::Revoke { name } => {
+            if !context.store()?.revoke_token(name).await? {
+                return Err(CliError::not_found(format!("there is no token {name}")));
+            }
+            #[derive(Serialize)]
+            struct Revoked<'a> {
+                name: &'a str,
+                revoked: bool,
+            }
+            context.out.answer(&Revoked { name: name.as_str(), revoked: true }, &format!("{name} revoked"));
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Says if the bounds of a new token hold back less than one would think.
+fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
+    let starts_jobs = new.roles.iter().any(|role| matches!(role, Role::Enqueue | Role::Admin));
+    if new.kinds.is_empty() {
+        let any_kind = "this token can run every handler, because a job of any kind can go into its queues: limit that with --kinds";
+        return (starts_jobs && !new.queues.is_empty()).then(|| any_kind.to_owned());
+    }
+    others.iter().find_map(|token| {
+        let other = StoredRecord::read(token)?.rights;
+        let is_apart = !other.kinds.is_empty() && other.kinds.iter().all(|kind| !new.kinds.contains(kind));
+        let queue = other.queues.iter().find(|queue| is_apart && new.queues.contains(queue))?;
+        Some(format!(
+            "token {} uses queue {queue} for other kinds. Both share its ids, its ordering keys and its pause: \
+             to keep them apart, give each a queue of its own",
+            token.name
+        ))
+    })
+}
+
+async fn list(context: &mut Context) -> Result<(), CliError> {
+    let tokens = context.store()?.tokens().await?;
+    let mut items = Vec::with_capacity(tokens.len());
+    for token in &tokens {
+        let Some(record) = StoredRecord::read(token) else {
+            note(&format!(
+                "warning: the record of token {} is damaged, and it does not work: revoke it",
+                token.name
+            ));
+            continue;
+        };
+        let StoredRecord { rights, created_ms, created_by, .. } = record;
+        let created_at = rfc3339(created_ms);
+        items.push(TokenOut { name: token.name.as_str(), rights, created_at, created_by });
+    }
+    if context.out.json() {
+        listing::whole(context, items);
+        return Ok(());
+    }
+    let mut table = Table::new(&["name", "roles", "queues", "kinds", "payloads", "created", "by"]);
+    for item in items {
+        let roles: Vec<String> = item.rights.roles.iter().map(ToString::to_string).collect();
+        let listed = |names: &[Name]| match names {
+            [] => "all".to_owned(),
+            _ => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+        };
+        table.row([
+            item.name.to_owned(),
+            roles.join(", "),
+            listed(&item.rights.queues),
+            listed(&item.rights.kinds),
+            if item.rights.payloads { "yes" } else { "no" }.to_owned(),
+            item.created_at,
+            item.created_by,
+        ]);
+    }
+    table.print(&mut context.out, "no tokens");
+    Ok(())
+}

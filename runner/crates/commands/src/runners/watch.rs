@@ -1,0 +1,27 @@
+//! `watch`: reports what is wrong with the store and its runners, without running jobs.
+
+use std::sync::Arc;
+
+use hourhand_store::store_view::StoreView;
+
+use crate::context::Context;
+use crate::stop::Stop;
+use hourhand_admin::config::AlertSettings;
+use hourhand_admin::observe::alerts;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+
+/// Watches until a signal.
+pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+    let settings = AlertSettings::resolve(&context.layers, &context.machine)?;
+    if settings.after.is_none() {
+        return Err(CliError::usage("alert_after is off: there is nothing to watch for"));
+    }
+    let store = context.store()?;
+    let mut stop = Stop::new()?;
+    tracing::info!(store = store.describe(), webhook = settings.webhook.is_some(), "watching the store");
+    tokio::select! {
+        () = alerts::watch(settings, Arc::new(StoreView::new(store)), None) => {}
+        () = stop.requested() => {}
+    }
+    Ok(ExitCode::Done)
+}

@@ -1,0 +1,282 @@
+//! `store copy`: copies a namespace from one store into another.
+//!
+//! The only write to the source is a mark of the copy. If a runner works on the source, the copy is refused: a job could
+//! run in both stores. Jobs of lost runners are copied as if they had been reclaimed. docs/operate/copying.md has the rules.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use hourhand_core::clock::monotonic;
+use hourhand_store::maintain::copy::{self, CANARY, Past, Plan, SCHEDULE, Survey, TOKEN, Terms, Transfer};
+use hourhand_store::{Counted, ExportJobs, Maintain, Retention, Store, StoreError};
+
+use self::report::{Named, Report};
+use self::runner_watch::{RunnerWatch, has_live_runner, leases};
+use crate::context::{Context, open_or_create};
+use crate::print::output::{note, plain};
+use hourhand_admin::config::StoreSettings;
+use hourhand_admin::observe::alerts;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
+
+mod records;
+mod releases;
+mod report;
+mod runner_watch;
+
+/// How often progress is printed.
+const SAY_EVERY: Duration = Duration::from_secs(2);
+
+/// Commands of `store`.
+#[derive(Debug, Subcommand)]
+pub enum StoreCommand {
+    /// Copy a namespace into another store. Stop the runners of the source first
+    ///
+    /// The exit code is 1 if the command left something out, which it then lists. It is 4 if a runner works on the source,
+    /// or if the stores have conflicts.
+    Copy(CopyArgs),
+}
+
+/// Flags of `store copy`.
+#[derive(Debug, Args)]
+pub struct CopyArgs {
+    /// Store to copy from. Its jobs are not changed
+    #[arg(long, value_name = "URL", env = COPY_FROM, hide_env_values = true)]
+    from: String,
+    /// Store to copy into. It may have jobs of its own
+    #[arg(long, value_name = "URL", env = COPY_TO, hide_env_values = true)]
+    to: String,
+    /// Copy the journals of attempts too. They may have personal data
+    #[arg(long)]
+    journals: bool,
+    /// Print what the copy would do, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Which store wins where both have changed the same item. Without this flag, such a copy is refused
+    #[arg(long, value_name = "STORE")]
+    prefer: Option<Side>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Side {
+    Source,
+    Target,
+}
+
+/// Environment variables for the URLs of the two stores.
+pub const COPY_FROM: &str = "HOURHAND_COPY_FROM";
+pub const COPY_TO: &str = "HOURHAND_COPY_TO";
+
+/// Runs `store`.
+pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCode, CliError> {
+    let StoreCommand::Copy(args) = command;
+    let stores = open(context, args).await?;
+    let (from, to) = (&*stores.from, &*stores.to);
+    if from.address() == to.address() {
+        return Err(same_store());
+    }
+    // If the target is unavailable, nobody need wait for the check of the source.
+    to.export_source().await?;
+    let (watched, is_in_use) =
+        tokio::try_join!(RunnerWatch::start(from).await?.wait(from), has_live_runner(to))?;
+    let mut decided = decide(&stores, args, is_in_use).await?;
+    let changed = decided.plan.steps.values().filter(|step| step.takes).filter_map(|step| step.target_job());
+    let held: HashSet<u64> = changed.filter(|job| job.taken_back).map(|job| job.record).collect();
+    let is_refused = |plan: &Plan| plan.is_refused(args.prefer.is_some());
+    if !(held.is_empty() || is_in_use || args.dry_run || is_refused(&decided.plan)) {
+        // A lost runner of the target holds jobs that have gone on in the source.
+        for lease in leases(to).await?.into_iter().filter(|seen| held.contains(&seen.lease.record)) {
+            to.reclaim(&[lease], Retention::DEAD).await?;
+        }
+        decided = decide(&stores, args, is_in_use).await?;
+    }
+    if is_refused(&decided.plan) {
+        let conflicts = lines(&Report::of(&decided.plan, &[], false).left_out);
+        let way = ": make the stores agree on these, or add --prefer source or --prefer target";
+        let way = if decided.plan.is_refused(true) { "" } else { way };
+        return Err(CliError::conflict(format!("{conflicts}\nnothing is copied{way}")));
+    }
+    let Decided { mut plan, past, unread } = decided;
+    let journals =
+        if args.dry_run { 0 } else { write(&stores, &mut plan, past, unread.is_empty(), args).await? };
+    watched.check_again(from).await?;
+    let mut report = Report::of(&plan, &unread, args.dry_run);
+    report.journals = journals;
+    // They are not copied: after a rehearsal, the target would end alerts that still hold for the source.
+    for key in alerts::open_keys(from).await.unwrap_or_default() {
+        note(&format!(
+            "the alert {} is open, and the target won't end it: resolve it by hand if you give up the source",
+            plain(&key)
+        ));
+    }
+    report.print(&mut context.out);
+    let is = if args.dry_run { "would be" } else { "is" };
+    match report.left_out.len() {
+        0 => Ok(ExitCode::Done),
+        count => Err(CliError::failed(format!(
+            "{}\nfor these {count}, the version of one store is left out; the rest {is} copied",
+            lines(&report.left_out)
+        ))),
+    }
+}
+
+fn same_store() -> CliError {
+    CliError::usage("--from and --to name the same store")
+}
+
+fn lines(named: &[Named]) -> String {
+    Vec::from_iter(named.iter().map(Named::line)).join("\n")
+}
+
+/// A copy before its first write.
+struct Decided {
+    plan: Plan,
+    past: Past,
+    /// The sorts of things of which the source has some that can't be read.
+    unread: Vec<&'static str>,
+}
+
+/// Reads both stores, and decides. Changes nothing.
+async fn decide(stores: &Stores, args: &CopyArgs, in_use: bool) -> Result<Decided, CliError> {
+    let to = &*stores.to;
+    let parts = Vec::from_iter(stores.parts.iter().map(|part| &**part as &dyn Maintain));
+    let now_ms = to.counts_of(Counted::None).await?.now_ms;
+    let source = survey(&*stores.from, &parts, now_ms).await?;
+    let mut target = survey(to, &[to], now_ms).await?;
+    // Runners remove jobs while they are counted.
+    target.unread.retain(|what| *what != "job");
+    let past = Past::read(&parts, to, &source).await?;
+    let (old, new) = (parts[0].export_source().await?, to.export_source().await?);
+    let backup = old.name.is_some() && old.name == new.name;
+    let source_wins = args.prefer == Some(Side::Source);
+    let terms = Terms { backup, is_ahead: backup && old.last > new.last, in_use, source_wins, now_ms };
+    // A user who may not use gates has made no batch.
+    let unread = source.unread.iter().copied().filter(|what| *what != "batch").collect();
+    Ok(Decided { plan: Plan::new(source, target, &past, terms), past, unread })
+}
+
+async fn survey(store: &dyn Store, parts: &[&dyn Maintain], now_ms: u64) -> Result<Survey, StoreError> {
+    let mut survey = Survey::default();
+    let counts = store.counts().await?;
+    survey.has_quarantine = counts.orphans + counts.quarantined > 0;
+    let jobs: u64 = counts
+        .queues
+        .iter()
+        .map(|q| q.scheduled + q.ready + q.blocked + q.running + q.completed + q.cancelled + q.dead)
+        .sum();
+    for (number, part) in parts.iter().enumerate() {
+        survey.read(*part, number, now_ms).await?;
+    }
+    if survey.jobs < jobs {
+        survey.unread.push("job");
+    }
+    survey.read_batches(store).await?;
+    records::read(store, &mut survey).await?;
+    Ok(survey)
+}
+
+/// Writes the plan, and what the next copy must know. Returns the number of copied journals.
+async fn write(
+    stores: &Stores,
+    plan: &mut Plan,
+    past: Past,
+    has_read_all: bool,
+    args: &CopyArgs,
+) -> Result<u64, CliError> {
+    let (to, parts) = (&*stores.to, Vec::from_iter(stores.parts.iter().map(|part| &**part)));
+    let (mut sources, mut lines) = (Vec::new(), Vec::new());
+    for part in &parts {
+        let (source, mut line) = copy::begin(*part, to).await?.ok_or_else(same_store)?;
+        line.reach(to, source.last).await?;
+        sources.push(source);
+        lines.push(line);
+    }
+    let (transfer, mut said) = (Transfer { parts: &parts, lines: &lines, to }, monotonic());
+    let mut say = |written: usize| {
+        if said.elapsed() > SAY_EVERY {
+            said = monotonic();
+            note(&format!("{written} jobs and other things written"));
+        }
+    };
+    // Each copy from a backup is like the first.
+    let mut ledger = if sources[0].backup {
+        None
+    } else {
+        Some(past.go_on(plan, has_read_all, to, &lines[0].name).await?)
+    };
+    let written = async {
+        // A job must not start on a version that was aborted. A schedule must find its jobs.
+        records::write(to, plan, &mut ledger, CANARY).await?;
+        releases::write(&*stores.from, to, plan, &mut ledger).await?;
+        records::write(to, plan, &mut ledger, TOKEN).await?;
+        transfer.write(plan, &mut ledger, &mut say).await?;
+        records::write(to, plan, &mut ledger, SCHEDULE).await?;
+        if args.journals { transfer.write_journals(plan).await } else { Ok(0) }
+    };
+    let journals = written.await.map_err(|error| {
+        let copied = plan.steps.values().filter(|step| step.is_done && step.source_job().is_some()).count();
+        CliError::from(error)
+            .and(&format!("jobs copied before that: {copied}; run the same command again for the rest"))
+    })?;
+    for source in sources.iter().filter(|source| !source.backup && has_read_all) {
+        to.import_done(source).await?;
+    }
+    Ok(journals)
+}
+
+/// Source and target.
+struct Stores {
+    from: Arc<dyn Store>,
+    /// The shards of the source, or the source itself. Each has its own sequence numbers, so each is copied separately.
+    parts: Vec<Arc<dyn Store>>,
+    to: Arc<dyn Store>,
+    /// Where a dry run has an empty store, in place of a file that does not exist yet.
+    _folder: Option<tempfile::TempDir>,
+}
+
+async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
+    let (from, mut to) = StoreSettings::pair(&context.layers, &args.from, &args.to)?;
+    if let Some(file) = from.missing_file() {
+        return Err(StoreError::Unreachable(format!("{}: no such file", file.display())).into());
+    }
+    let source = setup::open_store(&from)?;
+    let parts = match setup::open_cluster(&from)? {
+        Some(cluster) => cluster.parts().await?,
+        None => vec![source.clone()],
+    };
+    // Without --namespace an empty store is fine: it may be an outbox that is copied every hour.
+    if context.layers.find("namespace").is_some_and(|found| found.origin == "--namespace")
+        && parts.len() == 1
+        && is_empty(&*source).await?
+    {
+        return Err(CliError::not_found(format!(
+            "there is nothing to copy in {}: --namespace names another namespace",
+            source.address()
+        )));
+    }
+    if !args.dry_run || to.missing_file().is_none() {
+        return Ok(Stores { from: source, parts, to: open_or_create(&to)?, _folder: None });
+    }
+    let folder = tempfile::tempdir()
+        .map_err(|error| CliError::failed(format!("cannot make a temporary directory: {error}")))?;
+    (_, to) = StoreSettings::pair(
+        &context.layers,
+        &args.from,
+        &format!("sqlite://{}", folder.path().join("empty.db").display()),
+    )?;
+    Ok(Stores { from: source, parts, to: setup::open_store(&to)?, _folder: Some(folder) })
+}
+
+/// Whether the namespace has nothing to export. Most likely its name is mistyped.
+async fn is_empty(store: &dyn ExportJobs) -> Result<bool, StoreError> {
+    let mut cursor = None;
+    loop {
+        let page = store.export(cursor).await?;
+        if !page.items.is_empty() || page.cursor.is_none() {
+            return Ok(page.items.is_empty());
+        }
+        cursor = page.cursor;
+    }
+}

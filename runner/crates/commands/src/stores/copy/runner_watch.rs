@@ -1,0 +1,106 @@
+//! Detects live runners of a store by watching their heartbeats.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_store::{LEASE_DEFAULT, LeaseSeen, ReclaimJobs, RunnerSessions, SessionId, SessionSeen, Work};
+
+use crate::print::output::note;
+use hourhand_admin::operate::exit::CliError;
+
+/// How long the source is watched for heartbeats. There is one per second.
+const WATCH: Duration = Duration::from_millis(2_500);
+/// If runners hold jobs, the source is watched for their lease plus this time.
+const BEYOND_LEASE: Duration = Duration::from_secs(1);
+/// The pause between two reads while watching.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Watches a store for live runners. A runner is live if its heartbeat changes.
+pub(super) struct RunnerWatch {
+    beats: HashMap<SessionId, u64>,
+    /// How long to watch.
+    time: Duration,
+}
+
+impl RunnerWatch {
+    pub(super) async fn start(store: &dyn Work) -> Result<Self, CliError> {
+        let sessions = store.sessions().await?;
+        let holders: HashSet<SessionId> =
+            leases(store).await?.into_iter().map(|seen| seen.lease.session).collect();
+        // An unregistered runner does not report its lease: assume the longest one in the store.
+        let all_known = holders.iter().all(|holder| sessions.iter().any(|seen| seen.session == *holder));
+        let counts = sessions.iter().filter(|seen| !all_known || holders.contains(&seen.session));
+        let lease = counts.filter_map(SessionSeen::lease).fold(LEASE_DEFAULT, Duration::max);
+        let beats: HashMap<SessionId, u64> =
+            sessions.into_iter().map(|seen| (seen.session, seen.beat)).collect();
+        let time = match (holders.is_empty(), beats.is_empty()) {
+            (false, _) => lease + BEYOND_LEASE,
+            (true, false) => WATCH,
+            (true, true) => Duration::ZERO,
+        };
+        Ok(Self { beats, time })
+    }
+
+    /// Watches until it is certain that no runner is live.
+    pub(super) async fn wait(self, store: &dyn RunnerSessions) -> Result<Self, CliError> {
+        if !self.time.is_zero() {
+            let seconds = self.time.as_secs_f64().ceil();
+            note(&format!("checking for {seconds} s that no runner works on the source"));
+        }
+        let begun = monotonic();
+        while begun.elapsed() < self.time {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if let Some(runner) = self.live(store).await? {
+                return Err(CliError::conflict(format!(
+                    "{runner} works on the source: stop it (SIGTERM), wait until it has ended, and copy again"
+                )));
+            }
+        }
+        Ok(self)
+    }
+
+    /// Checks once more that no runner has started meanwhile.
+    pub(super) async fn check_again(&self, store: &dyn RunnerSessions) -> Result<(), CliError> {
+        match self.live(store).await? {
+            None => Ok(()),
+            Some(runner) => Err(CliError::conflict(format!(
+                "{runner} has started on the source during the copy, and its jobs may run in both stores: stop it, and copy again"
+            ))),
+        }
+    }
+
+    /// A runner whose heartbeat has changed since the start.
+    async fn live(&self, store: &dyn RunnerSessions) -> Result<Option<String>, CliError> {
+        let sessions = store.sessions().await?;
+        let live = sessions.iter().find(|seen| self.beats.get(&seen.session) != Some(&seen.beat));
+        Ok(live.map(runner_name))
+    }
+}
+
+/// Whether a runner works on the store.
+pub(super) async fn has_live_runner(store: &dyn Work) -> Result<bool, CliError> {
+    let watch = RunnerWatch::start(store).await?;
+    if !watch.beats.is_empty() {
+        tokio::time::sleep(WATCH).await;
+    }
+    Ok(watch.live(store).await?.is_some())
+}
+
+fn runner_name(seen: &SessionSeen) -> String {
+    match &seen.info {
+        Some(info) => format!("runner {}", info.name),
+        None => format!("a runner (session {})", seen.session),
+    }
+}
+
+/// The leases of all jobs.
+pub(super) async fn leases(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, CliError> {
+    let (mut leases, mut cursor) = (Vec::new(), None);
+    loop {
+        let page = store.leases(cursor).await?;
+        leases.extend(page.items);
+        let Some(next) = page.cursor else { return Ok(leases) };
+        cursor = Some(next);
+    }
+}

@@ -1,0 +1,238 @@
+//! `doctor`: checks the data in the store, its server and the application's databases, and repairs damage in the store.
+//! With `--smoke` it checks that a job runs on time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use hourhand_core::names::Name;
+use hourhand_store::maintain::examination::{Facts, Value};
+use hourhand_store::{Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError};
+use hourhand_util::units;
+use serde::Serialize;
+
+use self::databases::DatabaseOut;
+use self::smoke::SmokeOut;
+use crate::context::Context;
+use crate::print::output::{Out, note, plain};
+use crate::print::problems::ProblemsOut;
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+
+mod databases;
+mod directories;
+mod outboxes;
+mod releases;
+mod report;
+mod smoke;
+mod unserved;
+
+/// Most quarantined entries that are printed.
+const ASIDE_SHOWN: usize = 20;
+/// Default time after its due time in which a smoke job must finish.
+const SMOKE_WITHIN_MS: u64 = 30_000;
+/// The problems that `--strict` fails for: they never end by themselves, and no start or update of runners causes them.
+const STRICT: [Delay; 3] = [Delay::HeldKey, Delay::BrokenModule, Delay::BrokenSchedule];
+
+/// Flags of `doctor`.
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    /// Repair damage in the store. Nothing is deleted: entries that cannot be repaired are quarantined
+    #[arg(long)]
+    repair: bool,
+    /// Also exit with 1 for held keys, broken modules or schedules, and warnings. Warnings about unserved jobs, outbox rows
+    /// or directories don't count
+    #[arg(long)]
+    strict: bool,
+    /// Run a real job and report how late it started. The doctor starts its own runner. With =KIND, the live runners run a
+    /// job of that kind instead, with the payload `null`
+    #[arg(long, value_name = "KIND", num_args = 0..=1, require_equals = true)]
+    smoke: Option<Option<Name>>,
+    /// Time after its due time in which the smoke job must finish [default: 30s]
+    #[arg(long, value_name = "DURATION", requires = "smoke")]
+    within: Option<String>,
+}
+
+/// The answer of the doctor.
+#[derive(Debug, Serialize)]
+struct DoctorOut {
+    items: Vec<Finding>,
+    /// Always `null`, as this list is complete.
+    cursor: Option<String>,
+    server: Facts,
+    databases: Vec<DatabaseOut>,
+    #[serde(flatten)]
+    problems: ProblemsOut,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    smoke: Option<SmokeOut>,
+}
+
+/// Runs `doctor`.
+pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, CliError> {
+    let within = args.within.as_deref().map(units::duration_ms).transpose();
+    let within_ms = within.map_err(|error| flag("--within", &error))?.unwrap_or(SMOKE_WITHIN_MS);
+    // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely
+    // not the one that the runners use.
+    let may_be_new = args.smoke == Some(None) && context.layers.find("store").is_some();
+    let store = if may_be_new { context.store_or_new() } else { context.store() };
+    let looked = match store {
+        Ok(store) => look(&*store, args.repair).await.map(|found| (store, found)),
+        Err(error) => Err(error),
+    };
+    let (databases, mut of_databases) = databases::connect(context).await;
+    let (store, (server, data)) = match looked {
+        Ok(looked) => looked,
+        Err(error) if databases.is_empty() => return Err(error),
+        Err(error) => {
+            let out = DoctorOut {
+                items: of_databases,
+                cursor: None,
+                server: Facts::default(),
+                databases,
+                problems: ProblemsOut::default(),
+                smoke: None,
+            };
+            answer(context, &out, report::print_found);
+            return Err(error);
+        }
+    };
+    print_quarantined(&*store).await;
+    let left = data.iter().filter(|finding| finding.is_open_error()).count();
+    let damages = data.iter().filter(|finding| finding.severity == Severity::Error).count();
+    if damages > 0 {
+        note(&summary(damages, left, args.repair));
+    }
+    let mut out = DoctorOut {
+        items: data,
+        cursor: None,
+        server: server.facts,
+        databases,
+        problems: ProblemsOut::default(),
+        smoke: None,
+    };
+    out.server.add("time_zones", hourhand_handlers::schedule::zone_data());
+    out.items.extend(server.findings);
+    let mut is_neglected = false;
+    // If the jobs cannot be counted and an error was found already, that finding explains it.
+    match tokio::try_join!(Verdicts::once(store.clone()), releases::look(&*store, &mut out.server)) {
+        Ok(((verdict, _), damaged)) => {
+            // What runners report about an outbox table has the cause, so it replaces the doctor's own finding.
+            of_databases
+                .retain(|own| !verdict.problems.iter().any(|problem| outboxes::repeats(own, problem)));
+            out.items.extend(unserved::findings(&verdict.problems).into_iter().chain(damaged));
+            out.problems = ProblemsOut::new(&verdict);
+            is_neglected = verdict.problems.iter().any(|problem| STRICT.contains(&problem.cause));
+        }
+        Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => return Err(error.into()),
+        Err(_) => {}
+    }
+    out.items.extend(of_databases);
+    out.items.extend(directories::look(context));
+    if let Some(kind) = &args.smoke {
+        let store: Arc<dyn Store> = store;
+        let within = Duration::from_millis(within_ms);
+        match smoke::run(context, &store, kind.as_ref(), within).await {
+            Ok((smoke, found)) => {
+                out.smoke = smoke;
+                out.items.extend(found);
+            }
+            Err(error) => {
+                answer(context, &out, report::print);
+                return Err(error);
+            }
+        }
+    }
+    let is_risk = |finding: &Finding| {
+        finding.severity == Severity::Warning
+            && ![unserved::CHECK, outboxes::WAITING, outboxes::REFUSED]
+                .contains(&finding.check)
+            // The doctor may run on another machine, or as another user, than the runners.
+            && !directories::CHECKS.contains(&finding.check)
+    };
+    let fails = |finding: &Finding| finding.is_open_error() || args.strict && is_risk(finding);
+    answer(context, &out, report::print);
+    Ok(if out.items.iter().any(fails) || args.strict && is_neglected {
+        ExitCode::Failed
+    } else {
+        ExitCode::Done
+    })
+}
+
+fn answer(context: &mut Context, out: &DoctorOut, as_text: fn(&mut Out, &DoctorOut)) {
+    if context.out.json() {
+        context.out.value(out);
+    } else {
+        as_text(&mut context.out, out);
+    }
+}
+
+/// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
+async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Finding>), CliError> {
+    let (mut server, refused) = match store.examine().await {
+        Ok(examination) => (examination, None),
+        // The check of the data may show why the server refused, and whether that can be repaired.
+        Err(error @ StoreError::Refused(_)) => (Examination::default(), Some(error)),
+        Err(error) => return Err(error.into()),
+    };
+    let place = match server.facts.get("store") {
+        Some(Value::Text(place)) => place.clone(),
+        _ => store.describe(),
+    };
+    match store.doctor(repair).await {
+        Ok(data) => {
+            if data.iter().any(|finding| finding.repaired.is_some()) {
+                // The repair may have removed the cause.
+                server = store.examine().await?;
+            } else if let Some(error) = refused {
+                server.explain(error, "its configuration cannot be checked", &place)?;
+            }
+            Ok((server, data))
+        }
+        Err(error) => {
+            if repair {
+                note("some damage may have been repaired before the store failed: run the doctor again");
+            }
+            if refused.is_some() || server.findings.is_empty() {
+                return Err(error.into());
+            }
+            server.explain(error, "its data cannot be checked", &place)?;
+            Ok((server, Vec::new()))
+        }
+    }
+}
+
+/// Prints the last quarantined entries. If the counts cannot be read, it prints nothing: the findings have the reason.
+async fn print_quarantined(store: &dyn Maintain) {
+    let Ok(counts) = store.counts_of(Counted::None).await else { return };
+    let count = counts.orphans + counts.quarantined;
+    if count == 0 {
+        return;
+    }
+    note(&format!("warning: the store has {count} quarantined index entries; the last ones:"));
+    for aside in store.set_aside(ASIDE_SHOWN).await.unwrap_or_default() {
+        let SetAside { at_ms, place, entry, job, why } = aside;
+        let job = job.map(|job| format!(", job {} of queue {}", job.id, job.queue)).unwrap_or_default();
+        note(&plain(&format!("  {} {place}: {entry}{job}: {why}", units::rfc3339(at_ms))));
+    }
+}
+
+fn summary(all: usize, left: usize, repair: bool) -> String {
+    match (left, repair) {
+        (0, _) => format!("all {all} repaired"),
+        (_, true) => format!("{} of {all} repaired, {left} left", all - left),
+        (_, false) => format!("{all} found: doctor --repair repairs what it can, and deletes nothing"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_summary_says_what_is_left() {
+        assert_eq!(summary(3, 0, true), "all 3 repaired");
+        assert_eq!(summary(3, 1, true), "2 of 3 repaired, 1 left");
+        assert!(summary(3, 3, false).starts_with("3 found: doctor --repair"));
+    }
+}

@@ -1,0 +1,155 @@
+//! The application's databases: whether this machine can use each one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Operator};
+use hourhand_sql::{Access, Databases, Settings, UrlSource};
+use hourhand_store::{Finding, Severity};
+use hourhand_util::{file, text};
+use serde::Serialize;
+
+use super::outboxes;
+use crate::context::Context;
+use crate::local::released;
+use hourhand_admin::config::DeploySettings;
+use hourhand_admin::observe::verdict::words::listed;
+use hourhand_admin::{config, setup};
+
+/// The names of these checks.
+const CHECKS: [&str; 1] = ["database"];
+const CONNECTS: &str = CHECKS[0];
+
+/// A database of the settings.
+#[derive(Debug, Serialize)]
+pub(super) struct DatabaseOut {
+    pub(super) database: Name,
+    /// Without password and options; `null` if it cannot be read.
+    pub(super) url: Option<String>,
+    /// The URL's `sslmode`; `null` for a file.
+    pub(super) tls: Option<&'static str>,
+    /// The most access that works; `null` if none does.
+    pub(super) access: Option<Access>,
+}
+
+/// Connects to all databases of the settings at once.
+pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding>) {
+    let all = &context.layers.operator().databases;
+    let (granted, mut findings) =
+        if all.is_empty() { Default::default() } else { granted(context, manifests(context).await) };
+    let spawn = |(name, settings)| tokio::spawn(check(Arc::clone(settings), granted.get(name).copied()));
+    let mut databases = Vec::new();
+    for checking in all.iter().map(spawn).collect::<Vec<_>>() {
+        let (database, found) = checking.await.expect("a check does not panic");
+        databases.push(database);
+        findings.extend(found);
+    }
+    (databases, findings)
+}
+
+async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Vec<Finding>) {
+    let (out, found) = check_access(&settings, granted).await;
+    let mut found = Vec::from_iter(found);
+    if settings.outbox.is_some() && out.access.is_some() {
+        found.extend(outboxes::check(settings).await);
+    }
+    (out, found)
+}
+
+/// `granted` is the most access that a manifest has. Without any, the doctor cannot know whether writes matter, unless
+/// the database is there for its outbox.
+async fn check_access(settings: &Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Option<Finding>) {
+    let name = &settings.name;
+    let mut out = DatabaseOut { database: name.clone(), url: None, tls: None, access: None };
+    let address = match settings.address() {
+        Ok(address) => address,
+        Err(why) if matches!(&settings.url, UrlSource::Secret(source) if source.read().is_ok()) => {
+            let fix = "correct the URL; a runner does not start with this one";
+            return (out, Some(finding(CONNECTS, Severity::Error, name, why, Some(fix))));
+        }
+        Err(why) => {
+            let fix = "run the doctor with the runner's variables and user; a runner does not start without the URL";
+            return (
+                out,
+                Some(finding(CONNECTS, Severity::Warning, name, format!("not checked: {why}"), Some(fix))),
+            );
+        }
+    };
+    (out.url, out.tls) = (Some(address.to_string()), address.ssl_mode());
+    let databases = Databases::default();
+    let trouble = databases.get(settings).check(Access::Write).await.err();
+    // Ends the session in order, so that the server logs no error.
+    databases.tidy();
+    out.access = Access::ALL.into_iter().rfind(|access| trouble.as_ref().is_none_or(|t| *access < t.from));
+    let found = trouble.and_then(|trouble| {
+        let (severity, message) = match granted {
+            _ if trouble.from == Access::Read => (Severity::Error, trouble.message),
+            Some(access) if access < trouble.from => return None,
+            Some(_) => (Severity::Error, trouble.message),
+            None if settings.outbox.is_some() => return None,
+            None => (Severity::Warning, format!("handlers with \"{}\" would wait: {trouble}", trouble.from)),
+        };
+        Some(finding(CONNECTS, severity, name, message, None))
+    });
+    (out, found)
+}
+
+/// The TOML files of the handlers directory or of the current release, each with its name. Other checks report a store that
+/// is unavailable.
+async fn manifests(context: &Context) -> Vec<(String, Vec<u8>)> {
+    if DeploySettings::resolve(&context.layers).is_ok_and(|deploy| deploy.is_from_store()) {
+        let Ok(store) = context.store() else { return Vec::new() };
+        return released::manifests(&*store).await.unwrap_or_default();
+    }
+    let dir =
+        config::handlers(&context.layers, &context.machine).ok().and_then(|(dir, _)| dir.read_dir().ok());
+    let read = |path: std::path::PathBuf| {
+        let is_manifest = path.extension().is_some_and(|extension| extension == "toml") && path.is_file();
+        Some((path.display().to_string(), is_manifest.then(|| file::read(&path, MANIFEST_BYTES_MAX))?.ok()?))
+    };
+    dir.into_iter().flatten().flatten().filter_map(|entry| read(entry.path())).collect()
+}
+
+/// The most access to each database that these manifests get, and a finding for each name that the settings lack. Other
+/// files are skipped.
+fn granted(context: &Context, manifests: Vec<(String, Vec<u8>)>) -> (BTreeMap<Name, Access>, Vec<Finding>) {
+    let operator = Operator { stands_in: true, ..setup::operator_without_secrets(context.layers.operator()) };
+    let mut unknown = Vec::new();
+    let grants_of = |(file, bytes): (String, Vec<u8>)| {
+        let manifest = manifest::parse("", &text::decoded(&bytes).ok()?).ok()?;
+        let named = manifest.allow.sql.databases.iter().flat_map(BTreeMap::keys);
+        for name in named.filter(|name| !operator.databases.contains_key(*name)) {
+            let known = listed(operator.databases.keys());
+            let message = format!("{file} names this database, and the settings have only {known}");
+            let fix = format!("correct the name, or add [databases.{name}] to hourhand.toml");
+            unknown.push(finding(CONNECTS, Severity::Error, name, message, Some(&fix)));
+        }
+        Some(manifest::effective(&Name::new("any").ok()?, None, Some(&manifest), &operator).ok()?.grants.sql)
+    };
+    let mut granted = BTreeMap::new();
+    for grant in manifests.into_iter().filter_map(grants_of).flatten() {
+        let most = granted.entry(grant.name).or_insert(grant.access);
+        *most = grant.access.max(*most);
+    }
+    (granted, unknown)
+}
+
+/// Without a `fix`, the message itself has what to do.
+pub(super) fn finding(
+    check: &'static str,
+    severity: Severity,
+    database: impl ToString,
+    message: String,
+    fix: Option<&str>,
+) -> Finding {
+    let fix = fix.unwrap_or("remove this cause; waiting jobs then start, and have used no attempt");
+    Finding {
+        check,
+        severity,
+        place: database.to_string(),
+        message,
+        fix: Some(fix.to_owned()),
+        repaired: None,
+    }
+}

@@ -1,0 +1,56 @@
+//! Checks that a runner with these settings can use its cache and state directories.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use hourhand_store::{Finding, Severity};
+use hourhand_util::own_dir;
+
+use crate::context::Context;
+use hourhand_admin::config;
+use hourhand_web::api::LocalToken;
+
+pub(super) const CHECKS: [&str; 2] = ["cache-dir", "state-dir"];
+const CACHE: &str = CHECKS[0];
+const STATE: &str = CHECKS[1];
+
+/// The warnings. A wrong setting gives none: the runner reports it.
+pub(super) fn look(context: &Context) -> Vec<Finding> {
+    let cache_dir = config::handlers(&context.layers, &context.machine).ok().and_then(|(_, dir)| dir);
+    let state_dir = config::http(&context.layers, &context.machine).ok().map(|(_, dir)| dir);
+    cache_dir
+        .and_then(|dir| of_cache(&dir))
+        .into_iter()
+        .chain(state_dir.and_then(|dir| of_state(&dir)))
+        .collect()
+}
+
+fn of_cache(dir: &Path) -> Option<Finding> {
+    let error = own_dir::foresee(dir).err()?;
+    let message =
+        format!("a runner compiles all handlers at each start, and keeps no earlier versions: {error}");
+    Some(finding(CACHE, dir, message, "cache_dir"))
+}
+
+fn of_state(dir: &Path) -> Option<Finding> {
+    let message = match (own_dir::writable_part(dir), LocalToken::new(dir).read()) {
+        (Err(error), _) => {
+            format!("a runner has no token for `hourhand api`, no locks and no spool: {error}")
+        }
+        // An error of the system only shows that the doctor is not the runner's user.
+        (_, Err(error)) if error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none() => {
+            format!("the token of `hourhand api` in api-token is refused: {error}")
+        }
+        _ => return None,
+    };
+    Some(finding(STATE, dir, message, "state_dir"))
+}
+
+fn finding(check: &'static str, dir: &Path, message: String, setting: &str) -> Finding {
+    let fix = format!(
+        "set {setting} to a directory that only the runner's user may write; in a pod, mount a volume there and set \
+         private_volumes to on"
+    );
+    let place = dir.display().to_string();
+    Finding { check, severity: Severity::Warning, place, message, fix: Some(fix), repaired: None }
+}

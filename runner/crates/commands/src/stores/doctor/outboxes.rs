@@ -1,0 +1,68 @@
+//! Outbox tables: whether a runner can use each one, and which have old or refused rows.
+
+use std::sync::Arc;
+
+use hourhand_sql::outbox::{State, Table};
+use hourhand_sql::{Error, Settings};
+use hourhand_store::{Finding, Severity};
+
+use super::databases::finding;
+use hourhand_admin::fleet::outbox_report::{STUCK_AFTER, refused_rows};
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::observe::verdict::{self, Problem};
+
+/// The names of these checks.
+const CHECKS: [&str; 4] = ["outbox", "outbox-wait", "outbox-refused", "outbox-slow"];
+const SLOW: &str = CHECKS[3];
+const USABLE: &str = CHECKS[0];
+/// `--strict` ignores the warnings about rows, as it does those about jobs that wait.
+pub(super) const WAITING: &str = CHECKS[1];
+pub(super) const REFUSED: &str = CHECKS[2];
+
+const GOES_ON: &str = "remove this cause; no row is lost meanwhile";
+
+/// Reads the table of a database that this machine can connect to.
+pub(super) async fn check(settings: Arc<Settings>) -> Vec<Finding> {
+    let table = Table::new(settings);
+    let unusable = |error: Error| {
+        vec![finding(USABLE, Severity::Error, &table.settings().name, error.to_string(), Some(GOES_ON))]
+    };
+    let found = look(&table).await.unwrap_or_else(unusable);
+    table.close().await;
+    found
+}
+
+async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
+    table.check().await?;
+    let (name, mut found) = (&table.settings().name, Vec::new());
+    for brake in table.brakes().await? {
+        found.push(finding(
+            SLOW,
+            Severity::Warning,
+            name,
+            brake.to_owned(),
+            Some("change that; the table works meanwhile"),
+        ));
+    }
+    if let Some(age) = table.oldest().await?.filter(|age| *age >= STUCK_AFTER) {
+        let message = format!("its oldest row has waited for {}", span(age));
+        let fix = "check that a runner with this `outbox` setting runs, and reaches its store";
+        found.push(finding(WAITING, Severity::Warning, name, message, Some(fix)));
+    }
+    let refused = table.count(State::Refused).await?;
+    if refused > 0 {
+        let fix = format!("`hourhand outbox list {name}` shows why; then retry or delete them");
+        found.push(finding(REFUSED, Severity::Warning, name, refused_rows(refused), Some(&fix)));
+    }
+    Ok(found)
+}
+
+/// Whether a finding about the rows of a table is also this problem.
+pub(super) fn repeats(own: &Finding, problem: &Problem) -> bool {
+    let check = match problem.state {
+        verdict::State::Late => WAITING,
+        verdict::State::Held => REFUSED,
+        _ => return false,
+    };
+    own.check == check && problem.name.as_ref() == Some(&own.place)
+}

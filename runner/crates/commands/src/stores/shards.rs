@@ -1,0 +1,61 @@
+//! `shards`: spreads a namespace over the nodes of a Redis Cluster.
+
+use clap::Subcommand;
+use hourhand_core::names::Name;
+
+use crate::context::Context;
+use crate::print::table::Table;
+use hourhand_admin::config::StoreSettings;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
+
+/// Commands of `shards`.
+#[derive(Debug, Subcommand)]
+pub enum ShardsCommand {
+    /// List the shards with their nodes and jobs, and the queues with buckets
+    List,
+    /// Spread new jobs over this number of shards, each queue in one of them. Existing jobs stay where they are
+    Set {
+        /// Number of shards, 1 to 16
+        shards: usize,
+    },
+    /// Spread the new jobs of one queue over several shards
+    Buckets {
+        /// Name of the queue. It need not have jobs yet
+        queue: Name,
+        /// Number of buckets, from 1 to the number of shards
+        buckets: usize,
+    },
+}
+
+/// Runs `shards`.
+pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitCode, CliError> {
+    let store = setup::open_cluster(&StoreSettings::resolve(&context.layers)?)?.ok_or_else(|| {
+        CliError::usage(
+            "this store can't have shards: expected a Redis Cluster (--store redis+cluster://host:port)",
+        )
+    })?;
+    match command {
+        ShardsCommand::List => {}
+        ShardsCommand::Set { shards } => store.set_shards(*shards).await?,
+        ShardsCommand::Buckets { queue, buckets } => store.set_buckets(queue, *buckets).await?,
+    }
+    let sharding = store.sharding().await?;
+    if context.out.json() {
+        context.out.value(&sharding);
+        return Ok(ExitCode::Done);
+    }
+    let mut table =
+        Table::new(&["shard", "slot", "node", "waiting", "running", "outbox", "enqueued", "notes"]);
+    for seen in &sharding.items {
+        let names = [seen.shard.to_string(), seen.slot.to_string(), seen.node.clone()];
+        let counts = [seen.waiting, seen.running, seen.outbox, seen.enqueued_total].map(|n| n.to_string());
+        let notes = if seen.shard < sharding.shards { "" } else { "gets no new jobs" };
+        table.row(names.into_iter().chain(counts).chain([notes.to_owned()]));
+    }
+    table.print(&mut context.out, "");
+    for (queue, buckets) in &sharding.buckets {
+        context.out.line(&format!("queue {queue} has {buckets} buckets"));
+    }
+    Ok(ExitCode::Done)
+}

@@ -1,0 +1,257 @@
+//! Tracks the store's canaries, starts the ramps that manifests declare, judges running canaries, and settles [`Orphans`].
+//!
+//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`Reporter`](hourhand_admin::observe::status::Reporter)).
+//! Changes are compare-and-swap, so two judges do no harm.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
+use hourhand_handlers::Trial;
+use hourhand_handlers::canary::{Canaries, Canary, State};
+use hourhand_handlers::which_serves::Source;
+use hourhand_store::StoreError;
+use hourhand_util::loop_monitor::MonitoredLoop;
+use tokio::sync::watch;
+
+use super::known;
+use super::orphans::{Orphans, is_missing};
+use super::shadows::Shadows;
+use crate::liveness::heartbeat::Heartbeat;
+use crate::liveness::store_link::StoreLink;
+use crate::run::executor::Executor;
+use crate::shared::served::Served;
+use crate::shared::shutdown::Shutdown;
+use hourhand_admin::observe::status::Reporter;
+use hourhand_admin::operate::fleet;
+
+/// How often running canaries are judged.
+const JUDGE_EVERY: Duration = Duration::from_secs(2);
+/// How often the examples of shadows are checked, while there are any.
+const EXAMPLES_EVERY: Duration = Duration::from_secs(10);
+
+pub(crate) struct CanaryKeeper {
+    link: Arc<StoreLink>,
+    served: Arc<Served>,
+    shadows: Arc<Shadows>,
+    shutdown: Arc<Shutdown>,
+    heartbeat: Arc<Heartbeat>,
+    reporter: Arc<Reporter>,
+    monitored: MonitoredLoop,
+    /// The version of the record, as heartbeats report it.
+    versions: watch::Receiver<u64>,
+    generations: watch::Receiver<u64>,
+    /// Kinds already logged as having a canary whose versions this runner lacks.
+    without: BTreeSet<Name>,
+}
+
+impl CanaryKeeper {
+    pub(crate) fn new(
+        executor: &Executor,
+        heartbeat: &Arc<Heartbeat>,
+        shutdown: Arc<Shutdown>,
+        reporter: Arc<Reporter>,
+        monitored: MonitoredLoop,
+    ) -> Self {
+        let served = Arc::clone(&executor.served);
+        Self {
+            link: Arc::clone(&executor.link),
+            shadows: Arc::clone(&executor.shadows),
+            versions: heartbeat.canaries(),
+            generations: served.registry.subscribe(),
+            served,
+            shutdown,
+            heartbeat: Arc::clone(heartbeat),
+            reporter,
+            monitored,
+            without: BTreeSet::new(),
+        }
+    }
+
+    /// Runs until shutdown is complete. Makes no store call while there is no canary.
+    pub(crate) async fn run(mut self) {
+        // Modules and canaries may have been there before this loop.
+        self.generations.mark_changed();
+        let (mut examples_due, mut orphans) = (monotonic(), Orphans::default());
+        let (mut adopted, mut had_clock) = (self.served.canaries.subscribe(), false);
+        while !self.shutdown.is_over() {
+            let idle = self.monitored.idle();
+            // Any runner may become the judge. Starting a ramp needs the store's clock, so look again until a look has had it.
+            let goes_on = self.served.canaries.get().canaries.any_running()
+                || orphans.lacks_any()
+                || self.has_examples()
+                || self.is_behind()
+                || !had_clock;
+            // The senders live as long as the runner.
+            tokio::select! {
+                changed = self.versions.changed() => if changed.is_err() { return },
+                changed = self.generations.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(JUDGE_EVERY), if goes_on => {}
+                () = self.shadows.arrived.notified() => tokio::time::sleep(JUDGE_EVERY).await,
+            }
+            drop(idle);
+            had_clock = self.link.now_ms().is_some();
+            let blocked = self.monitored.blocked_on_os();
+            let looked = self.look(&mut examples_due, &mut orphans).await;
+            drop(blocked);
+            if adopted.has_changed().is_ok_and(|has_changed| has_changed) {
+                // Commands wait until the heartbeats show that the runners follow.
+                adopted.mark_unchanged();
+                self.heartbeat.request();
+            }
+            self.tell_what_is_missing();
+            match looked {
+                Ok(()) => self.link.health.succeeded("canaries"),
+                Err(error) => {
+                    orphans.interrupt();
+                    self.link.health.failed("canaries", &error);
+                }
+            }
+        }
+    }
+
+    /// Whether the record has changed since this runner has read it.
+    fn is_behind(&self) -> bool {
+        *self.versions.borrow() != self.served.canaries.get().version
+    }
+
+    async fn look(&self, examples_due: &mut Monotonic, orphans: &mut Orphans) -> Result<(), StoreError> {
+        if self.is_behind() {
+            known::read(&self.link, &self.served).await?;
+        }
+        if self.shutdown.is_begun() {
+            return Ok(());
+        }
+        self.follow_trials().await?;
+        self.settle_orphans(orphans).await?;
+        self.note_shadows().await?;
+        if self.reporter.is_judge() && self.served.canaries.get().canaries.any_running() {
+            self.judge().await?;
+        }
+        if self.has_examples() && monotonic() >= *examples_due {
+            *examples_due = monotonic() + EXAMPLES_EVERY;
+            self.remove_expired_examples().await?;
+        }
+        Ok(())
+    }
+
+    fn has_examples(&self) -> bool {
+        self.served.canaries.get().canaries.kinds.values().any(|canary| !canary.shadow.examples.is_empty())
+    }
+
+    /// Every runner does this, because there is no judge once the candidate's file is removed.
+    async fn remove_expired_examples(&self) -> Result<(), StoreError> {
+        let Some(now_ms) = self.link.now_ms() else { return Ok(()) };
+        let (known, mut expired) = (self.served.canaries.get(), Vec::new());
+        for example in known.canaries.kinds.values().flat_map(|canary| &canary.shadow.examples) {
+            if example.has_expired(&*self.link.store, now_ms).await? {
+                expired.push(example);
+            }
+        }
+        self.change(|canaries, _, _| {
+            for canary in canaries.kinds.values_mut() {
+                canary.shadow.examples.retain(|example| !expired.contains(&example));
+            }
+        })
+        .await
+    }
+
+    /// Starts the manifest's ramp for each candidate that has not been tried yet. Adds the kinds that a canary lacks, because
+    /// Hourhand 0.2 has written it or a shared manifest has changed.
+    async fn follow_trials(&self) -> Result<(), StoreError> {
+        let snapshot = self.served.registry.snapshot();
+        if snapshot.trials.is_empty() {
+            return Ok(());
+        }
+        self.change(|canaries, now_ms, version| {
+            for (kind, trial) in &snapshot.trials {
+                let Trial { module, kinds, versions } = &**trial;
+                let ramp = snapshot.candidates.get(kind).and_then(|candidate| candidate.ramp.as_ref());
+                // The record may be ahead of the release that serves here.
+                let is_past = snapshot.sources.get(kind) == Some(&Source::Release)
+                    && !canaries.releases.has_candidate(kinds, versions);
+                if let Some(ramp) = ramp.filter(|_| !is_past && !canaries.has_tried(kinds, versions)) {
+                    let canary = Canary::new(versions.clone(), ramp.clone(), now_ms, version);
+                    canaries.begin(kinds, canary.of_module(Some(module.clone())), "its manifest has a ramp");
+                } else if let Some(canary) = canaries.of_mut(kinds, versions) {
+                    canary.add_kinds(std::slice::from_ref(kind));
+                }
+            }
+        })
+        .await
+    }
+
+    async fn settle_orphans(&self, orphans: &mut Orphans) -> Result<(), StoreError> {
+        let (known, snapshot) = (self.served.canaries.get(), self.served.registry.snapshot());
+        orphans.update(&known.canaries, &snapshot, monotonic());
+        if !orphans.lacks_any() {
+            return Ok(());
+        }
+        let live = fleet::live(&*self.link.store).await?;
+        for orphan in orphans.look(&known.canaries, &snapshot, &live, monotonic()) {
+            self.change(|canaries, now_ms, version| orphan.settle(canaries, now_ms, version)).await?;
+        }
+        // The next look may come only after the files have changed again.
+        orphans.update(&self.served.canaries.get().canaries, &snapshot, monotonic());
+        Ok(())
+    }
+
+    async fn judge(&self) -> Result<(), StoreError> {
+        let known = self.served.canaries.get();
+        let running = known.canaries.kinds.values().filter(|canary| canary.state == State::Running);
+        let Some(since) = running.map(Canary::counts_since).min() else { return Ok(()) };
+        let minutes = self.link.store.runs_since(since).await?;
+        self.change(|canaries, now_ms, version| {
+            for canary in canaries.kinds.values_mut() {
+                canary.judge(&minutes, now_ms, version);
+            }
+        })
+        .await
+    }
+
+    /// Adds this runner's new shadow results to the record.
+    async fn note_shadows(&self) -> Result<(), StoreError> {
+        let new = self.shadows.take();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let noted = self.change(|canaries, _, _| {
+            for (kind, (versions, shadow)) in &new {
+                if let Some(canary) = canaries.of_mut(std::slice::from_ref(kind), versions) {
+                    canary.add_shadow(shadow.clone());
+                }
+            }
+        });
+        let noted = noted.await;
+        if noted.is_err() {
+            self.shadows.put_back(new);
+        }
+        noted
+    }
+
+    async fn change(&self, change: impl FnMut(&mut Canaries, u64, u64)) -> Result<(), StoreError> {
+        known::change(&self.link, &self.served, change).await
+    }
+
+    /// Logs, once for each, the canaries whose versions this runner does not have.
+    fn tell_what_is_missing(&mut self) {
+        let (known, snapshot) = (self.served.canaries.get(), self.served.registry.snapshot());
+        // Later releases replace a promoted version on all runners.
+        let is_past = |kind: &Name, canary: &Canary| {
+            !canary.is_undecided() && snapshot.sources.get(kind) == Some(&Source::Release)
+        };
+        let without =
+            known.canaries.kinds.iter().filter(|(kind, it)| is_missing(it, &snapshot) && !is_past(kind, it));
+        let without: BTreeSet<Name> = without.map(|(kind, _)| kind.clone()).collect();
+        for kind in without.difference(&self.without) {
+            let versions = &known.canaries.kinds[kind].versions;
+            tracing::warn!(
+                %kind, candidate = versions.candidate_name(), stable = versions.stable_name(),
+                "this runner has other versions than the canary, which has no effect on it"
+            );
+        }
+        self.without = without;
+    }
+}

@@ -1,0 +1,139 @@
+//! Detects that no work is left, for `run --until-idle`.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::{JobView, State};
+use hourhand_handlers::schedule::Slot;
+use hourhand_store::{
+    CLAIM_LANES_MAX, ClaimRequest, Counted, Lane, LaneClaim, LaneHead, ListQuery, StoreError,
+};
+
+use crate::liveness::session::Session;
+use crate::liveness::store_link::StoreLink;
+use crate::shared::in_flight::InFlight;
+use crate::shared::next_due::NextDue;
+use crate::upkeep::leases;
+
+/// How often the jobs in flight are looked at.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often all lanes are rechecked: no signal reports jobs that were cancelled, deleted or paused.
+const LOOK_AGAIN_EVERY: Duration = Duration::from_secs(3);
+
+pub(crate) struct IdleWatch {
+    pub(crate) link: Arc<StoreLink>,
+    pub(crate) session: Arc<Session>,
+    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) next_due: Arc<NextDue>,
+    /// For the spool and each outbox table that this runner drains: whether jobs may still come from there.
+    pub(crate) sources: Vec<Arc<AtomicBool>>,
+}
+
+impl IdleWatch {
+    /// Resolves once no job that this runner serves is scheduled, ready or running anywhere, nor waits in a
+    /// spool or an outbox table that it drains.
+    pub(crate) async fn idle(self) {
+        self.next_due.served.registry.settled().await;
+        let mut looked = monotonic();
+        loop {
+            tokio::time::sleep(LOOK_EVERY).await;
+            let looks_again = monotonic().duration_since(looked) >= LOOK_AGAIN_EVERY;
+            let may_come = self.sources.iter().any(|has_jobs| has_jobs.load(SeqCst))
+                || !self.link.slots.looked.load(SeqCst);
+            if !may_come && matches!(self.has_nothing_left(looks_again).await, Ok(true)) {
+                tracing::info!("no jobs left");
+                return;
+            }
+            if looks_again {
+                self.next_due.look_at_all();
+                looked = monotonic();
+            }
+        }
+    }
+
+    /// Whether no work is left. Jobs move between runners and lanes during the check. So leases are checked both before and
+    /// after the lanes, and this runner must claim nothing meanwhile. With `looks_at_jobs`, the upcoming jobs of schedules
+    /// don't count as work.
+    async fn has_nothing_left(&self, looks_at_jobs: bool) -> Result<bool, StoreError> {
+        let (store, served) = (&*self.link.store, &self.next_due.served);
+        let token = self.session.next_token();
+        let is_at_rest =
+            || !self.session.is_claiming() && self.in_flight.is_empty() && self.session.next_token() == token;
+        let only_schedules = looks_at_jobs
+            && is_at_rest()
+            && !leases::any_served(store, served).await?
+            && !self.has_work_waiting().await?;
+        let has_work = || !only_schedules && !self.next_due.lanes().are_empty();
+        if !is_at_rest() || has_work() || leases::any_served(store, served).await? {
+            return Ok(false);
+        }
+        if only_schedules {
+            return Ok(is_at_rest());
+        }
+        if self.has_jobs_waiting().await? {
+            // The claimer is unaware of these jobs: a signal is on its way, or was lost.
+            self.next_due.look_at_all();
+            return Ok(false);
+        }
+        Ok(!leases::any_served(store, served).await? && is_at_rest())
+    }
+
+    /// Whether a served lane has a job that will start by itself, other than the upcoming job of a schedule.
+    async fn has_work_waiting(&self) -> Result<bool, StoreError> {
+        let Some(now_ms) = self.link.now_ms() else { return Ok(true) };
+        let states = vec![State::Scheduled, State::Ready];
+        let mut query = ListQuery { states, limit: 1_000, ..ListQuery::default() };
+        let mut paused = HashSet::new();
+        loop {
+            let page = self.link.store.list(&query).await?;
+            let is_work = |view: &JobView| {
+                let job = &view.job;
+                let is_next = view.due_ms > now_ms && Slot::of(&job.id, &job.meta).is_some();
+                // The job that blocks it counts by itself, unless it is a dead letter or waits for another runner.
+                let waits_for_another = view.blocked.as_ref().is_some_and(|blocked| blocked.by.is_some());
+                !is_next
+                    && !waits_for_another
+                    && self.next_due.served.has(&Lane { queue: job.queue.clone(), kind: job.kind.clone() })
+            };
+            for view in page.items.iter().filter(|view| is_work(view)) {
+                let queue = &view.job.queue;
+                if !paused.contains(queue) {
+                    let counts = self.link.store.counts_of(Counted::One(queue)).await?;
+                    if !counts.queues.iter().any(|of| of.paused) {
+                        return Ok(true);
+                    }
+                    paused.insert(queue.clone());
+                }
+            }
+            query.cursor = page.cursor;
+            if query.cursor.is_none() {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Whether any job waits in the lanes that are served, by claims that take nothing.
+    async fn has_jobs_waiting(&self) -> Result<bool, StoreError> {
+        let mut lanes: Vec<Lane> = self.link.store.lanes().await?;
+        lanes.retain(|lane| self.next_due.served.has(lane));
+        for some in lanes.chunks(CLAIM_LANES_MAX) {
+            let look = ClaimRequest {
+                session: self.session.id.clone(),
+                lanes: some.iter().map(|lane| LaneClaim::new(lane.clone(), 1)).collect(),
+                due_max: 0,
+                ahead_max: 0,
+                look_ahead_ms: 0,
+                suspect: false,
+                first_token: 0,
+                beat: 0,
+            };
+            if self.link.store.claim(&look).await?.heads.iter().any(|head| *head != LaneHead::default()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,224 @@
+//! Sends heartbeats, which show that this session is alive, and passes their replies on to the runner's parts. An idle runner
+//! sends one every second.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use hourhand_core::clock::monotonic;
+use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};
+use hourhand_util::loop_monitor::MonitoredLoop;
+use serde_json::value::RawValue;
+use tokio::sync::{Notify, watch};
+
+use super::rollback::RollbackGuard;
+use super::session::Session;
+use super::store_link::StoreLink;
+use crate::claim::fleet_share::FleetShare;
+use crate::shared::in_flight::InFlight;
+use crate::shared::next_due::NextDue;
+use crate::shared::shutdown::Shutdown;
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::observe::status::Reporter;
+
+/// The data about schedules in the last heartbeat reply. Times are on the store's clock, in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct SchedulesSeen {
+    pub(crate) now_ms: u64,
+    /// When the next schedule needs an update.
+    pub(crate) wake_ms: Option<u64>,
+    /// The last period in which no runner was alive.
+    pub(crate) away: Option<Away>,
+}
+
+pub(crate) struct Heartbeat {
+    /// The fixed part of the runner's report about itself.
+    pub(crate) about: RunnerInfo,
+    link: Arc<StoreLink>,
+    session: Arc<Session>,
+    in_flight: Arc<InFlight>,
+    next_due: Arc<NextDue>,
+    shutdown: Arc<Shutdown>,
+    reporter: Arc<Reporter>,
+    pub(crate) share: Arc<FleetShare>,
+    pub(crate) rollback: RollbackGuard,
+    /// The store's identity. A store that has lost its identity gets a new one.
+    store_name: watch::Sender<String>,
+    /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
+    sending: tokio::sync::Mutex<()>,
+    schedules: watch::Sender<SchedulesSeen>,
+    /// The version of the canaries.
+    canaries: watch::Sender<u64>,
+    wanted: Notify,
+    answered: Notify,
+    /// On the store's clock, in milliseconds since 1970; 0 until the store has answered.
+    started_ms: AtomicU64,
+}
+
+impl Heartbeat {
+    pub(crate) fn new(
+        settings: &RunSettings,
+        (link, store_name): (Arc<StoreLink>, String),
+        session: Arc<Session>,
+        in_flight: Arc<InFlight>,
+        next_due: Arc<NextDue>,
+        shutdown: Arc<Shutdown>,
+        reporter: Arc<Reporter>,
+    ) -> Self {
+        let about = RunnerInfo {
+            name: settings.name.clone(),
+            host: settings.host.clone(),
+            pid: std::process::id(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            started_ms: 0,
+            concurrency: settings.concurrency,
+            running: 0,
+            held: 0,
+            kinds: Vec::new(),
+            stopping: false,
+            queues: settings.queues.iter().flatten().cloned().collect(),
+            broken: Vec::new(),
+            candidates: Vec::new(),
+            reports: None,
+            share: Some(settings.share).filter(|share| *share < 100),
+            loading: true,
+        };
+        Self {
+            about,
+            link,
+            session,
+            in_flight,
+            next_due,
+            shutdown,
+            reporter,
+            share: Arc::new(FleetShare::new(settings.share)),
+            rollback: RollbackGuard::default(),
+            store_name: watch::Sender::new(store_name),
+            sending: tokio::sync::Mutex::default(),
+            schedules: watch::Sender::default(),
+            canaries: watch::Sender::default(),
+            wanted: Notify::new(),
+            answered: Notify::new(),
+            started_ms: AtomicU64::new(0),
+        }
+    }
+
+    /// Sends a heartbeat. If the reply shows that the store has lost data, restores the jobs in flight before returning.
+    ///
+    /// `monitored` is the calling loop.
+    ///
+    /// # Errors
+    /// The store's error, from the heartbeat or from restoring a job. The next heartbeat retries the restore.
+    pub(crate) async fn send(&self, monitored: Option<&MonitoredLoop>) -> Result<Pulse, StoreError> {
+        // The previous heartbeat may be restoring jobs, which takes many calls.
+        let idle = monitored.map(MonitoredLoop::idle);
+        let _one = self.sending.lock().await;
+        drop(idle);
+        let before = self.rollback.watermark();
+        let lanes = self.next_due.lanes().watch_next();
+        let asked = monotonic();
+        let (info, report) = self.info();
+        let said = (&info, Some(&*report));
+        let pulse = self.link.store.heartbeat_with(&self.session.id, said, before.beat, &lanes).await?;
+        self.link.metrics.heartbeat(monotonic().duration_since(asked));
+        self.link.read_clock(pulse.now_us, asked);
+        self.next_due.watched(&lanes, &pulse);
+        self.reporter.choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
+        self.share.look_around((&self.session.id, &info), &pulse.sessions, pulse.now_us / 1_000);
+        self.answered.notify_waiters();
+        let now_ms = pulse.now_us / 1_000;
+        let about = (&self.session.id, &info);
+        self.next_due.lanes().turns.learn(self.link.store.clone(), about, &pulse.sessions, now_ms);
+        // A period that ends in the future is from before the store's clock was set back.
+        let away = pulse.away.filter(|away| away.to_ms <= now_ms);
+        self.schedules.send_replace(SchedulesSeen { now_ms, wake_ms: pulse.schedules_ms, away });
+        self.canaries.send_if_modified(|known| std::mem::replace(known, pulse.canaries) != pulse.canaries);
+        let _ = self.started_ms.compare_exchange(0, pulse.now_us / 1_000, SeqCst, SeqCst);
+        let forgotten = || self.session.contact.set_doubtful(!self.in_flight.is_empty());
+        if let Some(why) = self.rollback.check(before, &pulse, forgotten) {
+            let identity = self.rollback.restore(&*self.link.store, &self.in_flight, why, monitored).await?;
+            self.store_name.send_if_modified(|known| {
+                let is_new = *known != identity;
+                *known = identity;
+                is_new
+            });
+            // The store may have lost lanes, and gained new ones.
+            self.next_due.look_at_all();
+        }
+        Ok(pulse)
+    }
+
+    /// Requests a heartbeat now: an operator has recalled a job, or there is something new to report.
+    pub(crate) fn request(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Resolves when a heartbeat is requested.
+    pub(crate) async fn requested(&self) {
+        tokio::select! {
+            () = self.wanted.notified() => {}
+            () = self.next_due.served.release_changed() => {}
+            () = self.next_due.served.obstacles.new_limit.notified() => {}
+        }
+    }
+
+    /// Subscribes to the data about schedules, which each reply updates.
+    pub(crate) fn schedules(&self) -> watch::Receiver<SchedulesSeen> {
+        self.schedules.subscribe()
+    }
+
+    /// Subscribes to the version of the canary record.
+    pub(crate) fn canaries(&self) -> watch::Receiver<u64> {
+        self.canaries.subscribe()
+    }
+
+    /// The last period without any runner, from a reply at or after `ms`. Sends a heartbeat if the last reply is older.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send).
+    pub(crate) async fn away_after(&self, ms: u64) -> Result<Option<Away>, StoreError> {
+        let seen = *self.schedules.borrow();
+        if seen.now_ms >= ms {
+            return Ok(seen.away);
+        }
+        self.send(None).await?;
+        Ok(self.schedules.borrow().away)
+    }
+
+    /// The id of this runner's session.
+    pub(crate) fn session(&self) -> &SessionId {
+        &self.session.id
+    }
+
+    /// Subscribes to the store's identity.
+    pub(crate) fn store_names(&self) -> watch::Receiver<String> {
+        self.store_name.subscribe()
+    }
+
+    /// Waits for the next heartbeat reply.
+    pub(crate) async fn answered(&self) {
+        self.answered.notified().await;
+    }
+
+    fn info(&self) -> (RunnerInfo, Arc<RawValue>) {
+        let (counts, served) = (self.in_flight.counts(), &self.next_due.served);
+        // Read before `said`: once `loading` is false, `kinds` must be complete.
+        let loading = !served.registry.is_settled();
+        served
+            .obstacles
+            .count(|kind| self.in_flight.busy(kind), |kind| Some(served.handler(kind)?.fleet.limits.kind));
+        let said = served.said();
+        let info = RunnerInfo {
+            started_ms: self.started_ms.load(SeqCst),
+            running: counts.running as u32,
+            held: counts.prefetched as u32,
+            loading,
+            kinds: said.kinds,
+            stopping: self.shutdown.is_begun(),
+            broken: [said.broken, served.database_waits(), self.link.metrics.outboxes.entries()].concat(),
+            candidates: served.candidates(),
+            reports: self.reporter.reports(),
+            ..self.about.clone()
+        };
+        (info, said.report)
+    }
+}

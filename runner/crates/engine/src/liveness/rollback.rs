@@ -1,0 +1,166 @@
+//! Restores the jobs in flight after the store has lost data.
+//!
+//! A restore is exclusive: it waits for claims and settles in progress, and new ones wait for it. Otherwise it would recreate
+//! jobs that were settled meanwhile, and miss jobs that were claimed.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use hourhand_store::batch::calls;
+use hourhand_store::work::continuity::{Continuity, RollbackDetector, Watermark};
+use hourhand_store::{ClaimedJob, Offered, Pulse, RestoreJobs, Store, StoreError};
+use hourhand_util::loop_monitor::MonitoredLoop;
+use parking_lot::Mutex;
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use crate::shared::in_flight::InFlight;
+
+#[derive(Default)]
+pub(crate) struct RollbackGuard {
+    state: Mutex<State>,
+    /// Locked for writing during a restore, and for reading during a claim or settle.
+    restoring: RwLock<()>,
+    /// How often jobs were restored.
+    restored: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    detector: RollbackDetector,
+    /// Why the jobs in flight are to be restored; nothing is claimed until they are.
+    lost: Option<&'static str>,
+}
+
+/// Counts the results of a restore.
+#[derive(Debug, Default)]
+struct Tally {
+    kept: u64,
+    restored: u64,
+    taken: u64,
+    refused: u64,
+}
+
+impl RollbackGuard {
+    /// The heartbeat counter that a claim relies on. A store with a lower counter returns no jobs, so that no job starts twice.
+    /// `None` when a heartbeat must come first.
+    pub(crate) fn claims_rely_on(&self) -> Option<u64> {
+        let state = self.state.lock();
+        Some(state.detector.watermark().beat).filter(|beat| *beat > 0 && state.lost.is_none())
+    }
+
+    /// Records the heartbeat counter in a claim's reply.
+    pub(crate) fn claimed(&self, beat: u64) {
+        self.state.lock().detector.claimed(beat);
+    }
+
+    /// The state that the reply to a heartbeat sent now will be compared with.
+    pub(crate) fn watermark(&self) -> Watermark {
+        self.state.lock().detector.watermark()
+    }
+
+    /// Compares a heartbeat's reply with `before`, the watermark from when it was sent. Returns the reason if the jobs in
+    /// flight must be restored. If other runners declared the session lost, calls `forgotten` before any claim can rely on the
+    /// new counter.
+    pub(crate) fn check(
+        &self,
+        before: Watermark,
+        pulse: &Pulse,
+        forgotten: impl FnOnce(),
+    ) -> Option<&'static str> {
+        let mut state = self.state.lock();
+        let continuity = state.detector.check(before, pulse);
+        match continuity {
+            Continuity::RolledBack(why) => state.lost = Some(why),
+            Continuity::Forgotten => forgotten(),
+            Continuity::Intact => {}
+        }
+        state.lost
+    }
+
+    /// Blocks restores while the guard is held. Hold it across a store call that adds or removes jobs in flight.
+    pub(crate) async fn hold_off(&self) -> RwLockReadGuard<'_, ()> {
+        self.restoring.read().await
+    }
+
+    /// How often jobs were restored.
+    pub(crate) fn times_restored(&self) -> u64 {
+        self.restored.load(SeqCst)
+    }
+
+    /// Restores all jobs in flight in a store that has lost data, and returns the store's identity.
+    ///
+    /// # Errors
+    /// The store's error. The next heartbeat retries the restore.
+    pub(crate) async fn restore(
+        &self,
+        store: &dyn Store,
+        in_flight: &InFlight,
+        why: &'static str,
+        monitored: Option<&MonitoredLoop>,
+    ) -> Result<String, StoreError> {
+        let identity = store.identity().await?;
+        let mut tally = Tally::default();
+        {
+            let _alone = self.restoring.write().await;
+            for batch in calls(in_flight.all(), |job| job.job.payload.len()) {
+                restore_batch(store, in_flight, &batch, monitored, &mut tally).await?;
+            }
+            self.restored.fetch_add(1, SeqCst);
+        }
+        let mut state = self.state.lock();
+        state.detector.set_identity(&identity);
+        state.lost = None;
+        let Tally { kept, restored, taken, refused } = tally;
+        tracing::warn!(why, kept, restored, taken, refused, "store lost data: jobs in flight were restored");
+        Ok(identity)
+    }
+}
+
+async fn restore_batch(
+    store: &dyn RestoreJobs,
+    in_flight: &InFlight,
+    jobs: &[ClaimedJob],
+    monitored: Option<&MonitoredLoop>,
+    tally: &mut Tally,
+) -> Result<(), StoreError> {
+    monitored.inspect(|monitored| monitored.step());
+    match store.offer(jobs).await {
+        Ok(answers) => {
+            for (job, answer) in jobs.iter().zip(answers) {
+                take_answer(in_flight, job.lease.token, answer, tally);
+            }
+            Ok(())
+        }
+        Err(error) if error.is_passing() => Err(error),
+        // One of them may be at fault: restore each alone.
+        Err(_) if jobs.len() > 1 => {
+            for job in jobs {
+                Box::pin(restore_batch(store, in_flight, std::slice::from_ref(job), monitored, tally))
+                    .await?;
+            }
+            Ok(())
+        }
+        Err(error) => {
+            // Waiting does not help. Without a lease the job is stopped, and the others go on.
+            tracing::warn!(%error, job.id = %jobs[0].job.id, job.kind = %jobs[0].job.kind, "the store refuses to restore a job");
+            tally.refused += 1;
+            Ok(())
+        }
+    }
+}
+
+fn take_answer(in_flight: &InFlight, token: u64, answer: Offered, tally: &mut Tally) {
+    match answer {
+        Offered::Kept { record } => {
+            tally.kept += 1;
+            in_flight.renumber(token, record);
+        }
+        Offered::Restored { record } => {
+            tally.restored += 1;
+            in_flight.renumber(token, record);
+        }
+        Offered::Taken => {
+            tally.taken += 1;
+            in_flight.give_up(token);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The runner's handle to the store, with the store's clock, the health of its calls, and metrics.
+
+use std::sync::Arc;
+
+use hourhand_core::clock::{ClockTracker, Monotonic, StoreClock, monotonic};
+use hourhand_store::Store;
+use parking_lot::Mutex;
+
+use super::store_health::StoreHealth;
+use crate::schedules::slot_runs::SlotRuns;
+use crate::shared::run_counts::RunCounts;
+use hourhand_admin::observe::metrics::Metrics;
+use hourhand_admin::observe::status::{Ends, RunnerStatus};
+
+pub(crate) struct StoreLink {
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) health: StoreHealth,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) ends: Arc<Ends>,
+    pub(crate) runs: RunCounts,
+    pub(crate) slots: SlotRuns,
+    clock: Mutex<ClockTracker>,
+}
+
+impl StoreLink {
+    pub(crate) fn new(store: Arc<dyn Store>, status: &RunnerStatus) -> Self {
+        let (metrics, ends) = (Arc::clone(&status.metrics), Arc::clone(&status.ends));
+        let (health, runs, slots) = (StoreHealth::default(), RunCounts::default(), SlotRuns::default());
+        Self { store, health, metrics, ends, runs, slots, clock: Mutex::default() }
+    }
+
+    /// Records a reading of the store's clock, in microseconds since 1970, from a call that was sent at `asked` and has just
+    /// been answered.
+    pub(crate) fn read_clock(&self, store_us: u64, asked: Monotonic) -> StoreClock {
+        self.clock.lock().observe(store_us, asked, monotonic())
+    }
+
+    /// The store's clock, once a call has brought a reading.
+    pub(crate) fn clock(&self) -> Option<StoreClock> {
+        self.clock.lock().known()
+    }
+
+    /// The current time on the store's clock, in milliseconds since 1970.
+    pub(crate) fn now_ms(&self) -> Option<u64> {
+        Some(self.clock()?.now_us() / 1_000)
+    }
+}

@@ -1,0 +1,174 @@
+//! How far the store has the rows of an outbox table.
+//!
+//! After each batch, the drainer writes a time into the store, and gives the batch's rows that time as `sent_at`. A store that
+//! loses its last writes loses the mark with the jobs. So rows with a later `sent_at` than the mark are those to send again,
+//! also if no runner saw the loss.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
+use hourhand_store::{HandlerState, StoreError};
+use serde::{Deserialize, Serialize};
+
+use crate::liveness::heartbeat::Heartbeat;
+use crate::liveness::store_link::StoreLink;
+
+/// The bucket of state that has the marks.
+const BUCKET: &str = "hourhand.outbox";
+/// How far an offset stays above the measured one, in milliseconds.
+const OFFSET_EXCESS_MS_MAX: i64 = 1_000;
+/// The time between two reads of the mark while no row comes.
+const READ_EVERY: Duration = Duration::from_secs(2);
+/// The same in a cluster. The mark doesn't show the loss of another shard, so the rows of at least this time are sent again.
+const READ_IN_CLUSTER_EVERY: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+struct Entry {
+    /// The `sent_at` of the batch, in milliseconds since 1970 on the database's clock.
+    sent_ms: u64,
+    /// That of the batch before it.
+    before_ms: u64,
+    /// What was added to a time of the database to get one of the store.
+    offset_ms: i64,
+}
+
+/// The mark of one table. Batches write to two keys in turn. So an entry that was written just after a loss doesn't hide the
+/// loss: it doesn't follow the other one.
+#[derive(Debug)]
+pub(super) struct Mark {
+    entry: Entry,
+    next_key: String,
+}
+
+fn bucket() -> Result<Name, StoreError> {
+    Name::new(BUCKET).map_err(|error| StoreError::Invalid(error.to_string()))
+}
+
+impl Mark {
+    pub(super) async fn read(store: &dyn HandlerState, database: &Name) -> Result<Self, StoreError> {
+        let keys = [format!("{database}/a"), format!("{database}/b")];
+        let found = store.read_state(&bucket()?, &keys).await?.values;
+        let entry = |at: usize| serde_json::from_slice(&found.get(at)?.as_ref()?.value).ok();
+        Ok(Self::of([0, 1].map(|at| entry(at).unwrap_or_default()), &keys))
+    }
+
+    fn of(entries: [Entry; 2], keys: &[String; 2]) -> Self {
+        let newer = usize::from(entries[1].sent_ms > entries[0].sent_ms);
+        let valid = if entries[newer].before_ms == entries[1 - newer].sent_ms { newer } else { 1 - newer };
+        Self { entry: entries[valid], next_key: keys[1 - valid].clone() }
+    }
+
+    /// The offset between the clocks for a batch whose oldest row is from `oldest_ms`. Measurements jitter. The offset falls by
+    /// no more than the time since the last batch, so that a later row never gets an earlier time.
+    pub(super) fn offset_ms(&self, measured_ms: i64, oldest_ms: u64) -> i64 {
+        let gap_ms = oldest_ms.saturating_sub(self.entry.sent_ms).cast_signed();
+        self.entry.offset_ms.saturating_sub(gap_ms).clamp(measured_ms, measured_ms + OFFSET_EXCESS_MS_MAX)
+    }
+
+    /// Notes that the store has one more batch. Returns its `sent_at`.
+    pub(super) async fn advance(
+        self,
+        store: &dyn HandlerState,
+        now_ms: u64,
+        offset_ms: i64,
+    ) -> Result<u64, StoreError> {
+        let before_ms = self.entry.sent_ms;
+        let entry = Entry { sent_ms: now_ms.max(before_ms.saturating_add(1)), before_ms, offset_ms };
+        store.set_state(&bucket()?, &self.next_key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
+        Ok(entry.sent_ms)
+    }
+}
+
+/// Notices a loss of data while no row comes, and one that the mark doesn't show: that of another shard, or of a batch whose
+/// mark was written just after it.
+pub(super) struct LossWatch {
+    heartbeat: Arc<Heartbeat>,
+    every: Duration,
+    read_at: Monotonic,
+    /// The last two marks that were read, the older first.
+    seen_ms: Option<[u64; 2]>,
+    /// The losses that the heartbeat has reported.
+    losses: u64,
+    /// If the table must be compared with the mark: the latest mark that can be trusted.
+    doubt_ms: Option<u64>,
+}
+
+impl LossWatch {
+    pub(super) fn new(heartbeat: Arc<Heartbeat>, is_cluster: bool) -> Self {
+        let every = if is_cluster { READ_IN_CLUSTER_EVERY } else { READ_EVERY };
+        Self { heartbeat, every, read_at: monotonic(), seen_ms: None, losses: 0, doubt_ms: Some(u64::MAX) }
+    }
+
+    pub(super) async fn look(&mut self, link: &StoreLink, database: &Name) {
+        let losses = self.heartbeat.rollback.times_restored();
+        if std::mem::replace(&mut self.losses, losses) != losses {
+            self.doubt(self.seen_ms.map_or(u64::MAX, |[older, _]| older));
+        }
+        if monotonic() < self.read_at {
+            return;
+        }
+        let mark = tokio::time::timeout(READ_EVERY, Mark::read(&*link.store, database)).await;
+        self.read_at = monotonic() + self.every;
+        let Ok(Ok(Mark { entry: Entry { sent_ms, .. }, .. })) = mark else { return };
+        let [older, newer] = self.seen_ms.unwrap_or([sent_ms; 2]);
+        if sent_ms < newer {
+            self.doubt(u64::MAX);
+        }
+        // During an outage, a loss may not have been reported yet.
+        self.seen_ms = Some([if link.health.is_failing() { older } else { newer }, sent_ms]);
+    }
+
+    fn doubt(&mut self, after_ms: u64) {
+        self.doubt_ms = Some(self.doubt_ms.map_or(after_ms, |known| known.min(after_ms)));
+    }
+
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.doubt_ms.is_some()
+    }
+
+    /// The time up to which the store has all sent rows.
+    pub(super) fn trusted(&self, mark: &Mark) -> u64 {
+        mark.entry.sent_ms.min(self.doubt_ms.unwrap_or(u64::MAX))
+    }
+
+    /// The rows after the trusted time wait again.
+    pub(super) fn settled(&mut self) {
+        self.doubt_ms = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(entries: [(u64, u64); 2]) -> Mark {
+        let entries = entries.map(|(sent_ms, before_ms)| Entry { sent_ms, before_ms, offset_ms: 50 });
+        Mark::of(entries, &["a".to_owned(), "b".to_owned()])
+    }
+
+    #[test]
+    fn an_entry_that_does_not_follow_the_other_hides_no_loss() {
+        for (entries, sent_ms, next_key) in [
+            ([(0, 0), (0, 0)], 0, "b"),
+            ([(0, 0), (10, 0)], 10, "a"),
+            ([(20, 10), (10, 0)], 20, "b"),
+            ([(60, 50), (10, 0)], 10, "a"),
+            ([(0, 0), (50, 40)], 0, "b"),
+        ] {
+            let mark = mark(entries);
+            assert_eq!((mark.entry.sent_ms, mark.next_key.as_str()), (sent_ms, next_key), "{entries:?}");
+        }
+    }
+
+    #[test]
+    fn the_offset_rises_at_once_and_falls_only_by_the_gap_between_batches() {
+        let mark = mark([(0, 0), (1_000, 0)]);
+        let offsets = [(70, 900), (3, 900), (3, 1_020), (3, 2_000), (-5_000, 900)];
+        assert_eq!(
+            offsets.map(|(measured, oldest)| mark.offset_ms(measured, oldest)),
+            [70, 50, 30, 3, -4_000]
+        );
+    }
+}

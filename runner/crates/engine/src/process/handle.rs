@@ -1,0 +1,89 @@
+//! Starts a runner on its own threads in this process, and returns a handle to wait for it or stop it.
+
+use std::sync::Arc;
+use std::thread;
+
+use anyhow::Context;
+use hourhand_handlers::Registry;
+use hourhand_store::Store;
+use hourhand_util::loop_monitor::LoopMonitor;
+use tokio::sync::oneshot;
+
+use crate::{Runner, RunnerEnd};
+
+/// A runner that was started. Dropping it stops the runner, and waits for that.
+pub struct RunnerHandle {
+    thread: Option<thread::JoinHandle<anyhow::Result<RunnerEnd>>>,
+    stop: Option<oneshot::Sender<()>>,
+    ready: oneshot::Receiver<Parts>,
+}
+
+/// The parts of a runner that its caller may use.
+#[derive(Clone)]
+pub struct Parts {
+    /// Its store.
+    pub store: Arc<dyn Store>,
+    /// Its handlers.
+    pub registry: Registry,
+    /// The runtime for store calls.
+    pub io: tokio::runtime::Handle,
+    /// Its loops.
+    #[doc(hidden)]
+    pub loops: LoopMonitor,
+}
+
+impl Runner {
+    /// Starts the runner. It stops at SIGTERM, SIGINT or [`RunnerHandle::stop`], or once it is idle if its
+    /// settings say so.
+    ///
+    /// # Errors
+    /// When there is no thread for it.
+    pub fn start(self) -> anyhow::Result<RunnerHandle> {
+        let (stop, stopped) = oneshot::channel();
+        let (parts, ready) = oneshot::channel();
+        let thread = thread::Builder::new()
+            .name("runner".to_owned())
+            .spawn(move || self.run(parts, stopped))
+            .context("cannot start the runner's thread")?;
+        Ok(RunnerHandle { thread: Some(thread), stop: Some(stop), ready })
+    }
+}
+
+impl RunnerHandle {
+    /// Waits until the store has answered and the runner claims jobs. Its handlers may still load ([`Registry::settled`]).
+    /// `None` when it ended before; [`wait`](Self::wait) returns the reason. Call it only once.
+    pub async fn ready(&mut self) -> Option<Parts> {
+        (&mut self.ready).await.ok()
+    }
+
+    /// As [`ready`](Self::ready), for a thread that may block.
+    pub fn wait_ready(&mut self) -> Option<Parts> {
+        let (_, never) = oneshot::channel();
+        std::mem::replace(&mut self.ready, never).blocking_recv().ok()
+    }
+
+    /// Asks the runner to stop, as SIGTERM would.
+    pub fn stop(&mut self) {
+        self.stop.take();
+    }
+
+    /// Blocks until it has ended.
+    ///
+    /// # Errors
+    /// When a part could not be made, the store refused this runner, or a loop of it broke.
+    pub fn wait(mut self) -> anyhow::Result<RunnerEnd> {
+        self.join().unwrap_or(Ok(RunnerEnd::Clean))
+    }
+
+    fn join(&mut self) -> Option<anyhow::Result<RunnerEnd>> {
+        let joined = self.thread.take()?.join();
+        Some(joined.unwrap_or_else(|_| Err(anyhow::anyhow!("the runner panicked"))))
+    }
+}
+
+impl Drop for RunnerHandle {
+    fn drop(&mut self) {
+        self.stop();
+        self.join();
+    }
+}

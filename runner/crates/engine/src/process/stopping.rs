@@ -1,0 +1,212 @@
+//! Shuts a runner down gracefully: stops claiming, lets jobs finish during the grace period, releases the rest, and ends the session.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use hourhand_core::clock::monotonic;
+use hourhand_sandbox::Stop;
+use hourhand_store::StoreError;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::JoinHandle;
+
+use crate::RunnerEnd;
+use crate::liveness::store_link::StoreLink;
+use crate::run::executor::Executor;
+use crate::shared::run_counts::fold_runs;
+use crate::shared::shutdown::Shutdown;
+use crate::upkeep::leases;
+use crate::upkeep::session_lock::SessionLock;
+
+/// How often the jobs in flight are looked at.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Extra time after the grace period for stopped guests to end and for their outcomes to be written.
+const AFTER_GRACE: Duration = Duration::from_secs(2);
+/// How long the last report of counts may take.
+const LAST_REPORT_MAX: Duration = Duration::from_millis(500);
+/// How often a runner that stops folds the counts, at most.
+const LAST_FOLDS_MAX: usize = 3;
+/// How long a second signal leaves for releasing jobs.
+const AFTER_SECOND_SIGNAL: Duration = Duration::from_millis(500);
+/// Signals this soon after the begin of a stop are the same request: `timeout` signals its child, and then the whole group.
+const SAME_SIGNAL_WITHIN: Duration = Duration::from_secs(1);
+
+pub(crate) struct Stopping {
+    pub(crate) link: Arc<StoreLink>,
+    pub(crate) lock: Arc<SessionLock>,
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) shutdown: Arc<Shutdown>,
+    /// How long running jobs may go on.
+    pub(crate) grace: Duration,
+}
+
+impl Stopping {
+    /// Ends the runner once `completer` has written every outcome, if the store lets it. A second signal cuts
+    /// it short.
+    pub(crate) async fn stop(self, completer: JoinHandle<()>, signals: &mut StopSignals) -> RunnerEnd {
+        let end = self.finish(completer, signals).await;
+        self.executor.dead_letters.log_last();
+        match end {
+            RunnerEnd::Clean => self.lock.remove(),
+            RunnerEnd::Unsettled => self.lock.leave(),
+        }
+        end
+    }
+
+    async fn finish(&self, completer: JoinHandle<()>, signals: &mut StopSignals) -> RunnerEnd {
+        self.shutdown.begin();
+        self.executor.release_prefetched(|_| true);
+        let running = self.executor.in_flight.counts().running;
+        tracing::info!(running, grace_ms = self.grace.as_millis() as u64, "the runner stops");
+        let patience = tokio::select! {
+            () = self.finish_jobs(&completer) => AFTER_GRACE,
+            () = signals.second() => {
+                tracing::warn!("second stop signal: ending now");
+                self.release_running();
+                let _ = tokio::time::timeout(AFTER_SECOND_SIGNAL, self.emptied()).await;
+                AFTER_SECOND_SIGNAL
+            }
+        };
+        let done = self.is_done();
+        self.shutdown.finish();
+        self.executor.close();
+        if !done {
+            let left = self.executor.in_flight.counts();
+            tracing::warn!(running = left.running, unsettled = left.ending, "jobs are left to recovery");
+            return RunnerEnd::Unsettled;
+        }
+        if !completer.is_finished() {
+            let _ = tokio::time::timeout(patience, completer).await;
+        }
+        self.leave_store(patience).await
+    }
+
+    /// Waits for the running jobs, and releases those that outlast the grace.
+    async fn finish_jobs(&self, completer: &JoinHandle<()>) {
+        let began = monotonic();
+        let mut released = false;
+        loop {
+            self.executor.release_prefetched(|_| true);
+            if self.is_done() || completer.is_finished() {
+                return;
+            }
+            let waited = monotonic().duration_since(began);
+            if waited >= self.grace && !released {
+                released = true;
+                self.release_running();
+            }
+            if waited >= self.grace + AFTER_GRACE {
+                return;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Asks every guest to end now. The attempt doesn't count.
+    fn release_running(&self) {
+        self.executor.in_flight.stop_all(Stop::Release);
+    }
+
+    /// Whether no job is in flight and no claim is in progress.
+    fn is_done(&self) -> bool {
+        !self.executor.session.is_claiming() && self.executor.in_flight.is_empty()
+    }
+
+    async fn emptied(&self) {
+        while !self.is_done() {
+            self.executor.release_prefetched(|_| true);
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Releases the leases of lost claims, reports the last counts, and ends the session.
+    async fn leave_store(&self, patience: Duration) -> RunnerEnd {
+        let session = &self.executor.session;
+        if session.has_unaudited_claims() {
+            let released = tokio::time::timeout(patience, self.release_leases()).await;
+            if !matches!(released, Ok(Ok(()))) {
+                tracing::warn!(
+                    "cannot find out whether the store holds leases of this runner: their jobs are left to recovery"
+                );
+                return RunnerEnd::Unsettled;
+            }
+        }
+        if !self.link.health.is_failing() {
+            let report = self.link.runs.report(&*self.link.store, &session.id);
+            let _ = tokio::time::timeout(LAST_REPORT_MAX, report).await;
+        }
+        let ended = tokio::time::timeout(patience, self.link.store.end_session(&session.id)).await;
+        let error = match ended {
+            Ok(Ok(())) => {
+                let _ = tokio::time::timeout(patience, self.fold_last_runs()).await;
+                return RunnerEnd::Clean;
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer".to_owned(),
+        };
+        tracing::warn!(error, "cannot end the session: it stays listed until its lease is over");
+        RunnerEnd::Clean
+    }
+
+    /// The next runner may start after the store's minutes have expired. A write may replace the newer one of a runner that
+    /// stops at the same time, so another fold checks it.
+    async fn fold_last_runs(&self) {
+        for _ in 0..LAST_FOLDS_MAX {
+            if !fold_runs(&self.link).await {
+                return;
+            }
+        }
+    }
+
+    /// Releases every lease of this session, which has no jobs in flight any more.
+    async fn release_leases(&self) -> Result<(), StoreError> {
+        let leases = leases::all(&*self.link.store).await?;
+        let own = leases.iter().filter(|seen| seen.lease.session == self.executor.session.id);
+        leases::release(&*self.link.store, &self.executor.policy, own, || {}).await
+    }
+}
+
+/// SIGTERM and SIGINT.
+pub(crate) struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+    received: bool,
+}
+
+impl StopSignals {
+    pub(crate) fn new() -> anyhow::Result<Self> {
+        let of = |kind| signal(kind).context("cannot listen to signals");
+        Ok(Self {
+            terminate: of(SignalKind::terminate())?,
+            interrupt: of(SignalKind::interrupt())?,
+            received: false,
+        })
+    }
+
+    /// Resolves at the first stop signal, or at once if one has already arrived.
+    pub(crate) async fn first(&mut self) {
+        if !self.received {
+            self.next().await;
+            self.received = true;
+        }
+    }
+
+    /// Resolves at a signal that is no echo of the first one.
+    async fn second(&mut self) {
+        let echoes = async {
+            loop {
+                self.next().await;
+            }
+        };
+        let _: Result<(), _> = tokio::time::timeout(SAME_SIGNAL_WITHIN, echoes).await;
+        self.next().await;
+    }
+
+    /// Resolves at the next signal.
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}

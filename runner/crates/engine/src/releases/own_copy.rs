@@ -1,0 +1,147 @@
+//! A runner's copy of the releases: their list, and the files that it has fetched. All calls block.
+//!
+//! It is at `releases/KEY` in the cache directory. Files that can't be written there stay in memory.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Once;
+use std::time::Duration;
+use std::{fs, io};
+
+use bytes::Bytes;
+use hourhand_handlers::release::{File, FileHash, Release, Releases, Set, Sets};
+use hourhand_handlers::sha256_of;
+use hourhand_util::own_dir;
+use parking_lot::Mutex;
+
+use hourhand_admin::config::RunSettings;
+
+const LIST_FILE: &str = "releases.json";
+/// The most copies for other stores in the cache directory, and their size together in bytes.
+const OTHERS_MAX: (usize, u64) = (100, 1 << 30);
+/// A temporary file of this age has no writer any more.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
+
+pub(super) struct OwnCopy {
+    dir: Option<PathBuf>,
+    bytes_max: u64,
+    in_memory: Mutex<BTreeMap<FileHash, Bytes>>,
+    warned: Once,
+}
+
+impl OwnCopy {
+    /// The key is made of settings, because a store that loses its data also loses its identity. Does no IO.
+    pub(super) fn new(settings: &RunSettings) -> Self {
+        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default().display().to_string();
+        let url = &settings.store.url;
+        let store = url.file().map_or_else(|| url.to_string(), absolute);
+        let key = format!("{store}\n{}\n{}", settings.store.namespace, absolute(&settings.state_dir));
+        let dir = |cache: &PathBuf| cache.join("releases").join(&sha256_of(key.as_bytes())[..16]);
+        Self {
+            dir: settings.cache_dir.as_ref().map(dir),
+            bytes_max: settings.deploy.bytes,
+            in_memory: Mutex::default(),
+            warned: Once::new(),
+        }
+    }
+
+    /// The list that was kept last.
+    pub(super) fn list(&self) -> Releases {
+        self.read(LIST_FILE).and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    }
+
+    pub(super) fn keep_list(&self, list: &[Release]) {
+        let releases = Releases { list: list.to_vec(), pending: None };
+        // Cannot fail: all keys are strings.
+        self.write(LIST_FILE, &serde_json::to_vec(&releases).unwrap_or_default());
+    }
+
+    /// A file, which may be damaged.
+    pub(super) fn unchecked(&self, hash: &FileHash) -> Option<Bytes> {
+        let in_memory = self.in_memory.lock().get(hash).cloned();
+        in_memory.or_else(|| self.read(hash.as_str()))
+    }
+
+    /// A file, if it has its hash.
+    pub(super) fn file(&self, hash: &FileHash) -> Option<Bytes> {
+        self.unchecked(hash).filter(|bytes| FileHash::of(bytes) == *hash)
+    }
+
+    pub(super) fn keep(&self, files: BTreeMap<FileHash, Bytes>) {
+        for (hash, bytes) in files {
+            if self.unchecked(&hash).as_ref() != Some(&bytes) && !self.write(hash.as_str(), &bytes) {
+                self.in_memory.lock().insert(hash, bytes);
+            }
+        }
+    }
+
+    /// The files of a release, as far as its indexes are here.
+    pub(super) fn files_of(&self, release: &Release) -> impl Iterator<Item = File> + use<> {
+        let set = |id: &FileHash| Some((id.clone(), Set::parse(&self.file(id)?).ok()?));
+        let sets: Sets = release.sets().into_iter().filter_map(set).collect();
+        release.files(&sets).into_values().map(|(_, file)| file)
+    }
+
+    /// Removes all files but those of the releases `in_use`. On disk, those of the newest releases of `list` stay too, as far
+    /// as `deploy_bytes` has room.
+    pub(super) fn trim(&self, in_use: &[Release], list: &[Release]) {
+        let sizes = |release| self.files_of(release).map(|file| (file.hash.to_string(), file.bytes));
+        let mut kept: BTreeMap<String, u64> = in_use.iter().flat_map(sizes).collect();
+        self.in_memory.lock().retain(|hash, _| kept.contains_key(hash.as_str()));
+        for release in list.iter().rev() {
+            let more: BTreeMap<String, u64> = kept.clone().into_iter().chain(sizes(release)).collect();
+            if more.values().sum::<u64>() <= self.bytes_max {
+                kept = more;
+            }
+        }
+        let Some(dir) = self.trusted() else { return };
+        for entry in entries(&dir) {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+            let is_being_written = name.starts_with('.') && age().is_none_or(|age| age < ABANDONED_AFTER);
+            if name != LIST_FILE && !kept.contains_key(&name) && !is_being_written {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    /// Removes the oldest copies for other stores beyond [`OTHERS_MAX`].
+    pub(super) fn trim_others(&self) {
+        let Some(own) = &self.dir else { return };
+        let Some(root) = own.parent().and_then(|root| own_dir::check(root).ok()) else { return };
+        let mut others =
+            Vec::from_iter(entries(&root).filter(|it| Some(&*it.file_name()) != own.file_name()));
+        others.sort_by_cached_key(|other| Reverse(other.metadata().and_then(|it| it.modified()).ok()));
+        let mut bytes = 0;
+        for (newer, other) in others.iter().enumerate() {
+            bytes += entries(&other.path()).filter_map(|file| Some(file.metadata().ok()?.len())).sum::<u64>();
+            if newer >= OTHERS_MAX.0 || bytes > OTHERS_MAX.1 {
+                let _ = fs::remove_dir_all(other.path());
+            }
+        }
+    }
+
+    fn trusted(&self) -> Option<PathBuf> {
+        own_dir::check(self.dir.as_ref()?).ok()
+    }
+
+    fn read(&self, name: &str) -> Option<Bytes> {
+        fs::read(self.trusted()?.join(name)).ok().map(Bytes::from)
+    }
+
+    /// Whether the file is on disk.
+    fn write(&self, name: &str, bytes: &[u8]) -> bool {
+        let Some(dir) = &self.dir else { return false };
+        let written = own_dir::make(dir)
+            .and_then(|dir| own_dir::write_whole(&dir.join(name), bytes, fs::File::sync_all));
+        let warn = |error: &io::Error| {
+            tracing::warn!(%error, dir = %dir.display(), "cannot keep the releases on disk: keeping them in memory");
+        };
+        written.inspect_err(|error| self.warned.call_once(|| warn(error))).is_ok()
+    }
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}

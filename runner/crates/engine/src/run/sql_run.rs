@@ -1,0 +1,250 @@
+//! A run whose handler has databases: what comes before the handler starts, and what its end does to the transaction.
+
+use std::collections::HashMap;
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hourhand_core::effects::Effects;
+use hourhand_core::job::JobView;
+use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
+use hourhand_handlers::Handler;
+use hourhand_sandbox::{RunReport, Stop, enqueued_again};
+use hourhand_sql::receipts::{Key, Receipt};
+use hourhand_sql::{Access, Attempt, Peer, Verdict};
+use hourhand_store::checks::lasting_name;
+use parking_lot::Mutex;
+
+use super::executor::Executor;
+use super::receipt::{Written, key_of, label};
+use super::retry_policy::kept;
+use super::run_job::{guest_job, in_scope_of, limits};
+use super::sql_spans::{self, Traced};
+use crate::shared::active_job::ActiveJob;
+
+/// With so many of [`Verdict::Again`] in a row, the job is their cause, and the last one uses an attempt.
+const REPEATS_MAX: u32 = 10;
+/// The most jobs whose repeats are counted. Other runners may have ended them.
+const COUNTED_JOBS_MAX: usize = 10_000;
+/// A job that is to wait so often in a row steps aside for the others: its database works again each time, or only its
+/// candidate lacks one.
+const WAITS_MAX: u32 = 3;
+/// How long it steps aside, in milliseconds.
+const ASIDE_MS: u64 = 5_000;
+
+/// The last verdict of jobs that it has released, and how often in a row they got it, by record number.
+#[derive(Default)]
+pub(crate) struct Repeats(Mutex<HashMap<u64, (Discriminant<Verdict>, u32)>>);
+
+impl Repeats {
+    /// Notes the end of a run. Returns how often in a row the job got such a verdict, up to [`REPEATS_MAX`].
+    fn count(&self, record: u64, verdict: Option<&Verdict>) -> u32 {
+        let mut counts = self.0.lock();
+        let before = counts.remove(&record);
+        let Some(verdict @ (Verdict::Wait(_) | Verdict::Again(_))) = verdict else { return 0 };
+        let count =
+            1 + before.filter(|(last, _)| *last == discriminant(verdict)).map_or(0, |(_, count)| count);
+        if counts.len() >= COUNTED_JOBS_MAX {
+            counts.clear();
+        }
+        counts.insert(record, (discriminant(verdict), count % REPEATS_MAX));
+        count
+    }
+}
+
+pub(super) struct SqlRun {
+    job: Arc<SqlJob>,
+    handler: Arc<Handler>,
+    /// An error if the handler must not start.
+    attempt: Result<Arc<Attempt>, Verdict>,
+}
+
+struct SqlJob {
+    executor: Arc<Executor>,
+    job: Arc<ActiveJob>,
+    key: Key,
+    label: String,
+}
+
+impl SqlRun {
+    /// Waits for a connection, and looks for a receipt. `None` if the job is stopped meanwhile.
+    pub(super) async fn start(
+        executor: &Arc<Executor>,
+        job: &Arc<ActiveJob>,
+        handler: &Arc<Handler>,
+    ) -> Option<Self> {
+        let served = &executor.served;
+        let of_sql = Arc::new(SqlJob {
+            executor: Arc::clone(executor),
+            job: Arc::clone(job),
+            key: key_of(&served.namespace, &job.job),
+            label: label(&executor.store_name.borrow(), job.lease.record, &job.job),
+        });
+        let may_have_run = job.attempt > 1 || job.crashes > 0;
+        let attempt = tokio::select! {
+            biased;
+            attempt = Attempt::start(&served.databases, &handler.grants.sql, of_sql.clone(), may_have_run) => attempt,
+            _ = job.stop.stopped() => return None,
+        };
+        Some(Self { job: of_sql, handler: Arc::clone(handler), attempt: attempt.map(Arc::new) })
+    }
+
+    /// What answers the handler's statements; `None` if the handler must not start.
+    pub(super) fn peer(&self) -> Option<Arc<dyn Peer>> {
+        let peer = Arc::clone(self.attempt.as_ref().ok()?);
+        let Some(trace) = self.job.job.trace.get() else { return Some(peer) };
+        let databases = Arc::clone(&self.job.executor.served.databases);
+        Some(Arc::new(Traced { peer, trace: Arc::clone(trace), databases }))
+    }
+
+    /// Commits or rolls back. Returns the report that counts, and whether it is that of an earlier attempt.
+    pub(super) async fn finish(self, report: RunReport) -> (RunReport, bool) {
+        let SqlJob { executor, job, .. } = &*self.job;
+        let (report, verdict) = match &self.attempt {
+            Ok(attempt) => self.end(attempt, report).await,
+            Err(verdict) => (report, Some(verdict.clone())),
+        };
+        let count = executor.repeats.count(job.lease.record, verdict.as_ref());
+        let scrubbed = |message| job.log.scrub().message(message, MESSAGE_BYTES_MAX);
+        let failed =
+            |message| RunEnd::Failed { reason: Reason::Error, message: scrubbed(message), after_ms: None };
+        let end = match verdict {
+            None => return (report, false),
+            Some(Verdict::Receipt(outcome)) => return (self.of_receipt(&outcome, report), true),
+            Some(_) if report.end == RunEnd::Cancelled => RunEnd::Cancelled,
+            Some(Verdict::Again(why)) if count >= REPEATS_MAX => {
+                failed(format!("{why}, {REPEATS_MAX} times in a row"))
+            }
+            Some(Verdict::Wait(why)) if count >= WAITS_MAX => {
+                job.log.note(&why);
+                RunEnd::Snoozed(ASIDE_MS)
+            }
+            Some(Verdict::Wait(why) | Verdict::Again(why)) => RunEnd::Released(scrubbed(why)),
+            Some(Verdict::Failed(why)) => failed(why),
+        };
+        (RunReport { end, effects: None, ..report }, false)
+    }
+
+    async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {
+        let job = &self.job.job;
+        let mut outcome = Vec::new();
+        if let (RunEnd::Completed(result), true) = (&report.end, self.has_receipts()) {
+            let written = Written {
+                taken_ms: job.taken_ms,
+                result: kept(result.clone(), self.handler.keep_results).unwrap_or_default(),
+                children: report.effects.take().map(|effects| effects.children).unwrap_or_default(),
+            };
+            outcome = written.bytes();
+            report = self.with_children(&written, report);
+        }
+        // Before the commit, because it can fail the job.
+        let report = in_scope_of(job, report);
+        let verdict = match &report.end {
+            RunEnd::Completed(_) => self.commit(attempt, &outcome).await,
+            RunEnd::Failed { reason: Reason::Timeout, .. } => {
+                attempt.fail(Some(Duration::from_millis(limits(job, &self.handler).timeout_ms))).await
+            }
+            RunEnd::Failed { .. } | RunEnd::Permanent { .. } | RunEnd::Snoozed(_) => attempt.fail(None).await,
+            RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled => attempt.stop().await,
+        };
+        (report, verdict)
+    }
+
+    async fn commit(&self, attempt: &Attempt, outcome: &[u8]) -> Option<Verdict> {
+        let span = self.job.job.trace.get().and_then(|trace| {
+            let grant = self.handler.grants.sql.iter().find(|grant| grant.access == Access::Write)?;
+            sql_spans::begin(trace, &self.job.executor.served.databases, grant, "COMMIT")
+        });
+        let verdict = attempt.commit(outcome).await.err();
+        let has_failed = !matches!(verdict, None | Some(Verdict::Receipt(_)));
+        span.inspect(|span| span.answered(None, has_failed.then(|| "aborted".to_owned())));
+        verdict
+    }
+
+    fn has_receipts(&self) -> bool {
+        let mut writes = self.handler.grants.sql.iter().filter(|grant| grant.access == Access::Write);
+        writes.any(|grant| grant.settings.as_ref().is_some_and(|settings| settings.receipts))
+    }
+
+    /// Completes the job as the attempt that wrote the receipt would have.
+    fn of_receipt(&self, outcome: &[u8], report: RunReport) -> RunReport {
+        let (job, handler) = (&self.job.job, &self.handler);
+        let Some(mut written) = Written::read(outcome) else {
+            let why = format!(
+                "its receipt has no outcome that this version can read, so it may have written only a part: check the \
+                 database; to run it again, delete the row of hourhand_receipts whose job is {:?}",
+                self.job.label
+            );
+            return dead(Reason::Permanent, why, report);
+        };
+        let children = std::mem::take(&mut written.children);
+        match enqueued_again(&guest_job(job, handler), &handler.grants, children) {
+            Ok(children) => written.children = children,
+            Err(why) => {
+                let why = format!("it has written, but a job in its receipt cannot be enqueued: {why}");
+                return dead(Reason::Denied, why, report);
+            }
+        }
+        job.log.note("an earlier attempt has written to the database: the job completes from its receipt");
+        let report = RunReport { end: RunEnd::Completed(written.result.clone()), ..report };
+        in_scope_of(job, self.with_children(&written, report))
+    }
+
+    fn with_children(&self, written: &Written, report: RunReport) -> RunReport {
+        let effects = Effects { children: written.marked_children(&self.job.key), state: None };
+        match effects.validate() {
+            Ok(()) => RunReport { effects: (!effects.is_empty()).then(|| Box::new(effects)), ..report },
+            Err(why) => dead(Reason::Permanent, format!("with the metadata of its receipt, {why}"), report),
+        }
+    }
+}
+
+/// Reads a running job from the store, with its history.
+pub(super) async fn views_of(executor: &Executor, job: &ActiveJob) -> Result<Vec<JobView>, String> {
+    let (store, queue) = (Arc::clone(&executor.link.store), job.job.queue.clone());
+    // A newer job may have its id.
+    let name = lasting_name(&job.job.id, job.current_lease().record);
+    // Not on the guests' threads: they may all be computing when the store answers.
+    let finding = executor.state.io.spawn(async move { store.find(Some(&queue), &name).await });
+    finding.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+fn dead(reason: Reason, message: String, report: RunReport) -> RunReport {
+    RunReport { end: RunEnd::Permanent { reason, message }, effects: None, ..report }
+}
+
+#[async_trait]
+impl hourhand_sql::Job for SqlJob {
+    fn receipt(&self) -> Receipt<'_> {
+        Receipt { key: &self.key, job: &self.label }
+    }
+
+    fn is_leased(&self) -> bool {
+        !self.executor.session.contact.is_lost() && self.job.stop.get() != Some(Stop::Lost)
+    }
+
+    async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, String> {
+        let Some(written) = Written::read(outcome) else { return Ok(false) };
+        let views = views_of(&self.executor, &self.job).await?;
+        Ok(views.iter().any(|view| written.is_of_an_earlier_life(view, self.job.taken_ms)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_verdicts_of_one_job_count_in_a_row() {
+        let (repeats, again, wait) =
+            (Repeats::default(), Verdict::Again(String::new()), Verdict::Wait(String::new()));
+        let counts = |verdict, times| (0..times).map(|_| repeats.count(7, verdict)).collect::<Vec<u32>>();
+        assert_eq!(counts(Some(&again), 12), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 1, 2]);
+        assert_eq!(repeats.count(8, Some(&again)), 1);
+        assert_eq!(
+            [counts(Some(&wait), 2), counts(None, 2), counts(Some(&wait), 2)],
+            [[1, 2], [0, 0], [1, 2]]
+        );
+    }
+}

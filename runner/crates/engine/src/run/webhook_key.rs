@@ -1,0 +1,62 @@
+//! The key from which a webhook handler makes its `Webhook-Id`.
+
+use hourhand_core::job::State;
+use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
+use hourhand_sandbox::sha256_of;
+use hourhand_store::JobRef;
+use hourhand_store::checks::lasting_name;
+
+use super::executor::Executor;
+use super::receipt::key_of;
+use super::sql_run::views_of;
+use crate::shared::active_job::ActiveJob;
+
+/// The key of a job, in hex digits. Like that of a receipt, it is the same in each attempt, and also after a retry of a
+/// dead letter. It changes when an operator retries a completed job, or the application would drop the job as a repeat.
+///
+/// `None` if the store fails, or the job is stopped meanwhile.
+pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
+    // An operator's retry moves the due time to the present, so a job that is due since its enqueue has had none.
+    let life = match job.due_ms <= job.job.enqueued_ms {
+        true => 0,
+        false => life_of(executor, job).await?,
+    };
+    let key = key_of(&executor.served.namespace, &job.job);
+    Some(sha256_of(&[&key[..], &life.to_le_bytes()].concat()))
+}
+
+/// A number that the job has not had before its last completion: the time of that completion, or 0 if there is none.
+///
+/// The full history of a retried job may have dropped the completion. Then it is the time of this claim, because an earlier
+/// key would make the application skip the work.
+async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
+    let views = tokio::select! {
+        views = views_of(executor, job) => views.ok()?,
+        _ = job.stop.stopped() => return None,
+    };
+    let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
+    let is_full = history.len() >= HISTORY_FIRST + HISTORY_LAST;
+    // After `dead retry`, the id must stay.
+    let has_died = || history[HISTORY_FIRST..].iter().any(|event| event.event == State::Dead.as_str());
+    let (events, otherwise) = match is_full && !has_died() && was_requeued(executor, job).await? {
+        true => (&history[HISTORY_FIRST..], job.taken_ms),
+        false => (history, 0),
+    };
+    let completed = events.iter().filter(|event| event.event == State::Completed.as_str());
+    // A later completion is that of an attempt that has overtaken this one.
+    Some(
+        completed
+            .map(|event| event.at_us)
+            .filter(|at_us| at_us / 1_000 < job.taken_ms)
+            .max()
+            .unwrap_or(otherwise),
+    )
+}
+
+async fn was_requeued(executor: &Executor, job: &ActiveJob) -> Option<bool> {
+    let place =
+        JobRef { queue: job.job.queue.clone(), id: lasting_name(&job.job.id, job.current_lease().record) };
+    let store = executor.link.store.clone();
+    let life = executor.state.io.spawn(async move { store.life(&place).await }).await.ok()?.ok()?;
+    Some(life.is_none_or(|life| life.was_requeued))
+}

@@ -1,0 +1,62 @@
+//! Writes logs and progress of running jobs to the store while they run, so that `job logs --follow` has
+//! something to follow.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_store::batch::calls;
+use hourhand_util::loop_monitor::MonitoredLoop;
+
+use crate::liveness::store_link::StoreLink;
+use crate::shared::active_job::ActiveJob;
+use crate::shared::in_flight::InFlight;
+use crate::shared::shutdown::Shutdown;
+
+/// How often logs of running jobs are looked at.
+const FLUSH_EVERY: Duration = Duration::from_millis(500);
+
+/// Writes changed logs periodically, until shutdown is complete.
+pub(crate) async fn flush_logs(
+    link: Arc<StoreLink>,
+    in_flight: Arc<InFlight>,
+    shutdown: Arc<Shutdown>,
+    monitored: MonitoredLoop,
+) {
+    let mut flushed: HashMap<u64, u64> = HashMap::new();
+    while !shutdown.is_over() {
+        if in_flight.is_empty() {
+            // An idle runner does not wake up for this.
+            let _idle = monitored.idle();
+            in_flight.arrived.notified().await;
+        }
+        monitored.step();
+        tokio::time::sleep(FLUSH_EVERY).await;
+        let running = in_flight.running();
+        flushed.retain(|token, _| running.iter().any(|job| job.token() == *token));
+        // Read the versions before the logs, so that the next flush writes any lines added in between.
+        let versions: HashMap<u64, u64> =
+            running.iter().map(|job| (job.token(), job.log_version())).collect();
+        let is_new =
+            |job: &&Arc<ActiveJob>| versions[&job.token()] > flushed.get(&job.token()).copied().unwrap_or(0);
+        let logs = running.iter().filter(is_new).map(|job| job.log_write());
+        for some in calls(logs, |log| log.text.len()) {
+            monitored.step();
+            let blocked = monitored.blocked_on_os();
+            let written = link.store.write_logs(&some).await;
+            drop(blocked);
+            match written {
+                Ok(_) => {
+                    link.health.succeeded("write_logs");
+                    flushed.extend(some.iter().map(|log| (log.lease.token, versions[&log.lease.token])));
+                }
+                Err(error) => {
+                    link.health.failed("write_logs", &error);
+                    if error.is_passing() {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+}

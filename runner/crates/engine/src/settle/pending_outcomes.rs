@@ -1,0 +1,267 @@
+//! Queues unwritten outcomes: groups them into batches, and schedules retries of those that the store refused.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use hourhand_core::clock::Monotonic;
+use hourhand_core::effects::StateChange;
+use hourhand_core::job::NewJob;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::batch::CallSize;
+use hourhand_store::{Lane, Settlement};
+
+use crate::liveness::store_health::RetryDelay;
+use crate::shared::active_job::ActiveJob;
+
+pub(crate) struct PendingOutcome {
+    pub(crate) settlement: Settlement,
+    /// The job, if its log must be written before the outcome.
+    pub(crate) job: Option<Arc<ActiveJob>>,
+}
+
+/// Outcomes that are written with one call.
+pub(crate) struct Batch {
+    pub(crate) outcomes: Vec<PendingOutcome>,
+    /// The batch is a single outcome that the store refused earlier.
+    pub(crate) is_retry: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct PendingOutcomes {
+    fresh: VecDeque<PendingOutcome>,
+    /// Outcomes that the store refused even when sent alone. They share one retry time, at which one of each lane is retried.
+    refused: BTreeMap<Lane, VecDeque<PendingOutcome>>,
+    /// The lanes that have not had their retry in this round.
+    round: Vec<Lane>,
+    retry_at: Option<Monotonic>,
+    delay: RetryDelay,
+    released: bool,
+}
+
+impl PendingOutcomes {
+    pub(crate) fn push(&mut self, outcome: PendingOutcome) {
+        self.fresh.push_back(outcome);
+    }
+
+    /// Queues an outcome that the store refused. Its log is already written.
+    pub(crate) fn refuse(&mut self, settlement: Settlement, now: Monotonic) {
+        let lane = settlement.lane.clone();
+        self.refused.entry(lane).or_default().push_back(PendingOutcome { settlement, job: None });
+        self.retry_at = Some(now + self.delay.after_failure());
+    }
+
+    /// Requeues a lane's refused outcomes at once, because the store has accepted one of them.
+    pub(crate) fn accept(&mut self, lane: &Lane) {
+        self.fresh.extend(self.refused.remove(lane).unwrap_or_default());
+        self.delay.reset();
+    }
+
+    /// At shutdown, releases the jobs whose outcomes the store refuses, so that they don't count as crashed. False if there are
+    /// none, or if this was already tried.
+    pub(crate) fn release_refused(&mut self) -> bool {
+        if !self.has_refused() || std::mem::replace(&mut self.released, true) {
+            return false;
+        }
+        for mut outcome in std::mem::take(&mut self.refused).into_values().flatten() {
+            let message = Some("the store refused its outcome".to_owned());
+            (outcome.settlement.outcome, outcome.settlement.effects) = (Outcome::Released { message }, None);
+            self.fresh.push_back(outcome);
+        }
+        true
+    }
+
+    /// How many outcomes of this lane the store has refused.
+    pub(crate) fn refused_of(&self, lane: &Lane) -> usize {
+        self.refused.get(lane).map_or(0, VecDeque::len)
+    }
+
+    pub(crate) fn has_refused(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    /// When a refused outcome is tried again.
+    pub(crate) fn retry_at(&self) -> Option<Monotonic> {
+        self.retry_at.filter(|_| self.has_refused())
+    }
+
+    /// The next batch: one refused outcome if its retry is due, otherwise as many new outcomes as fit in one call.
+    pub(crate) fn next(&mut self, now: Monotonic) -> Option<Batch> {
+        if self.round.is_empty() && self.retry_at().is_some_and(|at| at <= now) {
+            self.retry_at = None;
+            self.round = self.refused.keys().rev().cloned().collect();
+        }
+        while let Some(lane) = self.round.pop() {
+            let Some(of_lane) = self.refused.get_mut(&lane) else { continue };
+            let outcomes = of_lane.pop_front().into_iter().collect();
+            self.refused.retain(|_, of_lane| !of_lane.is_empty());
+            return Some(Batch { outcomes, is_retry: true });
+        }
+        let outcomes = next_batch(&mut self.fresh);
+        (!outcomes.is_empty()).then_some(Batch { outcomes, is_retry: false })
+    }
+}
+
+/// As many outcomes as fit in one call, by number of writes and by bytes.
+fn next_batch(waiting: &mut VecDeque<PendingOutcome>) -> Vec<PendingOutcome> {
+    let mut batch = Vec::new();
+    let mut call = CallSize::default();
+    while let Some(next) = waiting.front() {
+        let (writes, bytes) = size(&next.settlement);
+        if !call.add(writes, bytes) {
+            break;
+        }
+        batch.extend(waiting.pop_front());
+    }
+    batch
+}
+
+/// About how much a settlement keeps in memory, in bytes.
+pub(crate) fn settlement_bytes(settlement: &Settlement) -> usize {
+    size(settlement).1
+}
+
+/// How many things a settlement writes or checks, and how many bytes.
+fn size(settlement: &Settlement) -> (usize, usize) {
+    let (mut writes, mut bytes) = (1, result_bytes(&settlement.outcome));
+    if let Some(effects) = &settlement.effects {
+        writes += effects.children.len();
+        bytes += effects.children.iter().map(child_bytes).sum::<usize>();
+        if let Some(state) = &effects.state {
+            writes += state.reads.len() + state.changes.len();
+            bytes +=
+                state.changes.iter().map(|(key, change)| key.len() + change_bytes(change)).sum::<usize>();
+        }
+    }
+    (writes, bytes)
+}
+
+fn child_bytes(child: &NewJob) -> usize {
+    let meta: usize = child.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
+    child.payload.len() + meta
+}
+
+fn change_bytes(change: &StateChange) -> usize {
+    match change {
+        StateChange::Set(value) => value.len(),
+        StateChange::Delete | StateChange::Add(_) => 0,
+    }
+}
+
+fn result_bytes(outcome: &Outcome) -> usize {
+    match outcome {
+        Outcome::Completed { result: Some(result) } => result.len(),
+        Outcome::Retry { message, .. } | Outcome::Dead { message, .. } => message.len(),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use hourhand_core::clock::monotonic;
+    use hourhand_core::effects::Effects;
+    use hourhand_core::names::Name;
+    use hourhand_store::{BATCH_MAX, IdMemory, Lease, Retention, SessionId};
+
+    fn ended(token: u64, children: usize, child_bytes: usize) -> PendingOutcome {
+        let kind = Name::new("k").unwrap();
+        let child = NewJob { payload: Bytes::from(vec![0; child_bytes]), ..NewJob::new(kind.clone()) };
+        let effects = Effects { children: vec![child; children], state: None };
+        let settlement = Settlement {
+            lease: Lease { record: 1, session: SessionId(Arc::from("s")), token },
+            lane: Lane { queue: kind.clone(), kind },
+            outcome: Outcome::Completed { result: None },
+            run: None,
+            retention: Retention::FINISHED,
+            id_memory: IdMemory::default(),
+            effects: (children > 0).then(|| Box::new(effects)),
+            receipt: Bytes::new(),
+        };
+        PendingOutcome { settlement, job: None }
+    }
+
+    fn batches(sizes: &[(usize, usize)]) -> Vec<usize> {
+        let mut waiting = PendingOutcomes::default();
+        for (n, (children, bytes)) in sizes.iter().enumerate() {
+            waiting.push(ended(n as u64, *children, *bytes));
+        }
+        let now = monotonic();
+        std::iter::from_fn(|| Some(waiting.next(now)?.outcomes.len())).collect()
+    }
+
+    #[test]
+    fn plain_outcomes_travel_by_the_batch() {
+        assert_eq!(batches(&vec![(0, 0); 2 * BATCH_MAX + 1]), [BATCH_MAX, BATCH_MAX, 1]);
+    }
+
+    #[test]
+    fn children_count_and_many_of_them_travel_alone() {
+        assert_eq!(batches(&[(0, 0), (1_000, 0), (0, 0), (0, 0)]), [1, 1, 2]);
+        assert_eq!(batches(&[(100, 0), (100, 0), (100, 0)]), [2, 1]);
+        assert_eq!(batches(&[(2, 100 << 10), (1, 50 << 10), (1, 50 << 10)]), [2, 1]);
+        assert_eq!(batches(&[(2, 1 << 20), (0, 0)]), [1, 1]);
+    }
+
+    fn tokens(batch: Option<Batch>) -> Vec<u64> {
+        batch.map_or(Vec::new(), |it| it.outcomes.iter().map(|ended| ended.settlement.lease.token).collect())
+    }
+
+    #[test]
+    fn a_refused_outcome_delays_no_other_and_is_tried_again_alone() {
+        let (mut waiting, start) = (PendingOutcomes::default(), monotonic());
+        for token in 1..=2 {
+            waiting.refuse(ended(token, 0, 0).settlement, start);
+        }
+        for token in 3..=5 {
+            waiting.push(ended(token, 0, 0));
+        }
+        assert_eq!(tokens(waiting.next(start)), [3, 4, 5], "the others do not wait");
+        assert_eq!(tokens(waiting.next(start)), [0; 0], "not at once");
+        let at = waiting.retry_at().expect("a time");
+        assert!(at > start && at <= start + Duration::from_secs(1), "but soon");
+        let batch = waiting.next(at).expect("its time has come");
+        assert!(batch.is_retry);
+        assert_eq!(tokens(Some(batch)), [1], "one alone");
+        waiting.refuse(ended(1, 0, 0).settlement, at);
+        assert_eq!(tokens(waiting.next(at)), [0; 0], "one at a time");
+        let at = waiting.retry_at().expect("a time");
+        assert_eq!(tokens(waiting.next(at)), [2], "in turn");
+        assert!(waiting.has_refused());
+    }
+
+    #[test]
+    fn each_lane_is_tried_in_each_round_and_one_that_works_again_waits_for_no_other() {
+        let (mut waiting, start) = (PendingOutcomes::default(), monotonic());
+        for (token, queue) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
+            let mut ended = ended(token, 0, 0);
+            ended.settlement.lane.queue = Name::new(queue).unwrap();
+            waiting.refuse(ended.settlement, start);
+        }
+        let at = waiting.retry_at().expect("a time");
+        assert_eq!((tokens(waiting.next(at)), tokens(waiting.next(at))), (vec![1], vec![3]));
+        waiting.accept(&Lane { queue: Name::new("b").unwrap(), kind: Name::new("k").unwrap() });
+        assert_eq!((tokens(waiting.next(at)), tokens(waiting.next(at))), (vec![4], vec![]));
+        // At the end the rest is released, once.
+        assert!(waiting.release_refused() && !waiting.release_refused());
+        let batch = waiting.next(at).expect("released");
+        assert!(matches!(batch.outcomes[0].settlement.outcome, Outcome::Released { .. }));
+    }
+
+    #[test]
+    fn when_a_refused_outcome_is_written_the_others_follow_at_once() {
+        let (mut waiting, start) = (PendingOutcomes::default(), monotonic());
+        for token in 1..=3 {
+            waiting.refuse(ended(token, 0, 0).settlement, start);
+        }
+        let at = waiting.retry_at().expect("a time");
+        assert_eq!(tokens(waiting.next(at)), [1]);
+        waiting.accept(&ended(1, 0, 0).settlement.lane);
+        assert_eq!(tokens(waiting.next(at)), [2, 3]);
+        assert_eq!((tokens(waiting.next(at)), waiting.retry_at()), (vec![], None));
+        assert!(!waiting.has_refused());
+    }
+}

@@ -1,0 +1,378 @@
+//! The jobs in flight: prefetched, running, or ended and not yet settled. One lock, no IO.
+//!
+//! A job enters with its claim and leaves when the store has its outcome. A running job has a slot, which is free as soon as
+//! the guest returns. The whole job is kept until it is settled, so that it can be restored in a store that has lost it.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_sandbox::Stop;
+use hourhand_store::{ClaimedJob, Settlement};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::active_job::ActiveJob;
+use hourhand_admin::observe::metrics::Slots;
+
+#[cfg(test)]
+mod tests;
+
+/// Claims pause while unsettled jobs and their outcomes use this much memory, in bytes: an outage must not exhaust memory.
+const ENDING_BYTES_MAX: usize = 64 << 20;
+
+/// The stage of a job in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// Claimed a moment before it is due.
+    Prefetched,
+    Running,
+    /// Its outcome is on the way to the store.
+    Ending,
+}
+
+struct Entry {
+    job: Arc<ActiveJob>,
+    place: Place,
+}
+
+pub(crate) struct InFlight {
+    slots: usize,
+    inner: Mutex<Inner>,
+    /// Notified when a slot comes free or a job leaves.
+    pub(crate) changed: Notify,
+    /// Notified when a job comes.
+    pub(crate) arrived: Notify,
+    /// Whether jobs were in flight since the last call of `has_worked`.
+    was_used: AtomicBool,
+    /// How many slots must be free before a returning guest notifies `changed`.
+    free_wanted: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Inner {
+    entries: HashMap<u64, Entry>,
+    running: usize,
+    prefetched: usize,
+    suspects: usize,
+    /// Memory that ended jobs and their outcomes use, in bytes.
+    ending_bytes: usize,
+    /// Jobs of each kind that are prefetched or run. A kind without any has no entry.
+    busy: HashMap<Name, u32>,
+    /// Whether any job's record number has changed since its claim.
+    renumbered: bool,
+}
+
+/// What may be claimed now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Room {
+    /// Jobs that are due.
+    pub(crate) due: usize,
+    /// Jobs that fall due in a moment.
+    pub(crate) ahead: usize,
+    /// Whether the claim may include a *suspect*, a job with which runners crashed twice in a row. At most one is in flight, so
+    /// that the next crash makes a dead letter of only one job. Jobs with one crash are not limited: they recover together
+    /// after a runner was killed.
+    pub(crate) suspect: bool,
+}
+
+/// The number of jobs in each stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct InFlightCounts {
+    pub(crate) prefetched: usize,
+    pub(crate) running: usize,
+    pub(crate) ending: usize,
+}
+
+/// What becomes of a prefetched job that is due.
+pub(crate) enum Due {
+    /// It has a slot now.
+    Start(Arc<ActiveJob>),
+    /// No slot is free: release it, another runner may have one.
+    NoSlot(Arc<ActiveJob>),
+    /// It was released before.
+    Gone,
+}
+
+impl InFlight {
+    pub(crate) fn new(slots: usize) -> Self {
+        Self {
+            slots,
+            inner: Mutex::default(),
+            changed: Notify::new(),
+            arrived: Notify::new(),
+            was_used: AtomicBool::new(true),
+            free_wanted: AtomicUsize::new(1),
+        }
+    }
+
+    /// What may be claimed: as many due jobs as slots are free, and as many ahead as would then have a slot.
+    /// Nothing while too many outcomes wait for the store.
+    pub(crate) fn room(&self) -> Room {
+        let inner = self.inner.lock();
+        if inner.ending() >= 4 * self.slots + 1_000 || inner.ending_bytes >= ENDING_BYTES_MAX {
+            return Room { due: 0, ahead: 0, suspect: false };
+        }
+        let due = self.slots - inner.running.min(self.slots);
+        Room { due, ahead: due.saturating_sub(inner.prefetched), suspect: inner.suspects == 0 }
+    }
+
+    /// Jobs of a kind that are prefetched or run.
+    pub(crate) fn busy(&self, kind: &Name) -> u32 {
+        self.inner.lock().busy.get(kind).copied().unwrap_or(0)
+    }
+
+    /// How many jobs may run at once.
+    pub(crate) fn slots(&self) -> usize {
+        self.slots
+    }
+
+    /// Whether every slot is taken.
+    pub(crate) fn is_full(&self) -> bool {
+        self.inner.lock().running >= self.slots
+    }
+
+    /// Takes a slot for a job that is due. False when prefetched jobs took the slots while the claim was on
+    /// its way: the job is to be released.
+    pub(crate) fn start(&self, job: &Arc<ActiveJob>) -> bool {
+        let mut inner = self.inner.lock();
+        let has_slot = inner.running < self.slots;
+        inner.add(job, if has_slot { Place::Running } else { Place::Ending });
+        drop(inner);
+        self.note_arrival();
+        has_slot
+    }
+
+    /// Keeps a job until it is due.
+    pub(crate) fn prefetch(&self, job: &Arc<ActiveJob>) {
+        self.inner.lock().add(job, Place::Prefetched);
+        self.note_arrival();
+    }
+
+    fn note_arrival(&self) {
+        self.was_used.store(true, SeqCst);
+        self.arrived.notify_one();
+    }
+
+    /// Whether jobs are in flight, or have been since the last call.
+    pub(crate) fn has_worked(&self) -> bool {
+        let was_used = self.was_used.swap(false, SeqCst);
+        let is_used = !self.is_empty();
+        if is_used {
+            self.was_used.store(true, SeqCst);
+        }
+        was_used || is_used
+    }
+
+    /// Gives a slot to a prefetched job that is now due. If none is free, returns the job to be released.
+    pub(crate) fn take_due(&self, token: u64) -> Due {
+        let mut inner = self.inner.lock();
+        let has_slot = inner.running < self.slots;
+        let Some(job) = inner.take_prefetched(token) else { return Due::Gone };
+        if !has_slot {
+            return Due::NoSlot(job);
+        }
+        inner.put(token, Place::Running);
+        Due::Start(job)
+    }
+
+    /// Takes out the prefetched jobs that are `wanted`, to be released.
+    pub(crate) fn take_prefetched(&self, wanted: impl Fn(&ClaimedJob) -> bool) -> Vec<Arc<ActiveJob>> {
+        let mut inner = self.inner.lock();
+        let is_wanted = |entry: &&Entry| entry.place == Place::Prefetched && wanted(&entry.job);
+        let tokens: Vec<u64> =
+            inner.entries.values().filter(is_wanted).map(|entry| entry.job.token()).collect();
+        tokens.into_iter().filter_map(|token| inner.take_prefetched(token)).collect()
+    }
+
+    /// Frees the slot of a job whose guest has returned. `bytes` is the size of its unsettled outcome.
+    pub(crate) fn returned(&self, token: u64, bytes: usize) {
+        let mut inner = self.inner.lock();
+        let entry = inner.entries.get(&token).filter(|entry| entry.place == Place::Running);
+        if let Some(entry) = entry {
+            // Set the size first, so that `ending_bytes` grows now by as much as it shrinks when the job leaves.
+            entry.job.set_outcome_bytes(bytes);
+            inner.put(token, Place::Ending);
+        }
+        let free = self.slots - inner.running.min(self.slots);
+        drop(inner);
+        if free >= self.free_wanted.load(SeqCst) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Resolves when a quarter of the slots is free, or after `patience`. A runner that was full waits for this, so that it
+    /// claims a batch instead of one job at a time.
+    pub(crate) async fn some_free(&self, patience: Duration) {
+        let wanted = (self.slots / 4).max(1);
+        self.free_wanted.store(wanted, SeqCst);
+        let enough = async {
+            while self.slots - self.inner.lock().running.min(self.slots) < wanted {
+                self.changed.notified().await;
+            }
+        };
+        let _ = tokio::time::timeout(patience, enough).await;
+        self.free_wanted.store(1, SeqCst);
+    }
+
+    /// Removes jobs whose outcomes the store has answered.
+    pub(crate) fn settled(&self, tokens: impl IntoIterator<Item = u64>) {
+        let mut inner = self.inner.lock();
+        for token in tokens {
+            inner.remove(token);
+        }
+        drop(inner);
+        self.changed.notify_one();
+    }
+
+    /// All jobs, in the order of their records.
+    pub(crate) fn all(&self) -> Vec<ClaimedJob> {
+        let mut jobs: Vec<ClaimedJob> =
+            self.inner.lock().entries.values().map(|entry| entry.job.current()).collect();
+        jobs.sort_unstable_by_key(|job| job.lease.record);
+        jobs
+    }
+
+    /// Sets the record number of a job.
+    pub(crate) fn renumber(&self, token: u64, record: u64) {
+        let mut inner = self.inner.lock();
+        let has_changed = inner.entries.get(&token).is_some_and(|entry| entry.job.renumber(record));
+        inner.renumbered |= has_changed;
+    }
+
+    /// Updates the settlements' leases to the current record numbers of their jobs.
+    pub(crate) fn update_records(&self, settlements: &mut [Settlement]) {
+        let inner = self.inner.lock();
+        for settlement in settlements.iter_mut().filter(|_| inner.renumbered) {
+            if let Some(entry) = inner.entries.get(&settlement.lease.token) {
+                settlement.lease = entry.job.current_lease();
+            }
+        }
+    }
+
+    /// Gives up a job that another runner now owns: removes it if prefetched, stops it if running. A pending outcome is left to
+    /// the store, which rejects it.
+    pub(crate) fn give_up(&self, token: u64) {
+        let mut inner = self.inner.lock();
+        let Some(entry) = inner.entries.get(&token) else { return };
+        match entry.place {
+            Place::Running => entry.job.stop.stop(Stop::Lost),
+            Place::Prefetched => {
+                inner.remove(token);
+                drop(inner);
+                self.changed.notify_one();
+            }
+            Place::Ending => {}
+        }
+    }
+
+    /// The tokens of the prefetched and running jobs.
+    pub(crate) fn working(&self) -> HashSet<u64> {
+        let inner = self.inner.lock();
+        let working = inner.entries.iter().filter(|(_, entry)| entry.place != Place::Ending);
+        working.map(|(token, _)| *token).collect()
+    }
+
+    /// Asks a running job to stop.
+    pub(crate) fn stop(&self, token: u64, stop: Stop) {
+        if let Some(entry) = self.inner.lock().entries.get(&token)
+            && entry.place == Place::Running
+        {
+            entry.job.stop.stop(stop);
+        }
+    }
+
+    /// Asks all running jobs to stop.
+    pub(crate) fn stop_all(&self, stop: Stop) {
+        for job in self.running() {
+            job.stop.stop(stop);
+        }
+    }
+
+    /// All running jobs.
+    pub(crate) fn running(&self) -> Vec<Arc<ActiveJob>> {
+        let inner = self.inner.lock();
+        let running = inner.entries.values().filter(|entry| entry.place == Place::Running);
+        running.map(|entry| Arc::clone(&entry.job)).collect()
+    }
+
+    /// The job with this token.
+    pub(crate) fn get(&self, token: u64) -> Option<Arc<ActiveJob>> {
+        self.inner.lock().entries.get(&token).map(|entry| Arc::clone(&entry.job))
+    }
+
+    /// Whether a job with this token is here.
+    pub(crate) fn has(&self, token: u64) -> bool {
+        self.inner.lock().entries.contains_key(&token)
+    }
+
+    /// The number of jobs in each stage.
+    pub(crate) fn counts(&self) -> InFlightCounts {
+        let inner = self.inner.lock();
+        InFlightCounts { prefetched: inner.prefetched, running: inner.running, ending: inner.ending() }
+    }
+
+    /// Slot usage, for metrics.
+    pub(crate) fn use_of_slots(&self) -> Slots {
+        let InFlightCounts { prefetched, running, .. } = self.counts();
+        Slots { all: self.slots, running, prefetched }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.inner.lock().entries.is_empty()
+    }
+}
+
+impl Inner {
+    fn ending(&self) -> usize {
+        self.entries.len() - self.running - self.prefetched
+    }
+
+    fn add(&mut self, job: &Arc<ActiveJob>, place: Place) {
+        self.suspects += usize::from(job.is_suspect());
+        self.count(job, place, true);
+        self.entries.insert(job.token(), Entry { job: Arc::clone(job), place });
+    }
+
+    fn remove(&mut self, token: u64) {
+        if let Some(Entry { job, place }) = self.entries.remove(&token) {
+            self.suspects -= usize::from(job.is_suspect());
+            self.count(&job, place, false);
+        }
+    }
+
+    /// Moves a job to another stage.
+    fn put(&mut self, token: u64, place: Place) {
+        let Some(entry) = self.entries.get_mut(&token) else { return };
+        let (job, before) = (Arc::clone(&entry.job), std::mem::replace(&mut entry.place, place));
+        self.count(&job, before, false);
+        self.count(&job, place, true);
+    }
+
+    /// Updates the counters for a job that enters (`comes`) or leaves a stage.
+    fn count(&mut self, job: &ActiveJob, place: Place, comes: bool) {
+        let change = |count: &mut usize, by: usize| if comes { *count += by } else { *count -= by };
+        match place {
+            Place::Prefetched => change(&mut self.prefetched, 1),
+            Place::Running => change(&mut self.running, 1),
+            Place::Ending => return change(&mut self.ending_bytes, job.ending_bytes()),
+        }
+        let kind = &job.job.kind;
+        match self.busy.get_mut(kind) {
+            Some(busy) if comes => *busy += 1,
+            Some(1) => _ = self.busy.remove(kind),
+            Some(busy) => *busy -= 1,
+            None if comes => _ = self.busy.insert(kind.clone(), 1),
+            None => {}
+        }
+    }
+
+    fn take_prefetched(&mut self, token: u64) -> Option<Arc<ActiveJob>> {
+        let entry = self.entries.get(&token).filter(|entry| entry.place == Place::Prefetched)?;
+        let job = Arc::clone(&entry.job);
+        self.put(token, Place::Ending);
+        Some(job)
+    }
+}

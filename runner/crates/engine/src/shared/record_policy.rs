@@ -1,0 +1,116 @@
+//! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by the handler's manifest.
+
+use bytes::Bytes;
+use hourhand_core::clock;
+use hourhand_core::job::Job;
+use hourhand_core::outcome::Outcome;
+use hourhand_handlers::Handler;
+use hourhand_sandbox::has_made_id;
+use hourhand_store::{ClaimedJob, IdMemory, Lane, Lease, Retention, RunFacts, Settlement};
+
+use hourhand_admin::config::RunSettings;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RecordPolicy {
+    /// For completed and cancelled jobs.
+    pub(crate) finished: Retention,
+    /// For dead letters.
+    pub(crate) dead: Retention,
+    pub(crate) id_memory: IdMemory,
+}
+
+impl RecordPolicy {
+    pub(crate) fn new(settings: &RunSettings) -> Self {
+        let retention = &settings.retention;
+        Self { finished: retention.finished, dead: retention.dead, id_memory: settings.store.id_memory }
+    }
+
+    /// Builds the settlement of a claimed job. `handler` is the version that serves its kind, if any.
+    pub(crate) fn settlement(
+        &self,
+        claimed: &ClaimedJob,
+        handler: Option<&Handler>,
+        outcome: Outcome,
+        run: Option<RunFacts>,
+    ) -> Settlement {
+        let retention = match outcome {
+            Outcome::Dead { .. } => self.dead_of(handler),
+            _ => handler.map(|handler| handler.retention_finished).unwrap_or_default().over(self.finished),
+        };
+        let retention = if claimed.job.is_awaited() { retention.for_awaited() } else { retention };
+        Settlement {
+            lease: claimed.lease.clone(),
+            lane: claimed.lane.clone(),
+            outcome,
+            run,
+            retention,
+            id_memory: self.id_memory_of(&claimed.job),
+            effects: None,
+            receipt: claimed.receipt.clone(),
+        }
+    }
+
+    /// Releases a job that never started: back to its place, the attempt doesn't count.
+    pub(crate) fn release(&self, claimed: &ClaimedJob) -> Settlement {
+        self.settlement(claimed, None, Outcome::Released { message: None }, None)
+    }
+
+    /// Releases a lease whose job is not in flight here.
+    pub(crate) fn release_lease(&self, lease: Lease, lane: Lane) -> Settlement {
+        Settlement {
+            lease,
+            lane,
+            outcome: Outcome::Released { message: None },
+            run: None,
+            retention: self.finished,
+            id_memory: self.id_memory,
+            effects: None,
+            receipt: Bytes::new(),
+        }
+    }
+
+    /// How long a dead letter of a kind is kept.
+    pub(crate) fn dead_of(&self, handler: Option<&Handler>) -> Retention {
+        handler.map(|handler| handler.retention_dead).unwrap_or_default().over(self.dead)
+    }
+
+    /// How long a finished job's id is remembered. The job's own `id_until` comes first. An id that the sandbox generated is
+    /// not remembered, because its job is enqueued with the parent's completion, which commits only once. This leaves all the
+    /// id memory to ids that users chose.
+    fn id_memory_of(&self, job: &Job) -> IdMemory {
+        if let Some(age_ms) = job.id_stays_ms(clock::wall_ms()) {
+            return IdMemory { age_ms, ..self.id_memory };
+        }
+        if has_made_id(job) { IdMemory { age_ms: 0, ..self.id_memory } } else { self.id_memory }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_core::effects::META_PARENT;
+    use hourhand_core::job::Priority;
+    use hourhand_core::names::{JobId, Name};
+
+    #[test]
+    fn ids_that_people_chose_are_remembered_and_made_ones_are_not() {
+        let kind = Name::new("part").unwrap();
+        let job = |id: &str| Job {
+            id: JobId::new(id).unwrap(),
+            kind: kind.clone(),
+            queue: kind.clone(),
+            priority: Priority::Normal,
+            enqueued_ms: 1,
+            max_attempts: None,
+            timeout_ms: None,
+            meta: vec![(META_PARENT.to_owned(), "report/7".to_owned())],
+            traceparent: None,
+            source: String::new(),
+            payload: Bytes::new(),
+        };
+        let id_memory = IdMemory { age_ms: 5_000, bytes: 77 };
+        let policy = RecordPolicy { finished: Retention::FINISHED, dead: Retention::DEAD, id_memory };
+        assert_eq!(policy.id_memory_of(&job("c-7")), id_memory);
+        assert_eq!(policy.id_memory_of(&job("42-abcdefghijkl-0")), IdMemory { age_ms: 0, bytes: 77 });
+    }
+}

@@ -1,0 +1,73 @@
+//! What this runner serves: the kinds that have a handler, less those that its settings leave out.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::{Handler, Registry};
+use hourhand_sql::Databases;
+use hourhand_store::Lane;
+use tokio::sync::Notify;
+
+use crate::canaries::known::KnownCanaries;
+use hourhand_admin::config::RunSettings;
+
+mod databases;
+mod obstacles;
+mod report;
+
+pub(crate) struct Served {
+    pub(crate) registry: Registry,
+    /// Only these kinds; all when empty.
+    kinds: HashSet<Name>,
+    /// Only these queues; all when empty.
+    queues: HashSet<Name>,
+    pub(crate) canaries: KnownCanaries,
+    pub(crate) namespace: Name,
+    pub(crate) databases: Arc<Databases>,
+    /// Notified at SIGHUP, if the handlers come from the store.
+    pub(crate) reloads: Option<Arc<Notify>>,
+    pub(crate) obstacles: obstacles::MetObstacles,
+    reporting: report::Reporting,
+}
+
+impl Served {
+    pub(crate) fn new(registry: Registry, settings: &RunSettings) -> Self {
+        let names = |of: &Option<BTreeSet<Name>>| of.iter().flatten().cloned().collect();
+        Self {
+            registry,
+            kinds: names(&settings.kinds),
+            queues: names(&settings.queues),
+            canaries: KnownCanaries::default(),
+            namespace: settings.store.namespace.clone(),
+            databases: Arc::default(),
+            reloads: settings.deploy.is_from_store().then(Arc::default),
+            obstacles: obstacles::MetObstacles::default(),
+            reporting: report::Reporting::new(settings.deploy.is_from_store()),
+        }
+    }
+
+    /// Whether the settings let this runner serve a kind.
+    pub(crate) fn wants(&self, kind: &Name) -> bool {
+        self.kinds.is_empty() || self.kinds.contains(kind)
+    }
+
+    /// Whether this runner claims from a lane.
+    pub(crate) fn has(&self, lane: &Lane) -> bool {
+        self.wants(&lane.kind)
+            && (self.queues.is_empty() || self.queues.contains(&lane.queue))
+            && self.registry.snapshot().handlers.contains_key(&lane.kind)
+    }
+
+    /// The kinds that are served now, in order.
+    pub(crate) fn kinds(&self) -> Vec<Name> {
+        let snapshot = self.registry.snapshot();
+        let kinds = snapshot.handlers.keys().filter(|kind| self.wants(kind));
+        kinds.cloned().collect()
+    }
+
+    /// The stable version that serves a kind at this moment.
+    pub(crate) fn handler(&self, kind: &Name) -> Option<Arc<Handler>> {
+        self.registry.snapshot().handlers.get(kind).cloned()
+    }
+}

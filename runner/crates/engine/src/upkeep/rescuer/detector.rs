@@ -1,0 +1,251 @@
+//! Decides when a session is lost. Pure.
+//!
+//! A session is lost only when one observer has seen its heartbeat counter unchanged for the whole lease *of that session*,
+//! while the store answered all the time (rule 3). No wall clock is used. A gap between the observer's own checks (an outage, a
+//! busy store, a stopped process, a machine that slept) restarts every watch: no heartbeat could have been seen in the gap.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use hourhand_core::clock::BootTime;
+use hourhand_store::{LEASE_DEFAULT, SessionId, SessionSeen};
+
+/// This many slow checks in a row mean a slow link to the store, not a stall of this process.
+const SLOW_LOOKS: usize = 8;
+
+/// What this runner has seen of the others' heartbeats.
+pub(super) struct LostSessionDetector {
+    /// This runner's own lease.
+    lease: Duration,
+    /// The shortest of all leases, its own among them.
+    shortest: Duration,
+    /// The planned interval until the next check.
+    every: Duration,
+    looked: Option<BootTime>,
+    /// The intervals between the latest checks.
+    gaps: VecDeque<Duration>,
+    watched: HashMap<SessionId, Watch>,
+}
+
+struct Watch {
+    /// `None` while the session is known by its leases alone.
+    beat: Option<u64>,
+    since: BootTime,
+}
+
+/// The heartbeat interval: a little over a sixth of the lease, and a second at most. So for an observer with the same lease,
+/// six intervals cover a whole lease, and a crash is noticed within a lease and a sixth.
+fn beat_every(lease: Duration) -> Duration {
+    (lease / 6 + Duration::from_millis(1)).min(Duration::from_secs(1))
+}
+
+/// The same while no session has a lease: there is nothing to reclaim.
+fn beat_idle_every(lease: Duration) -> Duration {
+    (lease / 5).clamp(beat_every(lease), Duration::from_secs(1))
+}
+
+impl LostSessionDetector {
+    /// `lease` is that of the observer's own runner.
+    pub(super) fn new(lease: Duration) -> Self {
+        let every = beat_every(lease);
+        Self { lease, shortest: lease, every, looked: None, gaps: VecDeque::new(), watched: HashMap::new() }
+    }
+
+    /// The store did not answer: every watch restarts.
+    pub(super) fn missed(&mut self) {
+        self.looked = None;
+        self.gaps.clear();
+    }
+
+    /// How long a check takes over the link to the store: the shortest recent gap, or zero while there are too few samples.
+    fn pace(&mut self, gap: Option<Duration>) -> Duration {
+        self.gaps.extend(gap);
+        if self.gaps.len() > SLOW_LOOKS {
+            self.gaps.pop_front();
+        }
+        let shortest = self.gaps.iter().min().filter(|_| self.gaps.len() == SLOW_LOOKS);
+        shortest.copied().unwrap_or_default()
+    }
+
+    /// How soon to send a heartbeat and look again. The shortest lease of all sessions decides, or a runner
+    /// with a long one would never see that a session with a short one is lost.
+    pub(super) fn next_look(&mut self, leased: bool) -> Duration {
+        self.every = if leased { beat_every(self.shortest) } else { beat_idle_every(self.lease) };
+        self.every
+    }
+
+    /// Records the current heartbeat counters, and returns the lost sessions. `holders` are the sessions that hold leases,
+    /// registered or not.
+    pub(super) fn observe(
+        &mut self,
+        now: BootTime,
+        own: &SessionId,
+        sessions: &[SessionSeen],
+        holders: impl Iterator<Item = SessionId>,
+    ) -> Vec<SessionId> {
+        let gap = self.looked.replace(now).map(|before| now.since(before));
+        let pace = self.pace(gap).max(self.every);
+        let leases = || sessions.iter().filter_map(SessionSeen::lease);
+        self.shortest = leases().fold(self.lease, Duration::min);
+        // Each heartbeat registers its runner. So a holder that is not registered has no contact, and its
+        // entry was deleted. Its lease is presumed to be the longest of all runners.
+        let unknown = leases().fold(self.lease.max(LEASE_DEFAULT), Duration::max);
+        let mut seen: HashMap<SessionId, (Option<u64>, Duration)> =
+            holders.map(|session| (session, (None, unknown))).collect();
+        // A session that does not report its lease probably has the same lease as this runner.
+        let least = |seen: &SessionSeen| if seen.lease_ms == 0 { self.lease } else { Duration::ZERO };
+        let registered = |seen: &SessionSeen| {
+            Some((seen.session.clone(), (Some(seen.beat), seen.lease()?.max(least(seen)))))
+        };
+        seen.extend(sessions.iter().filter_map(registered));
+        seen.remove(own);
+        self.watched.retain(|session, _| seen.contains_key(session));
+        let mut lost = Vec::new();
+        for (session, (beat, lease)) in seen {
+            let watch = self.watched.entry(session.clone()).or_insert(Watch { beat, since: now });
+            let unbroken = gap.is_some_and(|gap| gap <= 3 * beat_every(lease).max(pace));
+            if !unbroken || watch.beat != beat {
+                *watch = Watch { beat, since: now };
+            } else if now.since(watch.since) >= lease {
+                lost.push(session);
+            }
+        }
+        lost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_admin::json::stats_out::tests::session;
+    use hourhand_core::clock::boot_time;
+
+    const LEASE_MS: u64 = 5_000;
+
+    fn id(name: &str) -> SessionId {
+        SessionId(name.into())
+    }
+
+    /// A session with its beat and lease, in milliseconds; 0 for a lease that is not reported.
+    type Shown<'a> = (&'a str, u64, u64);
+
+    struct Scene {
+        detector: LostSessionDetector,
+        start: BootTime,
+    }
+
+    impl Scene {
+        fn new(lease_ms: u64) -> Self {
+            Self { detector: LostSessionDetector::new(Duration::from_millis(lease_ms)), start: boot_time() }
+        }
+
+        fn look(&mut self, at_ms: u64, shown: &[Shown<'_>], holders: &[&str]) -> Vec<SessionId> {
+            let now = self.start + Duration::from_millis(at_ms);
+            let seen = shown.iter().map(|(name, beat, lease_ms)| SessionSeen {
+                session: id(name),
+                beat: *beat,
+                lease_ms: *lease_ms,
+                ..session(&[], 0)
+            });
+            let seen: Vec<SessionSeen> = seen.collect();
+            self.detector.observe(now, &id("me"), &seen, holders.iter().map(|s| id(s)))
+        }
+
+        /// Checks at the detector's own pace until sessions are lost. Returns the time and the sessions.
+        fn until_lost(&mut self, shown: &[Shown<'_>], holders: &[&str]) -> (u64, Vec<SessionId>) {
+            let mut at_ms = 0;
+            loop {
+                let lost = self.look(at_ms, shown, holders);
+                if !lost.is_empty() {
+                    return (at_ms, lost);
+                }
+                assert!(at_ms < 10_000_000, "no session is ever lost");
+                at_ms += self.detector.next_look(true).as_millis() as u64;
+            }
+        }
+    }
+
+    #[test]
+    fn a_session_is_lost_after_the_whole_of_its_own_lease_without_a_beat() {
+        for observer_ms in [1_000, 5_000, 60_000, 3_600_000] {
+            for lease_ms in [1_000, 5_000, 60_000, 3_600_000] {
+                let (at_ms, lost) = Scene::new(observer_ms).until_lost(&[("a", 7, lease_ms)], &["a"]);
+                assert_eq!(lost, [id("a")]);
+                let latest = lease_ms + lease_ms / 6 + 10;
+                assert!((lease_ms..=latest).contains(&at_ms), "{lease_ms} by {observer_ms}: {at_ms}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_session_that_does_not_report_its_lease_has_the_longer_one() {
+        let (at_ms, _) = Scene::new(1_000).until_lost(&[("of an old version", 7, 0)], &[]);
+        assert!(at_ms >= 60_000, "{at_ms}");
+        let (at_ms, _) = Scene::new(600_000).until_lost(&[("of an old version", 7, 0)], &[]);
+        assert!(at_ms >= 600_000, "as long as this one's: {at_ms}");
+        let (at_ms, lost) = Scene::new(1_000).until_lost(&[], &["unregistered"]);
+        assert!((5_000..6_000).contains(&at_ms) && lost == [id("unregistered")], "{at_ms}");
+        let mut scene = Scene::new(1_000);
+        for at_ms in (0..30_000).step_by(160) {
+            let lost = scene.look(at_ms, &[("a", at_ms, 30_000)], &["unregistered"]);
+            assert_eq!(lost, [], "the others have 30 s");
+        }
+    }
+
+    #[test]
+    fn a_beat_keeps_it_alive_and_so_does_one_that_went_back() {
+        let mut scene = Scene::new(LEASE_MS);
+        for step in 0..40u64 {
+            let beat = if step % 5 == 0 { step } else { step / 5 * 5 };
+            assert_eq!(scene.look(step * 800, &[("a", beat + 1, LEASE_MS)], &["a"]), []);
+        }
+        assert_eq!(scene.look(32_800, &[("a", 1, LEASE_MS)], &[]), [], "a store that lost data is no proof");
+    }
+
+    #[test]
+    fn an_outage_and_a_gap_restart_the_watch() {
+        let mut scene = Scene::new(LEASE_MS);
+        let a = [("a", 7, LEASE_MS)];
+        for at_ms in (0..=4_800).step_by(800) {
+            scene.look(at_ms, &a, &[]);
+        }
+        scene.detector.missed();
+        assert_eq!(scene.look(5_600, &a, &[]), [], "the store was away");
+        assert_eq!(
+            scene.look(13_600, &a, &[]),
+            [],
+            "this process was stopped, or its machine slept, for 8 s"
+        );
+        for at_ms in (14_400..18_600).step_by(800) {
+            assert_eq!(scene.look(at_ms, &a, &[]), []);
+        }
+        assert_eq!(scene.look(19_200, &a, &[]), [id("a")]);
+    }
+
+    #[test]
+    fn over_a_slow_link_a_short_lease_ends_too_and_an_outage_restarts_the_watch() {
+        let mut scene = Scene::new(LEASE_MS);
+        let a = [("a", 7, 1_000)];
+        let lost_at = (0..20).map(|look| look * 700).find(|at_ms| !scene.look(*at_ms, &a, &["a"]).is_empty());
+        assert!(lost_at.is_some_and(|at_ms| at_ms <= 8_000), "{lost_at:?}");
+        assert_eq!(scene.look(20_000, &a, &["a"]), [], "no heartbeat could arrive for long");
+    }
+
+    #[test]
+    fn an_idle_observer_looks_as_often_as_its_own_lease_wants() {
+        let mut scene = Scene::new(LEASE_MS);
+        scene.look(0, &[("a", 7, 1_000)], &[]);
+        assert_eq!(scene.detector.next_look(false), Duration::from_secs(1));
+        assert_eq!(scene.detector.next_look(true), beat_every(Duration::from_secs(1)));
+        scene.detector.next_look(false);
+        assert_eq!(scene.look(1_000, &[("a", 7, 1_000)], &[]), [id("a")], "and still sees who is gone");
+    }
+
+    #[test]
+    fn a_runner_never_takes_itself_for_lost() {
+        let mut scene = Scene::new(LEASE_MS);
+        for at_ms in (0..20_000).step_by(800) {
+            assert_eq!(scene.look(at_ms, &[("me", 1, LEASE_MS)], &["me"]), []);
+        }
+    }
+}

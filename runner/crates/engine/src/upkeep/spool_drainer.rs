@@ -1,0 +1,111 @@
+//! Sends the jobs that wait in the spool of this machine to the store, while that is available.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_store::StoreError;
+use hourhand_util::loop_monitor::MonitoredLoop;
+use tokio::sync::watch;
+
+use crate::liveness::heartbeat::Heartbeat;
+use crate::liveness::store_link::StoreLink;
+use crate::shared::shutdown::Shutdown;
+use hourhand_client::{Client, DrainError, Spool, SpoolError};
+
+/// Longest interval between checks of the spool directory. It is also checked after each heartbeat reply, which shows that the
+/// store is available. Without a spool file, that check is the whole cost.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How long one drain goes on before the settings are looked at again.
+const DRAIN_FOR: Duration = Duration::from_secs(1);
+
+pub(crate) struct SpoolDrainer {
+    link: Arc<StoreLink>,
+    heartbeat: Arc<Heartbeat>,
+    shutdown: Arc<Shutdown>,
+    monitored: MonitoredLoop,
+    /// Whether jobs may wait in the spool that the store may still take.
+    waits: Arc<AtomicBool>,
+    /// Why the spool cannot be used, as it was logged last.
+    unusable: Option<SpoolError>,
+    /// Why the store refuses some of its jobs, as it was logged last.
+    refused: Option<StoreError>,
+}
+
+impl SpoolDrainer {
+    pub(crate) fn new(
+        link: Arc<StoreLink>,
+        heartbeat: Arc<Heartbeat>,
+        shutdown: Arc<Shutdown>,
+        waits: Arc<AtomicBool>,
+        monitored: MonitoredLoop,
+    ) -> Self {
+        Self { link, heartbeat, shutdown, monitored, waits, unusable: None, refused: None }
+    }
+
+    /// Drains the `wanted` spool until the runner is over.
+    pub(crate) async fn run(mut self, mut wanted: watch::Receiver<Option<Spool>>) {
+        let client = Client::new(Arc::clone(&self.link.store));
+        while !self.shutdown.is_over() {
+            self.monitored.step();
+            let spool = wanted.borrow_and_update().clone().filter(Spool::exists);
+            let has_spool = spool.is_some();
+            client.set_spool(spool);
+            if has_spool && self.drain(&client).await {
+                continue;
+            }
+            if !has_spool {
+                self.waits.store(false, SeqCst);
+                self.link.health.succeeded("drain");
+            }
+            let changed = async {
+                // Without a sender there are no changes.
+                if wanted.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                () = changed => {}
+                () = self.heartbeat.answered() => {}
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    /// Sends spooled jobs for up to `DRAIN_FOR`. True if more can be sent at once.
+    async fn drain(&mut self, client: &Client) -> bool {
+        let (drained, refused) = match client.drain_with_refusal(Some(monotonic() + DRAIN_FOR), false).await {
+            Ok(drained) => drained,
+            Err(error) => {
+                // Jobs that the store refuses, and an unusable spool, need an operator.
+                let is_final = match &error {
+                    DrainError::Store(error) => !error.is_passing(),
+                    DrainError::Spool(_) => true,
+                    DrainError::Busy => false,
+                };
+                self.waits.store(!is_final, SeqCst);
+                match error {
+                    DrainError::Store(error) => self.link.health.failed("drain", &error),
+                    DrainError::Spool(error) if self.unusable.as_ref() != Some(&error) => {
+                        tracing::warn!(%error, "cannot drain the spool, retrying");
+                        self.unusable = Some(error);
+                    }
+                    DrainError::Busy | DrainError::Spool(_) => {}
+                }
+                return false;
+            }
+        };
+        self.waits.store(drained.left, SeqCst);
+        self.link.metrics.spooled_rejected(drained.set_aside);
+        if let Some(error) = refused.as_ref().filter(|error| self.refused.as_ref() != Some(error)) {
+            tracing::warn!(%error, "the store refuses some jobs from the spool for now: they wait there, and the others are sent");
+        }
+        (self.unusable, self.refused) = (None, refused);
+        self.link.health.succeeded("drain");
+        if drained.sent > 0 {
+            tracing::info!(jobs = drained.sent, "enqueued jobs from the spool");
+        }
+        drained.left
+    }
+}

@@ -1,0 +1,70 @@
+//! Measures the time from installing a new handler until a job that was waiting for it has completed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::job::Due;
+
+use crate::bench::Bench;
+use crate::bench::figures::Figures;
+use crate::bench::load::Load;
+use crate::bench::modules;
+use crate::bench::plan::Measured;
+use crate::bench::tally::{Tally, counts, until};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_commands::own_runner::OwnRunner;
+
+/// How many times a handler is installed in each round.
+const DROPS: u32 = 3;
+/// The timeout for loading or unloading a handler.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+    let large = if bench.plan.handler.built_in { Some(Measured::built_in(modules::large())?) } else { None };
+    let handler = large.as_ref().unwrap_or(&bench.plan.handler);
+    let world = bench.site.world()?;
+    let tally = Arc::new(Tally::default());
+    let settings = bench.site.runner_settings(&world, None)?;
+    let folder = settings.handlers.clone();
+    let mut runner = OwnRunner::start("the measurement", settings, None, Some(tally.clone()))?;
+    let registry = runner.ready().await?;
+    let (store, kind) = (&*world.store, &handler.kind);
+    let load = Load { kind, ..bench.load() };
+    let mut figures = Vec::new();
+    for drop in 0..bench.plan.rounds * DROPS {
+        bench.say("reload", drop / DROPS, "a new file");
+        load.bulk(store, 1, |_| Due::NOW).await?;
+        // A different hash each time, so that no cache has the module.
+        let module = modules::marked(&handler.module, &format!("{} {drop}", bench.plan.seed));
+        let bytes = module.len();
+        let new = Measured { module, ..handler.clone() };
+        let began = monotonic();
+        crate::bench::site::place(&new, &folder)?;
+        let jobs = u64::from(drop) + 1;
+        until("the first job has not ended", PATIENCE, async || {
+            Ok(tally.count() as u64 >= jobs && counts(store, kind).await?.completed_total >= jobs)
+        })
+        .await?;
+        let took = began.elapsed();
+        if tally.runs().iter().any(|run| run.result.is_none()) {
+            return Err(CliError::failed("a job failed: only handlers that complete are measured"));
+        }
+        figures
+            .push(vec![("drop_to_first_job_ms", took.as_secs_f64() * 1_000.0), ("file_bytes", bytes as f64)]);
+        std::fs::remove_file(folder.join(format!("{}.wasm", handler.stem)))
+            .map_err(|error| CliError::failed(format!("cannot delete a handler: {error}")))?;
+        until("a handler that is gone still serves", PATIENCE, async || {
+            Ok(!registry.snapshot().handlers.contains_key(kind))
+        })
+        .await?;
+        if (drop + 1) % DROPS == 0 {
+            bench.round_over();
+        }
+    }
+    // The registry must end with its runner, before its directory is deleted.
+    drop(registry);
+    runner.end().await?;
+    bench.site.end(world).await?;
+    Ok(figures)
+}

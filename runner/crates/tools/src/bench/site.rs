@@ -1,0 +1,320 @@
+//! The benchmark's temporary resources: a directory, and namespaces on the configured Redis or files beside the embedded store.
+//! All of them are deleted at the end.
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::OperatorSettings;
+use hourhand_redis::{RedisOptions, RedisStore};
+use hourhand_store::checks::random_text;
+use hourhand_store::maintain::examination::{Facts, Value};
+use hourhand_store::{Store, StoreError};
+use tempfile::TempDir;
+
+use super::plan::{Measured, Plan};
+use hourhand_admin::config::{RunSettings, StoreSettings, StoreUrl};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::setup;
+use hourhand_commands::context::Context;
+use hourhand_commands::own_runner::OwnRunner;
+use hourhand_commands::print::output::note;
+use hourhand_engine::RunnerEvents;
+
+/// How long jobs may take to end once their runner stops.
+const GRACE: Duration = Duration::from_secs(1);
+/// How long the deletion of a namespace is retried while the store is unavailable.
+const ERASE_WITHIN: Duration = Duration::from_secs(10);
+/// The longest wait for the server to finish its background work.
+const REST_WITHIN: Duration = Duration::from_secs(60);
+/// A generous estimate of a job's size in the store without its payload, in bytes.
+const JOB_BYTES: u64 = 500;
+
+/// The temporary resources of one run of the benchmark.
+pub(super) struct Site {
+    settings: RunSettings,
+    /// The prefix of the namespaces.
+    prefix: String,
+    folder: TempDir,
+    worlds: Cell<u32>,
+    /// Redis namespaces that are not deleted yet.
+    made: RefCell<Vec<(Name, RedisStore)>>,
+    /// The properties of the store at the start of the run.
+    pub(super) facts: Facts,
+}
+
+/// An isolated store for one measurement: a separate namespace or file.
+pub(super) struct World {
+    pub(super) store: Arc<dyn Store>,
+    pub(super) settings: StoreSettings,
+    pub(super) dir: PathBuf,
+    redis: Option<RedisStore>,
+    runners: Cell<u32>,
+}
+
+impl Site {
+    /// Prints which namespaces or directory it will use, and checks that the store is available.
+    pub(super) async fn new(context: &Context, plan: &Plan) -> Result<Self, CliError> {
+        let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
+        settings.name = format!("{} (bench)", context.machine.runner_name());
+        settings.kinds = None;
+        settings.queues = None;
+        settings.grace = GRACE;
+        // Jobs in the operator's spool must not be drained into a temporary namespace.
+        settings.spool.drained = false;
+        if plan.handler.built_in {
+            settings.operator = OperatorSettings::default();
+        }
+        let prefix = format!("{}-bench-{}-{}", settings.store.namespace, plan.seed, random_text(6)?);
+        let folder = folder(&settings.store.url)?;
+        let url = &settings.store.url;
+        match url.file() {
+            None => note(&format!("works in namespaces {prefix}-* of {url}, which are deleted at the end")),
+            Some(_) => {
+                note(&format!("works in {}, which is deleted at the end", folder.path().display()));
+            }
+        }
+        note(&format!("seed {}", plan.seed));
+        let mut site = Self {
+            settings,
+            prefix,
+            folder,
+            worlds: Cell::new(0),
+            made: RefCell::default(),
+            facts: Facts::default(),
+        };
+        match site.look().await {
+            Ok(facts) => site.facts = facts,
+            Err(fault) => return Err(site.clear().await.err().unwrap_or(fault)),
+        }
+        Ok(site)
+    }
+
+    async fn look(&self) -> Result<Facts, CliError> {
+        let world = self.world()?;
+        // Nothing was written to a store that does not answer, so there is nothing to clean up.
+        if let Err(error) = world.store.counts().await {
+            self.made.take();
+            return Err(error.into());
+        }
+        let facts = world.store.examine().await?.facts;
+        self.end(world).await?;
+        Ok(facts)
+    }
+
+    /// Creates an empty store.
+    pub(super) fn world(&self) -> Result<World, CliError> {
+        let number = self.worlds.get() + 1;
+        self.worlds.set(number);
+        let failed = |error: std::io::Error| CliError::failed(format!("cannot make a directory: {error}"));
+        let dir = self.folder.path().join(number.to_string());
+        fs::create_dir(&dir).map_err(failed)?;
+        let namespace = Name::new(&format!("{}-{number}", self.prefix)).map_err(|error| {
+            CliError::usage(format!("namespace {}: it is too long to measure in: {error}", self.prefix))
+        })?;
+        let mut settings = StoreSettings { namespace, ..self.settings.store.clone() };
+        let redis = if settings.url.file().is_some() {
+            settings.url = StoreUrl::new(&format!("sqlite://{}", dir.join("bench.db").display()))
+                .map_err(CliError::failed)?;
+            None
+        } else {
+            let options = RedisOptions { wait_replicas: settings.wait_replicas, ..RedisOptions::default() };
+            Some(RedisStore::connect(settings.url.expose(), &settings.namespace, options)?)
+        };
+        let store = match &redis {
+            Some(redis) => {
+                self.made.borrow_mut().push((settings.namespace.clone(), redis.clone()));
+                Arc::new(redis.clone())
+            }
+            None => setup::open_store(&settings)?,
+        };
+        Ok(World { store, settings, dir, redis, runners: Cell::new(0) })
+    }
+
+    /// Deletes a world. Its runners must have ended.
+    pub(super) async fn end(&self, world: World) -> Result<(), CliError> {
+        let World { store, settings, dir, redis, .. } = world;
+        drop(store);
+        if let Some(redis) = redis {
+            erase(&settings.namespace, &redis).await?;
+            self.made.borrow_mut().retain(|(name, _)| *name != settings.namespace);
+        }
+        fs::remove_dir_all(&dir)
+            .map_err(|error| CliError::failed(format!("cannot delete {}: {error}", dir.display())))
+    }
+
+    /// Deletes all remaining namespaces and the directory. All runners must have ended.
+    pub(super) async fn clear(self) -> Result<(), CliError> {
+        let mut left = Vec::new();
+        for (name, redis) in self.made.take() {
+            if let Err(fault) = erase(&name, &redis).await {
+                left.push(fault.message);
+            }
+        }
+        let path = self.folder.path().to_owned();
+        if let Err(error) = self.folder.close() {
+            left.push(format!("cannot delete {}: {error}", path.display()));
+        }
+        if left.is_empty() { Ok(()) } else { Err(CliError::failed(left.join("\n"))) }
+    }
+
+    /// Rejects a load that would take more than half of the store's free space, as other programs may use the store.
+    pub(super) fn check_room(&self, jobs: usize, payload_bytes: usize) -> Result<(), CliError> {
+        let needed = jobs as u64 * (payload_bytes as u64 + JOB_BYTES);
+        let free = ["free_memory_bytes", "disk_free_bytes"].into_iter().find_map(|name| {
+            let Some(Value::Number(bytes)) = self.facts.get(name) else { return None };
+            Some(*bytes)
+        });
+        match free {
+            Some(free) if needed > free / 2 => Err(CliError::usage(format!(
+                "{jobs} jobs take about {} MiB, which is more than half of the {} MiB that the store has free: \
+                 choose fewer jobs, or smaller payloads",
+                needed >> 20,
+                free >> 20
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Settings for a new runner in `world`, with its own directories. Installs `handler`, if given, in its handlers directory.
+    pub(super) fn runner_settings(
+        &self,
+        world: &World,
+        handler: Option<&Measured>,
+    ) -> Result<RunSettings, CliError> {
+        let number = world.runners.get() + 1;
+        world.runners.set(number);
+        let dir = world.dir.join(format!("runner-{number}"));
+        let mut settings = RunSettings {
+            store: world.settings.clone(),
+            state_dir: dir.join("state"),
+            cache_dir: Some(dir.join("cache")),
+            ..self.settings.clone()
+        };
+        settings.use_directory(dir.join("handlers"));
+        fs::create_dir_all(&settings.handlers)
+            .map_err(|error| CliError::failed(format!("cannot make a directory: {error}")))?;
+        if let Some(handler) = handler {
+            place(handler, &settings.handlers)?;
+        }
+        Ok(settings)
+    }
+
+    /// Starts a runner in this process, and waits until it serves the handler.
+    pub(super) async fn runner(
+        &self,
+        world: &World,
+        handler: &Measured,
+        onlooker: Option<Arc<dyn RunnerEvents>>,
+    ) -> Result<OwnRunner, CliError> {
+        let settings = self.runner_settings(world, Some(handler))?;
+        let mut runner = OwnRunner::start("the measurement", settings, Some(&handler.kind), onlooker)?;
+        match runner.ready().await {
+            Ok(_) => Ok(runner),
+            // The runner's own error, if any, explains the failure. Otherwise the handler did not load.
+            Err(fault) => Err(runner.end().await.err().unwrap_or(fault)),
+        }
+    }
+
+    /// Jobs that a runner runs at once.
+    pub(super) fn concurrency(&self) -> u32 {
+        self.settings.concurrency
+    }
+
+    /// The lease, in milliseconds: how long a runner may miss heartbeats before it counts as lost.
+    pub(super) fn lease_ms(&self) -> u64 {
+        self.settings.lease.as_millis() as u64
+    }
+}
+
+impl World {
+    /// The memory or disk space that the store uses, in bytes.
+    pub(super) async fn used_bytes(&self) -> Result<u64, CliError> {
+        if let Some(redis) = &self.redis {
+            redis.forget_answers().await?;
+        }
+        let facts = self.store.examine().await?.facts;
+        for name in ["used_memory_bytes", "used_bytes"] {
+            if let Some(Value::Number(bytes)) = facts.get(name) {
+                return Ok(*bytes);
+            }
+        }
+        Err(CliError::failed("the store does not tell how much memory it uses (INFO is not allowed)"))
+    }
+
+    /// The CPU time of the server's main thread, in milliseconds; 0 for an embedded store, which is a part of the processes that
+    /// use it.
+    pub(super) async fn cpu_ms(&self) -> Result<f64, CliError> {
+        let Some(redis) = &self.redis else { return Ok(0.0) };
+        redis.cpu_ms().await?.ok_or_else(|| {
+            CliError::failed("the store does not tell how much CPU time it uses (INFO is not allowed)")
+        })
+    }
+
+    /// Waits until the server is idle and the disk is synced, so that earlier writes don't affect the next measurement.
+    pub(super) async fn rest(&self) -> Result<(), CliError> {
+        let until = monotonic() + REST_WITHIN;
+        if let Some(redis) = &self.redis {
+            while !redis.is_at_rest().await? && monotonic() < until {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+        // Best effort: without a `sync` program, disk writes may still be pending.
+        let _ = tokio::task::spawn_blocking(|| std::process::Command::new("sync").status()).await;
+        Ok(())
+    }
+}
+
+/// Installs a handler in a handlers directory. Each file appears atomically, by a rename.
+pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), CliError> {
+    let files = [(Some(&handler.module), "wasm"), (handler.manifest.as_ref(), "toml")];
+    // The manifest first: a module is loaded with the manifest that is beside it at that moment.
+    for (content, extension) in files.into_iter().rev() {
+        let Some(content) = content else { continue };
+        let staged = folder.join(".staged");
+        let target = folder.join(format!("{}.{extension}", handler.stem));
+        let placed = fs::write(&staged, content).and_then(|()| fs::rename(&staged, &target));
+        placed.map_err(|error| CliError::failed(format!("cannot write {}: {error}", target.display())))?;
+    }
+    Ok(())
+}
+
+/// Creates the temporary directory. For an embedded store it is beside the store's file, so that the same disk is measured.
+fn folder(url: &StoreUrl) -> Result<TempDir, CliError> {
+    let mut builder = tempfile::Builder::new();
+    let folder = match url.file() {
+        None => builder.prefix("hourhand-bench-").tempdir(),
+        Some(file) => std::path::absolute(file).and_then(|file| {
+            builder.prefix(".hourhand-bench-").tempdir_in(file.parent().unwrap_or(Path::new("/")))
+        }),
+    };
+    folder.map_err(|error| {
+        CliError::failed(format!(
+            "cannot make a directory for the measurement: {error}; --store names another store, in whose directory it is made"
+        ))
+    })
+}
+
+async fn erase(name: &Name, redis: &RedisStore) -> Result<(), CliError> {
+    let until = monotonic() + ERASE_WITHIN;
+    loop {
+        match redis.erase().await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.is_passing() && monotonic() < until => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            Err(error) => return Err(left_behind(name, &error)),
+        }
+    }
+}
+
+fn left_behind(name: &Name, error: &StoreError) -> CliError {
+    CliError::failed(format!(
+        "namespace {name} could not be deleted: {error}; when the server is back: redis-cli --scan --pattern \
+         '{name}:*' | xargs -r redis-cli unlink"
+    ))
+}

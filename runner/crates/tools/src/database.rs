@@ -1,0 +1,81 @@
+//! `database`: prints what the application's databases need. It never connects.
+
+use clap::{Subcommand, ValueEnum};
+use hourhand_core::names::Name;
+use hourhand_sql::{Dialect, outbox, receipts};
+use serde_json::json;
+
+use hourhand_admin::config;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+
+const DIALECTS: [(&str, Dialect); 5] = [
+    ("postgres", Dialect::Postgres),
+    ("postgresql", Dialect::Postgres),
+    ("mysql", Dialect::Mysql),
+    ("mariadb", Dialect::Mysql),
+    ("sqlite", Dialect::Sqlite),
+];
+
+/// Commands of `database`.
+#[derive(Debug, Subcommand)]
+pub enum DatabaseCommand {
+    /// Print the SQL that creates Hourhand's tables, for your migrations. The command doesn't connect to the database
+    Schema {
+        /// A database of the settings file, or a dialect: postgres, mysql, mariadb or sqlite
+        name: String,
+        /// Print only this table [default: receipts, and outbox if the database has that setting]
+        #[arg(long)]
+        table: Option<Table>,
+    },
+}
+
+/// The tables in the application's database.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Table {
+    /// hourhand_receipts, for writes of handlers that count exactly once
+    Receipts,
+    /// hourhand_outbox, for jobs that the application enqueues in its transactions
+    Outbox,
+}
+
+/// Runs `database`.
+pub fn run(context: &mut Context, command: &DatabaseCommand) -> Result<ExitCode, CliError> {
+    let DatabaseCommand::Schema { name, table } = command;
+    config::all_problems(&context.layers, &context.machine).or(())?;
+    let dialect = dialect(context, name)?;
+    let mut databases = context.layers.operator().databases.values();
+    let has_outbox = databases.any(|settings| settings.name.as_str() == name && settings.outbox.is_some());
+    let sql = match table {
+        Some(Table::Outbox) => outbox::schema(dialect).to_owned(),
+        None if has_outbox => [receipts::schema(dialect), outbox::schema(dialect)].join("\n"),
+        Some(Table::Receipts) | None => receipts::schema(dialect).to_owned(),
+    };
+    if context.out.json() {
+        context.out.value(&json!({"dialect": dialect.as_str(), "sql": sql}));
+    } else {
+        context.out.bytes(sql.as_bytes());
+    }
+    Ok(ExitCode::Done)
+}
+
+/// The dialect of the database with this name, or else the dialect with this name.
+fn dialect(context: &Context, name: &str) -> Result<Dialect, CliError> {
+    const OR_DIALECT: &str = "a dialect (postgres, mysql, mariadb, sqlite)";
+    let databases = &context.layers.operator().databases;
+    let valid = Name::new(name).ok();
+    if let Some(settings) = valid.as_ref().and_then(|name| databases.get(name)) {
+        let wrong =
+            |why| CliError::usage(format!("databases.{name}.url: {why}; correct that, or name {OR_DIALECT}"));
+        return settings.address().map(|address| address.dialect()).map_err(wrong);
+    }
+    DIALECTS.iter().find(|(word, _)| *word == name).map(|(_, dialect)| *dialect).ok_or_else(|| {
+        let there: Vec<&str> = databases.keys().map(Name::as_str).collect();
+        let there = if there.is_empty() { "it has none".to_owned() } else { there.join(", ") };
+        // An invalid name is not quoted: it may be a URL with its password.
+        let got = if valid.is_some() { name } else { "another text" };
+        CliError::usage(format!(
+            "expected a database of the settings file ({there}) or {OR_DIALECT}, got {got}"
+        ))
+    })
+}

@@ -1,0 +1,87 @@
+//! The steps of a change of the releases, made on the store itself or by a runner's HTTP API.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use hourhand_handlers::release::FileHash;
+use hourhand_store::Store;
+use http::Method;
+
+use hourhand_admin::config::DeploySettings;
+use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::releases::list::{self, Listing};
+use hourhand_admin::operate::releases::{self, Begin, Begun, Progress};
+use hourhand_commands::context::Context;
+use hourhand_commands::runners::api::given_token;
+use hourhand_commands::runners::api::remote::Remote;
+
+/// Where the steps of [`releases`] are made.
+pub(super) enum Steps {
+    Store { store: Arc<dyn Store>, by: String, settings: DeploySettings },
+    Http(Remote),
+}
+
+impl Steps {
+    /// By the API at `url`, or else on the store. With `may_create`, an embedded store is created if it is missing.
+    pub(super) fn new(context: &Context, url: Option<&str>, may_create: bool) -> Result<Self, CliError> {
+        if let Some(url) = url {
+            return Remote::new(context, url).map(Self::Http);
+        }
+        let settings = DeploySettings::resolve(&context.layers)?;
+        let store = if may_create { context.store_or_new() } else { context.store() };
+        let store = store.map_err(|error| match given_token() {
+            Some(_) => error.and("HOURHAND_TOKEN is set, but `hourhand deploy` uses it only with --url"),
+            None => error,
+        })?;
+        Ok(Self::Store { store, by: context.machine.source(), settings })
+    }
+
+    pub(super) async fn list(&self) -> Result<Listing, CliError> {
+        match self {
+            Self::Store { store, .. } => list::all(&**store).await,
+            Self::Http(api) => api.ask(Method::GET, "/v1/releases").await,
+        }
+    }
+
+    pub(super) async fn begin(&self, request: &Begin) -> Result<Begun, CliError> {
+        match self {
+            Self::Store { store, by, settings } => releases::begin(&**store, request, by, settings).await,
+            Self::Http(api) => api.post("/v1/deploys", request).await,
+        }
+    }
+
+    pub(super) async fn put(
+        &self,
+        id: u64,
+        hash: &FileHash,
+        offset: u64,
+        part: &[u8],
+    ) -> Result<(), CliError> {
+        match self {
+            Self::Store { store, .. } => releases::put(&**store, id, hash, offset, part).await,
+            Self::Http(api) => {
+                let part = Part { hash: hash.clone(), offset, data_base64: BASE64.encode(part) };
+                api.post::<PartWritten>(&format!("/v1/deploys/{id}/parts"), &part).await.map(drop)
+            }
+        }
+    }
+
+    pub(super) async fn advance(&self, id: u64, checked: bool) -> Result<Progress, CliError> {
+        match self {
+            Self::Store { store, .. } => releases::advance(&**store, id, checked).await,
+            Self::Http(api) => api.post(&format!("/v1/deploys/{id}/advance"), &Advance { checked }).await,
+        }
+    }
+
+    /// Returns the number of the release, if the switch came first.
+    pub(super) async fn give_up(&self, id: u64) -> Result<Option<u64>, CliError> {
+        match self {
+            Self::Store { store, .. } => releases::give_up(&**store, id).await,
+            Self::Http(api) => {
+                Ok(api.ask::<GivenUp>(Method::DELETE, &format!("/v1/deploys/{id}")).await?.release)
+            }
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Installs built modules and their manifests into the handlers directory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hourhand_sandbox::Format;
+
+use hourhand_commands::local::load::Artifact;
+
+/// The file that a session locks in its directory.
+const SESSION: &str = ".session";
+/// Most sessions in one working directory.
+const SESSIONS_MAX: u32 = 100;
+/// The runner loads a file of this age at once. It waits a while for further writes to a new one.
+const BACKDATED: Duration = Duration::from_secs(10);
+
+/// Takes a handlers directory below `folder` for this session, and creates it if necessary. Returns the lock file too:
+/// while it is open, no other session takes the directory.
+///
+/// # Errors
+/// When no directory can be created or locked.
+pub(super) fn own_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
+    for number in 1..=SESSIONS_MAX {
+        let name = if number == 1 { "handlers".to_owned() } else { format!("handlers-{number}") };
+        let dir = folder.join(name);
+        fs::create_dir_all(&dir)?;
+        let lock = File::create(dir.join(SESSION))?;
+        match lock.try_lock() {
+            Ok(()) => return Ok((dir, lock)),
+            Err(TryLockError::WouldBlock) => {}
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+    Err(io::Error::other(format!("{SESSIONS_MAX} sessions are running here already")))
+}
+
+/// The handlers directory of this session.
+#[derive(Debug)]
+pub(super) struct HandlersFolder {
+    dir: PathBuf,
+    /// The lock, held by this session.
+    lock: File,
+    /// The installed files by number of the project.
+    files: BTreeMap<usize, BTreeSet<PathBuf>>,
+    projects: usize,
+}
+
+impl HandlersFolder {
+    /// An existing directory for this many projects.
+    pub(super) fn new(dir: PathBuf, lock: File, projects: usize) -> Self {
+        Self { dir, lock, files: BTreeMap::new(), projects }
+    }
+
+    /// Creates and locks the directory again if it was deleted. Fails if another session has taken it since.
+    fn keep(&mut self) -> io::Result<()> {
+        let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let path = self.dir.join(SESSION);
+        if fs::metadata(&path).map(id).ok() == Some(id(self.lock.metadata()?)) {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.dir)?;
+        let lock = File::create(&path)?;
+        lock.try_lock().map_err(|_| {
+            let dir = self.dir.display();
+            io::Error::other(format!("{dir} was deleted and another session uses it now: restart this one"))
+        })?;
+        self.lock = lock;
+        Ok(())
+    }
+
+    /// Installs the modules of a project, and removes those that it no longer builds. Returns the names of new and
+    /// changed files.
+    ///
+    /// # Errors
+    /// When a file cannot be read or written, or two projects build a module of the same name.
+    pub(super) fn install(&mut self, project: usize, artifacts: &[Artifact]) -> io::Result<Vec<String>> {
+        let mut files = BTreeSet::new();
+        let mut changed = Vec::new();
+        self.keep()?;
+        for artifact in artifacts {
+            let stem = artifact.stem();
+            let name = Format::of_file(&artifact.module).unwrap_or(Format::Wasm).file_name(&stem);
+            let (module, manifest) = (self.dir.join(&name), self.dir.join(format!("{stem}.toml")));
+            let others = self.files.iter().filter(|(owner, _)| **owner != project);
+            if others.into_iter().any(|(_, theirs)| theirs.contains(&module)) || files.contains(&module) {
+                return Err(io::Error::other(format!("two modules are called {name}: rename a crate")));
+            }
+            // The manifest first, so that a new module never gets the grants of the old one.
+            if let Some(source) = &artifact.manifest {
+                if put(source, &manifest)? {
+                    changed.push(format!("{stem}.toml"));
+                }
+                files.insert(manifest);
+            }
+            if put(&artifact.module, &module)? {
+                changed.push(name);
+            }
+            files.insert(module);
+        }
+        let before = self.files.insert(project, files).unwrap_or_default();
+        for gone in before.difference(&self.files[&project]) {
+            remove(gone)?;
+        }
+        if self.files.len() == self.projects {
+            self.remove_old_handlers()?;
+        }
+        Ok(changed)
+    }
+
+    /// Removes handlers of an earlier session that no project builds.
+    fn remove_old_handlers(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.dir)? {
+            let path = entry?.path();
+            let ours = self.files.values().any(|files| files.contains(&path));
+            if Format::of_file(&path).is_some() && !ours {
+                remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Installs a file by a rename. False if the target is already the same.
+fn put(source: &Path, target: &Path) -> io::Result<bool> {
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
+    let bytes = fs::read(source).map_err(named)?;
+    if fs::read(target).is_ok_and(|there| there == bytes) {
+        return Ok(false);
+    }
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    let staged = target.with_file_name(format!(".{name}.staged"));
+    fs::write(&staged, &bytes)?;
+    let file = File::options().write(true).open(&staged)?;
+    file.set_modified(file.metadata()?.modified()? - BACKDATED)?;
+    fs::rename(&staged, target)?;
+    Ok(true)
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(dir: &Path) -> Vec<String> {
+        let entries = fs::read_dir(dir).expect("a folder");
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
+            .filter(|name| name != SESSION)
+            .collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn each_session_has_a_folder_of_its_own_and_the_next_one_takes_what_is_free() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (first, lock) = own_folder(dir.path()).expect("a folder");
+        let (second, _other) = own_folder(dir.path()).expect("a folder");
+        assert_eq!((first.as_path(), second), (&*dir.path().join("handlers"), dir.path().join("handlers-2")));
+        drop(lock);
+        assert_eq!(own_folder(dir.path()).expect("a folder").0, first);
+    }
+
+    #[test]
+    fn the_folder_holds_what_the_projects_have_built_last() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let at = |name: &str| dir.path().join(name);
+        let handlers = at("handlers");
+        fs::create_dir(&handlers).expect("a folder");
+        for (name, text) in [("a.wasm", "a"), ("b.wasm", "b"), ("a.toml", "t"), ("handlers/old.wasm", "o")] {
+            fs::write(at(name), text).expect("a file");
+        }
+        let artifact = |name: &str| Artifact::with_manifest_in(at(name), dir.path());
+        let lock = File::create(handlers.join(SESSION)).expect("a lock");
+        let mut folder = HandlersFolder::new(handlers.clone(), lock, 2);
+        assert_eq!(folder.install(0, &[artifact("a.wasm")]).expect("installed"), ["a.toml", "a.wasm"]);
+        assert_eq!(names(&handlers), ["a.toml", "a.wasm", "old.wasm"], "the second project may have made it");
+        assert_eq!(folder.install(1, &[artifact("b.wasm")]).expect("installed"), ["b.wasm"]);
+        assert_eq!(names(&handlers), ["a.toml", "a.wasm", "b.wasm"]);
+        assert_eq!(folder.install(0, &[artifact("a.wasm")]).expect("installed"), [] as [String; 0]);
+        fs::remove_file(at("a.toml")).expect("removed");
+        fs::write(at("a.wasm"), "other").expect("a file");
+        assert_eq!(folder.install(0, &[artifact("a.wasm")]).expect("installed"), ["a.wasm"]);
+        assert_eq!(names(&handlers), ["a.wasm", "b.wasm"]);
+        let twins = folder.install(1, &[artifact("a.wasm")]).expect_err("the same name");
+        assert!(twins.to_string().contains("two modules are called a.wasm"), "{twins}");
+        assert_eq!(folder.install(1, &[]).expect("installed"), [] as [String; 0]);
+        assert_eq!(names(&handlers), ["a.wasm"]);
+    }
+}

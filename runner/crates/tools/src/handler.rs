@@ -1,0 +1,96 @@
+//! `handler`: creates, runs, tests and checks handlers, and pins versions.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use hourhand_core::names::Name;
+
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+
+mod canary;
+mod check;
+mod fleet;
+mod from_store;
+mod list;
+mod new;
+mod pin;
+mod run;
+mod snapshot;
+mod test;
+mod versions;
+
+use canary::CanaryArgs;
+use new::NewArgs;
+use run::TryArgs;
+use snapshot::SnapshotArgs;
+use test::TestArgs;
+
+/// Commands of `handler`.
+#[derive(Debug, Subcommand)]
+pub enum HandlerCommand {
+    /// Create a project for a new handler, with tests
+    ///
+    /// The exit code is 4 if the directory is not empty.
+    New(NewArgs),
+    /// Run one job in the sandbox, without a store, and show the outcome
+    Run(Box<TryArgs>),
+    /// Run the test cases of a handler
+    Test(TestArgs),
+    /// Load a handlers directory and list its handlers
+    List,
+    /// List the versions of a handler: the one in the directory, and the last ones that were loaded
+    Versions {
+        /// Kind that the handler serves
+        kind: Name,
+    },
+    /// Pin the previous version of a handler, until `unpin`
+    Rollback {
+        /// Kind that the handler serves
+        kind: Name,
+        /// Version to pin: at least 12 digits of its hash [default: the previous one]
+        #[arg(long, value_name = "HASH")]
+        to: Option<String>,
+    },
+    /// Pin a version of a handler, until `unpin`: new files in the directory do not replace it
+    Pin {
+        /// Kind that the handler serves
+        kind: Name,
+        /// Version to pin: at least 12 digits of its hash [default: the one in the directory]
+        hash: Option<String>,
+    },
+    /// Remove a pin: the version in the directory serves again
+    Unpin {
+        /// Kind that the handler serves
+        kind: Name,
+    },
+    /// Let a new version of a handler run a share of its jobs, or show its results
+    Canary(CanaryArgs),
+    /// Check whether a module would load, and show what it serves and needs
+    Check {
+        /// File of the module
+        file: PathBuf,
+    },
+    /// Make a module from an engine and the program on stdin, for builds of TypeScript and Python
+    Snapshot(SnapshotArgs),
+}
+
+/// Runs `handler`.
+pub async fn run(context: &mut Context, command: &HandlerCommand) -> Result<ExitCode, CliError> {
+    if let Some(code) = from_store::run(context, command).await? {
+        return Ok(code);
+    }
+    match command {
+        HandlerCommand::New(args) => new::run(context, args),
+        HandlerCommand::Run(args) => run::run(context, args).await,
+        HandlerCommand::Test(args) => test::run(context, args).await,
+        HandlerCommand::List => list::run(context).await,
+        HandlerCommand::Versions { kind } => versions::run(context, kind).await,
+        HandlerCommand::Rollback { kind, to } => pin::rollback(context, kind, to.as_deref()).await,
+        HandlerCommand::Pin { kind, hash } => pin::pin(context, kind, hash.as_deref()).await,
+        HandlerCommand::Unpin { kind } => pin::unpin(context, kind).await,
+        HandlerCommand::Canary(args) => canary::run(context, args).await,
+        HandlerCommand::Check { file } => check::run(context, file),
+        HandlerCommand::Snapshot(args) => snapshot::run(context, args),
+    }
+}

@@ -1,0 +1,135 @@
+//! `handler canary`: gives a module's candidate a share of the jobs, promotes or aborts it, and shows its results.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::Store;
+
+use hourhand_admin::operate::canaries::{self, CanaryOut, Decided, Decision};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::fleet;
+use hourhand_commands::context::Context;
+use hourhand_commands::print::output::{Out, note, plain};
+use hourhand_commands::print::table::Table;
+
+/// How long to wait until a runner has loaded the candidate.
+const LOADED_WITHIN: Duration = Duration::from_secs(15);
+const LOOK_EVERY: Duration = Duration::from_millis(300);
+
+/// Arguments of `handler canary`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The new version is the file KIND.next.wasm beside KIND.wasm in the handlers directories of the runners, \
+                  or KIND.next.sql, or KIND.next.toml for a webhook. Runners that take their handlers from the store get it by \
+                  `hourhand deploy DIR --candidate`. A decision holds for all kinds of the module. \
+                  Without --percent, --shadow or an action, the command shows the canary."
+)]
+pub struct CanaryArgs {
+    /// Kind of the jobs, or name of their module
+    kind: Name,
+    /// What to do with the candidate
+    #[arg(conflicts_with_all = ["percent", "shadow"])]
+    action: Option<Action>,
+    /// Percentage of the jobs that the candidate runs, 1 to 100
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=100))]
+    percent: Option<u8>,
+    /// Run finished jobs again on the candidate, without any effect, and compare the outcomes
+    #[arg(long, conflicts_with = "percent")]
+    shadow: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Action {
+    /// Make the candidate the stable version
+    Promote,
+    /// Give the candidate no more jobs
+    Abort,
+    /// Discard earlier decisions, so that a ramp in the manifest begins again
+    Restart,
+}
+
+/// Runs `handler canary`.
+pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<ExitCode, CliError> {
+    let store = context.store()?;
+    let decision = match (args.action, args.percent) {
+        (Some(Action::Promote), _) => Some(Decision::Promote),
+        (Some(Action::Abort), _) => Some(Decision::Abort),
+        (Some(Action::Restart), _) => Some(Decision::Restart),
+        (None, Some(percent)) => Some(Decision::Share(percent)),
+        (None, None) => args.shadow.then_some(Decision::Shadow),
+    };
+    if let Some(decision) = &decision
+        && let Some(decided) = decide(&*store, &args.kind, decision, &context.machine.source()).await?
+    {
+        for line in canaries::followed(&*store, &decided).await? {
+            note(&plain(&line));
+        }
+    }
+    if decision == Some(Decision::Restart) {
+        let live = fleet::live(&*store).await?;
+        let mut trials = live.iter().flat_map(|runner| &runner.report).flat_map(|report| &report.trials);
+        note(
+            match trials.any(|trial| trial.kinds.contains(&args.kind) || trial.module == args.kind.as_str()) {
+                true => "the canary is forgotten: if the manifest has a ramp, that begins again",
+                false => "the canary is forgotten",
+            },
+        );
+        return Ok(ExitCode::Done);
+    }
+    let canary = canaries::show(&*store, &args.kind).await?;
+    if context.out.json() {
+        context.out.value(&canary);
+    } else {
+        print(&mut context.out, &canary);
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Stores the decision. Retries for a while if no runner has the candidate yet: its file may have just been copied.
+async fn decide(
+    store: &dyn Store,
+    kind: &Name,
+    decision: &Decision,
+    by: &str,
+) -> Result<Option<Decided>, CliError> {
+    let until = monotonic() + LOADED_WITHIN;
+    let mut waits = false;
+    loop {
+        let may_wait = monotonic() < until;
+        match canaries::decide(store, kind, decision, (by, may_wait), None).await {
+            Err(error) if error.code == ExitCode::NotFound && may_wait => {
+                if !std::mem::replace(&mut waits, true) {
+                    note(&format!(
+                        "no runner has a candidate for {kind} yet: waiting {} s",
+                        LOADED_WITHIN.as_secs()
+                    ));
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            decided => return decided,
+        }
+    }
+}
+
+fn print(out: &mut Out, canary: &CanaryOut) {
+    for line in canary.lines().into_iter().chain(canary.examples()) {
+        out.line(&plain(&line));
+    }
+    let mut table =
+        Table::new(&["version", "hash", "runs", "failed", "slow", "memory", "snoozed", "unfinished"]);
+    for runs in &canary.runs {
+        let (name, version) = match runs.is_candidate {
+            true => ("candidate", canary.versions.candidate_name()),
+            false => ("stable", canary.versions.stable_name()),
+        };
+        let counts = [runs.runs, runs.failed, runs.slow, runs.fat, runs.snoozed, runs.unfinished]
+            .map(|count| count.to_string());
+        table.row([name, &version].into_iter().map(str::to_owned).chain(counts));
+    }
+    table.print(out, "no runs");
+    for event in canary.events.iter().rev() {
+        out.line(&plain(&format!("{}  {} at {} %: {}", event.at, event.event, event.percent, event.why)));
+    }
+}

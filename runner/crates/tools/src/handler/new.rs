@@ -1,0 +1,131 @@
+//! `handler new`: creates a project for a new handler.
+
+mod names;
+mod packages;
+mod sdk;
+mod template;
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use hourhand_core::names::Name;
+use serde_json::json;
+
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+use hourhand_commands::print::output::note;
+
+use names::Names;
+use sdk::Sdk;
+use template::{Lang, Values, files};
+
+/// Flags of `handler new`.
+#[derive(Debug, Args)]
+pub struct NewArgs {
+    /// Kind that the handler serves, and name of the project
+    name: Name,
+    /// Language of the project
+    #[arg(long, value_enum, default_value_t)]
+    lang: Lang,
+    /// Directory of the project [default: the name, in the working directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Directory of hourhand-sdk, for Rust [default: a copy in the project]
+    #[arg(long, value_name = "PATH")]
+    sdk: Option<PathBuf>,
+}
+
+/// Runs `handler new`.
+pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, CliError> {
+    let names = Names::of(&args.name).map_err(CliError::usage)?;
+    if ["hourhand", "Cargo"].contains(&args.name.as_str()) {
+        let file = format!("{}.toml", args.name);
+        return Err(CliError::usage(format!(
+            "invalid name: its manifest would be {file}, which has another meaning: choose another name"
+        )));
+    }
+    let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(args.name.as_str()));
+    let taken = |what: &str| CliError::conflict(format!("{}: {what}: nothing was written", dir.display()));
+    match fs::read_dir(&dir).map(|mut entries| entries.next().is_some()) {
+        Ok(true) => return Err(taken("the directory is not empty")),
+        Ok(false) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(taken(&error.to_string())),
+    }
+    let sdk = match (args.lang, &args.sdk) {
+        (Lang::Rust, None) => Some(Sdk::copied()),
+        (Lang::Rust, Some(path)) => Some(Sdk::at(path)?),
+        (_, None) => None,
+        (_, Some(_)) => {
+            return Err(CliError::usage("--sdk: only a handler in Rust (--lang rust) uses the SDK"));
+        }
+    };
+    let values = Values { names: &names, sdk: sdk.as_ref().map(|sdk| sdk.dependency.as_str()) };
+    let mut files = files(args.lang, &values);
+    files.extend(sdk.iter().flat_map(|sdk| sdk.files.iter().cloned()));
+    for (path, text) in &files {
+        write_new(&dir.join(path), text).map_err(|error| {
+            CliError::failed(format!("cannot write {}: {error}", dir.join(path).display()))
+        })?;
+    }
+    if context.out.json() {
+        let names: Vec<&str> = files.iter().map(|(path, _)| path.as_str()).collect();
+        let sdk = sdk.as_ref().map(|sdk| &sdk.dependency);
+        context.out.value(&json!({
+            "kind": args.name.as_str(), "dir": dir.display().to_string(), "files": names, "sdk": sdk
+        }));
+        return Ok(ExitCode::Done);
+    }
+    context.out.line(&dir.display().to_string());
+    context.out.flush();
+    if matches!(args.lang, Lang::Rust | Lang::Plain)
+        && let Some(root) = workspace_above(&dir)
+    {
+        note(&format!(
+            "{} is a workspace: add this project to `exclude` in its Cargo.toml, or cargo refuses both",
+            root.display()
+        ));
+    }
+    say_next(args.lang, &dir);
+    Ok(ExitCode::Done)
+}
+
+/// The cargo workspace in whose directory this project lies.
+fn workspace_above(project: &Path) -> Option<PathBuf> {
+    let project = std::path::absolute(project).ok()?;
+    let is_workspace = |dir: &&Path| {
+        let manifest = fs::read_to_string(dir.join("Cargo.toml")).unwrap_or_default();
+        manifest.lines().any(|line| line.trim() == "[workspace]")
+    };
+    project.ancestors().skip(1).find(is_workspace).map(Path::to_owned)
+}
+
+fn say_next(lang: Lang, dir: &Path) {
+    let prepare = match lang {
+        Lang::Rust | Lang::Plain => "rustup target add wasm32-wasip1   # once",
+        Lang::Ts | Lang::Js => "npm ci                            # once",
+        // The Python project's build script installs its dependencies.
+        Lang::Python => "",
+        Lang::Sql => "# before `hourhand dev`: name your database in hourhand.toml, as README.md shows",
+        Lang::Webhook => "export WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)",
+    };
+    note("next:");
+    note(&format!("  cd {}", dir.display()));
+    if !prepare.is_empty() {
+        note(&format!("  {prepare}"));
+    }
+    note("  hourhand handler test             # builds it, and runs the cases in fixtures/");
+    note("  hourhand dev                      # builds and runs it whenever a file changes");
+}
+
+/// Writes a new file, and creates its directories. A script is executable.
+fn write_new(path: &Path, text: &str) -> io::Result<()> {
+    if let Some(folder) = path.parent() {
+        fs::create_dir_all(folder)?;
+    }
+    let mode = if text.starts_with("#!/") { 0o777 } else { 0o666 };
+    File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(text.as_bytes())
+}

@@ -1,0 +1,165 @@
+//! The hourhand-sdk of a new crate: a copy of the source that this binary was built with, or the directory that
+//! `--sdk` names. The copy needs no registry, and always matches the runner's version.
+
+use std::path::Path;
+
+use hourhand_admin::operate::exit::CliError;
+
+/// Where the copy lies in the project.
+const DIRECTORY: &str = "hourhand-sdk";
+const LINTS: &str = "[lints]\nworkspace = true\n\n";
+
+/// The files of the SDK's crates, by their paths in `sdk/`.
+macro_rules! sources {
+    ($($path:literal),* $(,)?) => {
+        [$(($path, include_str!(concat!("../../../templates/sdk/", $path)))),*]
+    };
+}
+
+const MANIFESTS: [(&str, &str); 2] = [
+    ("Cargo.toml", include_str!("../../../templates/sdk/Cargo.toml.txt")),
+    ("macros/Cargo.toml", include_str!("../../../templates/sdk/macros/Cargo.toml.txt")),
+];
+
+const SOURCES: [(&str, &str); 43] = sources![
+    "macros/src/expand.rs",
+    "macros/src/lib.rs",
+    "macros/src/settings.rs",
+    "macros/src/signature.rs",
+    "src/bindings.rs",
+    "src/context.rs",
+    "src/enqueue.rs",
+    "src/failure.rs",
+    "src/guest.rs",
+    "src/handler.rs",
+    "src/host.rs",
+    "src/http.rs",
+    "src/http/date.rs",
+    "src/http/error.rs",
+    "src/http/exchange.rs",
+    "src/http/redirect.rs",
+    "src/http/request.rs",
+    "src/http/response.rs",
+    "src/http/url.rs",
+    "src/lib.rs",
+    "src/log.rs",
+    "src/payload.rs",
+    "src/prelude.rs",
+    "src/refused.rs",
+    "src/result.rs",
+    "src/rt.rs",
+    "src/spans.rs",
+    "src/sql.rs",
+    "src/sql/cell.rs",
+    "src/sql/error.rs",
+    "src/sql/exchange.rs",
+    "src/sql/parameters.rs",
+    "src/sql/row.rs",
+    "src/sql/value.rs",
+    "src/state.rs",
+    "src/testing.rs",
+    "src/testing/http.rs",
+    "src/testing/jobs.rs",
+    "src/testing/recorder.rs",
+    "src/testing/reserved.rs",
+    "src/testing/run.rs",
+    "src/testing/sql.rs",
+    "src/testing/state.rs",
+];
+
+/// The dependency of a new crate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Sdk {
+    /// The value after `hourhand-sdk = ` in Cargo.toml.
+    pub(super) dependency: String,
+    /// The SDK's files to write into the project: paths and contents.
+    pub(super) files: Vec<(String, String)>,
+}
+
+impl Sdk {
+    /// A copy within the project.
+    pub(super) fn copied() -> Self {
+        // Removes `[lints]`, which refers to Hourhand's workspace.
+        let manifests = MANIFESTS.map(|(path, text)| (path, text.replace(LINTS, "")));
+        // Removes the doctests, which include documentation pages that aren't copied.
+        let without_examples =
+            |text: &str| text.split("\n#[cfg(doctest)]").next().unwrap_or_default().to_owned();
+        let sources = SOURCES.iter().map(|&(path, text)| (path, without_examples(text)));
+        let files = manifests.into_iter().chain(sources);
+        Self {
+            dependency: format!("{{ path = \"{DIRECTORY}\" }}"),
+            files: files.map(|(path, text)| (format!("{DIRECTORY}/{path}"), text)).collect(),
+        }
+    }
+
+    /// The crate in this directory.
+    ///
+    /// # Errors
+    /// When the directory does not hold the hourhand-sdk package.
+    pub(super) fn at(dir: &Path) -> Result<Self, CliError> {
+        if !is_sdk(dir) {
+            return Err(CliError::usage(format!(
+                "--sdk: expected the directory of hourhand-sdk, got {}: it has no such package",
+                dir.display()
+            )));
+        }
+        let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+        // A JSON string is also a TOML string.
+        let path = serde_json::Value::from(dir.display().to_string());
+        Ok(Self { dependency: format!("{{ path = {path} }}"), files: Vec::new() })
+    }
+}
+
+fn is_sdk(dir: &Path) -> bool {
+    let text = std::fs::read_to_string(dir.join("Cargo.toml")).unwrap_or_default();
+    text.lines().any(|line| line.split_whitespace().collect::<String>() == "name=\"hourhand-sdk\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+
+    fn source() -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk").canonicalize().expect("the SDK")
+    }
+
+    #[test]
+    fn a_folder_that_is_not_the_sdk_is_refused() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let error = Sdk::at(dir.path()).expect_err("no SDK");
+        assert!(error.message.contains("--sdk"), "{error}");
+        let found = Sdk::at(&source()).expect("the SDK");
+        assert_eq!(found.dependency, format!("{{ path = \"{}\" }}", source().display()));
+    }
+
+    #[test]
+    fn the_copy_has_every_file_of_the_sdk_and_nothing_of_its_workspace() {
+        let mut folders = vec![source().join("src"), source().join("macros/src")];
+        let mut sources = Vec::new();
+        while let Some(folder) = folders.pop() {
+            for entry in std::fs::read_dir(folder).expect("a folder") {
+                let path = entry.expect("an entry").path();
+                if path.is_dir() { folders.push(path) } else { sources.push(path) }
+            }
+        }
+        sources.extend([source().join("Cargo.toml"), source().join("macros/Cargo.toml")]);
+        let relative = |path: &PathBuf| path.strip_prefix(source()).expect("below").display().to_string();
+        let mut expected: Vec<String> = sources.iter().map(relative).collect();
+        expected.sort();
+        let files = Sdk::copied().files;
+        let mut copied: Vec<String> =
+            files.iter().map(|(path, _)| path.trim_start_matches("hourhand-sdk/").to_owned()).collect();
+        copied.sort();
+        assert_eq!(copied, expected, "add what is missing to SOURCES");
+        assert!(files.iter().all(|(_, text)| !text.contains("docs/")), "the copy needs files outside of it");
+        for (path, text) in files.iter().filter(|(path, _)| path.ends_with("Cargo.toml")) {
+            assert!(!text.contains("workspace"), "{path}: {text}");
+            assert!(
+                text.contains(&format!("\nversion = \"{}\"", env!("CARGO_PKG_VERSION"))),
+                "{path}: {text}"
+            );
+        }
+    }
+}

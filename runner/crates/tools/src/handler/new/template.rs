@@ -1,0 +1,197 @@
+//! The files of a new project, by language.
+
+use clap::ValueEnum;
+
+use super::names::Names;
+use super::packages::vendored;
+
+/// The language of a new handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub(super) enum Lang {
+    /// Rust, with hourhand-sdk
+    #[default]
+    Rust,
+    /// TypeScript, with packages from npm
+    #[value(alias = "typescript")]
+    Ts,
+    /// JavaScript, with packages from npm
+    #[value(alias = "javascript")]
+    Js,
+    /// Python, with packages from PyPI
+    Python,
+    /// A plain program in Rust, with the payload on stdin and the result on stdout
+    Plain,
+    /// A file of SQL statements, which needs no compiler
+    Sql,
+    /// A manifest that posts each job to your application
+    Webhook,
+}
+
+/// A file in the templates directory.
+macro_rules! template {
+    ($name:literal) => {
+        include_str!(concat!("../../../templates/", $name, ".txt"))
+    };
+}
+
+/// The values for the templates.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Values<'a> {
+    /// The handler's names.
+    pub(super) names: &'a Names,
+    /// The value after `hourhand-sdk = ` in Cargo.toml.
+    pub(super) sdk: Option<&'a str>,
+}
+
+/// A file in the templates directory that the examples or the tests use too.
+macro_rules! shared {
+    ($name:literal) => {
+        include_str!(concat!("../../../templates/", $name))
+    };
+}
+
+/// The module in the build script of the Python example.
+const EXAMPLE_MODULE: &str = "order_charge.wasm";
+
+/// A path in the project, and the file's text.
+pub(super) type File = (&'static str, &'static str);
+
+const RUST: [File; 7] = [
+    ("Cargo.toml", template!("rust/Cargo.toml")),
+    (".cargo/config.toml", template!("rust/config.toml")),
+    ("src/lib.rs", template!("rust/lib.rs")),
+    ("README.md", template!("rust/README.md")),
+    ("fixtures/hello.toml", template!("common/hello.toml")),
+    ("fixtures/no_name.toml", template!("common/no_name.toml")),
+    ("fixtures/wrong_payload.toml", template!("rust/wrong_payload.toml")),
+];
+
+const PLAIN: [File; 6] = [
+    ("Cargo.toml", template!("plain/Cargo.toml")),
+    (".cargo/config.toml", template!("rust/config.toml")),
+    ("src/main.rs", template!("plain/main.rs")),
+    ("README.md", template!("plain/README.md")),
+    ("fixtures/hello.toml", template!("plain/hello.toml")),
+    ("fixtures/no_name.toml", template!("plain/no_name.toml")),
+];
+
+const TS_HANDLER: File = ("handler.ts", template!("js/handler.ts"));
+const JS_HANDLER: File = ("handler.js", template!("js/handler.js"));
+const NPM: [File; 7] = [
+    ("handler.test.{{ending}}", template!("js/handler.test")),
+    ("package.json", template!("js/package.json")),
+    ("package-lock.json", shared!("js/package-lock.json")),
+    ("tsconfig.json", shared!("js/tsconfig.json")),
+    ("README.md", template!("js/README.md")),
+    ("fixtures/hello.toml", template!("common/hello.toml")),
+    ("fixtures/no_name.toml", template!("common/no_name.toml")),
+];
+
+const PYTHON: [File; 8] = [
+    ("handlers.py", template!("python/handlers.py")),
+    ("test_handlers.py", template!("python/test_handlers.py")),
+    ("requirements.txt", template!("python/requirements")),
+    ("build.sh", shared!("python/build.sh")),
+    ("pyrightconfig.json", shared!("python/pyrightconfig.json")),
+    ("README.md", template!("python/README.md")),
+    ("fixtures/hello.toml", template!("common/hello.toml")),
+    ("fixtures/no_name.toml", template!("common/no_name.toml")),
+];
+
+const SQL: [File; 3] = [
+    ("{{kind}}.sql", template!("sql/handler.sql")),
+    ("README.md", template!("sql/README.md")),
+    ("fixtures/unpaid.toml", template!("sql/unpaid.toml")),
+];
+
+const WEBHOOK: [File; 3] = [
+    ("hourhand.toml", template!("webhook/hourhand.toml")),
+    ("README.md", template!("webhook/README.md")),
+    ("fixtures/done.toml", template!("webhook/done.toml")),
+];
+
+/// The files of a new project: paths and texts.
+pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
+    let files: &[&[File]] = match lang {
+        Lang::Rust => &[&RUST],
+        Lang::Plain => &[&PLAIN],
+        Lang::Ts => &[&[TS_HANDLER], &NPM],
+        Lang::Js => &[&[JS_HANDLER], &NPM],
+        Lang::Python => &[&PYTHON],
+        Lang::Sql => &[&SQL],
+        Lang::Webhook => &[&WEBHOOK],
+    };
+    // The manifest has the name of the module.
+    let module = match lang {
+        Lang::Rust | Lang::Plain => &values.names.identifier,
+        Lang::Ts | Lang::Js | Lang::Python | Lang::Sql | Lang::Webhook => &values.names.kind,
+    };
+    let manifest = format!("{module}.toml");
+    let settings = match lang {
+        Lang::Sql => template!("sql/manifest.toml"),
+        Lang::Webhook => template!("webhook/manifest.toml"),
+        _ => template!("common/manifest.toml"),
+    };
+    let common = [(".gitignore", template!("common/gitignore")), (&manifest, settings)];
+    let all = files.concat().into_iter().chain(common);
+    all.map(|(path, text)| (filled(path, lang, values), filled(text, lang, values)))
+        .chain(vendored(lang))
+        .collect()
+}
+
+fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
+    let names = values.names;
+    let kind_setting = if names.are_one() { String::new() } else { format!("kind = \"{}\", ", names.kind) };
+    // A module that uses the SDK declares its kind. Any other module serves the kind in its file name.
+    let by_file = lang == Lang::Plain && !names.are_one();
+    let kinds_line = if by_file { format!("kinds = [\"{}\"]\n", names.kind) } else { String::new() };
+    text.replace("{{kinds_line}}\n", &kinds_line)
+        .replace(EXAMPLE_MODULE, "{{kind}}.wasm")
+        .replace("{{ending}}", if lang == Lang::Ts { "ts" } else { "js" })
+        .replace("{{kind_setting}}", &kind_setting)
+        .replace("{{kind}}", &names.kind)
+        .replace("{{crate}}", &names.identifier)
+        .replace("{{function}}", &names.identifier)
+        .replace("{{sdk}}", values.sdk.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_core::names::Name;
+
+    #[test]
+    fn a_project_builds_its_own_handler() {
+        let names = Names::of(&Name::new("order.close").expect("a name")).expect("names");
+        for (lang, file, command) in [
+            (Lang::Ts, "package.json", "\"hourhand-build handler.ts order.close.wasm\""),
+            (Lang::Js, "package.json", "\"hourhand-build handler.js order.close.wasm\""),
+            (Lang::Python, "build.sh", "hourhand.build handlers order.close.wasm "),
+        ] {
+            let files = files(lang, &Values { names: &names, sdk: None });
+            let text = &files.iter().find(|(path, _)| path == file).expect(file).1;
+            assert!(text.contains(command), "{text}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_left_to_fill_in_and_every_toml_is_one() {
+        for kind in ["greet", "order.close"] {
+            let names = Names::of(&Name::new(kind).expect("a name")).expect("names");
+            let values = Values { names: &names, sdk: Some("\"0.1\"") };
+            for lang in Lang::value_variants() {
+                let own = files(*lang, &values).into_iter().filter(|(path, _)| !path.starts_with("vendor/"));
+                for (path, text) in own {
+                    // Types in JSDoc have double braces too.
+                    let mut lines = text.lines().chain([path.as_str()]).filter(|line| !line.contains("* @"));
+                    assert!(!lines.any(|line| line.contains("{{")), "{lang:?} {path}: {text}");
+                    assert!(text.ends_with('\n'), "{lang:?} {path}");
+                    if path.ends_with(".toml") {
+                        let parsed: Result<toml::Table, _> = toml::from_str(&text);
+                        assert!(parsed.is_ok(), "{lang:?} {path}: {parsed:?}");
+                    }
+                }
+            }
+        }
+    }
+}

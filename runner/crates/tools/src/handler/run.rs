@@ -1,0 +1,146 @@
+//! `handler run`: runs one job in the sandbox, without a store, and prints the outcome.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Outcome;
+use hourhand_util::text;
+use hourhand_util::units;
+use serde_json::Value;
+
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_commands::context::Context;
+use hourhand_commands::input::args::meta;
+use hourhand_commands::input::payload;
+use hourhand_commands::local::databases::DatabaseArgs;
+use hourhand_commands::local::http_answers;
+use hourhand_commands::local::load::{Artifact, LoadedHandlers, check_module};
+use hourhand_commands::local::report;
+use hourhand_commands::local::state::{self, Entries};
+use hourhand_commands::local::trial::{self, TrialJob};
+use hourhand_commands::print::output::note;
+
+/// Flags of `handler run`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit codes: 0 the job completed, 1 it did not, 2 wrong use, or the module does not load."
+)]
+pub struct TryArgs {
+    /// File of the module. The manifest beside it is used
+    file: PathBuf,
+    /// Payload: text, @FILE for the bytes of a file, or - for stdin [default: empty]
+    #[arg(long, allow_hyphen_values = true, conflicts_with = "payload_file")]
+    payload: Option<OsString>,
+    /// Use the bytes of this file as payload
+    #[arg(long, value_name = "FILE")]
+    payload_file: Option<PathBuf>,
+    /// Kind of the job [default: the only one that the module serves]
+    #[arg(long)]
+    kind: Option<Name>,
+    /// Id of the job
+    #[arg(long, default_value = "try-1")]
+    id: JobId,
+    /// Queue that the job reports [default: the name of its kind]
+    #[arg(long)]
+    queue: Option<Name>,
+    /// Number of the attempt, from 1
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    attempt: u32,
+    /// Maximum number of attempts [default: the handler's value, else 5]
+    #[arg(long, value_name = "N")]
+    max_attempts: Option<u32>,
+    /// Timeout of the attempt, at most that of the handler [default: the handler's value, else 30s]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
+    timeout: Option<String>,
+    /// Due time that the job reports, in RFC 3339 [default: now]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    due: Option<String>,
+    /// Metadata for the handler; may be given several times
+    #[arg(long, value_name = "KEY=VALUE", value_parser = meta)]
+    meta: Vec<(String, String)>,
+    /// File of the manifest [default: FILE with .toml in place of .wasm or .sql, if it exists]
+    #[arg(long, value_name = "FILE")]
+    manifest: Option<PathBuf>,
+    /// File with answers to the HTTP requests, in TOML or JSON. No request is sent then [default: requests are sent]
+    #[arg(long, value_name = "FILE")]
+    http: Option<PathBuf>,
+    /// File with the state before the run, a JSON object [default: empty]
+    #[arg(long, value_name = "FILE")]
+    state: Option<PathBuf>,
+    #[command(flatten)]
+    databases: DatabaseArgs,
+}
+
+/// Runs `handler run`.
+pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCode, CliError> {
+    let databases = args.databases.read(context, &args.file)?;
+    let mut job = job(args)?;
+    let loaded = LoadedHandlers::load(context, &[artifact(args)?]).await?;
+    let handler = loaded.handler(args.kind.as_ref()).map_err(|message| flag("--kind", &message))?;
+    job.validate(&handler.kind).map_err(CliError::usage)?;
+    databases.check(&loaded).await?;
+    // Last, so that stdin is read only if the module loads.
+    job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
+    let trial = trial::run(&loaded.sandbox, handler, job, &databases).await.map_err(CliError::usage)?;
+    if context.out.json() {
+        context.out.value(&report::value(&trial));
+    } else {
+        report::show(&mut context.out, &trial);
+    }
+    Ok(if matches!(trial.outcome, Outcome::Completed { .. }) { ExitCode::Done } else { ExitCode::Failed })
+}
+
+fn artifact(args: &TryArgs) -> Result<Artifact, CliError> {
+    check_module(&args.file)?;
+    let folder = args.file.parent().unwrap_or(Path::new(""));
+    let mut artifact = Artifact::with_manifest_in(args.file.clone(), folder);
+    if let Some(manifest) = &args.manifest {
+        if !manifest.is_file() {
+            return Err(flag("--manifest", &format!("no such file: {}", manifest.display())));
+        }
+        artifact.manifest = Some(manifest.clone());
+    }
+    if let Some(manifest) = &artifact.manifest {
+        note(&format!("using the manifest {}", manifest.display()));
+    }
+    Ok(artifact)
+}
+
+fn job(args: &TryArgs) -> Result<TrialJob, CliError> {
+    let timeout_ms = args.timeout.as_deref().map(units::duration_ms).transpose();
+    let due_ms = args.due.as_deref().map(units::instant_ms).transpose();
+    Ok(TrialJob {
+        id: args.id.clone(),
+        queue: args.queue.clone(),
+        attempt: args.attempt,
+        max_attempts: args.max_attempts,
+        timeout_ms: timeout_ms.map_err(|e| flag("--timeout", &e))?,
+        due_ms: due_ms.map_err(|e| flag("--due", &e))?,
+        meta: args.meta.clone(),
+        payload: bytes::Bytes::new(),
+        state: args.state.as_deref().map(read_state).transpose()?.unwrap_or_default(),
+        http: args.http.as_deref().map(http_answers::read).transpose().map_err(|e| flag("--http", &e))?,
+        sql: None,
+    })
+}
+
+/// Largest file of state, in bytes.
+const STATE_FILE_BYTES_MAX: u64 = 64 << 20;
+
+fn read_state(path: &Path) -> Result<Entries, CliError> {
+    let wrong = |message: String| flag("--state", &format!("{}: {message}", path.display()));
+    let facts = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
+    if !facts.is_file() || facts.len() > STATE_FILE_BYTES_MAX {
+        return Err(wrong(format!("expected a file of at most {STATE_FILE_BYTES_MAX} bytes")));
+    }
+    let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
+    let text = text::decoded(&bytes).map_err(wrong)?;
+    let value: Value =
+        serde_json::from_str(&text).map_err(|error| wrong(format!("expected JSON: {error}")))?;
+    let Value::Object(values) = value else {
+        return Err(wrong("expected a JSON object with the entries of the state".to_owned()));
+    };
+    state::entries(&values).map_err(wrong)
+}

@@ -1,0 +1,95 @@
+//! `handler snapshot`: makes a module from an engine and a program.
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use hourhand_handlers::RegistryConfig;
+use hourhand_sandbox::{SnapshotError, sha256_of};
+use hourhand_util::own_dir;
+
+use hourhand_admin::config;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+use hourhand_commands::local::load;
+use hourhand_commands::print::output::note;
+
+/// How long an engine may take to load a program.
+const LOADING_MAX: Duration = Duration::from_secs(120);
+/// How long it may take without `--output`: Python compiles all packages of a project that way.
+const COMPILING_MAX: Duration = Duration::from_secs(900);
+
+/// Flags of `handler snapshot`.
+#[derive(Debug, Args)]
+#[command(after_help = "Exit codes: 0 done, 1 the program failed, 2 wrong use, or the engine does not load.")]
+pub struct SnapshotArgs {
+    /// File of the engine: a handler that also exports `prepare`
+    engine: PathBuf,
+    /// File of the module [default: write no module, and print the bytes that `prepare` returned]
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+/// Runs `handler snapshot`.
+pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode, CliError> {
+    let shown = args.engine.display();
+    let engine =
+        fs::read(&args.engine).map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
+    let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+    let sandbox = load::sandbox(cache_dir.clone(), context.layers.operator(), None)?;
+    let program = program(sandbox.memory_bytes_max())?;
+    let failed = |error| match error {
+        SnapshotError::Engine(error) => CliError::usage(format!("{shown}: {error}")),
+        SnapshotError::Program(text) => CliError::failed(text),
+    };
+    if !sandbox.has_code(&engine, &sha256_of(&engine)) {
+        note(&format!(
+            "compiling the engine, which takes up to a minute: {}",
+            how_often(cache_dir.as_deref())
+        ));
+    }
+    let time_max = if args.output.is_some() { LOADING_MAX } else { COMPILING_MAX };
+    let prepared = sandbox.prepare(&engine, &program, time_max, note).map_err(failed)?;
+    let Some(output) = &args.output else {
+        context.out.bytes(&prepared.answer);
+        return Ok(ExitCode::Done);
+    };
+    let module = prepared.into_module().map_err(failed)?;
+    let (bytes, most) = (module.len() as u64, RegistryConfig::new(PathBuf::new()).module_bytes_max);
+    if bytes > most {
+        return Err(CliError::failed(format!(
+            "the module would have {bytes} bytes, and runners load at most {most}: use fewer packages or files"
+        )));
+    }
+    own_dir::write_whole(output, &module, |_| Ok(()))
+        .map_err(|error| CliError::failed(format!("cannot write {}: {error}", output.display())))?;
+    if context.out.json() {
+        context.out.value(&serde_json::json!({"file": output.display().to_string(), "bytes": bytes}));
+    }
+    Ok(ExitCode::Done)
+}
+
+fn how_often(cache_dir: Option<&Path>) -> String {
+    match cache_dir.map(|dir| (dir.display(), own_dir::check(dir))) {
+        Some((_, Ok(_))) => "this happens once on a machine".to_owned(),
+        Some((dir, Err(error))) => {
+            format!("this happens at each build, as the cache {dir} can't be used ({error})")
+        }
+        None => "this happens at each build, as there is no cache_dir".to_owned(),
+    }
+}
+
+/// Reads the program, which must fit into the engine's memory.
+fn program(bytes_max: u64) -> Result<Vec<u8>, CliError> {
+    let mut program = Vec::new();
+    let read = io::stdin().lock().take(bytes_max + 1).read_to_end(&mut program);
+    read.map_err(|error| CliError::usage(format!("cannot read the program from stdin: {error}")))?;
+    if program.len() as u64 > bytes_max {
+        return Err(CliError::usage(format!(
+            "the program has more than the {bytes_max} bytes of a handler's memory: use fewer packages or files"
+        )));
+    }
+    Ok(program)
+}

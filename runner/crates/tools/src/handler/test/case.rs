@@ -1,0 +1,301 @@
+//! A test case: a TOML file with a job and its expected results.
+
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use bytes::Bytes;
+use hourhand_core::job::PAYLOAD_BYTES_MAX;
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Reason;
+use hourhand_core::words;
+use hourhand_util::text::pasted_at;
+use hourhand_util::units;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use hourhand_commands::local::content;
+use hourhand_commands::local::http_answers::{self, AnswerTable, Answers};
+use hourhand_commands::local::trial::TrialJob;
+use hourhand_commands::local::{sql_answers, state};
+
+/// A test case.
+#[derive(Debug, Clone)]
+pub(super) struct Case {
+    /// The file's name without `.toml`.
+    pub(super) name: String,
+    /// The file.
+    pub(super) file: PathBuf,
+    /// The file's text.
+    pub(super) text: String,
+    /// Kind of the job; the only one that is served if `None`.
+    pub(super) kind: Option<Name>,
+    /// The job.
+    pub(super) job: TrialJob,
+    /// The expected results.
+    pub(super) expect: Option<Expect>,
+}
+
+/// The keys of the file.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CaseFile {
+    kind: Option<Name>,
+    id: Option<JobId>,
+    queue: Option<Name>,
+    attempt: Option<u32>,
+    max_attempts: Option<u32>,
+    timeout: Option<String>,
+    due: Option<String>,
+    #[serde(default)]
+    meta: Map<String, Value>,
+    payload: Option<Value>,
+    payload_text: Option<String>,
+    payload_base64: Option<String>,
+    payload_file: Option<PathBuf>,
+    #[serde(default)]
+    state: Map<String, Value>,
+    http: Option<Value>,
+    #[serde(default)]
+    sql: Vec<Value>,
+    expect: Option<Expect>,
+}
+
+/// Expected results. Missing keys are not compared.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Expect {
+    /// The outcome of the job.
+    pub(super) outcome: Option<String>,
+    /// The result as JSON.
+    pub(super) result: Option<Value>,
+    /// The result as text. If both texts are JSON, their values are compared.
+    pub(super) result_text: Option<String>,
+    /// The result in base64.
+    pub(super) result_base64: Option<String>,
+    /// The reason of the failure.
+    pub(super) reason: Option<String>,
+    /// A part of the message.
+    pub(super) message: Option<String>,
+    /// The delay, without jitter.
+    pub(super) delay: Option<String>,
+    /// Enqueued jobs, in order: a kind, or a table of keys that the job must have.
+    pub(super) enqueued: Option<Vec<Value>>,
+    /// HTTP requests in order: method and URL.
+    pub(super) requests: Option<Vec<String>>,
+    /// Statements in order. A `*` at the end matches any text.
+    pub(super) statements: Option<Vec<String>>,
+    /// Parts of the log.
+    #[serde(default)]
+    pub(super) logs: Vec<String>,
+    /// The whole state after the run.
+    pub(super) state: Option<Map<String, Value>>,
+}
+
+/// The outcomes that a run can have.
+const OUTCOMES: [&str; 5] = ["completed", "retry", "dead", "snoozed", "released"];
+
+impl Case {
+    /// Reads a case.
+    ///
+    /// # Errors
+    /// When the file cannot be read or is wrong.
+    pub(super) fn read(file: &Path) -> Result<Self, String> {
+        let wrong = |message: String| format!("{}: {}", file.display(), message.trim_end());
+        content::read_text(file).and_then(|text| Self::parse(file, text)).map_err(wrong)
+    }
+
+    /// Parses the text of a case.
+    ///
+    /// # Errors
+    /// When the text is wrong.
+    pub(super) fn parse(file: &Path, text: String) -> Result<Self, String> {
+        let mut said: CaseFile = toml::from_str(&text).map_err(|error| {
+            let pasted = error.span().map_or("", |span| pasted_at(&text, span.start));
+            format!("{}{pasted}", error.to_string().trim_end())
+        })?;
+        if let Some(expect) = &mut said.expect {
+            expect.check()?;
+        }
+        let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        let timeout_ms = said.timeout.as_deref().map(units::duration_ms).transpose();
+        let due_ms = said.due.as_deref().map(units::instant_ms).transpose();
+        let job = TrialJob {
+            id: said.id.clone().map_or_else(|| JobId::new("test-1"), Ok).map_err(|e| e.to_string())?,
+            queue: said.queue.clone(),
+            attempt: said.attempt.unwrap_or(1),
+            max_attempts: said.max_attempts,
+            timeout_ms: timeout_ms.map_err(|e| format!("timeout: {e}"))?,
+            due_ms: due_ms.map_err(|e| format!("due: {e}"))?,
+            meta: said.meta()?,
+            payload: said.payload(file.parent().unwrap_or(Path::new("")))?,
+            state: state::entries(&said.state)?,
+            http: Some(said.answers(file.parent().unwrap_or(Path::new("")))?),
+            sql: Some(sql_answers::read(&said.sql)?),
+        };
+        Ok(Self { name, file: file.to_owned(), text, kind: said.kind, job, expect: said.expect })
+    }
+}
+
+impl CaseFile {
+    fn meta(&self) -> Result<Vec<(String, String)>, String> {
+        let text = |(key, value): (&String, &Value)| match value {
+            Value::String(text) => Ok((key.clone(), text.clone())),
+            other => Err(format!("meta: expected a text for {key:?}, got {other}")),
+        };
+        self.meta.iter().map(text).collect()
+    }
+
+    /// The answers to HTTP requests. A case never uses the network: other requests fail.
+    fn answers(&self, folder: &Path) -> Result<Vec<AnswerTable>, String> {
+        match &self.http {
+            None => Ok(Vec::new()),
+            Some(Value::String(file)) => http_answers::read(&folder.join(file)),
+            Some(Value::Array(tables)) => {
+                let read =
+                    |table: &Value| AnswerTable::deserialize(table).map_err(|error| format!("http: {error}"));
+                let said = tables.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+                Answers::new(&said).map(|_| said)
+            }
+            Some(other) => Err(format!("http: expected a file's name, or tables [[http]], got {other}")),
+        }
+    }
+
+    fn payload(&self, folder: &Path) -> Result<Bytes, String> {
+        let payloads: Vec<Result<Bytes, String>> = [
+            self.payload.as_ref().map(|value| Ok(Bytes::from(value.to_string()))),
+            self.payload_text.clone().map(|text| Ok(Bytes::from(text))),
+            self.payload_base64
+                .as_ref()
+                .map(|text| content::from_base64(text).map_err(|e| format!("payload_base64: {e}"))),
+            self.payload_file.as_ref().map(|file| read_payload(&folder.join(file))),
+        ]
+        .into_iter()
+        .flatten()
+        .collect();
+        match payloads.len() {
+            0 => Ok(Bytes::new()),
+            1 => payloads.into_iter().next().expect("there is one"),
+            _ => Err("expected one of payload, payload_text, payload_base64 and payload_file, got several"
+                .to_owned()),
+        }
+    }
+}
+
+fn read_payload(file: &Path) -> Result<Bytes, String> {
+    let read = hourhand_util::file::read(file, PAYLOAD_BYTES_MAX as u64);
+    read.map(Bytes::from).map_err(|error| format!("payload_file: {}: {error}", file.display()))
+}
+
+impl Expect {
+    /// Rejects values that no run can produce, as they are mistakes in the case. Normalises the spelling of outcome and reason.
+    fn check(&mut self) -> Result<(), String> {
+        let Some(outcome) = &mut self.outcome else {
+            return Err(format!("expect: outcome is missing: expected one of {}", OUTCOMES.join(", ")));
+        };
+        let known = words::named(&OUTCOMES, |word| word, outcome);
+        *outcome = known.map(str::to_owned).ok_or_else(|| {
+            format!("expect.outcome: expected one of {}, got {outcome:?}", OUTCOMES.join(", "))
+        })?;
+        if let Some(reason) = &mut self.reason {
+            let known = Reason::from_str(reason).map_err(|_| {
+                let all: Vec<&str> = Reason::ALL.iter().map(|reason| reason.as_str()).collect();
+                format!("expect.reason: expected one of {}, got {reason:?}", all.join(", "))
+            })?;
+            known.as_str().clone_into(reason);
+        }
+        if let Some(delay) = &self.delay {
+            units::duration_ms(delay).map_err(|error| format!("expect.delay: {error}"))?;
+        }
+        if let Some(text) = &self.result_base64 {
+            content::from_base64(text).map_err(|error| format!("expect.result_base64: {error}"))?;
+        }
+        if let Some(state) = &self.state {
+            state::entries(state).map_err(|error| format!("expect.state: {error}"))?;
+        }
+        let results = [self.result.is_some(), self.result_text.is_some(), self.result_base64.is_some()];
+        if results.iter().filter(|given| **given).count() > 1 {
+            return Err(
+                "expect: expected one of result, result_text and result_base64, got several".to_owned()
+            );
+        }
+        for job in self.enqueued.iter().flatten() {
+            if !job.is_string() && !job.is_object() {
+                return Err(format!("expect.enqueued: expected kinds or tables, got {job}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Result<Case, String> {
+        Case::parse(Path::new("fixtures/hello.toml"), text.to_owned())
+    }
+
+    #[test]
+    fn a_case_is_read() {
+        let case = parsed(
+            "payload = { name = \"Ada\" }\nattempt = 2\ntimeout = \"1s\"\n[meta]\na = \"b\"\n[state]\nvisits = 3\n\
+             [expect]\noutcome = \"retry\"\nreason = \"error\"\ndelay = \"15s\"\n",
+        )
+        .expect("a case");
+        assert_eq!((case.name.as_str(), &case.job.payload[..]), ("hello", &b"{\"name\":\"Ada\"}"[..]));
+        assert_eq!((case.job.attempt, case.job.timeout_ms), (2, Some(1_000)));
+        assert_eq!(case.job.meta, [("a".to_owned(), "b".to_owned())]);
+        assert_eq!(&case.job.state["visits"][..], b"3");
+        let expect = case.expect.expect("expectations");
+        assert_eq!((expect.outcome.as_deref(), expect.reason.as_deref()), (Some("retry"), Some("error")));
+        assert_eq!(&parsed("payload_text = ' x'").expect("a case").job.payload[..], b" x");
+        assert_eq!(&parsed("payload_base64 = '/w=='").expect("a case").job.payload[..], b"\xff");
+        assert!(parsed("").expect("a case").job.payload.is_empty());
+        let typed =
+            parsed("[expect]\noutcome = 'Retry'\nreason = ' ERROR'").expect("a case").expect.expect("both");
+        assert_eq!((typed.outcome.as_deref(), typed.reason.as_deref()), (Some("retry"), Some("error")));
+    }
+
+    #[test]
+    fn impossible_values_are_refused() {
+        for (text, part) in [
+            ("pay = 1", "unknown field `pay`"),
+            ("payload = 1\npayload_text = ''", "got several"),
+            ("payload_base64 = '%'", "payload_base64: expected base64"),
+            ("payload_file = 'none'", "payload_file: fixtures/none"),
+            ("timeout = 'soon'", "timeout: expected"),
+            ("due = 'soon'", "due: expected"),
+            ("meta = { a = 1 }", "expected a text for \"a\""),
+            ("kind = 'a b'", "invalid name"),
+            ("http = 'none'", "fixtures/none"),
+            ("http = 1", "http: expected a file's name"),
+            ("[[http]]\nrequest = { uri = '/' }", "http: unknown field `uri`"),
+            ("[[sql]]\nchanged = 1", "sql answer 1: missing field `statement`"),
+            ("[[sql]]\nstatement = 'a'", "expected either error, or some of"),
+            (
+                "[[sql]]\nstatement = 'a'\nchanged = 1\nerror = { sqlstate = '23505', message = '' }",
+                "either error",
+            ),
+            ("[[sql]]\nstatement = 'a'\nerror = { sqlstate = '1', message = '' }", "five characters"),
+            ("[[sql]]\nstatement = 'a'\nerror = { sqlstate = '40P01', message = '' }", "the runner reruns"),
+            ("[[sql]]\nstatement = 'a'\ncolumns = ['a']\nrows = [[1, 2]]", "each of the 1 columns, got 2"),
+            (
+                "[[sql]]\nstatement = 'a'\nchanged = 0\nparameters = [{ '$null' = 1 }]",
+                "parameters: expected a value",
+            ),
+            (
+                "[[sql]]\nstatement = 'a'\ncolumns = ['a']\nrows = [[{ '$array' = [1] }]]",
+                "expected texts in $array",
+            ),
+            ("[expect]", "outcome is missing"),
+            ("[expect]\noutcome = 'done'", "expected one of completed, retry"),
+            ("[expect]\noutcome = 'dead'\nreason = 'bad'", "expected one of error, permanent"),
+            ("[expect]\noutcome = 'dead'\nnotes = 'bad'", "unknown field `notes`"),
+            ("[expect]\noutcome = 'completed'\nresult = 1\nresult_text = ''", "got several"),
+            ("[expect]\noutcome = 'completed'\nenqueued = [1]", "expected kinds or tables"),
+        ] {
+            let message = parsed(text).expect_err(text);
+            assert!(message.contains(part), "{text}: {message}");
+        }
+    }
+}

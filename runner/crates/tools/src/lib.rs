@@ -1,0 +1,8 @@
+//! The commands that create, try and deploy handlers, and those that measure this machine.
+
+pub mod bench;
+pub mod database;
+pub mod deploy;
+pub mod dev;
+pub mod handler;
+pub mod plan;

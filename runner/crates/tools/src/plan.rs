@@ -1,0 +1,153 @@
+//! `plan`: measures the cost of a job on this machine, and estimates the store and runner capacity that a load needs.
+
+use clap::Args;
+use hourhand_store::Retention;
+use hourhand_util::units;
+use serde::Serialize;
+
+use self::needs::{Costs, Load, Need, Setting, needs};
+use super::bench::{self, Measurement, Sizes};
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_commands::context::Context;
+use hourhand_commands::print::table::Table;
+
+mod needs;
+
+/// Flags of `plan`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The command measures for about 20 seconds what a job costs here, in a namespace that is deleted afterwards. So run it on \
+                  machines like those that will do the work, and not on a server in production."
+)]
+pub struct PlanArgs {
+    /// Jobs a day
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000_000))]
+    jobs_per_day: u64,
+    /// Bytes of a job's payload, 32 to 1048576
+    #[arg(long, value_name = "BYTES", default_value_t = 150, value_parser = clap::value_parser!(u32).range(32..=1_048_576))]
+    payload: u32,
+    /// Bytes that an attempt logs, up to 1048576
+    #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_048_576))]
+    log_bytes: u32,
+    /// Bytes of an attempt's journal, up to 1048576, if the manifests say `record = "all"`
+    #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_048_576))]
+    journal_bytes: u32,
+    /// Number of kinds that share the jobs evenly. Each has its own retention limits. Count a kind once for each queue
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    kinds: u32,
+    /// Jobs a day that become dead letters, each after 5 attempts
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    dead_per_day: u64,
+    /// How long finished jobs are kept, as in `completed_age` [default: that setting]
+    #[arg(long, value_name = "DURATION", value_parser = units::duration_ms)]
+    retention: Option<u64>,
+    /// How long a job waits until it is due, on average
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = units::duration_ms)]
+    delay: u64,
+    /// How long a job runs, on average
+    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = units::duration_ms)]
+    run_time: u64,
+    /// CPU time of a job, on average
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = units::duration_ms)]
+    run_cpu: u64,
+    /// Load in the busiest minutes, as a multiple of the average
+    #[arg(long, value_name = "FACTOR", default_value_t = 3.0, value_parser = factor)]
+    peak: f64,
+}
+
+fn factor(text: &str) -> Result<f64, String> {
+    let number = text.parse().ok().filter(|number| (1.0..=1_000.0).contains(number));
+    number.ok_or_else(|| format!("expected a number from 1 to 1000, got {text:?}"))
+}
+
+/// The answer.
+#[derive(Debug, Serialize)]
+struct Answer<'a> {
+    load: &'a Load,
+    costs: &'a Costs,
+    needs: &'a [Need],
+}
+
+/// Measures the cost of a job, and prints what the load needs.
+pub fn run(context: &mut Context, args: &PlanArgs, config: Option<&str>) -> Result<ExitCode, CliError> {
+    let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
+    let (finished, dead) = (settings.retention.finished, settings.retention.dead);
+    let is_forever = |kept: Retention| kept.age_ms.or(kept.count).or(kept.bytes).is_none();
+    if args.retention.is_none() && is_forever(finished) {
+        return Err(flag(
+            "--retention",
+            "the settings keep finished jobs forever, so say for how long to plan",
+        ));
+    }
+    if args.dead_per_day > args.jobs_per_day {
+        let (most, got) = (args.jobs_per_day, args.dead_per_day);
+        return Err(flag(
+            "--dead-per-day",
+            &format!("expected at most the {most} of --jobs-per-day, got {got}"),
+        ));
+    }
+    if args.dead_per_day > 0 && is_forever(dead) {
+        return Err(flag(
+            "--dead-per-day",
+            "the settings keep dead letters forever: set dead_age, dead_count or dead_bytes",
+        ));
+    }
+    let load = Load {
+        jobs_per_day: args.jobs_per_day,
+        dead_per_day: args.dead_per_day,
+        kinds: args.kinds,
+        payload_bytes: args.payload,
+        log_bytes: args.log_bytes,
+        journal_bytes: args.journal_bytes,
+        peak: args.peak,
+        delay_ms: args.delay,
+        retention_ms: args.retention,
+        // The run time is at least the CPU time.
+        run_ms: args.run_time.max(args.run_cpu),
+        run_cpu_ms: args.run_cpu,
+    };
+    let sizes = Sizes { payload: args.payload, log: args.log_bytes, journal: args.journal_bytes };
+    let measured = bench::cost(context, sizes, load.peak_per_second(), config)?;
+    let costs = costs(&measured);
+    let set = Setting {
+        finished,
+        dead,
+        ids: settings.store.id_memory,
+        concurrency: settings.concurrency,
+        cores: std::thread::available_parallelism().map_or(1, usize::from),
+        is_embedded: settings.store.url.file().is_some(),
+    };
+    let needs = needs(&load, &costs, &set);
+    if context.out.json() {
+        context.out.value(&Answer { load: &load, costs: &costs, needs: &needs });
+        return Ok(ExitCode::Done);
+    }
+    let mut table = Table::new(&["what", "needed", "because"]);
+    for need in &needs {
+        table.row([bench::words(need.name), bench::shown(need.name, need.value), need.because.clone()]);
+    }
+    table.print(&mut context.out, "");
+    if cfg!(debug_assertions) {
+        context.out.line("");
+        context.out.line(bench::DEBUG_BUILD);
+    }
+    Ok(ExitCode::Done)
+}
+
+fn costs(measured: &Measurement) -> Costs {
+    let of = |name| measured.median(name).unwrap_or_default();
+    Costs {
+        waiting_job_bytes: of("waiting_job_bytes"),
+        finished_job_bytes: of("finished_job_bytes"),
+        remembered_id_bytes: of("remembered_id_bytes"),
+        log_bytes: of("log_bytes"),
+        journal_bytes: of("journal_bytes"),
+        runner_cpu_ms: of("runner_cpu_ms"),
+        store_cpu_ms: of("store_cpu_ms"),
+        pace_per_second: of("pace_per_second"),
+        runner_bytes: of("runner_bytes"),
+        running_job_bytes: (of("runner_crowded_bytes") - of("runner_bytes")).max(0.0)
+            / of("crowd_jobs").max(1.0),
+    }
+}

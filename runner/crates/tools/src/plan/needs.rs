@@ -1,0 +1,342 @@
+//! Calculates the capacity that a load needs from the cost of a job. Each figure comes with its formula.
+
+use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
+use hourhand_store::records::journals::JOURNAL_MS_MAX;
+use hourhand_store::{IdMemory, Retention};
+use serde::{Serialize, Serializer};
+
+use crate::bench::{number, whole};
+
+const DAY_SECONDS: f64 = 86_400.0;
+/// The target utilisation of cores and slots at peak load. The rest is headroom: jobs arrive unevenly, and the others must
+/// take over the work of a lost runner or server.
+const USE: f64 = 0.6;
+/// At least two runners, as one may be lost or being replaced.
+const RUNNERS_MIN: f64 = 2.0;
+/// About what retention counts for a job besides its payload, and for each attempt in its history, in bytes.
+const COUNTED_FOR_JOB: f64 = 220.0;
+const COUNTED_FOR_ATTEMPT: f64 = 80.0;
+
+/// The load to plan for.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Load {
+    pub(super) jobs_per_day: u64,
+    /// How many of them become dead letters.
+    pub(super) dead_per_day: u64,
+    /// The kinds in queues that share them. Each has its own limits of retention.
+    pub(super) kinds: u32,
+    /// The size of a payload, and of the log and the journal of each attempt.
+    pub(super) payload_bytes: u32,
+    pub(super) log_bytes: u32,
+    pub(super) journal_bytes: u32,
+    /// The ratio of the peak rate to the average rate.
+    pub(super) peak: f64,
+    /// How long a job waits until it is due.
+    pub(super) delay_ms: u64,
+    /// How long finished jobs are kept; `None` for the settings of the runner.
+    pub(super) retention_ms: Option<u64>,
+    /// The run time of a job, and its CPU time.
+    pub(super) run_ms: u64,
+    pub(super) run_cpu_ms: u64,
+}
+
+impl Load {
+    fn per_second(&self) -> f64 {
+        self.jobs_per_day as f64 / DAY_SECONDS
+    }
+
+    pub(super) fn peak_per_second(&self) -> f64 {
+        self.per_second() * self.peak
+    }
+}
+
+/// What a job costs, as measured.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Costs {
+    #[serde(serialize_with = "as_number")]
+    pub(super) waiting_job_bytes: f64,
+    #[serde(serialize_with = "as_number")]
+    pub(super) finished_job_bytes: f64,
+    #[serde(serialize_with = "as_number")]
+    pub(super) remembered_id_bytes: f64,
+    #[serde(serialize_with = "as_number")]
+    pub(super) log_bytes: f64,
+    #[serde(serialize_with = "as_number")]
+    pub(super) journal_bytes: f64,
+    #[serde(serialize_with = "as_number")]
+    pub(super) runner_cpu_ms: f64,
+    /// 0 for an embedded store, which is a part of the processes that use it.
+    #[serde(serialize_with = "as_number")]
+    pub(super) store_cpu_ms: f64,
+    /// The rate at which the two CPU times were measured, in jobs/s.
+    #[serde(serialize_with = "as_number")]
+    pub(super) pace_per_second: f64,
+    #[serde(serialize_with = "as_number")]
+    pub(super) runner_bytes: f64,
+    /// The runner's memory for each running job.
+    #[serde(serialize_with = "as_number")]
+    pub(super) running_job_bytes: f64,
+}
+
+/// The settings of the deployment.
+#[derive(Debug, Clone)]
+pub(super) struct Setting {
+    pub(super) finished: Retention,
+    pub(super) dead: Retention,
+    pub(super) ids: IdMemory,
+    pub(super) concurrency: u32,
+    pub(super) cores: usize,
+    pub(super) is_embedded: bool,
+}
+
+/// A figure of the answer.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(super) struct Need {
+    /// The figure's name, which ends in its unit.
+    pub(super) name: &'static str,
+    #[serde(serialize_with = "as_number")]
+    pub(super) value: f64,
+    pub(super) because: String,
+}
+
+fn as_number<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
+    number(*value).serialize(serializer)
+}
+
+/// Jobs that end in the same way.
+struct Ending {
+    per_day: u64,
+    attempts: f64,
+}
+
+impl Ending {
+    /// How many end in `ms` milliseconds.
+    fn within(&self, ms: u64) -> f64 {
+        self.per_day as f64 / DAY_SECONDS * ms as f64 / 1_000.0
+    }
+
+    /// How many of them the settings keep.
+    fn kept_by(&self, retention: &Retention, load: &Load) -> f64 {
+        let attempt = COUNTED_FOR_ATTEMPT + f64::from(load.log_bytes + load.journal_bytes);
+        let counted = COUNTED_FOR_JOB + f64::from(load.payload_bytes) + self.attempts * attempt;
+        let of_all_kinds = |limit: u64| limit as f64 * f64::from(load.kinds);
+        let by_bytes = retention.bytes.map(|bytes| of_all_kinds(bytes) / counted);
+        let limits =
+            [retention.age_ms.map(|ms| self.within(ms)), retention.count.map(of_all_kinds), by_bytes];
+        limits.into_iter().flatten().fold(f64::INFINITY, f64::min)
+    }
+
+    /// The room that `kept` of them take with their logs and journals, and its formula.
+    fn room(&self, kept: f64, costs: &Costs) -> (f64, String) {
+        let history = (self.attempts - 1.0) * COUNTED_FOR_ATTEMPT;
+        let job = costs.finished_job_bytes + history + self.attempts * costs.log_bytes;
+        let journals = kept.min(self.within(JOURNAL_MS_MAX)) * self.attempts;
+        let mut because = format!("{} jobs × {} B", whole(kept), whole(job));
+        if costs.journal_bytes > 0.0 {
+            because += &format!(" + {} journals × {} B", whole(journals), whole(costs.journal_bytes));
+        }
+        (kept * job + journals * costs.journal_bytes, because)
+    }
+}
+
+/// What the load needs.
+pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
+    let mut all = Vec::new();
+    let mut add = |name, value: f64, because: String| {
+        all.push(Need { name, value, because });
+        value
+    };
+    let mean = add(
+        "mean_per_second",
+        load.per_second(),
+        format!("{} a day / 86,400 s", whole(load.jobs_per_day as f64)),
+    );
+    let peak = add("peak_per_second", load.peak_per_second(), format!("{} × the mean", load.peak));
+
+    let kept = |ms: u64| mean * ms as f64 / 1_000.0;
+    let waiting = kept(load.delay_ms);
+    let completing = Ending { per_day: load.jobs_per_day - load.dead_per_day, attempts: 1.0 };
+    let by_settings = completing.kept_by(&set.finished, load);
+    let finished = load.retention_ms.map_or(by_settings, |ms| completing.within(ms));
+    let limits = match finished > by_settings {
+        true => ": completed_age, completed_count and completed_bytes must allow so many",
+        false => "",
+    };
+    let waiting = add(
+        "waiting_jobs_bytes",
+        waiting * costs.waiting_job_bytes,
+        format!("{} jobs × {} B", whole(waiting), whole(costs.waiting_job_bytes)),
+    );
+    let (room, because) = completing.room(finished, costs);
+    let done = add("finished_jobs_bytes", room, because + limits);
+    let dying = Ending { per_day: load.dead_per_day, attempts: MAX_ATTEMPTS_DEFAULT.into() };
+    let (mut dead, mut dead_bytes) = (0.0, 0.0);
+    if load.dead_per_day > 0 {
+        dead = dying.kept_by(&set.dead, load);
+        let (room, because) = dying.room(dead, costs);
+        let limit = if set.dead.bytes.is_none() { ": dead_bytes would limit them" } else { "" };
+        dead_bytes = add("dead_letters_bytes", room, because + limit);
+    }
+    // The id of a retained job is part of its record, so it is not counted again.
+    let without_record = |ending: &Ending, kept: f64| (ending.within(set.ids.age_ms) - kept).max(0.0);
+    let ids = without_record(&completing, finished) + without_record(&dying, dead);
+    let ids = add(
+        "remembered_ids_bytes",
+        (ids * costs.remembered_id_bytes).min(set.ids.bytes as f64),
+        format!("{} ids × {:.0} B, at most id_memory_bytes", whole(ids), costs.remembered_id_bytes),
+    );
+    add(
+        "store_data_bytes",
+        waiting + done + dead_bytes + ids,
+        match set.is_embedded {
+            true => "the sum: disk space",
+            false => "the sum: memory for data. Give the server twice as much, for its copy while it saves",
+        }
+        .to_owned(),
+    );
+    if !set.is_embedded {
+        let busy = add(
+            "store_cores",
+            peak * costs.store_cpu_ms / 1_000.0,
+            format!("the peak × {:.3} ms", costs.store_cpu_ms),
+        );
+        add(
+            "store_servers",
+            (busy / USE).ceil().max(1.0),
+            format!("one for each {USE} cores, because a server runs scripts on one core; as many shards"),
+        );
+    }
+
+    let slots = add(
+        "running_jobs",
+        peak * load.run_ms as f64 / 1_000.0,
+        format!("the peak × {} ms", whole(load.run_ms as f64)),
+    );
+    let cores = add(
+        "runner_cores",
+        peak * (costs.runner_cpu_ms + load.run_cpu_ms as f64) / 1_000.0,
+        format!(
+            "the peak × ({:.3} ms of the runner + {} ms of the job)",
+            costs.runner_cpu_ms, load.run_cpu_ms
+        ),
+    );
+    let by_cores = cores / (set.cores as f64 * USE);
+    let by_slots = slots / (f64::from(set.concurrency) * USE);
+    let runners = add(
+        "runners",
+        by_cores.max(by_slots).ceil().max(RUNNERS_MIN),
+        format!(
+            "{:.0} % in use, with {} cores and concurrency {} each; at least {RUNNERS_MIN}",
+            USE * 100.0,
+            set.cores,
+            set.concurrency
+        ),
+    );
+    add(
+        "runner_memory_bytes",
+        costs.runner_bytes + slots / runners * costs.running_job_bytes,
+        format!(
+            "{:.0} MiB + {:.0} kB for each running job, besides its own memory",
+            costs.runner_bytes / 1_048_576.0,
+            costs.running_job_bytes / 1_000.0
+        ),
+    );
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const COSTS: Costs = Costs {
+        waiting_job_bytes: 400.0,
+        finished_job_bytes: 500.0,
+        remembered_id_bytes: 200.0,
+        log_bytes: 0.0,
+        journal_bytes: 0.0,
+        runner_cpu_ms: 0.2,
+        store_cpu_ms: 0.1,
+        pace_per_second: 1_000.0,
+        runner_bytes: 40_000_000.0,
+        running_job_bytes: 100_000.0,
+    };
+
+    fn of(load: &Load, costs: &Costs, is_embedded: bool) -> impl Fn(&str) -> f64 + use<> {
+        let set = Setting {
+            finished: Retention::FINISHED,
+            dead: Retention::DEAD,
+            ids: IdMemory::default(),
+            concurrency: 100,
+            cores: 2,
+            is_embedded,
+        };
+        let all = needs(load, costs, &set);
+        move |name| all.iter().find(|need| need.name == name).map_or(f64::NAN, |need| need.value)
+    }
+
+    const LOAD: Load = Load {
+        jobs_per_day: 8_640_000,
+        dead_per_day: 0,
+        kinds: 1,
+        payload_bytes: 150,
+        log_bytes: 0,
+        journal_bytes: 0,
+        peak: 3.0,
+        delay_ms: 60_000,
+        retention_ms: Some(3_600_000),
+        run_ms: 1_000,
+        run_cpu_ms: 10,
+    };
+
+    #[test]
+    fn logs_and_journals_take_room_and_count_in_the_limit_of_each_kind() {
+        // Retention counts 64 KiB for each job.
+        let (payload_bytes, log_bytes, journal_bytes) = (236, 60_000, 5_000);
+        let load = Load {
+            kinds: 3,
+            dead_per_day: 10,
+            payload_bytes,
+            log_bytes,
+            journal_bytes,
+            retention_ms: None,
+            ..LOAD
+        };
+        let need = of(&load, &Costs { log_bytes: 65_000.0, journal_bytes: 6_000.0, ..COSTS }, false);
+        assert_eq!(need("finished_jobs_bytes"), 3.0 * 1_024.0 * 71_500.0);
+        // Dead letters stay for 30 days, and their journals for 7.
+        let dead = 300.0 * (500.0 + 4.0 * COUNTED_FOR_ATTEMPT + 5.0 * 65_000.0) + 70.0 * 5.0 * 6_000.0;
+        assert!((need("dead_letters_bytes") - dead).abs() < 1.0);
+    }
+
+    #[test]
+    fn old_dead_letters_do_not_stand_in_for_remembered_ids() {
+        let load = Load { jobs_per_day: 100_000, dead_per_day: 1_000, retention_ms: None, ..LOAD };
+        // Of the 50,000 jobs of 12 hours, 10,000 completed ones and all 500 dead letters have a record.
+        assert_eq!((of(&load, &COSTS, false)("remembered_ids_bytes") / 200.0).round(), 39_500.0);
+    }
+
+    #[test]
+    fn each_figure_follows_from_the_load_and_what_a_job_costs() {
+        let load = LOAD;
+        let need = of(&load, &COSTS, false);
+        assert_eq!((need("mean_per_second"), need("peak_per_second")), (100.0, 300.0));
+        assert_eq!(need("waiting_jobs_bytes"), 6_000.0 * 400.0);
+        assert_eq!(need("finished_jobs_bytes"), 360_000.0 * 500.0);
+        // 12 hours of ids exceed `id_memory_bytes`.
+        assert_eq!(need("remembered_ids_bytes"), f64::from(64 << 20));
+        assert_eq!(need("store_data_bytes"), 2_400_000.0 + 180_000_000.0 + f64::from(64 << 20));
+        assert!((need("store_cores") - 0.03).abs() < 1e-9);
+        assert_eq!(need("store_servers"), 1.0);
+        assert_eq!(need("running_jobs"), 300.0);
+        assert!((need("runner_cores") - 3.06).abs() < 1e-9);
+        // Slots decide: 300 jobs at 60 per runner need more runners than 3.06 cores at 1.2 per runner.
+        assert_eq!(need("runners"), 5.0);
+        assert_eq!(need("runner_memory_bytes"), 40_000_000.0 + 60.0 * 100_000.0);
+        assert!(of(&load, &COSTS, true)("store_servers").is_nan(), "an embedded store has none");
+
+        let by_settings = of(&Load { retention_ms: None, ..load.clone() }, &COSTS, false);
+        assert_eq!(by_settings("finished_jobs_bytes"), 10_000.0 * 500.0);
+        let huge = of(&Load { jobs_per_day: 864_000_000, ..load }, &COSTS, false);
+        assert_eq!(huge("store_servers"), 5.0, "3 cores of scripts");
+    }
+}

@@ -1,0 +1,152 @@
+//! The HTTP API of a runner: programs enqueue through it, and people and monitoring look at jobs.
+//!
+//! [`routes`] has every route once: who may call it, what it takes and answers, and what runs. The OpenAPI document
+//! follows from the same table. [`call`] checks each request before its route sees it. Nothing here delays a job:
+//! connections have a thread of their own, and routes another one ([`dispatch`]).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_store::Store;
+use hourhand_store::store_view::StoreView;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Semaphore, watch};
+
+use self::access::{limits, origin, sign_in, tokens};
+use hourhand_admin::config::{DeploySettings, HttpSettings, RetentionSettings};
+use hourhand_admin::observe::metrics::MetricsPage;
+use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_client::{Client, Spool};
+
+pub mod access;
+pub(crate) mod body;
+pub(crate) mod bulks;
+pub(crate) mod call;
+mod connections;
+mod dispatch;
+mod idempotency;
+mod openapi;
+mod patient;
+pub mod pinned;
+mod places;
+mod problem;
+pub(crate) mod query;
+pub(crate) mod routes;
+mod tls;
+
+pub use access::tokens::LocalToken;
+#[doc(hidden)]
+pub use access::tokens::is_readable_token;
+pub use connections::reached_here;
+pub use connections::serve;
+pub use problem::Problem;
+pub(crate) use routes::router;
+pub use tls::Certificate;
+
+/// Requests that are worked on at once. More are refused.
+const REQUESTS_MAX: usize = 256;
+/// Requests that wait for a job at once, beside those. More are answered without waiting.
+const WAITING_MAX: usize = 256;
+/// Pages of jobs that are made at once. More wait.
+const PAGES_MAX: usize = 4;
+/// Bytes of all bodies that are being read or worked on, and of all answers until they are sent, in KiB.
+const BODIES_KIB_MAX: usize = 64 << 10;
+/// How long a request may take.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What all requests share.
+pub struct Api {
+    pub status: RunnerStatus,
+    /// The parts that need the store, once the runner has opened it.
+    opened: RwLock<Option<Arc<OpenedStore>>>,
+    tokens: Arc<tokens::Tokens>,
+    links: sign_in::Links,
+    pub origin: origin::OriginCheck,
+    rate: limits::RateLimit,
+    requests: Arc<Semaphore>,
+    waiting: Arc<Semaphore>,
+    /// By the name of a token. Each of its waiting requests has a reference.
+    waiters: Mutex<HashMap<Arc<str>, Arc<()>>>,
+    /// Ends the waits for jobs.
+    stopping: watch::Sender<bool>,
+    keys: idempotency::RecentKeys,
+    bodies: Arc<Semaphore>,
+    /// In KiB, as `bodies`.
+    answers: Arc<Semaphore>,
+    /// Pages of jobs, each with megabytes of payload.
+    pub(crate) pages: Semaphore,
+    pub(crate) bulks: bulks::Bulks,
+    /// Whether it serves TLS itself.
+    pub(crate) has_tls: bool,
+    pub retention: RetentionSettings,
+    pub deploy: DeploySettings,
+}
+
+/// The store, as routes use it.
+pub struct OpenedStore {
+    pub store: Arc<dyn Store>,
+    pub view: Arc<StoreView>,
+    pub(crate) verdicts: Verdicts,
+    client: Client,
+    metrics: MetricsPage,
+}
+
+impl Api {
+    /// An API that answers for this runner. `host` is the name of this machine.
+    pub fn new(
+        settings: &HttpSettings,
+        status: RunnerStatus,
+        local: LocalToken,
+        retention: RetentionSettings,
+        deploy: DeploySettings,
+        host: &str,
+    ) -> Self {
+        Self {
+            status,
+            opened: RwLock::new(None),
+            tokens: Arc::new(tokens::Tokens::new(local)),
+            links: sign_in::Links::default(),
+            origin: origin::OriginCheck::new(host, &settings.hosts),
+            rate: limits::RateLimit::new(settings.rate),
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            waiters: Mutex::default(),
+            stopping: watch::Sender::new(false),
+            keys: idempotency::RecentKeys::default(),
+            bodies: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+            answers: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
+            pages: Semaphore::new(PAGES_MAX),
+            bulks: bulks::Bulks::default(),
+            has_tls: settings.tls.is_some(),
+            retention,
+            deploy,
+        }
+    }
+
+    /// The runner has opened its store. `client` enqueues into it.
+    pub fn open(&self, view: Arc<StoreView>, client: Client) {
+        let store = Arc::clone(view.store());
+        self.tokens.read_ahead(&store);
+        let verdicts = Verdicts::new(Arc::clone(&view), Some(Arc::clone(&self.status.claims)));
+        let metrics = MetricsPage::new(self.status.clone(), verdicts.clone());
+        *self.opened.write() = Some(Arc::new(OpenedStore { store, view, verdicts, client, metrics }));
+    }
+
+    /// Uses another spool, or none.
+    pub fn set_spool(&self, spool: Option<Spool>) {
+        if let Some(opened) = &*self.opened.read() {
+            opened.client.set_spool(spool);
+        }
+    }
+
+    /// The store.
+    ///
+    /// # Errors
+    /// While the runner starts.
+    pub fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
+        let opened = self.opened.read().clone();
+        opened.ok_or_else(|| Problem::unavailable("the runner starts, and has no store yet"))
+    }
+}

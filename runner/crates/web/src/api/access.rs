@@ -1,0 +1,6 @@
+//! Who may call: tokens, sign-in, origins and rate limits.
+
+pub(crate) mod limits;
+pub(crate) mod origin;
+pub mod sign_in;
+pub mod tokens;

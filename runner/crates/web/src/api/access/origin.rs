@@ -1,0 +1,126 @@
+//! Refuses requests that a web page sends through its reader's browser: to a name that leads here, or from another site.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use http::header::{HOST, ORIGIN};
+use http::{HeaderMap, StatusCode};
+
+use crate::api::Problem;
+
+/// The names by which this API may be called.
+pub struct OriginCheck {
+    names: BTreeSet<String>,
+}
+
+impl OriginCheck {
+    pub(crate) fn new(host: &str, others: &BTreeSet<String>) -> Self {
+        let own = ["localhost".to_owned(), host.to_lowercase()];
+        Self { names: own.into_iter().chain(others.iter().cloned()).collect() }
+    }
+
+    /// # Errors
+    /// When the request is addressed to a name that is not ours, or comes from another site.
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
+        self.check_host(headers)?;
+        if is_same_site(headers) && is_same_origin(headers) { Ok(()) } else { Err(foreign()) }
+    }
+
+    /// The same for a form of an own page. Browsers send no origin with those, because the pages ask them not to. So the
+    /// form must have a secret of its own besides.
+    pub(crate) fn check_form(&self, headers: &HeaderMap) -> Result<(), Problem> {
+        self.check_host(headers)?;
+        let has_none = text(headers, ORIGIN.as_str()) == Some("null");
+        if is_same_site(headers) && (has_none || is_same_origin(headers)) { Ok(()) } else { Err(foreign()) }
+    }
+
+    /// # Errors
+    /// When the request is addressed to a name that is not ours.
+    pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), Problem> {
+        let host = text(headers, HOST.as_str()).unwrap_or_default();
+        let name = without_port(host).to_lowercase();
+        // An address cannot be made to lead elsewhere.
+        let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        if !is_address && !self.names.contains(&name) {
+            return Err(Problem::new(
+                StatusCode::MISDIRECTED_REQUEST,
+                format!("{name:?} is no name of this API: list it in http_hosts if it should be"),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a proxy reports that the browser came by HTTPS. The first entry of a header is that of the first proxy.
+/// A client that forges it only makes its own cookie stricter.
+pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> bool {
+    let first = |name| text(headers, name).and_then(|list| list.split(',').next()).unwrap_or_default();
+    let pairs = first("forwarded").split(';').filter_map(|pair| pair.trim().split_once('='));
+    let standard = pairs.filter(|(name, _)| name.eq_ignore_ascii_case("proto")).map(|(_, value)| value);
+    let mut protocols = standard.chain([first("x-forwarded-proto")]);
+    protocols.any(|protocol| protocol.trim().trim_matches('"').eq_ignore_ascii_case("https"))
+}
+
+fn foreign() -> Problem {
+    Problem::forbidden("the request comes from a page of another site, which may not use this API")
+}
+
+fn is_same_site(headers: &HeaderMap) -> bool {
+    text(headers, "sec-fetch-site").is_none_or(|site| matches!(site, "same-origin" | "none"))
+}
+
+fn is_same_origin(headers: &HeaderMap) -> bool {
+    let host = text(headers, HOST.as_str()).unwrap_or_default();
+    match text(headers, ORIGIN.as_str()) {
+        Some(origin) => origin.split_once("://").is_some_and(|(_, from)| from.eq_ignore_ascii_case(host)),
+        None => !headers.contains_key(ORIGIN),
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).and_then(|value| value.to_str().ok())
+}
+
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) && !name.ends_with(':') => name,
+        _ => host,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn only_own_names_and_own_pages_are_let_in() {
+        let check = OriginCheck::new("Web-1", &BTreeSet::from(["jobs.example.com".to_owned()]));
+        let status = |headers: &[(&'static str, &'static str)]| {
+            let mut map = HeaderMap::new();
+            for (name, value) in headers {
+                map.insert(*name, HeaderValue::from_static(value));
+            }
+            check.check(&map).map_err(|problem| problem.status.as_u16())
+        };
+        for host in
+            ["127.0.0.1:7676", "localhost", "[::1]:7676", "10.0.0.7", "web-1:7676", "Jobs.example.com:443"]
+        {
+            assert_eq!(status(&[("host", host)]), Ok(()), "{host}");
+        }
+        for host in ["evil.example", "evil.example:7676", "127.0.0.1.evil.example", ""] {
+            assert_eq!(status(&[("host", host)]), Err(421), "{host}");
+        }
+        let from = |name, value| status(&[("host", "127.0.0.1:7676"), (name, value)]);
+        assert_eq!(from("origin", "http://127.0.0.1:7676"), Ok(()));
+        assert_eq!(from("origin", "http://127.0.0.1:3000"), Err(403));
+        assert_eq!(from("origin", "https://evil.example"), Err(403));
+        assert_eq!(from("origin", "null"), Err(403));
+        assert_eq!((from("sec-fetch-site", "none"), from("sec-fetch-site", "same-origin")), (Ok(()), Ok(())));
+        assert_eq!(
+            (from("sec-fetch-site", "cross-site"), from("sec-fetch-site", "same-site")),
+            (Err(403), Err(403))
+        );
+    }
+}

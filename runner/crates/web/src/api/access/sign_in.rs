@@ -1,0 +1,233 @@
+//! How a browser signs in: with a link, whose code it exchanges once for a cookie.
+//!
+//! A cookie names a token and ends with it, and has its rights. It is signed with the token's own [`key`], so every runner
+//! of the store accepts it. The token `local` and tokens of version 0.2 have no key in the store. Their cookies are signed
+//! with the token of this machine's user, and work on this machine alone.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
+use hourhand_store::Store;
+use http::header::{COOKIE, HOST};
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use ring::hmac;
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+
+use super::tokens::{Caller, LOCAL, Role, bearer, hex, is_same, key, secret};
+use crate::api::call::{Answer, Call};
+use crate::api::{Api, Problem};
+
+/// How long a link works.
+const LINK_FOR: Duration = Duration::from_secs(5 * 60);
+/// For a cookie that this runner can't check.
+const ENDED: &str = "the sign-in of this browser has ended, or holds for another runner. Behind a load balancer, use a \
+                     new token from `hourhand token add`";
+/// Links of one token that wait. More push out the oldest.
+const LINKS_MAX: usize = 20;
+/// How long a browser stays signed in.
+pub(crate) const SIGNED_IN_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// The links that were not used yet, by code.
+pub(crate) struct Links {
+    /// Begins each code, and tells the links of this process from those of other runners.
+    own: String,
+    waiting: Mutex<HashMap<String, Link>>,
+}
+
+struct Link {
+    until: Monotonic,
+    caller: Caller,
+    /// Made while the request had the token's secret.
+    cookie: Option<String>,
+}
+
+/// Who looks at a page.
+#[derive(Debug, Clone)]
+pub(crate) struct SignedIn {
+    pub(crate) caller: Caller,
+    /// What every form of this browser must have.
+    pub(crate) form_key: String,
+}
+
+#[derive(Serialize)]
+struct LinkOut {
+    path: String,
+    valid_seconds: u64,
+    /// What tells this store from others on this machine. It does not name it.
+    store: String,
+}
+
+/// Tells a store from others, as all processes of this machine name it: a copy of a store is another one.
+pub fn mark_of(store: &dyn Store) -> String {
+    hex(&Sha256::digest(store.address()))
+}
+
+impl Default for Links {
+    fn default() -> Self {
+        Self { own: format!("{:08x}", getrandom::u32().unwrap_or_default()), waiting: Mutex::default() }
+    }
+}
+
+impl Links {
+    fn add(&self, caller: Caller, cookie: Option<String>) -> std::io::Result<String> {
+        let (code, now) = (format!("{}-{}", self.own, secret()?), monotonic());
+        let mut links = self.waiting.lock();
+        links.retain(|_, link| link.until > now);
+        let own = || links.iter().filter(|(_, link)| link.caller.is_same(&caller));
+        if own().count() >= LINKS_MAX {
+            let oldest = own().min_by_key(|(_, link)| link.until).map(|(code, _)| code.clone());
+            oldest.and_then(|code| links.remove(&code));
+        }
+        links.insert(code.clone(), Link { until: now + LINK_FOR, caller, cookie });
+        Ok(code)
+    }
+
+    fn take(&self, code: &str) -> Option<Link> {
+        self.waiting.lock().remove(code).filter(|link| link.until > monotonic())
+    }
+}
+
+/// `POST /v1/sign-in`.
+pub(crate) async fn link(call: Call) -> Result<Answer, Problem> {
+    let store = mark_of(&*call.store()?.store);
+    let caller = call.caller()?;
+    let path = call.api.sign_in_path(caller.clone(), cookie_of_token(caller, &call.headers))?;
+    Answer::json(StatusCode::OK, &LinkOut { path, valid_seconds: LINK_FOR.as_secs(), store })
+}
+
+impl Api {
+    /// The path that signs one browser in, once, with the rights of this caller.
+    fn sign_in_path(&self, caller: Caller, cookie: Option<String>) -> Result<String, Problem> {
+        let code = self.links.add(caller, cookie);
+        let code = code.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
+        Ok(format!("/sign-in?code={code}"))
+    }
+
+    /// The same with all rights, for the user who has started this process. `None` if there is no token of this user.
+    pub fn own_sign_in_path(&self) -> Option<String> {
+        self.sign_in_path(self.tokens.local()?, None).ok()
+    }
+
+    /// The value of the cookie for a code, unless that was used before, or is too old.
+    pub(crate) fn exchange(&self, code: &str) -> Option<String> {
+        let Link { caller, cookie, .. } = self.links.take(code)?;
+        cookie.or_else(|| self.cookie_of_machine(&caller))
+    }
+
+    /// Whether another process has made this code. Only that one can tell if it was used.
+    pub(crate) fn is_foreign_link(&self, code: &str) -> bool {
+        code.split_once('-').is_some_and(|(maker, _)| maker != self.links.own)
+    }
+
+    /// The same for a token that was typed.
+    pub(crate) async fn exchange_token(&self, headers: &HeaderMap) -> Result<String, Problem> {
+        let opened = self.store()?;
+        let caller = self.tokens.caller(headers, Some(opened.store.clone())).await;
+        if !self.rate.admits(caller.as_ref().map_or("", |caller| &caller.name)) {
+            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too many tries: wait a second"));
+        }
+        let caller = caller?;
+        if !caller.may(Role::Read) {
+            return Err(Problem::forbidden("this token may not look at jobs: it needs the role read"));
+        }
+        let cookie = cookie_of_token(&caller, headers).or_else(|| self.cookie_of_machine(&caller));
+        cookie.ok_or_else(|| {
+            Problem::unavailable("no browser can sign in: this process can't read its file api-token")
+        })
+    }
+
+    fn cookie_of_machine(&self, caller: &Caller) -> Option<String> {
+        cookie_of(caller, |text| self.sign(text))
+    }
+
+    /// Who sends this request, by its cookie.
+    ///
+    /// # Errors
+    /// When this browser is not signed in, or the store is unavailable.
+    pub(crate) async fn signed_in(&self, headers: &HeaderMap) -> Result<SignedIn, Problem> {
+        let refused = |detail: &str| Problem::new(StatusCode::UNAUTHORIZED, detail);
+        let cookie = cookie(headers).ok_or_else(|| refused("this browser is not signed in"))?;
+        // Without a store there are no signatures.
+        let opened = self.store()?;
+        let (text, signature) = cookie.rsplit_once(':').unwrap_or_default();
+        let fields = text.rsplit_once(':').and_then(|(rest, mark)| {
+            let (name, until_s) = rest.rsplit_once(':')?;
+            (until_s.parse::<u64>().ok()? > wall_ms() / 1_000).then_some((name, mark))
+        });
+        let (name, mark) = fields.ok_or_else(|| refused("the sign-in of this browser has ended"))?;
+        let is_of_machine = self.sign(text).is_some_and(|expected| is_same(signature, &expected));
+        if name == LOCAL && !is_of_machine {
+            return Err(refused(ENDED));
+        }
+        let caller = self.tokens.marked(name, mark.to_owned(), Some(opened.store.clone())).await?;
+        if !is_of_machine
+            && !caller.public_key.as_ref().is_some_and(|it| key::has_signed(it, text, signature))
+        {
+            return Err(refused(ENDED));
+        }
+        // Only this browser has the cookie, and no page can read it.
+        let form_key = hex(&Sha256::digest(format!("form:{cookie}")));
+        Ok(SignedIn { caller, form_key })
+    }
+
+    /// This machine's signature of a cookie; `None` without a token of this machine's user.
+    fn sign(&self, text: &str) -> Option<String> {
+        // Another store may be served at this address later.
+        let store = mark_of(&*self.store().ok()?.store);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.tokens.own_secret()?.as_bytes());
+        Some(hex(hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes()).as_ref()))
+    }
+}
+
+impl Api {
+    /// Whether the token of this caller is still valid. While the store is unavailable, it is.
+    pub(crate) async fn still_counts(&self, caller: &Caller) -> bool {
+        let Ok(opened) = self.store() else { return true };
+        let known = self.tokens.marked(&caller.name, caller.mark.clone(), Some(opened.store.clone())).await;
+        known.err().is_none_or(|problem| problem.status != StatusCode::UNAUTHORIZED)
+    }
+}
+
+impl SignedIn {
+    /// # Errors
+    /// When a form does not come from a page that this browser got from here.
+    pub(crate) fn check_form(&self, key: Option<&str>) -> Result<(), Problem> {
+        let is_own = key.is_some_and(|key| is_same(key, &self.form_key));
+        let old = "this page is too old, or comes from another site: load it again";
+        if is_own { Ok(()) } else { Err(Problem::forbidden(old)) }
+    }
+}
+
+/// A cookie with the signature that `sign` makes.
+fn cookie_of(caller: &Caller, sign: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let until_s = wall_ms() / 1_000 + SIGNED_IN_FOR.as_secs();
+    let text = format!("{}:{until_s}:{}", caller.name, caller.mark);
+    Some(format!("{text}:{}", sign(&text)?))
+}
+
+/// A cookie for all runners, if the token in these headers has a key.
+fn cookie_of_token(caller: &Caller, headers: &HeaderMap) -> Option<String> {
+    let (_, secret) = bearer(headers).ok().filter(|_| caller.public_key.is_some())?;
+    cookie_of(caller, |text| key::sign(secret, text))
+}
+
+/// The name of the cookie. Browsers send the cookies of one port to all ports of a machine.
+pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    match host.rsplit_once(':').map(|(_, port)| port) {
+        Some(port) if !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()) => {
+            format!("hourhand_{port}")
+        }
+        _ => "hourhand".to_owned(),
+    }
+}
+
+fn cookie(headers: &HeaderMap) -> Option<&str> {
+    let name = cookie_name(headers);
+    let all = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let mut pairs = all.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(given, _)| *given == name).map(|(_, value)| value)
+}

@@ -1,0 +1,170 @@
+//! Makes tokens, and defines what the store keeps of each: its rights and the hash of its secret.
+
+use std::fmt;
+use std::io;
+
+use hourhand_core::names::Name;
+use hourhand_store::StoredToken;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::{LOCAL, START, key};
+
+/// Random bytes of a secret.
+const SECRET_BYTES: usize = 32;
+
+/// What a token allows. A runner rejects a token with a role that it doesn't know.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Enqueue jobs
+    Enqueue,
+    /// Cancel and reschedule jobs
+    Cancel,
+    /// Wait for jobs, and see their results and errors
+    Result,
+    /// Look at jobs, queues, runners and metrics
+    Read,
+    /// Everything but deploying
+    Admin,
+    /// Deploy handlers to the runners that take them from the store, and roll back
+    Deploy,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Enqueue => "enqueue",
+            Self::Cancel => "cancel",
+            Self::Result => "result",
+            Self::Read => "read",
+            Self::Admin => "admin",
+            Self::Deploy => "deploy",
+        })
+    }
+}
+
+/// What a token may do, and with which jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rights {
+    pub roles: Vec<Role>,
+    /// The only queues that it may use; all when empty.
+    #[serde(default)]
+    pub queues: Vec<Name>,
+    /// The only kinds that it may use; all when empty. A token with kinds has queues too.
+    #[serde(default)]
+    pub kinds: Vec<Name>,
+    /// Whether it may read payloads, results and logs.
+    #[serde(default)]
+    pub payloads: bool,
+}
+
+/// What the store has of a token, as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredRecord {
+    #[serde(flatten)]
+    pub rights: Rights,
+    /// Of the secret, in hex.
+    pub(super) sha256: String,
+    /// Checks the cookies of its sign-ins. A token of version 0.2 has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) public_key: Option<String>,
+    pub created_ms: u64,
+    /// Who made it.
+    pub created_by: String,
+}
+
+/// A record in the store. Runners that don't know kinds would ignore them, so they must not be able to read such a record.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Written {
+    Plain(StoredRecord),
+    WithKinds { with_kinds: StoredRecord },
+}
+
+/// A token that was just made. Only this has its text.
+pub struct NewToken {
+    pub text: String,
+    pub stored: StoredToken,
+}
+
+impl StoredRecord {
+    /// Rights without a secret yet.
+    pub fn new(rights: Rights, created_ms: u64, created_by: String) -> Self {
+        Self { rights, sha256: String::new(), public_key: None, created_ms, created_by }
+    }
+
+    /// Reads what the store has; `None` if it is damaged.
+    pub fn read(token: &StoredToken) -> Option<Self> {
+        let (Written::Plain(record) | Written::WithKinds { with_kinds: record }) =
+            serde_json::from_str(&token.record).ok()?;
+        Some(record)
+    }
+}
+
+/// Whether this version can read the record of a token. For the fuzzer.
+pub fn is_readable_token(token: &StoredToken) -> bool {
+    StoredRecord::read(token).is_some()
+}
+
+impl NewToken {
+    /// Makes a secret for a record.
+    ///
+    /// # Errors
+    /// When the system has no randomness.
+    pub fn new(name: Name, record: StoredRecord) -> io::Result<Self> {
+        let secret = secret()?;
+        let record = StoredRecord {
+            sha256: hex(&Sha256::digest(&secret)),
+            public_key: key::public(&secret),
+            ..record
+        };
+        let text = format!("{START}{name}_{secret}");
+        let has_kinds = !record.rights.kinds.is_empty();
+        let written =
+            if has_kinds { Written::WithKinds { with_kinds: record } } else { Written::Plain(record) };
+        Ok(Self { text, stored: StoredToken { name, record: serde_json::to_string(&written)? } })
+    }
+}
+
+pub fn secret() -> io::Result<String> {
+    let mut bytes = [0; SECRET_BYTES];
+    getrandom::fill(&mut bytes).map_err(io::Error::other)?;
+    Ok(hex(&bytes))
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Whether a name can be given to a token.
+///
+/// # Errors
+/// When it is the name of the token in the file.
+pub fn check_name(name: &Name) -> Result<(), String> {
+    if name.as_str() == LOCAL {
+        return Err(format!(
+            "{LOCAL} is the name of the token in the runner's state directory: choose another"
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_runner_that_knows_no_kinds_cannot_read_a_token_that_has_some() {
+        let name: Name = "mail".parse().expect("a name");
+        for kinds in [Vec::new(), vec![name.clone()]] {
+            let rights =
+                Rights { roles: vec![Role::Enqueue], queues: vec![name.clone()], kinds, payloads: false };
+            let token = NewToken::new(name.clone(), StoredRecord::new(rights.clone(), 1, String::new()));
+            let stored = token.expect("a token").stored;
+            let json: serde_json::Value = serde_json::from_str(&stored.record).expect("JSON");
+            assert_eq!(json.get("sha256").is_some(), rights.kinds.is_empty(), "{json}");
+            assert_eq!(StoredRecord::read(&stored).map(|record| record.rights), Some(rights));
+        }
+    }
+}

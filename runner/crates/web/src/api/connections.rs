@@ -1,0 +1,211 @@
+//! Listens, and serves each connection.
+
+use std::convert::Infallible;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use http::Request;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+use super::dispatch::Dispatch;
+use super::patient::Patient;
+use super::places::{Place, Places};
+use super::{Api, Certificate, REQUESTS_MAX, WAITING_MAX};
+use hourhand_admin::config::http::HttpAddress;
+
+/// Largest head of a request, and largest read buffer of a connection, in bytes.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// How long a client may take for the handshake of TLS.
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+/// The pause before another try to listen: an older runner may still have the port.
+const LISTEN_AGAIN: Duration = Duration::from_secs(2);
+/// How long requests may take to end after a stop.
+const STOP_WITHIN: Duration = Duration::from_secs(2);
+
+enum Listener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Serves these routes until `stop` resolves, and lets requests end. Once it listens, `opened` gets the URL; without
+/// one, for a socket in the file system. The routes run on `requests`, which must be the runtime of another thread.
+pub async fn serve(
+    (api, router, requests): (Arc<Api>, Router, Handle),
+    address: HttpAddress,
+    certificate: Option<Certificate>,
+    opened: impl FnOnce(Option<String>),
+    stop: impl Future<Output = ()>,
+) {
+    let mut stop = std::pin::pin!(stop);
+    let listener = tokio::select! {
+        listener = listen(&address) => listener,
+        () = &mut stop => return,
+    };
+    let scheme = if certificate.is_some() { "https" } else { "http" };
+    tracing::info!(address = %listener.address(&address), scheme, "the HTTP API is open");
+    opened(listener.reached_at().map(|at| format!("{scheme}://{at}")));
+    let certificate = certificate.map(Arc::new);
+    let (dispatch, mut places) = (Dispatch::new(router, requests), Places::new());
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = &mut stop => break,
+        };
+        let stream = match accepted {
+            Ok(stream) => stream,
+            Err(error) => {
+                // Too many open files, most likely.
+                tracing::warn!(%error, "the HTTP API cannot accept a connection");
+                sleep(Duration::from_millis(100)).await;
+                continue;
+            }
+        };
+        let Some((place, expired)) = places.take() else { continue };
+        let served = serve_connection(stream, certificate.clone(), place, dispatch.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                () = served => {}
+                () = expired => {}
+            }
+        });
+    }
+    api.stopping.send_replace(true);
+    let all = async {
+        // In this order, because a request that begins to wait changes its place.
+        let requests = api.requests.acquire_many(REQUESTS_MAX as u32).await;
+        (requests, api.waiting.acquire_many(WAITING_MAX as u32).await)
+    };
+    let _ = timeout(STOP_WITHIN, all).await;
+}
+
+async fn serve_connection(
+    stream: Box<dyn Stream>,
+    certificate: Option<Arc<Certificate>>,
+    place: Place,
+    dispatch: Dispatch,
+) {
+    let stream: Box<dyn Stream> = match certificate {
+        None => stream,
+        Some(certificate) => {
+            let shaken = timeout(HANDSHAKE_WITHIN, certificate.acceptor().accept(stream)).await;
+            let Ok(Ok(stream)) = shaken else { return };
+            Box::new(stream)
+        }
+    };
+    let (stream, open) = Patient::new(stream, place.clone());
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(open.clone());
+        let (busy, answer) = (place.busy(), dispatch.clone().answer(request.map(Body::new)));
+        // The body owns the guard, so that a streamed answer keeps its connection busy.
+        let keep_busy = move |error: axum::Error| {
+            let _busy = &busy;
+            error
+        };
+        async move { Ok::<_, Infallible>(answer.await.map(|body| body.map_err(keep_busy))) }
+    });
+    let mut http = http1::Builder::new();
+    // hyper's timeout for a head would count the idle time before it.
+    http.header_read_timeout(None).half_close(true);
+    http.max_header_size(HEAD_BYTES_MAX).max_buf_size(HEAD_BYTES_MAX);
+    // A client that goes away is no fault of ours.
+    let _ = http.serve_connection(TokioIo::new(stream), service).await;
+}
+
+impl Listener {
+    /// Where it really listens: the system chooses port 0.
+    fn address(&self, wanted: &HttpAddress) -> String {
+        match self {
+            Self::Tcp(listener) => {
+                listener.local_addr().map_or_else(|_| wanted.to_string(), |at| at.to_string())
+            }
+            Self::Unix(_) => wanted.to_string(),
+        }
+    }
+
+    /// The address at which a browser on this machine reaches it.
+    fn reached_at(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Tcp(listener) => listener.local_addr().ok().map(reached_here),
+            Self::Unix(_) => None,
+        }
+    }
+
+    async fn accept(&self) -> io::Result<Box<dyn Stream>> {
+        Ok(match self {
+            Self::Tcp(listener) => {
+                let (stream, _) = listener.accept().await?;
+                // Answers are small.
+                let _ = stream.set_nodelay(true);
+                Box::new(stream)
+            }
+            Self::Unix(listener) => Box::new(listener.accept().await?.0),
+        })
+    }
+}
+
+/// The address on this machine of a server that listens on all addresses.
+pub fn reached_here(mut address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(ip) if ip.is_unspecified() => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+    address
+}
+
+/// Tries until it has the address. The runner does not depend on that.
+async fn listen(address: &HttpAddress) -> Listener {
+    let mut warned = false;
+    loop {
+        let error = match try_listen(address).await {
+            Ok(listener) => return listener,
+            Err(error) => error,
+        };
+        if !std::mem::replace(&mut warned, true) {
+            let hint = match error.kind() {
+                ErrorKind::AddrInUse => {
+                    "another program has it: this runner takes it over once it is free, or choose another with --http"
+                }
+                _ => "choose another with --http",
+            };
+            tracing::warn!(%address, %error, hint, "the HTTP API is closed; jobs run as usual");
+        }
+        sleep(LISTEN_AGAIN).await;
+    }
+}
+
+async fn try_listen(address: &HttpAddress) -> io::Result<Listener> {
+    match address {
+        HttpAddress::Tcp(address) => TcpListener::bind(address).await.map(Listener::Tcp),
+        HttpAddress::Unix(path) => {
+            remove_unused(path).await?;
+            UnixListener::bind(path).map(Listener::Unix)
+        }
+    }
+}
+
+/// Removes a socket that an ended process has left.
+async fn remove_unused(path: &Path) -> io::Result<()> {
+    let is_socket = std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
+    if is_socket && UnixStream::connect(path).await.is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused) {
+        std::fs::remove_file(path)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! Errors of the API: `application/problem+json` (RFC 9457).
+
+use axum::body::Body;
+use hourhand_store::StoreError;
+use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::{HeaderValue, Response, StatusCode};
+use serde::Serialize;
+
+use hourhand_admin::operate::exit::{CliError, ExitCode, Refusal};
+use hourhand_client::EnqueueError;
+
+/// Bytes that stay of the start, and of the end, of a long detail. Errors quote their input, which may have megabytes.
+const DETAIL_ENDS: usize = 500;
+
+/// Why a request was not done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    pub(crate) status: StatusCode,
+    /// What was expected, what came, and what to do.
+    pub(crate) detail: String,
+    /// Whether the store has failed. The detail can then have its address.
+    is_of_store: bool,
+    /// The cause as a word for programs, and the state of the job.
+    result: Option<&'static str>,
+    state: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+struct ProblemOut<'a> {
+    r#type: &'static str,
+    title: &'static str,
+    status: u16,
+    detail: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'static str>,
+}
+
+impl Problem {
+    pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
+        let mut detail: String = detail.into();
+        if detail.len() > 2 * DETAIL_ENDS {
+            let start = (0..=DETAIL_ENDS).rev().find_map(|end| detail.get(..end));
+            let end = (detail.len() - DETAIL_ENDS..).find_map(|start| detail.get(start..));
+            detail = format!("{} … {}", start.unwrap_or_default(), end.unwrap_or_default());
+        }
+        Self { status, detail, is_of_store: false, result: None, state: None }
+    }
+
+    /// With the words by which programs tell the causes of one status apart.
+    pub(crate) fn because(self, result: &'static str, state: Option<&'static str>) -> Self {
+        Self { result: Some(result), state, ..self }
+    }
+
+    /// The request is wrong.
+    pub(crate) fn wrong(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, detail)
+    }
+
+    /// The caller may not do this.
+    pub(crate) fn forbidden(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, detail)
+    }
+
+    /// The same request may succeed in a moment.
+    pub(crate) fn unavailable(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, detail)
+    }
+
+    /// The problem as a caller may learn of it: a bound one learns nothing about the store.
+    pub(crate) fn told(self, is_bound: bool) -> Self {
+        if !(self.is_of_store && is_bound) {
+            return self;
+        }
+        tracing::debug!(error = self.detail, "the store failed a request of a bound token");
+        Self::new(
+            self.status,
+            "the store is unavailable or has failed: a change may or may not have been made",
+        )
+    }
+
+    pub(crate) fn response(&self) -> Response<Body> {
+        let out = ProblemOut {
+            r#type: "about:blank",
+            title: self.status.canonical_reason().unwrap_or("Error"),
+            status: self.status.as_u16(),
+            detail: &self.detail,
+            result: self.result,
+            state: self.state,
+        };
+        let mut response = Response::new(Body::from(serde_json::to_vec(&out).unwrap_or_default()));
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        match self.status {
+            StatusCode::UNAUTHORIZED => {
+                headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+            }
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
+                headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+            }
+            _ => {}
+        }
+        response
+    }
+}
+
+impl From<CliError> for Problem {
+    fn from(error: CliError) -> Self {
+        let status = match error.code {
+            ExitCode::Usage => StatusCode::BAD_REQUEST,
+            ExitCode::NotFound => StatusCode::NOT_FOUND,
+            ExitCode::Conflict => StatusCode::CONFLICT,
+            ExitCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            ExitCode::Done | ExitCode::Failed => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let result = (status == StatusCode::NOT_FOUND).then_some("not_found");
+        Self { is_of_store: status.is_server_error(), result, ..Self::new(status, error.message) }
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(Refusal { error, state }: Refusal) -> Self {
+        let problem = Self::from(error);
+        match state {
+            Some(state) => problem.because("conflict", Some(state.as_str())),
+            None => problem,
+        }
+    }
+}
+
+impl From<StoreError> for Problem {
+    fn from(error: StoreError) -> Self {
+        CliError::from(error).into()
+    }
+}
+
+impl From<EnqueueError> for Problem {
+    fn from(error: EnqueueError) -> Self {
+        CliError::from(error).into()
+    }
+}

@@ -1,0 +1,72 @@
+//! `POST /v1/bulk`: changes all jobs of a filter.
+
+use std::time::Duration;
+
+use hourhand_util::units::{instant_ms, rfc3339};
+use http::StatusCode;
+use serde::Serialize;
+use tokio::time::sleep_until;
+
+use super::filter::Filter;
+use super::result;
+use crate::api::Problem;
+use crate::api::bulks::Order;
+use crate::api::call::{Answer, Call};
+use hourhand_admin::operate::bulk::{cutoff_ms, superseded_text};
+
+/// How long a request waits for the end, unless it has `wait`.
+const WAIT: Duration = Duration::from_secs(20);
+
+#[derive(Serialize)]
+struct BulkOut {
+    state: &'static str,
+    done: u64,
+    asked: u64,
+    skipped: u64,
+    until: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
+    let (opened, caller, given) = (call.store()?, call.caller()?.clone(), &call.query);
+    let action = given.text("action").unwrap_or_default().parse();
+    let action = action.map_err(|error| Problem::wrong(format!("action: {error}")))?;
+    let filter = Filter::read(given, &*opened.store).await?;
+    if filter.query.states.is_empty() {
+        return Err(Problem::wrong("expected state or retrying=true: nothing selects the jobs"));
+    }
+    let wait_until = result::until(&call)?.unwrap_or(call.began + WAIT);
+    let until = given.text("until").map(instant_ms).transpose();
+    let until = until.map_err(|error| Problem::wrong(format!("until: {error}")))?;
+    let now_ms = cutoff_ms(&*opened.store).await?;
+    let until_ms = until.unwrap_or(now_ms);
+    if until_ms > now_ms {
+        // A retry would never end, and a repeated request would change later jobs.
+        let (now, until) = (rfc3339(now_ms), rfc3339(until_ms));
+        return Err(Problem::wrong(format!("until: expected {now} or earlier, got {until}")));
+    }
+    let order = Order::new(&call.api, &caller, action, filter, given, until_ms)?;
+    let bulk = call.api.bulks.start(&call.api, caller, order)?;
+    if wait_until > call.began && call.begin_waiting() {
+        let mut stopping = call.api.stopping.subscribe();
+        tokio::select! {
+            () = bulk.end() => {}
+            () = sleep_until(wait_until.into()) => {}
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+        }
+    }
+    let (ended, counts, until) = (bulk.ended(), bulk.counts(), rfc3339(until_ms));
+    let (status, state) = match ended {
+        None => (StatusCode::ACCEPTED, "running"),
+        Some(Ok(())) => (StatusCode::OK, if bulk.was_stopped() { "stopped" } else { "done" }),
+        Some(Err(error)) => {
+            let (done, what) = (counts.done, bulk.change.done());
+            let detail = format!("{}: {done} {what} so far. Repeat it with until={until}", error.detail);
+            return Err(Problem::new(error.status, detail));
+        }
+    };
+    let (done, asked, skipped) = (counts.done, counts.asked, counts.skipped());
+    let warning = superseded_text(counts.superseded);
+    Answer::json(status, &BulkOut { state, done, asked, skipped, until, warning })
+}

@@ -1,0 +1,70 @@
+//! Routes of canaries, and who may decide what.
+
+use hourhand_core::names::Name;
+use hourhand_store::Store;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::releases::body;
+use crate::api::Problem;
+use crate::api::access::tokens::{Caller, Role};
+use crate::api::call::{Answer, Call};
+use hourhand_admin::operate::canaries::{self, Decision};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Seen {
+    mark: String,
+}
+
+pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
+    let items = canaries::all(&*call.store()?.store).await?;
+    Answer::json(StatusCode::OK, &json!({"items": items, "cursor": null}))
+}
+
+pub(crate) async fn promote(call: Call) -> Result<Answer, Problem> {
+    answer(call, Decision::Promote).await
+}
+
+pub(crate) async fn abort(call: Call) -> Result<Answer, Problem> {
+    answer(call, Decision::Abort).await
+}
+
+pub(crate) async fn restart(call: Call) -> Result<Answer, Problem> {
+    answer(call, Decision::Restart).await
+}
+
+async fn answer(call: Call, decision: Decision) -> Result<Answer, Problem> {
+    let (kind, Seen { mark }) = (call.named::<Name>()?, body(&call)?);
+    let notes = decide(&*call.store()?.store, call.caller()?, &kind, &decision, &mark).await?;
+    Answer::json(StatusCode::OK, &json!({"kind": kind, "notes": notes}))
+}
+
+/// Whether a caller may make a decision about the canary with this mark. Choosing the code that serves is deploying. An
+/// administrator may only stop a trial, as that leaves the stable version as it is.
+pub(crate) fn may_decide(caller: &Caller, decision: &Decision, mark: &str) -> bool {
+    let stops_trial = *decision == Decision::Abort && !canaries::is_promoted(mark);
+    caller.may(Role::Deploy) || stops_trial && caller.may(Role::Admin) && caller.queues.is_none()
+}
+
+/// Makes a decision if the canary still has this mark, and waits for the runners. Returns lines about those that don't
+/// follow.
+///
+/// # Errors
+/// When the caller may not make it, the canary has changed, or the store is unavailable.
+pub(crate) async fn decide(
+    store: &dyn Store,
+    caller: &Caller,
+    kind: &Name,
+    decision: &Decision,
+    mark: &str,
+) -> Result<Vec<String>, Problem> {
+    if !may_decide(caller, decision, mark) {
+        caller.check_role(Role::Deploy)?;
+    }
+    let decided = canaries::decide(store, kind, decision, (&caller.source(), false), Some(mark)).await?;
+    let Some(decided) = decided else { return Ok(Vec::new()) };
+    tracing::info!(token = %caller.name, %kind, ?decision, "a canary was changed over HTTP");
+    Ok(canaries::followed(store, &decided).await?)
+}

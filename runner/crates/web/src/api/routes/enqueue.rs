@@ -1,0 +1,163 @@
+//! `POST /v1/jobs`.
+
+use hourhand_core::clock::{self, Monotonic};
+use hourhand_core::job::NewJob;
+use hourhand_store::{BATCH_MAX, Disposition, Enqueued, FindJobs};
+use http::{HeaderMap, StatusCode};
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+
+use super::result;
+use crate::api::access::tokens::{Caller, Role};
+use crate::api::call::{Answer, Call};
+use crate::api::idempotency::{self, Keyed};
+use crate::api::{Api, Problem};
+use hourhand_admin::json::fields::cause;
+use hourhand_admin::json::job_in;
+use hourhand_admin::json::job_out::{EnqueuedOut, List};
+use hourhand_admin::observe::traces::TraceContext;
+use hourhand_admin::operate::enqueue::{conflict, unsure};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::follow::{Followed, make_awaited};
+use hourhand_client::Accepted;
+
+pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
+    let until = result::until(&call)?;
+    let (jobs, is_list) = read(&call.body, &call.caller()?.source())?;
+    if until.is_some() {
+        call.caller()?.check_role(Role::Result)?;
+        if is_list {
+            return Err(Problem::wrong(
+                "wait: expected one job, got an array: enqueue it without wait, and ask for each result",
+            ));
+        }
+    }
+    let is_unsafe = jobs.iter().any(idempotency::frees_its_id);
+    let answer = answer(&mut call, jobs, is_list, until).await?;
+    Ok(if is_unsafe { idempotency::warned(&call.headers, answer) } else { answer })
+}
+
+async fn answer(
+    call: &mut Call,
+    jobs: Vec<NewJob>,
+    is_list: bool,
+    until: Option<Monotonic>,
+) -> Result<Answer, Problem> {
+    let (jobs, answers) = store(&call.api, call.caller()?, &call.headers, jobs, until.is_some()).await?;
+    if is_list {
+        let items: Vec<EnqueuedOut<'_>> = answers.iter().map(EnqueuedOut::from).collect();
+        return Answer::json(StatusCode::OK, &List { items, cursor: None });
+    }
+    let (Some(answer), Some(job)) = (answers.first(), jobs.first()) else {
+        return Err(Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the store returned no answer for the job",
+        ));
+    };
+    let status = match answer {
+        Accepted::Spooled(_) => StatusCode::ACCEPTED,
+        Accepted::Stored(stored) => match stored.disposition {
+            Disposition::Conflict => {
+                return Err(taken(&*call.store()?.store, call.caller()?, job, stored).await.into());
+            }
+            Disposition::Created => StatusCode::CREATED,
+            _ => StatusCode::OK,
+        },
+    };
+    let Some(until) = until else { return Answer::json(status, &EnqueuedOut::from(answer)) };
+    if let Accepted::Stored(stored) = answer {
+        let job = Followed::enqueued(job, stored);
+        drop(jobs);
+        match result::wait(call, job, until).await {
+            // The job is enqueued, and the caller needs its id.
+            Err(problem) if problem.status.is_server_error() => {}
+            ended => return ended,
+        }
+    }
+    Answer::json(StatusCode::ACCEPTED, &EnqueuedOut::from(answer)).map(result::early)
+}
+
+/// The error for a job whose id another one has. It describes that one only to a caller that may see it.
+pub(crate) async fn taken(
+    store: &dyn FindJobs,
+    caller: &Caller,
+    job: &NewJob,
+    answer: &Enqueued,
+) -> CliError {
+    let (queue, id) = (&job.queue, &answer.id);
+    if caller.kinds.is_some() {
+        let found = store.find(Some(queue), id).await.unwrap_or_default();
+        if !found.iter().any(|view| caller.reaches(queue, &view.job.kind)) {
+            return CliError::conflict(format!(
+                "the id {id} is taken in queue {queue}: nothing was enqueued"
+            ));
+        }
+    }
+    conflict(store, job, answer).await
+}
+
+/// Enqueues the jobs as the caller's. Returns them as they were sent to the store, and an answer for each.
+pub(crate) async fn store(
+    api: &Api,
+    caller: &Caller,
+    headers: &HeaderMap,
+    mut jobs: Vec<NewJob>,
+    is_awaited: bool,
+) -> Result<(Vec<NewJob>, Vec<Accepted>), Problem> {
+    let keyed = Keyed::mark(headers, caller, &mut jobs)?;
+    let scope = caller.batches();
+    let trace = headers.get(TraceContext::NAME).and_then(|value| TraceContext::parse(value.to_str().ok()?));
+    for job in &mut jobs {
+        if let Some(trace) = trace
+            && job.traceparent.as_deref().and_then(TraceContext::parse).is_none()
+        {
+            job.traceparent = Some(trace.to_string());
+        }
+        caller.check(&job.queue, &job.kind)?;
+        scope.as_ref().map_or(Ok(()), |scope| scope.add_to(job)).map_err(Problem::wrong)?;
+        if is_awaited {
+            make_awaited(job)?;
+        }
+    }
+    let opened = api.store()?;
+    if let Some(keyed) = &keyed {
+        keyed.check(&api.keys, &*opened.store, &jobs).await?;
+    }
+    let mut answers = match (opened.client.enqueue_checked(&jobs).await, &jobs[..]) {
+        (Ok(answers), _) => answers,
+        (Err(error), [job]) => return Err(unsure(error, job).into()),
+        (Err(error), _) => return Err(error.into()),
+    };
+    if let Some(keyed) = keyed {
+        keyed.confirm(&api.keys, &*opened.store, &jobs, &mut answers).await?;
+    }
+    Ok((jobs, answers))
+}
+
+/// Reads one job, or an array of them. Returns whether it was an array.
+fn read(body: &[u8], source: &str) -> Result<(Vec<NewJob>, bool), Problem> {
+    let now_ms = clock::wall_ms();
+    let parse = |text: &[u8]| job_in::parse(text, now_ms, source);
+    if body.trim_ascii_start().first() != Some(&b'[') {
+        return Ok((vec![parse(body).map_err(Problem::wrong)?], false));
+    }
+    let broken =
+        |error| Problem::wrong(format!("expected a job, or an array of jobs: {error}{}", cause(body)));
+    // Counting takes no memory. A list of millions of tiny items would take eight times that of the body.
+    let got = serde_json::from_slice::<Vec<IgnoredAny>>(body).map_err(broken)?.len();
+    if got == 0 {
+        return Err(Problem::wrong("expected at least one job, got an empty array"));
+    }
+    if got > BATCH_MAX {
+        return Err(Problem::wrong(format!(
+            "expected at most {BATCH_MAX} jobs, got {got}: send them in several requests"
+        )));
+    }
+    let items: Vec<&RawValue> = serde_json::from_slice(body).map_err(broken)?;
+    let mut jobs = Vec::with_capacity(items.len());
+    for (index, item) in items.iter().enumerate() {
+        let job = parse(item.get().as_bytes());
+        jobs.push(job.map_err(|error| Problem::wrong(format!("job {}: {error}", index + 1)))?);
+    }
+    Ok((jobs, true))
+}

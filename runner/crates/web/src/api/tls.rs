@@ -1,0 +1,82 @@
+//! TLS of the API. A renewed certificate is taken without a restart.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::TlsAcceptor;
+
+use hourhand_admin::config::http::TlsFiles;
+
+/// The files are looked at again after so long.
+const LOOK_EVERY: Duration = Duration::from_secs(60);
+
+/// A certificate with its key, from files.
+pub struct Certificate {
+    files: TlsFiles,
+    loaded: Mutex<Loaded>,
+}
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    changed: Option<SystemTime>,
+    looked: Monotonic,
+}
+
+impl Certificate {
+    /// # Errors
+    /// When the files cannot be read, or do not belong together.
+    pub fn load(files: &TlsFiles) -> Result<Self, String> {
+        let loaded = Loaded { config: read(files)?, changed: changed(files), looked: monotonic() };
+        Ok(Self { files: files.clone(), loaded: Mutex::new(loaded) })
+    }
+
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        let mut loaded = self.loaded.lock();
+        if monotonic().saturating_duration_since(loaded.looked) >= LOOK_EVERY {
+            loaded.looked = monotonic();
+            let now = changed(&self.files);
+            if now != loaded.changed {
+                match read(&self.files) {
+                    Ok(config) => (loaded.config, loaded.changed) = (config, now),
+                    Err(error) => tracing::warn!(
+                        error,
+                        "the new certificate of the API cannot be used: the old one stays"
+                    ),
+                }
+            }
+        }
+        TlsAcceptor::from(Arc::clone(&loaded.config))
+    }
+}
+
+fn changed(files: &TlsFiles) -> Option<SystemTime> {
+    let of = |path: &Path| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+    of(&files.certificate).max(of(&files.key))
+}
+
+fn read(files: &TlsFiles) -> Result<Arc<ServerConfig>, String> {
+    let TlsFiles { certificate, key } = files;
+    let wrong = |path: &Path, error: &dyn Display| format!("{}: {error}", path.display());
+    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = chain.map_err(|error| wrong(certificate, &error))?;
+    if chain.is_empty() {
+        return Err(wrong(certificate, &"expected a certificate in PEM, got none"));
+    }
+    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, &error))?;
+    let provider = hourhand_core::tls::provider();
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_no_client_auth()
+        .with_single_cert(chain, secret)
+        .map_err(|error| wrong(certificate, &error))?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}

@@ -1,0 +1,81 @@
+//! The fields of a form, and the marks by which a form names what its page showed.
+
+use std::hash::{Hash, Hasher};
+
+use hourhand_core::job::JobView;
+use maud::{Markup, html};
+use url::form_urlencoded;
+
+use crate::api::Problem;
+
+/// Most fields of a form. A list of jobs has two for each row.
+const FIELDS_MAX: usize = 2_000;
+/// Longest name or value of a field, in bytes. Only a payload may be longer.
+const FIELD_BYTES_MAX: usize = 4 << 10;
+
+/// The fields that a browser has sent.
+#[derive(Default)]
+pub(super) struct Form(Vec<(String, String)>);
+
+impl Form {
+    /// # Errors
+    /// When there are too many fields, or one is too long.
+    pub(super) fn read(body: &[u8]) -> Result<Self, Problem> {
+        let mut fields = Vec::new();
+        for (name, value) in form_urlencoded::parse(body) {
+            if fields.len() == FIELDS_MAX {
+                return Err(Problem::wrong(format!(
+                    "expected a form with at most {FIELDS_MAX} fields, got more"
+                )));
+            }
+            let bytes = name.len().max(value.len());
+            if bytes > FIELD_BYTES_MAX && name != "payload" {
+                let detail =
+                    format!("expected fields of at most {FIELD_BYTES_MAX} bytes, got one of {bytes}");
+                return Err(Problem::wrong(detail));
+            }
+            fields.push((name.into_owned(), value.into_owned()));
+        }
+        Ok(Self(fields))
+    }
+
+    /// The values of all fields with this name.
+    pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(given, _)| given == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether the page of this form showed a thing as it is now.
+    pub(super) fn has_seen(&self, mark: &Mark) -> bool {
+        self.all("seen").any(|seen| seen == mark.0)
+    }
+}
+
+/// A hash of a job or schedule. A button acts only if its form has the current one. Unlike a time, it also tells apart two
+/// changes in one millisecond, and two jobs that had the same id.
+pub(super) struct Mark(String);
+
+impl Mark {
+    /// Another build may hash differently: a page from before an upgrade must then be loaded again.
+    pub(super) fn of(shown: &impl Hash) -> Self {
+        let mut hasher = std::hash::DefaultHasher::new();
+        shown.hash(&mut hasher);
+        Self(format!("{:x}", hasher.finish()))
+    }
+
+    /// A job in a list, which has only the start of its payload. Becoming due is no change.
+    pub(super) fn of_row(view: &JobView) -> Self {
+        let job = &view.job;
+        let events: Vec<_> = view.history.iter().map(|event| (event.at_us, &event.event)).collect();
+        Self::of(&(&job.queue, &job.id, &job.kind, job.enqueued_ms, view.started_us, events))
+    }
+
+    /// A job on its own page.
+    pub(super) fn of_job(view: &JobView) -> Self {
+        Self::of(&(Self::of_row(view).0, &view.job.payload))
+    }
+
+    /// The field for a form.
+    pub(super) fn field(&self) -> Markup {
+        html! { input type="hidden" name="seen" value=(self.0); }
+    }
+}

@@ -1,0 +1,231 @@
+//! Batches: the progress of all, and one with its jobs.
+
+use std::time::Duration;
+
+use hourhand_store::{BatchSeen, BatchState, LAST_JOBS_SHOWN, ListQuery, Page};
+use maud::{Markup, html};
+
+use super::jobs::searched;
+use super::jobs::table::plain;
+use crate::api::Problem;
+use crate::api::call::Answer;
+use crate::api::routes::batches::hide;
+use crate::api::routes::page::found;
+use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::related::linked_job;
+use crate::dashboard::parts::text::{RETENTION, exact_time, from_now, jobs, link, number};
+use crate::dashboard::visit::Visit;
+use hourhand_admin::operate::batches::{Reach, sort};
+use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
+
+pub(crate) const LIST: &[&str] = &["prefix", "cursor"];
+pub(crate) const ONE: &[&str] = &["name", "jobs", "cursor"];
+
+/// About how many batches or jobs a page has.
+const PAGE: usize = 50;
+/// Last jobs in a row of the list.
+const LAST_JOBS_LISTED: usize = 3;
+/// How long a page that loads itself again searches for jobs.
+const LIVE_SEARCH_FOR: Duration = Duration::from_millis(100);
+/// The lists of a batch's jobs: the value in the address, the words of the tab, and the states.
+const TABS: [(&str, &str, &str); 4] = [
+    ("open", "open", "scheduled,ready,blocked,running"),
+    ("completed", "completed", "completed"),
+    ("dead", "dead letters", "dead"),
+    ("cancelled", "cancelled", "cancelled"),
+];
+
+pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
+    let (opened, caller) = (visit.store()?, visit.caller());
+    let prefix = visit.query.text("prefix").unwrap_or_default();
+    let from: Option<String> = visit.query.parsed("cursor")?;
+    let now_ms = opened.view.look().await?.counts.now_ms;
+    let _turn = visit.dashboard.api.pages.acquire().await;
+    let reach = Reach::new(&*opened.store, caller.batches().as_ref());
+    let Page { mut items, cursor } = reach.search(prefix, PAGE, from.clone()).await?;
+    sort(&mut items);
+    items.sort_by_key(|batch| batch.state != BatchState::Open);
+    items.iter_mut().for_each(|batch| hide(batch, caller));
+    let content = html! {
+        h1 { "Batches" }
+        form.filters action=(link("/batches", &[])) aria-label="Filter" {
+            div { label for="f-prefix" { "Name begins with" } input #f-prefix name="prefix" value=(prefix); }
+            button.main { "Filter" } " " a.button href=(link("/batches", &[])) { "Reset" }
+        }
+        @if !items.is_empty() {
+            table.cards.jobs {
+                thead {
+                    tr {
+                        th scope="col" { "Batch" } th scope="col" { "State" } th scope="col" { "Progress" }
+                        @for title in ["Open", "Completed", "Dead letters", "Cancelled"] { th.n scope="col" { (title) } }
+                        th scope="col" { "Changed" } th scope="col" { "Last jobs" }
+                    }
+                }
+                tbody { @for batch in &items { (row(batch, now_ms)) } }
+            }
+        } @else if cursor.is_none() {
+            section {
+                h2 { @if from.is_some() { "No more batches" } @else if prefix.is_empty() { "No batches" } @else { "No batch matches" } }
+                p.dim { "A batch without waiting or running jobs is forgotten after 12 hours." }
+            }
+        }
+        @if let Some(cursor) = &cursor {
+            nav.row.more aria-label="More batches" {
+                @if items.len() < PAGE { span { "The search has stopped before the end." } " " }
+                a.button href=(link("/batches", &[("prefix", prefix), ("cursor", cursor)])) {
+                    @if items.len() < PAGE { "Search further" } @else { "Show more" }
+                }
+            }
+        }
+    };
+    Ok(Frame { title: "Batches", place: "/batches", ..Frame::default() }.around(&visit, &content))
+}
+
+fn row(batch: &BatchSeen, now_ms: u64) -> Markup {
+    let name = &batch.name;
+    html! {
+        tr {
+            th.long scope="row" { a href=(link("/batch", &[("name", name)])) { (name) } }
+            td { (state(batch)) }
+            td.when { span.slots { (bar(batch)) } (percent(batch)) " %" }
+            @for ((tab, words, _), count) in TABS.into_iter().zip(numbers(batch)) {
+                td.n.zero[count == 0].bad[count > 0 && tab == "dead"] data-label=(words) { (number(count)) }
+            }
+            td.when.dim { @if let Some(at_ms) = batch.changed_ms { (from_now(at_ms.min(now_ms), now_ms)) } }
+            td data-label="then" {
+                @if !batch.last_jobs.is_empty() { span.cut { (last_jobs(batch, LAST_JOBS_LISTED)) } }
+            }
+        }
+    }
+}
+
+/// The numbers of members, in the order of [`TABS`].
+fn numbers(batch: &BatchSeen) -> [u64; 4] {
+    [batch.open, batch.completed, batch.dead, batch.cancelled]
+}
+
+fn members(batch: &BatchSeen) -> u64 {
+    numbers(batch).iter().sum()
+}
+
+/// The share of members that have ended. It is 100 only if none is open.
+fn percent(batch: &BatchSeen) -> u64 {
+    ((members(batch) - batch.open) * 100).checked_div(members(batch)).unwrap_or(100)
+}
+
+fn bar(batch: &BatchSeen) -> Markup {
+    html! { progress value=(percent(batch)) max="100" aria-label="Members that have ended" {} }
+}
+
+fn state(batch: &BatchSeen) -> Markup {
+    match batch.state {
+        BatchState::Open => html! { span.state.ready { "open" } },
+        BatchState::GivenUp => html! { span.state.cancelled { "given up" } },
+        BatchState::Ended => html! { span.state.completed { "ended" } },
+    }
+}
+
+fn last_jobs(batch: &BatchSeen, most: usize) -> Markup {
+    html! {
+        @for (place, job) in batch.last_jobs.iter().take(most).enumerate() {
+            @if place > 0 { ", " }
+            (linked_job(&job.queue, &job.id))
+        }
+        @if batch.last_jobs.len() > most || batch.last_jobs.len() == LAST_JOBS_SHOWN { ", …" }
+    }
+}
+
+pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
+    let (opened, caller) = (visit.store()?, visit.caller());
+    let name =
+        visit.query.text("name").ok_or_else(|| Problem::wrong("name: expected that of a batch, got none"))?;
+    let now_ms = opened.view.look().await?.counts.now_ms;
+    // The jobs of a forgotten batch link here too, and may still be found.
+    let mut batch = Reach::new(&*opened.store, caller.batches().as_ref()).look(name).await?;
+    let has_last_job = batch.as_ref().is_some_and(|batch| !batch.last_jobs.is_empty());
+    batch.iter_mut().for_each(|batch| hide(batch, caller));
+    let reloads = batch.as_ref().is_some_and(|batch| batch.open > 0 || batch.state == BatchState::Open);
+    let chosen = visit.query.text("jobs").unwrap_or(match &batch {
+        Some(batch) if batch.open > 0 => "open",
+        Some(batch) if batch.dead > 0 => "dead",
+        _ => "completed",
+    });
+    let found = jobs_of(&visit, name, chosen, reloads).await?;
+    let content = html! {
+        div.job {
+            div {
+                @if reloads {
+                    p.as-of {
+                        span { span #live-word { "As of" } " " span #as-of { (exact_time(now_ms * 1_000)) } }
+                        button #live-pause type="button" hidden { "Pause updates" }
+                    }
+                }
+                h1 { span.dim { "Batch" } " " code { (name) } }
+                @match &batch {
+                    Some(batch) => (progress(batch, has_last_job)),
+                    None => p { "There is no such batch now. A batch without waiting or running jobs is forgotten after 12 hours." },
+                }
+            }
+        }
+        section #members {
+            h2 { "Its jobs" }
+            nav.tabs aria-label="State" {
+                @for (place, (tab, words, _)) in TABS.into_iter().enumerate() {
+                    a href=(link("/batch", &[("name", name), ("jobs", tab)])) aria-current=[(tab == chosen).then_some("true")] {
+                        (words) @if let Some(batch) = &batch { " " (number(numbers(batch)[place])) }
+                    }
+                }
+            }
+            @if !found.items.is_empty() { (plain(caller, &found.items, now_ms)) }
+            @if let Some(cursor) = &found.cursor {
+                nav.row.more aria-label="More jobs" {
+                    @if found.is_cut_short { (searched(&found, now_ms)) " " }
+                    a.button href=(link("/batch", &[("name", name), ("jobs", chosen), ("cursor", cursor)])) {
+                        @if found.is_cut_short { "Search further" } @else { "Show more" }
+                    }
+                }
+            } @else if found.items.is_empty() {
+                p.dim { "None found." @if chosen != "open" { " " (RETENTION) } }
+            }
+        }
+    };
+    let title = format!("Batch {name}");
+    Ok(Frame { title: &title, place: "/batches", reloads, ..Frame::default() }.around(&visit, &content))
+}
+
+fn progress(batch: &BatchSeen, has_last_job: bool) -> Markup {
+    html! {
+        p #state {
+            (state(batch)) ": "
+            @match batch.state {
+                BatchState::Ended => "its last job has started, and the numbers are final.",
+                BatchState::GivenUp => "its last job was cancelled or deleted. A new last job opens it again.",
+                BatchState::Open if !has_last_job => "it has no last job. It ends when one is enqueued and starts.",
+                BatchState::Open if batch.open > 0 => "its last job starts when all members have ended.",
+                BatchState::Open => "all members have ended, and its last job has not started yet.",
+            }
+        }
+        @if !batch.last_jobs.is_empty() {
+            p #last-jobs { @if batch.last_jobs.len() == 1 { "Last job: " } @else { "Last jobs: " } (last_jobs(batch, LAST_JOBS_SHOWN)) }
+        }
+        section.progress #progress {
+            (bar(batch))
+            p {
+                b { (percent(batch)) " %" } " ended: " (number(members(batch) - batch.open)) " of " (jobs(members(batch)))
+                @if batch.dead > 0 { ", " span.bad { (number(batch.dead)) " dead" } }
+            }
+        }
+    }
+}
+
+/// The members and last jobs of batches with this name, as far as a search finds them.
+async fn jobs_of(visit: &Visit, name: &str, tab: &str, is_live: bool) -> Result<FoundJobs, Problem> {
+    let wrong = || Problem::wrong(format!("jobs: expected open, completed, dead or cancelled, got {tab:?}"));
+    let (.., states) = TABS.into_iter().find(|(known, ..)| *known == tab).ok_or_else(wrong)?;
+    let query = ListQuery { limit: PAGE, cursor: visit.query.parsed("cursor")?, ..ListQuery::default() };
+    let query = query.in_states(states.split(',')).map_err(Problem::wrong)?;
+    let within = if is_live { LIVE_SEARCH_FOR } else { SEARCH_FOR };
+    let batch = Reach::new(&*visit.store()?.store, visit.caller().batches().as_ref()).stored(name);
+    let wanted = Wanted { batch: Some(batch), keeps_payloads: false, within, ..Wanted::default() };
+    found(&visit.dashboard.api, visit.caller(), query, &wanted).await
+}

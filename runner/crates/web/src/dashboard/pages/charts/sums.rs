@@ -1,0 +1,88 @@
+//! Sums the counts of runs for a window of time: by bar, and by kind.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hourhand_store::KindMinute;
+use hourhand_store::records::minutes::OTHERS;
+use hourhand_store::store_view::LastHour;
+
+use crate::dashboard::parts::charts::Bar;
+use hourhand_admin::observe::run_history::{RunHistory, STEP, outcomes, steps};
+
+/// Kinds in the table, and in the filter.
+const KINDS_MAX: usize = 1_000;
+
+/// The gaps of bars.
+pub(super) const NO_DATA: &str = "no data";
+pub(super) const AMONG_OTHERS: &str = "not counted by kind";
+
+/// Minutes since 1970, cut into bars.
+#[derive(Clone, Copy)]
+pub(super) struct Window {
+    pub(super) from: u64,
+    pub(super) until: u64,
+    /// Minutes of a bar: 1, or a multiple of [`STEP`].
+    pub(super) bar: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Sums {
+    pub(super) bars: Vec<Bar>,
+    pub(super) by_kind: BTreeMap<String, KindMinute>,
+    /// The kinds that ran, also those that the filter leaves out.
+    pub(super) kinds: BTreeSet<String>,
+}
+
+impl Sums {
+    /// `only` has the kinds to sum, if not all.
+    pub(super) fn new(
+        window: Window,
+        hour: &LastHour,
+        history: &RunHistory,
+        only: Option<&BTreeSet<String>>,
+    ) -> Self {
+        let mut sums = Self::default();
+        let mut recent = steps(&hour.counts);
+        let first = history.first().into_iter().chain(recent.keys().next().copied()).min();
+        // The store itself has the last hour, so an empty minute there is a zero.
+        let known_from = first.unwrap_or(u64::MAX).min(hour.minute.saturating_sub(59));
+        for minute in (window.from..window.until).step_by(window.bar as usize) {
+            let gap = (minute < known_from).then_some(NO_DATA);
+            let mut bar = Bar { counts: KindMinute::new(minute, "", ""), gap, link: None };
+            if window.bar == 1 {
+                let kinds: Vec<_> = hour.counts.iter().filter(|it| it.minute == minute).cloned().collect();
+                sums.add(&mut bar, &kinds, only);
+            } else {
+                // A later step is from before the store's clock was set back.
+                for step in (minute..(minute + window.bar).min(hour.minute + 1)).step_by(STEP as usize) {
+                    let (stored, recent) = (history.step(step), recent.remove(&step).unwrap_or_default());
+                    let kinds = if outcomes(&stored) > outcomes(&recent) { stored } else { recent };
+                    sums.add(&mut bar, &kinds, only);
+                }
+            }
+            sums.bars.push(bar);
+        }
+        sums
+    }
+
+    /// Adds the counts of one minute or step.
+    fn add(&mut self, bar: &mut Bar, kinds: &[KindMinute], only: Option<&BTreeSet<String>>) {
+        let mut found = BTreeSet::new();
+        for counts in kinds {
+            let kind = counts.kind.as_str();
+            if kind != OTHERS && self.kinds.len() < KINDS_MAX && !self.kinds.contains(kind) {
+                self.kinds.insert(kind.to_owned());
+            }
+            if only.is_some_and(|only| !only.contains(kind)) {
+                continue;
+            }
+            found.insert(kind);
+            bar.counts.add(counts);
+            let has_row = self.by_kind.len() < KINDS_MAX || self.by_kind.contains_key(kind);
+            self.by_kind.entry(if has_row { kind } else { OTHERS }.to_owned()).or_default().add(counts);
+        }
+        if only.is_some_and(|only| found.len() < only.len()) && kinds.iter().any(|it| it.kind == OTHERS) {
+            bar.gap = Some(AMONG_OTHERS);
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Handlers: what serves each kind, what that may do, how its versions fare, and what doesn't load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::State;
+use hourhand_handlers::which_serves::Source;
+use hourhand_handlers::{HandlerStatus, Snapshot, Status, Trial};
+use hourhand_store::KindMinute;
+use hourhand_store::store_view::LastHour;
+use maud::{Markup, html};
+
+use crate::api::Problem;
+use crate::api::call::Answer;
+use crate::dashboard::outlook::broken_modules;
+use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::text::{counted, from_now, link, number, size};
+use crate::dashboard::visit::Visit;
+use hourhand_admin::fleet::differences::{Sides, by_kind, some};
+use hourhand_admin::fleet::report::{LiveRunner, live};
+use hourhand_admin::json::grants_out::in_short;
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::operate::canaries::{self, CanaryOut};
+use hourhand_admin::operate::releases::list;
+
+mod versions;
+
+pub(crate) use versions::act;
+
+pub(crate) const QUERY: &[&str] = &["decided"];
+
+/// Kinds on the page.
+const KINDS_MAX: usize = 500;
+
+/// Runs and failures of one version of a kind.
+type Runs<'a> = BTreeMap<&'a str, (u64, u64)>;
+
+pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+    if visit.caller().queues.is_some() {
+        return Err(Problem::forbidden("this page is about all queues, and the token is bound to some"));
+    }
+    let (verdict, seen) = visit.store()?.verdicts.read().await?;
+    let (seen, now_ms) = (&seen, seen.counts.now_ms);
+    let own = visit.dashboard.api.status.handlers();
+    let live = live(&seen.sessions, &seen.reports, now_ms);
+    let kinds = by_kind(&live);
+    let runs = runs(&verdict.hour);
+    let store = &*visit.store()?.store;
+    let canaries = canaries::all(store).await?;
+    let is_open = |canary: &&CanaryOut| match canary.state {
+        State::Running | State::Shadow => true,
+        State::Aborted => canary.runners_with_it > 0,
+        State::Promoted => false,
+    };
+    let (open, decided): (Vec<_>, Vec<_>) = canaries.iter().partition(is_open);
+    let (idle, releases) = (idle(&live, &canaries), releases(&live));
+    // Without a readable list, the rest of the page is still of use.
+    let listing = if releases.is_empty() { None } else { list::all(store).await.ok() };
+    let broken = broken_modules(seen);
+    let serves = |runner: &str, kind: &str| {
+        live.iter()
+            .any(|it| it.info.name == runner && it.info.kinds.iter().any(|served| served.as_str() == kind))
+    };
+    let notes: Vec<&HandlerStatus> = files(own.as_deref()).filter(|file| !file.notes.is_empty()).collect();
+    let more = kinds.len().saturating_sub(KINDS_MAX);
+    let content = html! {
+        h1 { "Handlers" }
+        @if let Some(canary) = canaries.iter().find(|canary| visit.query.text("decided") == Some(canary.kind.as_str())) {
+            p.said role="status" { (versions::decided(canary)) }
+        }
+        @for (release, runners) in &releases {
+            p { "Release " b { (release) } " serves on " (some_or_all(runners, live.len())) "." }
+        }
+        @if let Some(listing) = &listing { (versions::release(&visit, listing)) }
+        @if !verdict.differences.is_empty() {
+            section #differences {
+                h2 { "Differences" }
+                ul.problems { @for difference in &verdict.differences { li { span { (difference.message) } } } }
+            }
+        }
+        @if !broken.is_empty() {
+            section #broken {
+                h2 { "Not loaded" }
+                ul.problems {
+                    @for ((kind, error), runners) in &broken {
+                        li {
+                            div {
+                                b { (kind) } " on " (runners.join(", "))
+                                @if runners.iter().all(|runner| serves(runner, kind)) { ": another version serves this kind" }
+                                pre.box { (full_error(own.as_deref(), kind).map_or(*error, String::as_str)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+        @if !open.is_empty() || !idle.is_empty() {
+            section #canaries {
+                h2 { "Canaries" }
+                ul.canaries {
+                    @for canary in open { (versions::canary(&visit, canary, now_ms)) }
+                    @for (module, candidate) in &idle {
+                        li {
+                            h3 { (module) ": not started" }
+                            p.dim {
+                                "Candidate " code { (candidate) } " runs no jobs. To give it some: "
+                                code { "hourhand handler canary " (module) " --percent 10" }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+        section #handlers {
+            h2 { "Serving" }
+            @if kinds.is_empty() {
+                p.dim { "None. A runner serves each module in its handlers directory, or in the current release." }
+            } @else {
+                table.cards {
+                    thead {
+                        tr {
+                            th scope="col" { "Kind" } th scope="col" { "Version" }
+                            th scope="col" { "Runs in the last hour" } th scope="col" { "Limits" }
+                            th scope="col" { "May reach" } th scope="col" { "Runners" }
+                        }
+                    }
+                    tbody {
+                        @for (kind, sides) in kinds.iter().take(KINDS_MAX) {
+                            @let file = files(own.as_deref()).find(|file| file.kind == kind.as_str() && file.status == Status::Active);
+                            (row(kind, file, runs.get(kind.as_str()), (sides, &live), now_ms))
+                        }
+                    }
+                }
+                @if more > 0 { p.dim { "And " (more) " more." } }
+                p.dim.more { "A version is the hash of the module, “+”, and the hash of its manifest. “+none” means no manifest." }
+            }
+        }
+        @if !decided.is_empty() {
+            section #earlier {
+                h2 { "Earlier canaries" }
+                ul.canaries { @for canary in decided { (versions::canary(&visit, canary, now_ms)) } }
+            }
+        }
+        @if !notes.is_empty() {
+            section #notes {
+                h2 { "Notes" }
+                ul.problems { @for file in notes { @for note in &file.notes { li { span { b { (file.kind) } ": " (note) } } } } }
+            }
+        }
+    };
+    Ok(Frame { title: "Handlers", place: "/handlers", ..Frame::default() }.around(&visit, &content))
+}
+
+/// The candidates of live runners that no canary is about, by module.
+fn idle(live: &[LiveRunner], canaries: &[CanaryOut]) -> BTreeSet<(String, String)> {
+    let trials = live.iter().flat_map(|runner| &runner.report).flat_map(|report| &report.trials);
+    let is_idle = |trial: &&Trial| !canaries.iter().any(|canary| canary.is_about(trial));
+    trials.filter(is_idle).map(|trial| (trial.module.clone(), trial.versions.candidate_name())).collect()
+}
+
+fn files(own: Option<&Snapshot>) -> impl Iterator<Item = &HandlerStatus> {
+    own.into_iter().flat_map(|snapshot| snapshot.files.iter())
+}
+
+/// The whole error of a module of this runner: heartbeats have its first line.
+fn full_error<'a>(own: Option<&'a Snapshot>, kind: &str) -> Option<&'a String> {
+    files(own).find(|file| file.kind == kind && file.error.is_some())?.error.as_ref()
+}
+
+/// What ran of each kind, by version.
+fn runs(hour: &LastHour) -> BTreeMap<&str, Runs<'_>> {
+    let mut runs: BTreeMap<&str, Runs<'_>> = BTreeMap::new();
+    for counts in hour.counts.iter().filter(|counts| counts.runs() > 0) {
+        let (all, failed) = runs.entry(&counts.kind).or_default().entry(&counts.handler).or_default();
+        *all += KindMinute::runs(counts);
+        *failed += counts.failed();
+    }
+    runs
+}
+
+/// The runners that serve each release.
+fn releases(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
+    let mut releases: BTreeMap<u64, Vec<&String>> = BTreeMap::new();
+    for LiveRunner { info, report, .. } in live {
+        if let Some(number) = report.as_ref().and_then(|report| report.release.as_ref()?.serves) {
+            releases.entry(number).or_default().push(&info.name);
+        }
+    }
+    releases
+}
+
+fn some_or_all(runners: &[&String], live: usize) -> String {
+    if live > 1 && runners.len() == live { format!("all {live}") } else { some(runners) }
+}
+
+fn row(
+    kind: &Name,
+    file: Option<&HandlerStatus>,
+    runs: Option<&Runs<'_>>,
+    (sides, live): (&Sides, &[LiveRunner]),
+    now_ms: u64,
+) -> Markup {
+    let mut runners: Vec<&String> = sides.values().flatten().collect();
+    runners.sort();
+    let own = file.and_then(|file| Some((file.version.as_ref()?.full_name(), file.since_ms)));
+    let is_pinned = |version: &str| {
+        let mut all = live.iter().filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
+        all.any(|serving| serving.version == version && serving.source == Source::Pin)
+    };
+    html! {
+        tr id=(format!("handler-{kind}")) {
+            th scope="row" { a.name href=(link("/jobs", &[("kind", kind.as_str())])) { (kind) } }
+            td {
+                @for (version, runners) in sides {
+                    div {
+                        code { (version) }
+                        @if let Some((_, since_ms)) = own.as_ref().filter(|(own, _)| own == version) {
+                            " " span.dim { "loaded " (from_now(now_ms.min(*since_ms), now_ms)) }
+                        }
+                        @if is_pinned(version) { " " span.late { "pinned" } }
+                        @if sides.len() > 1 { " on " (some(runners)) }
+                    }
+                }
+            }
+            td data-label="last hour" {
+                @if let Some(runs) = runs {
+                    ul {
+                        @for (version, (all, failed)) in runs {
+                            li {
+                                (counted(*all, "run")) ", "
+                                span.(if *failed > 0 { "bad" } else { "dim" }) { (number(*failed)) " failed" } " "
+                                @if runs.len() > 1 { code.dim { (version) } }
+                            }
+                        }
+                    }
+                } @else {
+                    span.dim { "none" }
+                }
+            }
+            td data-label="limits" { @if let Some(file) = file { (limits(file)) } }
+            td.long data-label="may reach" {
+                @if let Some(file) = file {
+                    @let grants = in_short(&file.grants);
+                    @if grants.is_empty() { "nothing" } @else { (grants) }
+                }
+            }
+            td data-label="runners" { (some_or_all(&runners, live.len())) }
+        }
+    }
+}
+
+fn limits(file: &HandlerStatus) -> String {
+    let timeout = span(Duration::from_millis(file.limits.timeout_ms));
+    let mut limits = vec![timeout, size(file.limits.memory_bytes)];
+    limits.extend(file.concurrency.map(|most| format!("{most} at once")));
+    limits.join(", ")
+}

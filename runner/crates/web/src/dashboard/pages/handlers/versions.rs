@@ -1,0 +1,200 @@
+//! Canaries and releases: how a new version does, and the buttons that decide which version serves.
+
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::State;
+use maud::{Markup, html};
+
+use crate::api::Problem;
+use crate::api::access::tokens::Role;
+use crate::api::call::Answer;
+use crate::api::routes::canaries::{decide, may_decide};
+use crate::dashboard::parts::frame::note;
+use crate::dashboard::parts::text::{counted, link, number, time};
+use crate::dashboard::visit::{Visit, lead_to};
+use hourhand_admin::operate::canaries::{CanaryOut, Decision};
+use hourhand_admin::operate::releases::list::Listing;
+use hourhand_admin::operate::releases::roll_back;
+
+/// The last decisions about a canary.
+const EVENTS_SHOWN: usize = 5;
+
+/// Decides about a canary, or rolls a release back.
+pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+    let (opened, caller) = (visit.store()?, visit.caller());
+    let (store, field) = (&*opened.store, |name| visit.field(name).unwrap_or_default());
+    let decision = match field("action") {
+        "promote" => Some(Decision::Promote),
+        "abort" => Some(Decision::Abort),
+        "restart" => Some(Decision::Restart),
+        "rollback" => None,
+        _ => return Err(Problem::wrong("expected the action promote, abort, restart or rollback")),
+    };
+    let notes = if let Some(decision) = decision {
+        let kind = field("kind").parse::<Name>().map_err(|error| Problem::wrong(error.to_string()))?;
+        decide(store, caller, &kind, &decision, field("mark")).await?
+    } else {
+        caller.check_role(Role::Deploy)?;
+        let from =
+            field("release").parse().map_err(|_| Problem::wrong("expected the number of a release"))?;
+        tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
+        roll_back(store, from, &caller.source(), &visit.dashboard.api.deploy).await?
+    };
+    opened.view.forget().await;
+    if notes.is_empty() {
+        return Ok(lead_to(&link("/handlers", &[("decided", field("kind"))])));
+    }
+    Ok(note(&visit, "Done, with notes about some runners", &notes.join("; ")))
+}
+
+/// The confirmation of a decision.
+pub(super) fn decided(canary: &CanaryOut) -> String {
+    let (name, versions) = (canary.name(), &canary.versions);
+    match canary.state {
+        State::Promoted => format!("{name} is promoted: {} runs all jobs.", versions.candidate_name()),
+        State::Aborted => format!("{name} is aborted: {} runs all jobs.", versions.stable_name()),
+        State::Running | State::Shadow => format!("The canary of {name} is under way."),
+    }
+}
+
+/// The current release, and the way back from it.
+pub(super) fn release(visit: &Visit, listing: &Listing) -> Markup {
+    let Some(current) = listing.releases.first() else { return html! {} };
+    let result = |to| match current.modules.iter().any(|module| module.candidate.is_some()) {
+        true => "All candidates end. The stable versions go on serving.".to_owned(),
+        false => format!("All runners go back to the versions and schedules of release {to}. Pins stay."),
+    };
+    html! {
+        p.dim { "Release " (current.number) " is the " (current.what) " by " (current.by) "." }
+        @if let Some(to) = listing.rollback_to {
+            @if visit.caller().may(Role::Deploy) {
+                form.more method="post" action=(link("/handlers", &[])) {
+                    (visit.form_key())
+                    input type="hidden" name="release" value=(current.number);
+                    (asking("rollback", "rollback", "Roll back", &format!("release {}", current.number), &result(to)))
+                }
+            } @else {
+                p.dim { "To go back to release " (to) ", use a token with the role deploy, or " code { "hourhand deploy rollback" } "." }
+            }
+        }
+    }
+}
+
+/// How a new version does, with the last decisions about it.
+pub(super) fn canary(visit: &Visit, canary: &CanaryOut, now_ms: u64) -> Markup {
+    let CanaryOut { versions, state, percent, step, steps, runners_with_it, runners, .. } = canary;
+    let (candidate, stable) = (versions.candidate_name(), versions.stable_name());
+    html! {
+        li id=(format!("canary-{}", canary.kind)) {
+            h3 {
+                (canary.name()) ": "
+                @match state {
+                    State::Running => { (percent) " % of the jobs" @if *steps > 1 { ", step " (step) " of " (steps) } }
+                    State::Shadow => "shadow",
+                    State::Aborted => span.late { "aborted" },
+                    State::Promoted => "promoted",
+                }
+            }
+            @if *state == State::Running { progress max="100" value=(percent) aria-label="Share of the candidate" {} }
+            p.dim {
+                "Since " (time(canary.since_ms, now_ms)) ". Candidate " code { (candidate) } " beside " code { (stable) }
+                ", on " (runners_with_it) " of " (counted(*runners as u64, "runner")) "."
+            }
+            @if let Some(shadow) = canary.shadow_line() { p { (shadow) } }
+            @if *state == State::Running || canary.runs.iter().any(|runs| runs.runs > 0) { (compared(canary)) }
+            ul.dim {
+                @for event in canary.events.iter().rev().take(EVENTS_SHOWN) {
+                    li { (time(event.at_ms, now_ms)) " " (event.event) " at " (event.percent) " %: " (event.why) }
+                }
+            }
+            (buttons(visit, canary))
+        }
+    }
+}
+
+/// The first attempts of both versions in this step.
+fn compared(canary: &CanaryOut) -> Markup {
+    let columns = ["Failed", "Slow", "Much memory", "Snoozed", "Unfinished"];
+    html! {
+        table.cards {
+            thead { tr { th scope="col" { "Version" } th.n scope="col" { "Runs" } @for name in columns { th.n scope="col" { (name) } } } }
+            tbody {
+                @for runs in &canary.runs {
+                    tr {
+                        th scope="row" { @if runs.is_candidate { "Candidate" } @else { "Stable" } }
+                        td.n data-label=(if runs.runs == 1 { "run" } else { "runs" }) { (number(runs.runs)) }
+                        @for (name, count) in columns.iter().zip([runs.failed, runs.slow, runs.fat, runs.snoozed, runs.unfinished]) {
+                            td.n.zero[count == 0 && *name != "Failed"] data-label=(name.to_lowercase()) {
+                                (number(count))
+                                // The versions have different shares, so only rates compare.
+                                @if *name == "Failed" && count > 0 {
+                                    " (" (format!("{:.1}", count as f64 * 100.0 / runs.runs.max(count) as f64)) " %)"
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// What can be decided now: as a button, or as a command if the token may not do it.
+fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
+    let CanaryOut { kind, mark, versions, .. } = canary;
+    let (candidate, stable) = (versions.candidate_name(), versions.stable_name());
+    let promote = format!("{candidate} becomes the stable version, and runs all jobs.");
+    let restart = format!(
+        "What was decided about {candidate} is forgotten. If its manifest has a ramp, that begins again."
+    );
+    let promote = (Decision::Promote, "promote", "Promote", promote);
+    let restart = (Decision::Restart, "restart", "Restart", restart);
+    let abort = |label| (Decision::Abort, "abort", label, format!("{stable} runs all jobs again."));
+    let offered = match (canary.state, canary.runners_with_it > 0) {
+        (State::Running | State::Shadow, true) => vec![promote, abort("Abort"), restart],
+        (State::Running | State::Shadow, false) => vec![abort("Abort")],
+        (State::Aborted, true) => vec![restart],
+        (State::Promoted, _) if canary.can_withdraw => vec![abort("Roll back")],
+        (State::Promoted, true) => {
+            return html! { p.dim { "To go back: " code { "hourhand handler rollback " (kind) } } };
+        }
+        (State::Aborted | State::Promoted, false) => Vec::new(),
+    };
+    let (own, others): (Vec<_>, Vec<_>) =
+        offered.into_iter().partition(|(decision, ..)| may_decide(visit.caller(), decision, mark));
+    html! {
+        @if !own.is_empty() {
+            form.row method="post" action=(link("/handlers", &[])) {
+                (visit.form_key())
+                input type="hidden" name="kind" value=(kind);
+                input type="hidden" name="mark" value=(mark);
+                @for (_, action, label, result) in &own {
+                    (asking(&format!("{action}-{kind}"), action, label, kind.as_str(), result))
+                }
+            }
+        }
+        @if !others.is_empty() {
+            p.dim {
+                "With a token of the role deploy, or in a shell: "
+                @for (place, (_, action, ..)) in others.iter().enumerate() {
+                    @if place == 0 { code { "hourhand handler canary " (kind) " " (action) } } @else { " or " code { (action) } }
+                }
+            }
+        }
+    }
+}
+
+/// A button that names the result of its action, and asks first.
+fn asking(id: &str, action: &str, label: &str, subject: &str, result: &str) -> Markup {
+    let title = format!("title-{id}");
+    html! {
+        button type="button" popovertarget=(id) { (label) "…" }
+        div id=(id) popover role="dialog" aria-labelledby=(title) {
+            h2 id=(title) { (label) " " (subject) "?" }
+            p { (result) }
+            p.row {
+                button.main name="action" value=(action) { (label) } " "
+                button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { "Close" }
+            }
+        }
+    }
+}

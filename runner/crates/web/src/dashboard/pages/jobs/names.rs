@@ -1,0 +1,99 @@
+//! The kinds and queues that a viewer may filter by: as suggestions, and as offers for a part of a name.
+
+use std::collections::BTreeSet;
+
+use hourhand_core::names::Name;
+use hourhand_store::Counts;
+use maud::{Markup, html};
+
+use crate::api::access::tokens::Caller;
+use crate::api::query::Query;
+use crate::dashboard::parts::text::link;
+
+/// Most suggestions for a field.
+const SUGGESTED_MAX: usize = 200;
+/// Most names that are offered for a part of a name.
+const OFFERED_MAX: usize = 20;
+
+/// The parameters without spaces around names and around the text.
+pub(crate) fn trimmed(query: &Query) -> Query {
+    query.with(&["kind", "queue", "q"].map(|name| (name, query.text(name).unwrap_or_default().trim())))
+}
+
+/// The fields for kind and queue.
+pub(crate) struct Names<'a> {
+    given: &'a Query,
+    fields: [Field<'a>; 2],
+}
+
+struct Field<'a> {
+    parameter: &'static str,
+    known: BTreeSet<&'a str>,
+    /// The known names that have all typed words. Empty if a known name was typed.
+    offered: Vec<&'a str>,
+    can_list: bool,
+}
+
+impl<'a> Field<'a> {
+    fn new(
+        parameter: &'static str,
+        given: &Query,
+        known: impl Iterator<Item = &'a Name>,
+        is_allowed: impl Fn(&Name) -> bool,
+    ) -> Self {
+        let known: BTreeSet<&str> = known.filter(|name| is_allowed(name)).map(Name::as_str).collect();
+        let Some(typed) = given.text(parameter).filter(|typed| !known.contains(typed)) else {
+            return Self { parameter, known, offered: Vec::new(), can_list: true };
+        };
+        let words = typed.to_lowercase();
+        let fits = |name: &&str| words.split_whitespace().all(|word| name.to_lowercase().contains(word));
+        let offered: Vec<&str> = known.iter().copied().filter(fits).take(OFFERED_MAX + 1).collect();
+        // Counts may lack a name. One outside the token's bounds is rejected, unless it is a part of one inside.
+        let can_list = typed.parse().is_ok_and(|name| is_allowed(&name) || offered.is_empty());
+        Self { parameter, known, offered, can_list }
+    }
+}
+
+impl<'a> Names<'a> {
+    pub(crate) fn new(caller: &Caller, counts: &'a Counts, given: &'a Query) -> Self {
+        let is_own = |queue: &Name| caller.check_queue(queue).is_ok();
+        let own = || counts.queues.iter().filter(|counts| is_own(&counts.queue));
+        let kinds = own().flat_map(|counts| &counts.kinds);
+        let fields = [
+            Field::new("kind", given, kinds, |kind| caller.check_kind(kind).is_ok()),
+            Field::new("queue", given, own().map(|counts| &counts.queue), is_own),
+        ];
+        Self { given, fields }
+    }
+
+    /// Whether the store can be asked for what was typed.
+    pub(crate) fn can_list(&self) -> bool {
+        self.fields.iter().all(|field| field.can_list)
+    }
+
+    /// The lists `kind-names` and `queue-names`, for the inputs.
+    pub(crate) fn suggestions(&self) -> Markup {
+        html! {
+            @for field in &self.fields {
+                datalist id={ (field.parameter) "-names" } {
+                    @for name in field.known.iter().take(SUGGESTED_MAX) { option value=(name) {} }
+                }
+            }
+        }
+    }
+
+    /// Links to the page with this path, for each name of which a part was typed.
+    pub(crate) fn offers(&self, path: &str) -> Markup {
+        html! {
+            @for Field { parameter, offered, .. } in self.fields.iter().filter(|field| !field.offered.is_empty()) {
+                p.row.more {
+                    span { "Did you mean the " (parameter) }
+                    @for name in offered.iter().take(OFFERED_MAX) {
+                        " " a.button href=(link(path, &self.given.with(&[(parameter, name)]).pairs())) { (name) }
+                    }
+                    @if offered.len() > OFFERED_MAX { " " span.dim { "and others: type more of the name" } }
+                }
+            }
+        }
+    }
+}

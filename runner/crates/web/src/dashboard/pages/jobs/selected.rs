@@ -1,0 +1,110 @@
+//! Changes the jobs that are selected in a list.
+
+use hourhand_core::job::State;
+use hourhand_store::{Change, JobRef, Verdict};
+use maud::{Markup, html};
+
+use super::List;
+use crate::api::{OpenedStore, Problem};
+use crate::dashboard::form::Mark;
+use crate::dashboard::visit::Visit;
+use hourhand_admin::operate::bulk::order::{Listed, change_step, steps};
+use hourhand_admin::operate::bulk::{Action, is_superseded, superseded_text};
+
+/// The buttons for the selected jobs, beside the links for all jobs of the filter.
+pub(super) fn buttons(list: &List, for_all: &Markup) -> Markup {
+    html! {
+        button name="action" value="none" hidden { "Nothing" }
+        div.actions {
+            label.row { input type="checkbox" data-all hidden; " " span data-picked { "Selected jobs:" } }
+            @if !list.is_of_retries() { button name="action" value="retry" { "Retry" } }
+            button name="action" value="run-now" { "Run now" }
+            button name="action" value="cancel" { "Cancel" }
+            button.bad type="button" popovertarget="ask-delete" { "Delete…" }
+            (for_all)
+        }
+        div #ask-delete popover role="dialog" aria-labelledby="ask-delete-title" {
+            h2 #ask-delete-title { "Delete the selected jobs?" }
+            p { "Their payloads, results and logs are deleted too. This can’t be undone." }
+            p.row {
+                button.bad name="action" value="delete" { "Delete" } " "
+                button type="button" popovertarget="ask-delete" popovertargetaction="hide" autofocus { "Keep them" }
+            }
+        }
+    }
+}
+
+/// Changes the jobs of the form, and returns what became of them.
+pub(super) async fn change(visit: &Visit, action: Action) -> Result<String, Problem> {
+    let change = action.change(visit.dashboard.api.retention.finished);
+    let chosen = visit.fields("job").map(|place| {
+        let (queue, id) = place.split_once('/').unwrap_or((place, ""));
+        visit.job_of(queue, id)
+    });
+    let chosen: Vec<JobRef> = chosen.collect::<Result<_, _>>()?;
+    let opened = visit.store()?;
+    let (mut finished, mut waiting, mut changed, mut due, mut gone) = (Vec::new(), Vec::new(), 0, 0, 0);
+    for job in chosen {
+        let found = opened.store.find(Some(&job.queue), &job.id).await?;
+        match found.iter().find(|view| visit.caller().reaches(&view.job.queue, &view.job.kind)) {
+            Some(view) if !visit.has_seen(&Mark::of_row(view)) => changed += 1,
+            // A new due time would put it behind the others.
+            Some(view) if action == Action::RunNow && view.state == State::Ready => due += 1,
+            Some(view) if view.state.is_finished() => finished.push(Listed::from(view)),
+            Some(view) => waiting.push(Listed::from(view)),
+            None => gone += 1,
+        }
+    }
+    // The list shows finished jobs with the newest first.
+    let mut jobs: Vec<Listed> = finished.into_iter().rev().chain(waiting).collect();
+    if jobs.is_empty() && changed + due + gone == 0 {
+        return Ok("Nothing was done: no job is selected.".to_owned());
+    }
+    jobs.sort_by_key(|job| job.turn);
+    let mut said = change_all(visit, &opened, &jobs, change, gone).await?;
+    if due > 0 {
+        said += &format!(", {due} skipped, because they are due already");
+    }
+    if changed > 0 {
+        said += &format!(", {changed} skipped, because they have changed since the page was loaded");
+    }
+    Ok(said)
+}
+
+/// Changes jobs, and says what became of them, and of `gone` others that no longer exist.
+async fn change_all(
+    visit: &Visit,
+    opened: &OpenedStore,
+    jobs: &[Listed],
+    change: Change,
+    mut gone: u64,
+) -> Result<String, Problem> {
+    let (mut done, mut asked, mut unfit, mut superseded) = (0, 0, 0, 0);
+    let mut last_ms = 0;
+    for some in steps(jobs, change) {
+        let verdicts =
+            change_step(&*opened.store, &some, change, &visit.caller().source(), &mut last_ms).await?;
+        for (Listed { job, .. }, verdict) in some.into_iter().zip(verdicts) {
+            superseded += u64::from(is_superseded(job, change, verdict));
+            *match verdict {
+                Verdict::Done => &mut done,
+                Verdict::Asked => &mut asked,
+                Verdict::NotFound => &mut gone,
+                Verdict::Conflict(_) => &mut unfit,
+            } += 1;
+        }
+    }
+    let what = change.done();
+    tracing::info!(token = %visit.caller().name, done, change = what, "jobs were changed over HTTP");
+    let warning = superseded_text(superseded).map(|warning| format!(" ({warning})")).unwrap_or_default();
+    let mut said = vec![format!("{done} {what}{warning}")];
+    let mut add = |count: u64, text: &str| {
+        if count > 0 {
+            said.push(format!("{count} {text}"));
+        }
+    };
+    add(asked, "are with a runner, which was asked: look again in a moment");
+    add(unfit, "skipped, because their state doesn’t allow it");
+    add(gone, "skipped, because they are gone");
+    Ok(said.join(", "))
+}

@@ -1,0 +1,116 @@
+//! The form that adds a schedule. It shows when the schedule would fire before it adds it, and never replaces one.
+
+use hourhand_core::clock;
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Origin, Record, Schedule, Spent, Wanted};
+use maud::{Markup, html};
+
+use super::schedule::{next_times, warnings};
+use super::schedules::{in_words, mark};
+use crate::api::Problem;
+use crate::api::access::tokens::Role;
+use crate::api::call::Answer;
+use crate::api::routes::schedules::{of_caller, taken};
+use crate::dashboard::parts::fields::{self, Fields, Wrong, typed};
+use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::text::link;
+use crate::dashboard::visit::{Visit, lead_to};
+use hourhand_admin::json::schedule_out::slots;
+use hourhand_admin::operate::exit::ExitCode;
+use hourhand_admin::operate::schedules;
+
+/// How many times the preview has.
+const NEXT: usize = 5;
+
+pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+    visit.caller().check_role(Role::Admin)?;
+    Ok(page(&visit, None, None).await)
+}
+
+async fn page(visit: &Visit, wrong: Option<Wrong>, preview: Option<Markup>) -> Answer {
+    let fields = Fields::new(visit, wrong);
+    let kind = fields.kind("Empty: the name of the schedule.").await;
+    let content = html! {
+        h1 { "New schedule" }
+        form.fields method="post" action=(link("/new-schedule", &[])) {
+            (visit.form_key())
+            (fields.error())
+            // Enter presses the first button of a form.
+            button.sr tabindex="-1" aria-hidden="true" {}
+            @if let Some(preview) = &preview { (preview) }
+            div.whole { (fields.input("name", "Name", "Such as nightly-report.")) }
+            (fields.input("cron", "When", "Such as 30 2 * * *, @every 10m, or one time: 2030-12-31 18:00."))
+            (fields.input("tz", "Time zone", "Of “When” and “Until”, such as Europe/Berlin. Empty: UTC."))
+            (kind)
+            (fields.input("queue", "Queue", "Empty: the name of the kind."))
+            (fields.payload())
+            (fields.select("missed", "Missed times", &["once", "skip", "all"], "After a time without runners: run the last, none or all."))
+            (fields.select("overlap", "Overlap", &["allow", "skip"], "While the job before has not ended: run both, or leave the new one out."))
+            (fields.input("jitter", "Jitter", "Start up to so much later, such as 30s. Empty: on time."))
+            (fields.input("until", "Until", "The last day or time, such as 2030-12-31. Empty: no end."))
+            p.whole { button.main[preview.is_none()] { @if preview.is_some() { "Preview again" } @else { "Preview" } } }
+        }
+    };
+    fields.answer(
+        Frame { title: "New schedule", place: "/schedules", ..Frame::default() }.around(visit, &content),
+    )
+}
+
+pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+    match preview_or_add(&visit).await {
+        Ok(answer) => Ok(answer),
+        Err(wrong) => Ok(page(&visit, Some(wrong), None).await),
+    }
+}
+
+async fn preview_or_add(visit: &Visit) -> Result<Answer, Wrong> {
+    let (name, schedule) = read(visit)?;
+    let (opened, now_ms) = (visit.store()?, clock::wall_ms());
+    let times = schedule.times().map_err(|error| Wrong::input("cron", error))?;
+    let at_fault =
+        if schedule.until_ms.is_some() && times.after(now_ms).is_some() { "until" } else { "cron" };
+    schedule.first_ms(&times, now_ms).map_err(|error| Wrong::input(at_fault, error))?;
+    let (mark, wants_it) = (mark(&name, &schedule), visit.field("action") == Some("add"));
+    if wants_it && visit.has_seen(&mark) {
+        // A form that is sent twice finds its own schedule.
+        let is_it =
+            |known: &Record| known.schedule == schedule && matches!(known.origin, Origin::Added { .. });
+        let guard = |known: &Record| if is_it(known) { Ok(()) } else { Err(taken(&name)) };
+        let added = schedules::add(&*opened.store, &name, &schedule, &visit.caller().source(), &guard).await;
+        let result = match added {
+            Err(error) if error.code == ExitCode::Conflict => return Err(Wrong::of("name", error)),
+            added => added?.result,
+        };
+        tracing::info!(token = %visit.caller().name, schedule = %name, result, "a schedule was changed over HTTP");
+        return Ok(lead_to(&link("/schedule", &[("name", name.as_str())])));
+    }
+    if !opened.store.schedules_named(std::slice::from_ref(&name)).await?.is_empty() {
+        return Err(Wrong::of("name", taken(&name)));
+    }
+    let warnings = warnings(visit, &schedule, now_ms).await;
+    let preview = html! {
+        section.preview.whole #preview {
+            @if wants_it { p.said role="status" { "The form has changed since the preview, so nothing was added yet." } }
+            h2 { (name) " would fire " (in_words(&times)) " (" (times.zone()) ")" }
+            p { "Each time it enqueues a job of the kind " b { (schedule.kind) } " in the queue " b { (schedule.queue) } "." }
+            (next_times(&slots(&times, now_ms, NEXT, schedule.until_ms, &Spent::default())))
+            (warnings)
+            (mark.field())
+            p { button.main name="action" value="add" { "Add this schedule" } }
+        }
+    };
+    Ok(page(visit, None, Some(preview)).await)
+}
+
+fn read(visit: &Visit) -> Result<(Name, Schedule), Wrong> {
+    let name =
+        Name::new(typed(visit, "name").unwrap_or_default()).map_err(|error| Wrong::input("name", error))?;
+    let mut wanted = Wanted::default();
+    for key in Wanted::KEYS {
+        wanted.part(key).into_iter().for_each(|part| *part = typed(visit, key).map(str::to_owned));
+    }
+    wanted.payload = Some(fields::payload(visit));
+    let schedule = wanted.read(&name).map_err(|wrong| Wrong::input(wrong.key, wrong.message))?;
+    fields::check_bounds(visit, &schedule.queue, &schedule.kind)?;
+    Ok((name, of_caller(visit.caller(), schedule)?))
+}

@@ -1,0 +1,206 @@
+//! The top of the overview: the verdict, as far as the viewer may see it.
+
+use hourhand_store::QueueCounts;
+use maud::{Markup, html};
+
+use crate::api::access::tokens::Caller;
+use crate::dashboard::parts::text::{link, number};
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::observe::verdict::{Problem, State, Verdict};
+
+/// Problems that are always in view, and those behind "more".
+const OPEN_MAX: usize = 8;
+const PROBLEMS_MAX: usize = 100;
+
+const ON_TIME: &str = "All on time";
+
+/// The problems of one viewer, the worst first.
+pub(crate) struct Problems<'a> {
+    all: Vec<&'a Problem>,
+    caller: &'a Caller,
+}
+
+impl<'a> Problems<'a> {
+    pub(crate) fn new(verdict: &'a Verdict, caller: &'a Caller) -> Self {
+        let is_shown = |problem: &&Problem| match &problem.queue {
+            Some(queue) => caller.check_queue(queue).is_ok(),
+            None => {
+                caller.queues.is_none()
+                    || problem.state == State::Unknown
+                    || [Delay::NoRunner, Delay::RefusingStore].contains(&problem.cause)
+            }
+        };
+        Self { all: verdict.problems.iter().filter(is_shown).collect(), caller }
+    }
+
+    /// The worst problem of a queue, or of one of its kinds that fails.
+    pub(super) fn of_queue(&self, counts: &QueueCounts) -> Option<&Problem> {
+        self.all.iter().copied().find(|problem| match &problem.queue {
+            Some(queue) => *queue == counts.queue,
+            None => {
+                problem.cause == Delay::Failing
+                    && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
+            }
+        })
+    }
+
+    /// The problem for the headline.
+    fn first(&self) -> Option<&Problem> {
+        self.all.iter().copied().find(|problem| !is_calm(problem))
+    }
+
+    /// The title of the page.
+    pub(crate) fn title(&self) -> String {
+        self.first().map_or_else(|| ON_TIME.to_owned(), sentence)
+    }
+
+    /// The headline, with the other problems below.
+    pub(crate) fn markup(&self) -> Markup {
+        let first = self.first();
+        let others = self.all.iter().copied().filter(|one| Some(*one) != first);
+        let (calm, wrong): (Vec<_>, Vec<_>) = others.partition(|one| is_calm(one));
+        // Without numbers, because it is read aloud when it changes.
+        let spoken = first.map_or(ON_TIME.to_owned(), |one| {
+            format!(
+                "{}: {}",
+                one.state.as_str(),
+                one.queue.as_ref().map_or(one.cause.as_str(), |queue| queue.as_str())
+            )
+        });
+        html! {
+            p.sr #announce role="status" { (spoken) }
+            section.now.(first.map_or("", class)) #now {
+                @if let Some(first) = first {
+                    h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) { (summary(first)) }
+                    p { (self.explanation(first)) }
+                    p.row { @for (path, text) in self.links(first) { a.button href=(path) { (text) } " " } }
+                } @else {
+                    h1 { (ON_TIME) }
+                }
+                (self.list("Other problems", &wrong))
+            }
+            section #waiting { (self.list("Jobs that wait on purpose", &calm)) }
+        }
+    }
+
+    fn list(&self, label: &str, problems: &[&Problem]) -> Markup {
+        let (open, more) = problems.split_at(problems.len().min(OPEN_MAX));
+        html! {
+            @if !open.is_empty() {
+                div.others {
+                    ul.problems aria-label=(label) { @for one in open { (self.item(one)) } }
+                    @if !more.is_empty() {
+                        details {
+                            summary { "And " (number(more.len() as u64)) " more" }
+                            ul.problems { @for one in more.iter().take(PROBLEMS_MAX) { (self.item(one)) } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn item(&self, problem: &Problem) -> Markup {
+        html! {
+            li data-state=(problem.state.as_str()) data-cause=(problem.cause.as_str()) {
+                span.(class(problem)) { (summary(problem)) }
+                @for (path, text) in self.links(problem) { " " a href=(path) { (text) } }
+                small { (self.explanation(problem)) }
+            }
+        }
+    }
+
+    /// Age, detail and next step. The detail names runners, servers and jobs, so a bound token gets none.
+    fn explanation(&self, problem: &Problem) -> Markup {
+        let is_bound = self.caller.queues.is_some();
+        let parts = problem.next_step.split('`').enumerate();
+        html! {
+            @if let Some(age) = problem.lasted() { "It has lasted " (age) ". " }
+            @if !is_bound && !problem.detail.is_empty() { "Cause: " (problem.detail.trim_end_matches('.')) ". " }
+            @if !is_bound {
+                "Next step: " @for (place, part) in parts { @if place % 2 == 1 { code { (part) } } @else { (part) } } "."
+            }
+        }
+    }
+
+    fn links(&self, problem: &Problem) -> Vec<(String, &'static str)> {
+        let (is_bound, name) = (self.caller.queues.is_some(), problem.name.as_deref().unwrap_or_default());
+        let handlers = || (link("/handlers", &[]), "Show the handlers");
+        let Some(queue) = problem.queue.as_ref().map(|queue| ("queue", queue.as_str())) else {
+            return match problem.cause {
+                Delay::Failing if !problem.kinds.is_empty() => vec![
+                    (link("/retries", &[("kind", name)]), "Show its retries"),
+                    (link("/charts", &[("kind", name)]), "Show its charts"),
+                ],
+                Delay::DeadLetters if self.caller.payloads => {
+                    vec![(link("/dead", &[("kind", name)]), "Show them")]
+                }
+                Delay::DeadLetters => {
+                    vec![(link("/jobs", &[("state", "dead"), ("kind", name)]), "Show them")]
+                }
+                Delay::BrokenModule | Delay::Versions => vec![handlers()],
+                Delay::BrokenSchedule => vec![(link("/schedules", &[]), "Show the schedules")],
+                _ => Vec::new(),
+            };
+        };
+        let (due, keys) = (
+            (link("/jobs", &[queue, ("state", "ready")]), "Show the jobs"),
+            (link("/keys", &[queue]), "Show the keys"),
+        );
+        match (problem.cause, &problem.job) {
+            (Delay::HeldKey, Some(id)) if !is_bound => {
+                vec![(link("/job", &[queue, ("id", id.as_str())]), "Show the dead letter"), keys]
+            }
+            (Delay::HeldKey, _) => vec![keys],
+            (Delay::Key, _) => vec![
+                (link("/jobs", &[queue, ("state", "blocked")]), "Show the jobs"),
+                keys,
+                (link("/batches", &[]), "Show the batches"),
+            ],
+            (Delay::PausedQueue, _) => vec![(format!("#queue-{}", queue.1), "Go to the queue")],
+            (Delay::NoHandler, _) if !is_bound => vec![handlers(), due],
+            (Delay::Failing, _) => vec![(link("/retries", &[queue]), "Show the retries"), due],
+            _ => vec![due],
+        }
+    }
+}
+
+/// Jobs that keep to a limit or wait for their turn are on time.
+fn is_calm(problem: &Problem) -> bool {
+    problem.state == State::Waiting && !problem.is_overdue()
+}
+
+/// The colour of a problem.
+pub(super) fn class(problem: &Problem) -> &'static str {
+    match problem.state {
+        _ if is_calm(problem) => "calm",
+        State::Late | State::Broken | State::Waiting => "late",
+        State::Failing if problem.cause == Delay::DeadLetters => "late",
+        State::Unknown | State::Held | State::Failing => "bad",
+    }
+}
+
+/// What a problem is about.
+fn name(problem: &Problem) -> &str {
+    problem.queue.as_ref().map(|queue| queue.as_str()).or(problem.name.as_deref()).unwrap_or_default()
+}
+
+/// Its summary, with a capital unless it begins with its name.
+fn sentence(problem: &Problem) -> String {
+    let is_named = problem.summary.starts_with(&format!("{}:", name(problem)));
+    if is_named { problem.summary.clone() } else { capital(&problem.summary) }
+}
+
+/// The same, with its name in bold.
+fn summary(problem: &Problem) -> Markup {
+    let (text, name) = (sentence(problem), name(problem));
+    let parts = text.strip_prefix(&format!("{name}:")).map(|rest| (String::new(), format!(":{rest}")));
+    let parts = parts
+        .or_else(|| text.split_once(&format!(" {name} ")).map(|(a, b)| (format!("{a} "), format!(" {b}"))));
+    html! { @if let Some((before, after)) = parts { (before) b { (name) } (after) } @else { (text) } }
+}
+
+fn capital(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}

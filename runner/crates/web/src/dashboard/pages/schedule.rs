@@ -1,0 +1,182 @@
+//! One schedule: its settings, its next times and its last runs.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::try_join_all;
+use hourhand_core::job::JobView;
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Missed, Overlap, Record, Schedule, Times, slot_id};
+use hourhand_store::JobRef;
+use hourhand_util::document::units_of_ms;
+use maud::{Markup, html};
+
+use super::jobs::state_of;
+use super::schedules::{self, actions, broken_list, in_words, last, next, source};
+use crate::api::Problem;
+use crate::api::call::Answer;
+use crate::api::routes::page::{check_job, hide};
+use crate::api::routes::schedules::within;
+use crate::dashboard::parts::content::exact;
+use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::text::{duration_us, job_link, last_error, link};
+use crate::dashboard::visit::Visit;
+use hourhand_admin::json::job_out::duration_us as ran_for;
+use hourhand_admin::json::schedule_out::{ScheduleDetails, SlotOut};
+use hourhand_admin::json::stats_out::is_lane_served;
+use hourhand_admin::operate::schedules::listed::Listed;
+
+/// How many past times the page looks up.
+const RUNS: usize = 10;
+
+pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+    let Some(name) = visit.query.parsed::<Name>("name")? else { return schedules::show(visit).await };
+    let listed = within(visit.caller(), Listed::named(&*visit.store()?.store, &name).await?);
+    let frame = Frame { title: name.as_str(), place: "/schedules", ..Frame::default() };
+    if listed.schedules.is_empty() && listed.broken.iter().any(|broken| broken.name == name.as_str()) {
+        return Ok(frame.around(&visit, &html! { h1 { (name) } (broken_list(&listed.broken)) }));
+    }
+    let (record, now_ms) = (listed.record(&name)?, listed.now_ms);
+    let (schedule, times) = (&record.schedule, record.schedule.times().ok());
+    let runs = match &times {
+        Some(times) => runs(&visit, &name, record, times, now_ms).await?,
+        None => Markup::default(),
+    };
+    let warnings = warnings(&visit, schedule, now_ms).await;
+    let coming = ScheduleDetails::new(&name, record, now_ms).next;
+    let content = html! {
+        div.job {
+            div {
+                h1 { span.dim { "Schedule" } " " (name) }
+                @if let Some(times) = &times { p { "Fires " (in_words(times)) " (" (schedule.tz) ")." } }
+                (warnings)
+            }
+            @if visit.may_change() { (actions(&visit, &link("/schedule", &[("name", name.as_str())]), &name, record)) }
+        }
+        (broken_list(&listed.broken))
+        div.pair {
+            div { (runs) }
+            div {
+                section #next {
+                    h2 { "Next times" }
+                    @if coming.is_empty() { p { (next(record, times.as_ref(), now_ms)) } } @else { (next_times(&coming)) }
+                }
+                (settings(record, times.as_ref()))
+                @if visit.caller().payloads && !schedule.payload.is_empty() {
+                    section { h2 { "Payload" } pre.box tabindex="0" role="region" aria-label="Payload" { "\n" (exact(&schedule.payload)) } }
+                }
+            }
+        }
+    };
+    Ok(frame.around(&visit, &content))
+}
+
+/// Times as clocks show them in the zone of their schedule.
+pub(super) fn next_times(slots: &[SlotOut]) -> Markup {
+    html! { ol { @for slot in slots { li { (slot.local) } } } }
+}
+
+/// The warnings of `cron add`.
+pub(super) async fn warnings(visit: &Visit, schedule: &Schedule, now_ms: u64) -> Markup {
+    let (Schedule { kind, queue, .. }, mut warnings) = (schedule, schedule.warnings(now_ms));
+    warnings.extend(obstacles(visit, kind, queue).await);
+    html! { @for warning in warnings { p.late { "Warning: " (warning) "." } } }
+}
+
+/// Why jobs of this kind and queue would not start.
+pub(super) async fn obstacles(visit: &Visit, kind: &Name, queue: &Name) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Ok(opened) = visit.store()
+        && let Ok(seen) = opened.view.look().await
+    {
+        if seen.counts.queues.iter().any(|counts| counts.queue == *queue && counts.paused) {
+            warnings.push(format!("queue {queue} is paused, so its jobs wait"));
+        }
+        if visit.caller().queues.is_none() && !is_lane_served(kind, queue, &seen.sessions, seen.counts.now_ms)
+        {
+            warnings.push(format!("no live runner serves kind {kind} in queue {queue}"));
+        }
+    }
+    warnings
+}
+
+fn settings(record: &Record, times: Option<&Times>) -> Markup {
+    let schedule = &record.schedule;
+    let missed = match schedule.missed {
+        Missed::Skip => "none of them runs",
+        Missed::Once => "the last one runs",
+        Missed::All => "all run",
+    };
+    let overlap = match schedule.overlap {
+        Overlap::Allow => "jobs may run at the same time",
+        Overlap::Skip => "a time is left out while the job before has not ended",
+    };
+    html! {
+        section #settings {
+            h2 { "Settings" }
+            dl.facts {
+                dt { "When" } dd { code { (schedule.cron) } " " (schedule.tz) }
+                dt { "Kind" } dd { a href=(link("/jobs", &[("kind", schedule.kind.as_str())])) { (schedule.kind) } }
+                dt { "Queue" } dd { a href=(link("/jobs", &[("queue", schedule.queue.as_str())])) { (schedule.queue) } }
+                dt { "Missed times" } dd { (schedule.missed.as_str()) ": " span.dim { (missed) } }
+                dt { "Overlap" } dd { (schedule.overlap.as_str()) ": " span.dim { (overlap) } }
+                @if schedule.jitter_ms > 0 { dt { "Jitter" } dd { (units_of_ms(schedule.jitter_ms)) } }
+                @if let Some((ms, times)) = schedule.until_ms.zip(times) { dt { "Until" } dd { (times.local(ms)) } }
+                dt { "From" } dd { (source(record)) }
+            }
+        }
+    }
+}
+
+/// The jobs of the last times, newest first. Their ids follow from the times, so no list is searched.
+async fn runs(
+    visit: &Visit,
+    name: &Name,
+    record: &Record,
+    times: &Times,
+    now_ms: u64,
+) -> Result<Markup, Problem> {
+    let (opened, Schedule { queue, kind, until_ms, .. }) = (visit.store()?, &record.schedule);
+    // The store has no job for a time that passed during a pause, or after the end.
+    let end_ms = now_ms.min(record.settled_ms).min(until_ms.unwrap_or(u64::MAX));
+    let past = std::iter::successors(times.until(end_ms), |slot| times.until(slot.checked_sub(1)?));
+    let known = record.last.as_ref().map(|last| last.slot_ms).into_iter().chain(record.unfinished_ms());
+    let slots: BTreeSet<u64> = past.take(RUNS).chain(known).collect();
+    let ids: Vec<_> = slots.into_iter().rev().filter_map(|slot| Some((slot, slot_id(name, slot)?))).collect();
+    let found = try_join_all(ids.iter().map(|(_, id)| opened.store.find(Some(queue), id))).await?;
+    let mut rows = Vec::new();
+    for ((slot, _), mut views) in ids.iter().zip(found) {
+        let Some(mut view) = views.pop().filter(|view| check_job(view, visit.caller()).is_ok()) else {
+            continue;
+        };
+        hide(&mut view, visit.caller());
+        rows.push(run(visit, &times.local(*slot), &view));
+    }
+    let all = link("/jobs", &[("queue", queue.as_str()), ("kind", kind.as_str())]);
+    Ok(html! {
+        section #runs {
+            h2 { "Last runs" }
+            @if rows.is_empty() || record.count_left_out(name, times, now_ms) > 0 {
+                p { (last(name, record, Some(times), now_ms)) }
+            }
+            @if !rows.is_empty() {
+                table.cards {
+                    thead { tr { th scope="col" { "Time" } th scope="col" { "State" } th.n scope="col" { "Ran" } th scope="col" { "Error" } } }
+                    tbody { @for row in rows { (row) } }
+                }
+            }
+            p.dim.more { "Older runs and those of “Run now” are among " a href=(all) { "the jobs of its kind" } "." }
+        }
+    })
+}
+
+fn run(visit: &Visit, time: &str, view: &JobView) -> Markup {
+    let place = JobRef { queue: view.job.queue.clone(), id: view.job.id.clone() };
+    html! {
+        tr {
+            td.when { a href=(job_link("/job", &place)) { (time) } }
+            td { (state_of(view)) }
+            td.n { @if let Some(us) = ran_for(view) { (duration_us(us)) } }
+            td.long { @if let Some(error) = last_error(view, visit.caller()) { (error) } }
+        }
+    }
+}

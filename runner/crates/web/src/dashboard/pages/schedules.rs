@@ -1,0 +1,230 @@
+//! The page of schedules: when each fires in plain words, how it ended last, and buttons to run, pause or remove it.
+
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Origin, Record, Schedule, Times, slot_id};
+use hourhand_store::JobRef;
+use maud::{Markup, html};
+
+use crate::api::Problem;
+use crate::api::call::Answer;
+use crate::api::routes::schedules::{own, within};
+use crate::dashboard::form::Mark;
+use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::text::{full_time, job_link, link, number};
+use crate::dashboard::visit::{Visit, lead_to};
+use hourhand_admin::json::schedule_out::{BrokenSchedule, left_out_words};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::schedules;
+use hourhand_admin::operate::schedules::listed::Listed;
+use hourhand_admin::operate::schedules::slot_jobs::follow_next;
+
+pub(crate) const QUERY: &[&str] = &["name"];
+/// Schedules on the page. A search finds the others.
+const SHOWN: usize = 500;
+/// Broken schedules on a page.
+const BROKEN_SHOWN: usize = 20;
+
+pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
+    let wanted = visit.query.text("name").unwrap_or_default().to_lowercase();
+    let listed = within(visit.caller(), Listed::all(&*visit.store()?.store).await?);
+    let Listed { schedules: all, broken, now_ms } = listed;
+    let found: Vec<&(Name, Record)> = all
+        .iter()
+        .filter(|(name, record)| {
+            let texts = [name.as_str(), record.schedule.kind.as_str()];
+            texts.iter().any(|text| text.to_lowercase().contains(&wanted))
+        })
+        .collect();
+    let shown = found.iter().take(SHOWN).copied().cloned().collect();
+    let shown = follow_next(&*visit.store()?.store, shown, now_ms).await?;
+    let content = html! {
+        div.head {
+            h1 { "Schedules" @if found.len() > 1 { " (" (number(found.len() as u64)) ")" } }
+            @if visit.may_change() { a.button href=(link("/new-schedule", &[])) { "New schedule…" } }
+        }
+        (broken_list(&broken))
+        @if found.is_empty() && wanted.is_empty() {
+            p { "No schedule yet. Add one with " code { "hourhand cron add nightly \"0 2 * * *\" KIND" } "." }
+        } @else {
+            form.filter role="search" aria-label="Schedules" action=(link("/schedules", &[])) {
+                label for="name" { "Name or kind" } " "
+                input #name name="name" value=(wanted) maxlength="128" autocomplete="off"; " "
+                button { "Filter" }
+            }
+            @if found.is_empty() { p.dim { "No schedule has this in its name or kind." } }
+        }
+        @if !found.is_empty() {
+            table.cards {
+                thead {
+                    tr {
+                        th scope="col" { "Schedule" } th scope="col" { "Fires" } th scope="col" { "Next" }
+                        th scope="col" { "Last" }
+                        th scope="col" { span.sr { "Actions" } }
+                    }
+                }
+                tbody { @for (name, record) in &shown { (row(&visit, name, record, now_ms)) } }
+            }
+            @if found.len() > SHOWN { p.dim { "And " (number((found.len() - SHOWN) as u64)) " more: filter them." } }
+        }
+    };
+    Ok(Frame { title: "Schedules", place: "/schedules", ..Frame::default() }.around(&visit, &content))
+}
+
+/// The broken schedules, each with its error.
+pub(super) fn broken_list(broken: &[BrokenSchedule]) -> Markup {
+    html! {
+        @if !broken.is_empty() {
+            ul.broken #broken {
+                @for it in broken.iter().take(BROKEN_SHOWN) {
+                    li { p.bad { b { (it.name) } " " (it.consequence()) "." } p { code { (it.error) } } }
+                }
+                @if broken.len() > BROKEN_SHOWN { li.dim { "There are more: " code { "hourhand cron list" } " has all." } }
+            }
+        }
+    }
+}
+
+fn row(visit: &Visit, name: &Name, record: &Record, now_ms: u64) -> Markup {
+    let schedule = &record.schedule;
+    let times = schedule.times().ok();
+    html! {
+        tr id=(format!("schedule-{name}")) {
+            th scope="row" {
+                a.name href=(link("/schedule", &[("name", name.as_str())])) { (name) }
+                small.name.dim.about { "kind " (schedule.kind) ", " span.whole-words { "from " (source(record)) } }
+            }
+            td.long data-label="fires" {
+                @if let Some(times) = &times { (in_words(times)) " " }
+                div { small.dim { code { (schedule.cron) } " " (schedule.tz) } }
+            }
+            td.when data-label="next" { (next(record, times.as_ref(), now_ms)) }
+            td data-label="last run" { (last(name, record, times.as_ref(), now_ms)) }
+            td.act { @if visit.may_change() { (actions(visit, &link("/schedules", &[]), name, record)) } }
+        }
+    }
+}
+
+/// Who has added a schedule, or its file.
+pub(super) fn source(record: &Record) -> &str {
+    match &record.origin {
+        Origin::Added { by } => by,
+        Origin::Declared(declared) => &declared.file,
+    }
+}
+
+/// When a schedule fires. Times of the day alone get "every day".
+pub(super) fn in_words(times: &Times) -> String {
+    let words = times.in_words();
+    let is_clock = |word: &str| word == "and" || word.contains(':');
+    let is_daily = words.strip_prefix("at ").is_some_and(|clocks| clocks.split(' ').all(is_clock));
+    if is_daily { format!("every day {words}") } else { words }
+}
+
+/// A time in the zone of a schedule, if that is known.
+fn local(times: Option<&Times>, at_ms: u64) -> Markup {
+    times.map_or_else(|| full_time(at_ms), |times| html! { span.whole-words { (times.local(at_ms)) } })
+}
+
+/// When a schedule fires next.
+pub(super) fn next(record: &Record, times: Option<&Times>, now_ms: u64) -> Markup {
+    html! {
+        @match times.and_then(|times| record.next_ms(times, now_ms)) {
+            Some(next) => { (local(times, next)) }
+            None if record.paused => { b { "paused" } }
+            None => { span.dim { "never" } }
+        }
+    }
+}
+
+/// How the last job of a schedule ended, and how many times are left out since the last one started.
+pub(super) fn last(name: &Name, record: &Record, times: Option<&Times>, now_ms: u64) -> Markup {
+    let left_out = times.and_then(|times| left_out_words(record.count_left_out(name, times, now_ms)));
+    let job = |slot_ms, word: &str| {
+        let job = slot_id(name, slot_ms).map(|id| JobRef { queue: record.schedule.queue.clone(), id });
+        html! { a.whole-words.bad[word == "dead"] href=[job.map(|job| job_link("/job", &job))] { (word) } }
+    };
+    html! {
+        @match (record.unfinished_ms(), &record.last) {
+            (Some(slot_ms), _) => { (job(slot_ms, "started")) " " (local(times, slot_ms)) }
+            (None, Some(last)) => { (job(last.slot_ms, &last.state)) " " (local(times, last.ended_ms)) }
+            (None, None) => { @if left_out.is_none() { span.dim.whole-words { "none yet" } } }
+        }
+        @if let Some(left_out) = &left_out {
+            @if record.unfinished_ms().is_some() || record.last.is_some() { ", since then " }
+            span.late.whole-words { (left_out) }
+        }
+    }
+}
+
+/// The definition of a schedule. Its runs do not change it.
+pub(super) fn mark(name: &Name, schedule: &Schedule) -> Mark {
+    Mark::of(&(name, serde_json::to_string(schedule).unwrap_or_default()))
+}
+
+/// The buttons of a schedule on the page at this address.
+pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record) -> Markup {
+    let id = format!("remove-{name}");
+    let is_added = matches!(record.origin, Origin::Added { .. });
+    html! {
+        form method="post" action=(address) {
+            (visit.form_key())
+            (mark(name, &record.schedule).field())
+            input type="hidden" name="schedule" value=(name);
+            // Without its times, a schedule can only be removed.
+            @if record.schedule.times().is_ok() {
+                button.small name="action" value="trigger" { "Run now" } " "
+                @if record.paused {
+                    button.small name="action" value="resume" { "Resume" } " "
+                } @else {
+                    button.small name="action" value="pause" { "Pause" } " "
+                }
+            }
+            @if is_added {
+                button.small.bad type="button" popovertarget=(id) { "Remove…" }
+                div id=(id) popover role="dialog" aria-labelledby=(format!("{id}-title")) {
+                    h2 id=(format!("{id}-title")) { "Remove " (name) "?" }
+                    p { "Its jobs that have not started are deleted too. This can’t be undone." }
+                    p.row {
+                        button.bad name="action" value="remove" { "Remove" } " "
+                        button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { "Keep" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
+    let opened = visit.store()?;
+    let store = &*opened.store;
+    let name = visit.field("schedule").unwrap_or_default().parse::<Name>();
+    let name = name.map_err(|error| Problem::wrong(error.to_string()))?;
+    let (record, _) = schedules::find(store, &name).await?;
+    let guard = |record: &Record| {
+        own(visit.caller(), &name)(record)?;
+        if visit.has_seen(&mark(&name, &record.schedule)) {
+            return Ok(());
+        }
+        Err(CliError::conflict(format!(
+            "schedule {name} has changed since this page was loaded: nothing was done"
+        )))
+    };
+    guard(&record)?;
+    let action = visit.field("action").unwrap_or_default();
+    match action {
+        "trigger" => {
+            let enqueued = schedules::trigger(store, &name, &visit.caller().source(), &guard).await?;
+            let job = JobRef { queue: record.schedule.queue, id: enqueued.id };
+            return Ok(lead_to(&job_link("/job", &job)));
+        }
+        "pause" | "resume" => schedules::pause(store, &name, action == "pause", &guard).await?,
+        "remove" => schedules::remove(store, &name, &guard).await?,
+        other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
+    }
+    tracing::info!(token = %visit.caller().name, schedule = %name, action, "a schedule was changed over HTTP");
+    // Only the buttons of a schedule's own page have a name in their address.
+    let own_page = visit.query.text("name").filter(|_| action != "remove");
+    Ok(lead_to(
+        &own_page.map_or_else(|| "/schedules".to_owned(), |name| link("/schedule", &[("name", name)])),
+    ))
+}

@@ -1,0 +1,158 @@
+//! Signing in and out.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, SET_COOKIE};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
+use maud::{DOCTYPE, html};
+use url::form_urlencoded;
+
+use crate::api::Problem;
+use crate::api::access::origin::is_forwarded_https;
+use crate::api::access::sign_in::{SIGNED_IN_FOR, cookie_name};
+use crate::api::body::{collect, discard};
+use crate::dashboard::Dashboard;
+use crate::dashboard::address::{at_another_runner, moved_to, parameter, root_from};
+use crate::dashboard::assets::address;
+use crate::dashboard::parts::frame;
+use crate::dashboard::visit::{guarded, is_page};
+
+const PATH: &str = "/sign-in";
+/// Longest address that is kept over a sign-in, in bytes. Escaped, it must fit the limits of proxies.
+const TO_BYTES_MAX: usize = 2_000;
+/// Largest form with a token, in bytes.
+const FORM_BYTES_MAX: usize = 4 << 10;
+
+/// `GET /sign-in`: takes the code of a link, or shows the form for a token.
+pub(crate) async fn show(State(dashboard): State<Arc<Dashboard>>, request: Request<Body>) -> Response<Body> {
+    let headers = request.headers();
+    if let Err(problem) = dashboard.api.origin.check_host(headers) {
+        return guarded(frame::message(PATH, None, &problem));
+    }
+    let (api, uri) = (&dashboard.api, request.uri());
+    let to = wanted(uri);
+    // Programs that look at links ask for the head alone: that leaves the link as it is.
+    let Some(code) = parameter(uri, "code").filter(|_| request.method() == Method::GET) else {
+        return guarded(frame::signed_out(headers, PATH, &to, StatusCode::OK, None));
+    };
+    if let Some(cookie) = api.exchange(&code) {
+        return guarded(signed_in(&dashboard, headers, &cookie, &to));
+    }
+    let why = match (api.is_foreign_link(&code), at_another_runner(uri)) {
+        (false, _) => "This link was used before, or is older than 5 minutes: make a new one.",
+        (true, None) => {
+            "The runner that made this link has restarted, or was not reached: open the link again, or make a new one."
+        }
+        (true, Some(again)) => return guarded(again.response(api, None).unwrap_or_else(|it| it.response())),
+    };
+    guarded(frame::signed_out(headers, PATH, &to, StatusCode::GONE, Some(why)))
+}
+
+/// The page that was asked for before the sign-in; empty for the overview.
+fn wanted(uri: &Uri) -> String {
+    own_page(&parameter(uri, "to").unwrap_or_default()).to_owned()
+}
+
+/// A path with its query, if that is a page of this dashboard; empty otherwise.
+fn own_page(to: &str) -> &str {
+    let is_plain = to.len() <= TO_BYTES_MAX && to.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_plain && to != "/" && to.split('?').next().is_some_and(is_page) { to } else { "" }
+}
+
+/// `POST /sign-in`: takes a token.
+pub(crate) async fn with_token(
+    State(dashboard): State<Arc<Dashboard>>,
+    request: Request<Body>,
+) -> Response<Body> {
+    let (parts, mut body) = request.into_parts();
+    let exchanged = exchange(&dashboard, &parts.headers, &mut body).await;
+    discard(body).await;
+    let to = wanted(&parts.uri);
+    guarded(match exchanged {
+        Ok(cookie) => signed_in(&dashboard, &parts.headers, &cookie, &to),
+        Err(problem) => frame::signed_out(&parts.headers, PATH, &to, problem.status, Some(&problem.detail)),
+    })
+}
+
+async fn exchange(dashboard: &Dashboard, headers: &HeaderMap, body: &mut Body) -> Result<String, Problem> {
+    let api = &dashboard.api;
+    api.origin.check_form(headers)?;
+    // The caller is unknown yet, so this uses no room of the API's requests.
+    let bytes = collect(headers, body, FORM_BYTES_MAX, |_| Ok(())).await;
+    let bytes = bytes.map_err(|_| Problem::wrong("expected a form with a token"))?;
+    let token = form_urlencoded::parse(&bytes).find(|(name, _)| name == "token").map(|(_, token)| token);
+    let bearer = format!("Bearer {}", token.unwrap_or_default().trim());
+    let bearer = HeaderValue::from_str(&bearer).map_err(|_| Problem::wrong("expected a token, as hh_…"))?;
+    api.exchange_token(&HeaderMap::from_iter([(AUTHORIZATION, bearer)])).await
+}
+
+/// `POST /sign-out`.
+pub(crate) async fn out(State(dashboard): State<Arc<Dashboard>>, request: Request<Body>) -> Response<Body> {
+    let headers = request.headers();
+    if let Err(problem) = dashboard.api.origin.check_form(headers) {
+        return guarded(frame::message(PATH, None, &problem));
+    }
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SEE_OTHER;
+    response.headers_mut().insert(LOCATION, HeaderValue::from_static("./sign-in"));
+    set_cookie(&mut response, &dashboard, headers, "", 0);
+    guarded(response)
+}
+
+/// Sets the cookie, and leads to the page `to`, or else to the overview. Not by a redirect: after a link in another page,
+/// the browser would not send the cookie with that.
+fn signed_in(dashboard: &Dashboard, headers: &HeaderMap, cookie: &str, to: &str) -> Response<Body> {
+    let mut response = lead_on(PATH, to);
+    set_cookie(&mut response, dashboard, headers, cookie, SIGNED_IN_FOR.as_secs());
+    response
+}
+
+fn set_cookie(
+    response: &mut Response<Body>,
+    dashboard: &Dashboard,
+    headers: &HeaderMap,
+    value: &str,
+    seconds: u64,
+) {
+    let secure = if dashboard.api.has_tls || is_forwarded_https(headers) { "; Secure" } else { "" };
+    let name = cookie_name(headers);
+    // Without `Path`, the browser takes the directory of /sign-in as it sees it, so each prefix has a cookie of its own.
+    let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+    response.headers_mut().extend(HeaderValue::from_str(&cookie).ok().map(|cookie| (SET_COOKIE, cookie)));
+}
+
+/// The answer to a browser that is not signed in. After a link in a page of another site the browser has not sent its cookie:
+/// it does when the page leads to itself.
+pub(crate) fn instead(headers: &HeaderMap, uri: &Uri, problem: &Problem) -> Response<Body> {
+    let (path, whole) = (uri.path(), uri.path_and_query().map_or("/", |whole| whole.as_str()));
+    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    if text("sec-fetch-site") == Some("cross-site") && text("sec-fetch-mode") == Some("navigate") {
+        return lead_on(path, whole);
+    }
+    let has_cookie = text("cookie").is_some_and(|all| all.contains(&cookie_name(headers)));
+    let why = has_cookie.then_some(problem.detail.as_str());
+    frame::signed_out(headers, path, own_page(whole), StatusCode::UNAUTHORIZED, why)
+}
+
+/// A page at the path `from` that leads to the page `to`.
+fn lead_on(from: &str, to: &str) -> Response<Body> {
+    let to = to.trim_start_matches('/');
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta http-equiv="refresh" content=(format!("0; url={}{to}", root_from(from)));
+                title { "Hourhand" }
+                // Browsers ask for /favicon.ico otherwise.
+                link rel="icon" href=(address("icon.svg")) type="image/svg+xml";
+            }
+            body { p { a href=(format!("./{to}")) { "Go on" } } }
+        }
+    };
+    let mut response = Response::new(Body::from(moved_to(from, &page)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+    response
+}

@@ -1,0 +1,221 @@
+//! The attempts of a job, from its history and its logs.
+
+use std::collections::BTreeSet;
+
+use hourhand_core::job::{JobView, State};
+use hourhand_core::outcome::Reason;
+use hourhand_store::AttemptLog;
+use maud::{Markup, html};
+
+use super::content::exact;
+use super::text::{duration_us, exact_time, failure};
+
+/// Bytes of an error that the page shows in full. A longer one scrolls.
+const ERROR_MAX: usize = 600;
+/// Bytes of a log that the page shows: the last ones.
+const LOG_SHOWN: usize = 64 << 10;
+
+/// One attempt.
+pub(crate) struct Attempt<'a> {
+    pub(crate) number: u32,
+    /// `None` if its runner was lost: then the store knows only the end.
+    pub(crate) started_us: Option<u64>,
+    /// `None` while it runs.
+    pub(crate) ended_us: Option<u64>,
+    /// The word of its outcome, or `running`.
+    pub(crate) outcome: &'a str,
+    reason: Option<Reason>,
+    message: Option<&'a str>,
+    runner: Option<&'a str>,
+    handler: Option<&'a str>,
+    /// Whether the job was not retried by hand since.
+    pub(crate) is_current: bool,
+}
+
+impl Attempt<'_> {
+    /// The class of its colour, and the word for its outcome.
+    pub(crate) fn shown(&self) -> (&'static str, &str) {
+        match self.outcome {
+            "running" => ("running", "running"),
+            "completed" => ("completed", "completed"),
+            "retry" | "dead" | "reclaimed" => ("dead", "failed"),
+            "cancelled" => ("cancelled", "cancelled"),
+            other => ("scheduled", other),
+        }
+    }
+}
+
+/// All that are known, oldest first. Long histories have a gap.
+pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
+    let mut attempts: Vec<Attempt<'_>> = Vec::new();
+    let mut started = None;
+    for event in &view.history {
+        match event.event.as_str() {
+            "started" => started = Some(event),
+            "requeued" => attempts.iter_mut().for_each(|attempt| attempt.is_current = false),
+            "enqueued" | "edited" | "rescheduled" | "restored" | "cancelling" => {}
+            outcome => {
+                let start = started.take().filter(|start| start.attempt == event.attempt);
+                // Of a job that ended without running there is no attempt.
+                if start.is_none() && outcome != "reclaimed" {
+                    continue;
+                }
+                attempts.push(Attempt {
+                    number: event.attempt,
+                    started_us: start.map(|start| start.at_us),
+                    ended_us: Some(event.at_us),
+                    outcome,
+                    reason: event.reason,
+                    message: event.message.as_deref(),
+                    runner: event.runner.as_deref(),
+                    handler: start.and_then(|start| start.handler.as_deref()),
+                    is_current: true,
+                });
+            }
+        }
+    }
+    // The history gets it at its end.
+    if view.state == State::Running {
+        attempts.push(Attempt {
+            number: view.attempt,
+            started_us: view.started_us,
+            ended_us: None,
+            outcome: "running",
+            reason: None,
+            message: None,
+            runner: view.runner.as_deref(),
+            handler: None,
+            is_current: true,
+        });
+    }
+    attempts
+}
+
+/// The list, newest first. `logs` are those of [`marked_logs`](hourhand_store::JobLogs::marked_logs).
+pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Markup {
+    let attempts = of(view);
+    let life = logs.iter().map(|log| log.life).max().unwrap_or(1);
+    let mut shown: BTreeSet<u32> = BTreeSet::new();
+    let mut rows = Vec::new();
+    for (place, attempt) in attempts.iter().enumerate().rev() {
+        let is_last = place + 1 == attempts.len();
+        let own = logs.iter().find(|log| log.life == life && log.attempt == attempt.number);
+        let own = own.filter(|_| attempt.is_current);
+        shown.extend(own.map(|log| log.attempt));
+        let key = attempt.ended_us.or(attempt.started_us).unwrap_or_default();
+        rows.push(html! {
+            li id=(format!("attempt-{}-{key}", attempt.number)) {
+                (one(attempt, view.lateness_us.filter(|_| is_last)))
+                (log(own, attempt.number, is_last, sees_logs))
+            }
+        });
+        let before = place.checked_sub(1).map_or(0, |before| attempts[before].number);
+        if attempt.is_current && before + 1 < attempt.number {
+            let (first, last) = (before + 1, attempt.number - 1);
+            rows.push(html! { li { p.dim { "Attempts " (first) " to " (last) " are not in the history any more." } } });
+        }
+    }
+    let others =
+        logs.iter().filter(|log| !(log.text.is_empty() || log.life == life && shown.contains(&log.attempt)));
+    html! {
+        section #attempts {
+            h2 { "Attempts" }
+            @if rows.is_empty() { p.dim { "None yet." } }
+            ol.attempts reversed { @for row in &rows { (row) } }
+            @for log in others {
+                details {
+                    summary { "Log of attempt " (log.attempt) @if log.life < life { ", before the job was retried by hand" } }
+                    pre.box tabindex="0" role="region" aria-label="Another log" { (tail(&log.text)) }
+                }
+            }
+        }
+    }
+}
+
+fn one(attempt: &Attempt<'_>, late_us: Option<u64>) -> Markup {
+    let (class, word) = attempt.shown();
+    let ran = attempt.ended_us.zip(attempt.started_us).map(|(end, start)| end.saturating_sub(start));
+    let facts = [
+        late_us.map(|us| format!("started {} late", duration_us(us))),
+        ran.map(|us| format!("ran {}", duration_us(us))),
+        attempt.runner.map(|runner| format!("on {runner}")),
+        attempt.handler.map(|handler| format!("handler {handler}")),
+    ];
+    html! {
+        div.head {
+            h3 { "Attempt " (attempt.number) " " span.state.(class) { (word) } } " "
+            span.dim { (exact_time(attempt.started_us.or(attempt.ended_us).unwrap_or_default())) }
+        }
+        @if let Some(reason) = attempt.reason {
+            @match attempt.message {
+                Some(message) if message.len() > ERROR_MAX => {
+                    p.bad { (reason) ":" }
+                    pre.box.bad tabindex="0" role="region" aria-label=(format!("Error of attempt {}", attempt.number)) {
+                        "\n" (exact(message))
+                    }
+                }
+                Some(message) => p.bad { (failure(reason, message)) },
+                None => p.bad { (reason) },
+            }
+        } @else if let Some(message) = attempt.message {
+            p { (message) }
+        }
+        p.dim { (facts.into_iter().flatten().collect::<Vec<_>>().join(", ")) }
+    }
+}
+
+fn log(log: Option<&AttemptLog>, number: u32, open: bool, sees_logs: bool) -> Markup {
+    let Some(log) = log.filter(|log| !log.text.is_empty()) else {
+        return html! { @if sees_logs && open { p.dim { "No log." } } };
+    };
+    let lines = log.text.lines().count();
+    html! {
+        details open[open] {
+            summary { "Log " span.dim { (lines) @if lines == 1 { " line" } @else { " lines" } } }
+            pre.box tabindex="0" role="region" aria-label=(format!("Log of attempt {number}")) { (tail(&log.text)) }
+        }
+    }
+}
+
+/// The end of a log.
+fn tail(text: &str) -> Markup {
+    let mut from = text.len().saturating_sub(LOG_SHOWN);
+    while !text.is_char_boundary(from) {
+        from += 1;
+    }
+    html! { @if from > 0 { "… the beginning is left out: hourhand job logs has all\n" } (exact(&text[from..])) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_admin::json::job_out::tests::sample;
+    use hourhand_core::outcome::HistoryEvent;
+
+    fn event(at_us: u64, event: &str, attempt: u32) -> HistoryEvent {
+        let (runner, handler, reason, message) = (None, None, None, None);
+        HistoryEvent { at_us, event: event.to_owned(), attempt, runner, handler, reason, message }
+    }
+
+    #[test]
+    fn an_attempt_without_a_start_was_lost_and_one_before_a_retry_by_hand_is_old() {
+        let history = vec![
+            event(1, "enqueued", 0),
+            event(2, "started", 1),
+            event(3, "retry", 1),
+            event(4, "requeued", 0),
+            event(5, "reclaimed", 1),
+            event(6, "reclaimed", 2),
+            event(6, "dead", 2),
+        ];
+        let view = JobView { state: State::Dead, history, ..sample() };
+        let attempts: Vec<_> = of(&view).iter().map(|a| (a.number, a.started_us, a.is_current)).collect();
+        assert_eq!(attempts, [(1, Some(2), false), (1, None, true), (2, None, true)]);
+    }
+
+    #[test]
+    fn a_cancelled_job_that_never_ran_has_no_attempt() {
+        let history = vec![event(1, "enqueued", 0), event(2, "cancelled", 0)];
+        assert!(of(&JobView { state: State::Cancelled, history, ..sample() }).is_empty());
+    }
+}

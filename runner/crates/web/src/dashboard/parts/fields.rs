@@ -1,0 +1,190 @@
+//! The fields of a form that people fill in. After a wrong input they keep what was typed, with the error beside it.
+
+use std::collections::BTreeSet;
+
+use hourhand_core::clock;
+use hourhand_core::job::Due;
+use hourhand_core::names::Name;
+use hourhand_util::units;
+use maud::{Markup, html};
+
+use crate::api::Problem;
+use crate::api::call::Answer;
+use crate::dashboard::visit::Visit;
+use hourhand_admin::json::stats_out::serving;
+
+/// Most kinds that a field suggests.
+const SUGGESTED: usize = 500;
+
+/// Why a form was not accepted.
+pub(crate) struct Wrong {
+    /// The field at fault. The error of the whole form has none.
+    field: Option<&'static str>,
+    problem: Problem,
+}
+
+impl Wrong {
+    pub(crate) fn of(field: &'static str, problem: impl Into<Problem>) -> Self {
+        Self { field: Some(field), problem: problem.into() }
+    }
+
+    pub(crate) fn input(field: &'static str, error: impl ToString) -> Self {
+        Self::of(field, Problem::wrong(error.to_string()))
+    }
+}
+
+impl<T: Into<Problem>> From<T> for Wrong {
+    fn from(problem: T) -> Self {
+        Self { field: None, problem: problem.into() }
+    }
+}
+
+/// A form as it was sent, or as the address fills it in.
+pub(crate) struct Fields<'a> {
+    visit: &'a Visit,
+    wrong: Option<Wrong>,
+}
+
+impl<'a> Fields<'a> {
+    pub(crate) fn new(visit: &'a Visit, wrong: Option<Wrong>) -> Self {
+        let is_bound = visit.caller().queues.is_some();
+        Self { visit, wrong: wrong.map(|wrong| Wrong { problem: wrong.problem.told(is_bound), ..wrong }) }
+    }
+
+    /// The page, with the status of the error.
+    pub(crate) fn answer(&self, page: Answer) -> Answer {
+        Answer { status: self.wrong.as_ref().map_or(page.status, |wrong| wrong.problem.status), ..page }
+    }
+
+    pub(crate) fn is_wrong(&self) -> bool {
+        self.wrong.is_some()
+    }
+
+    /// The error of the whole form.
+    pub(crate) fn error(&self) -> Markup {
+        html! { @if let Some(error) = self.error_of(None) { p.bad.whole role="alert" { (error) } } }
+    }
+
+    pub(crate) fn input(&self, name: &'static str, label: &str, hint: &str) -> Markup {
+        self.line(name, label, hint, false)
+    }
+
+    fn line(&self, name: &'static str, label: &str, hint: &str, has_focus: bool) -> Markup {
+        let is_wrong = self.error_of(Some(name)).is_some();
+        let input = html! {
+            input id=(name) name=(name) value=(self.value(name)) list=[(name == "kind").then_some("kinds")]
+                maxlength="1000" autocomplete="off" autocapitalize="off" spellcheck="false" autofocus[is_wrong || has_focus]
+                aria-invalid=[is_wrong.then_some("true")] aria-describedby=(format!("{name}-hint"));
+        };
+        self.field(name, label, &input, hint)
+    }
+
+    /// A choice. The first option is the default.
+    pub(crate) fn select(&self, name: &'static str, label: &str, options: &[&str], hint: &str) -> Markup {
+        let select = html! {
+            select id=(name) name=(name) aria-describedby=(format!("{name}-hint")) {
+                @for option in options { option selected[self.value(name) == *option] { (option) } }
+            }
+        };
+        self.field(name, label, &select, hint)
+    }
+
+    /// The field `kind`. It suggests the kinds that runners serve, as far as the viewer may use them.
+    pub(crate) async fn kind(&self, hint: &str) -> Markup {
+        let (caller, mut kinds) = (self.visit.caller(), BTreeSet::<Name>::new());
+        if let Ok(opened) = self.visit.store()
+            && let Ok(seen) = opened.view.look().await
+        {
+            if caller.queues.is_none() {
+                kinds.extend(
+                    serving(&seen.sessions, seen.counts.now_ms).flat_map(|info| &info.kinds).cloned(),
+                );
+            } else {
+                let own =
+                    seen.counts.queues.iter().filter(|counts| caller.check_queue(&counts.queue).is_ok());
+                kinds.extend(own.flat_map(|counts| &counts.kinds).cloned());
+            }
+        }
+        html! {
+            (self.input("kind", "Kind", hint))
+            datalist #kinds {
+                @for kind in caller.kinds.as_ref().unwrap_or(&kinds).iter().take(SUGGESTED) { option value=(kind) {} }
+            }
+        }
+    }
+
+    /// The field `payload`, which [`payload`] reads.
+    pub(crate) fn payload(&self) -> Markup {
+        let is_wrong = self.error_of(Some("payload")).is_some();
+        let area = html! {
+            // The browser drops the first line end.
+            textarea #payload name="payload" rows="5" spellcheck="false" autofocus[is_wrong]
+                aria-invalid=[is_wrong.then_some("true")] aria-describedby="payload-hint" { "\n" (self.value("payload")) }
+        };
+        html! { div.whole { (self.field("payload", "Payload", &area, "JSON or any text. The handler gets it as it is.")) } }
+    }
+
+    /// The field `due`, which [`due`] reads. `more` ends its hint.
+    pub(crate) fn due(&self, more: &str, has_focus: bool) -> Markup {
+        let day = units::rfc3339(clock::wall_ms() + 86_400_000);
+        let day = day.get(..10).unwrap_or_default();
+        let hint = format!(
+            "A delay such as 10m, or a time with its zone: {day} 09:00 UTC, or {day} 09:00 +01:00. {more}"
+        );
+        html! { div.whole { (self.line("due", "Due", &hint, has_focus)) } }
+    }
+
+    fn field(&self, name: &'static str, label: &str, control: &Markup, hint: &str) -> Markup {
+        html! {
+            div {
+                label for=(name) { (label) }
+                (control)
+                div id=(format!("{name}-hint")) {
+                    @if let Some(error) = self.error_of(Some(name)) { p.bad role="alert" { (error) } }
+                    small.dim { (hint) }
+                }
+            }
+        }
+    }
+
+    fn value(&self, name: &'static str) -> &str {
+        self.visit.field(name).or_else(|| self.visit.query.text(name)).unwrap_or_default()
+    }
+
+    fn error_of(&self, field: Option<&str>) -> Option<&str> {
+        self.wrong.as_ref().filter(|wrong| wrong.field == field).map(|wrong| wrong.problem.detail.as_str())
+    }
+}
+
+/// What was typed into a field, without spaces around it; `None` if it is empty.
+pub(crate) fn typed<'a>(visit: &'a Visit, name: &'static str) -> Option<&'a str> {
+    visit.field(name).map(str::trim).filter(|text| !text.is_empty())
+}
+
+/// Browsers send each line end as CR LF.
+pub(crate) fn payload(visit: &Visit) -> String {
+    visit.field("payload").unwrap_or_default().replace("\r\n", "\n")
+}
+
+/// A delay, or a time with its offset. A page shows times in the browser's zone or in UTC, so a time without one is wrong.
+pub(crate) fn due(visit: &Visit) -> Result<Option<Due>, Wrong> {
+    let (Some(text), now_ms) = (typed(visit, "due"), clock::wall_ms()) else { return Ok(None) };
+    let is_time =
+        text.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
+    let due = if is_time {
+        // The error has the format of the hint.
+        let as_hinted = |error: String| {
+            error.replacen("2026-12-01T09:00:00Z", "2026-12-01 09:00 UTC", 1).replace("Z for UTC", "UTC")
+        };
+        units::due_instant_ms(text, now_ms).map(Due::At).map_err(as_hinted)
+    } else {
+        units::delay_ms(text, now_ms).map(Due::In)
+    };
+    due.map(Some).map_err(|error| Wrong::input("due", error))
+}
+
+/// Checks the fields `queue` and `kind` against the viewer's bounds.
+pub(crate) fn check_bounds(visit: &Visit, queue: &Name, kind: &Name) -> Result<(), Wrong> {
+    visit.caller().check_kind(kind).map_err(|problem| Wrong::of("kind", problem))?;
+    visit.caller().check_queue(queue).map_err(|problem| Wrong::of("queue", problem))
+}

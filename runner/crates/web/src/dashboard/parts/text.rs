@@ -1,0 +1,196 @@
+//! Numbers, times and durations, as pages show them.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use hourhand_core::job::JobView;
+use hourhand_store::JobRef;
+use hourhand_util::units::rfc3339;
+use maud::{Markup, html};
+use url::form_urlencoded;
+
+use crate::api::access::tokens::Caller;
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::operate::dead::headline;
+
+/// Times that are longer ago have their date.
+const CLOCK_ALONE_MS: u64 = 12 * 3_600_000;
+/// Characters at the end of a long id that are never cut.
+const END_KEPT: usize = 8;
+/// Characters of an error in a list.
+const ERROR_SHOWN: usize = 200;
+
+/// Why a list may lack finished jobs.
+pub(crate) const RETENTION: &str =
+    "Old finished jobs are deleted. The settings completed_age, completed_count and dead_age decide when.";
+
+/// A number with thin spaces between thousands.
+pub(crate) fn number(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (place, digit) in digits.char_indices() {
+        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+            text.push('\u{202f}');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// A number with its noun, such as "1 run" or "2 runs".
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
+}
+
+/// A number of jobs, with the word for them.
+pub(crate) fn jobs(count: u64) -> String {
+    counted(count, "job")
+}
+
+/// An id or a key as a link on one line. A long one is cut before its end, where similar ones differ.
+pub(crate) fn cut_link(address: &str, name: &str) -> Markup {
+    let end = name.char_indices().nth_back(END_KEPT - 1).filter(|(at, _)| *at > END_KEPT);
+    html! {
+        a.cut href=(address) title=(name) {
+            @match end {
+                Some((at, _)) => { span.cut { (name[..at]) } span.end { (name[at..]) } }
+                None => (name),
+            }
+        }
+    }
+}
+
+/// An error after its reason, unless it begins with that word, as "exit code 7" does.
+pub(crate) fn failure(reason: impl Display, message: &str) -> String {
+    match (reason.to_string(), message) {
+        (reason, "") => reason,
+        (reason, _) if message.starts_with(&format!("{reason} code ")) => message.to_owned(),
+        (reason, _) => format!("{reason}: {message}"),
+    }
+}
+
+/// The error of a job on one line.
+pub(crate) fn last_error(view: &JobView, caller: &Caller) -> Option<String> {
+    let error = view.error.as_ref()?;
+    if !caller.payloads {
+        return Some(format!("{} (the text is hidden from this token)", error.reason));
+    }
+    Some(failure(error.reason, &headline(&error.message)).chars().take(ERROR_SHOWN).collect())
+}
+
+/// A size for people.
+pub(crate) fn size(bytes: u64) -> String {
+    match bytes {
+        0..10_240 => counted(bytes, "byte"),
+        10_240..10_485_760 => format!("{} KiB", number(bytes >> 10)),
+        _ => format!("{} MiB", number(bytes >> 20)),
+    }
+}
+
+/// A measured duration, with two or three digits.
+pub(crate) fn duration_us(us: u64) -> String {
+    match us {
+        0..100_000 if us < 10_000 => format!("{:.2} ms", us as f64 / 1e3),
+        0..1_000_000 => format!("{} ms", us / 1_000),
+        1_000_000..10_000_000 => format!("{:.1} s", us as f64 / 1e6),
+        _ => span(Duration::from_micros(us)),
+    }
+}
+
+/// How far a time is from now.
+pub(crate) fn from_now(at_ms: u64, now_ms: u64) -> String {
+    if at_ms > now_ms {
+        format!("in {}", span(Duration::from_millis(at_ms - now_ms)))
+    } else {
+        format!("{} ago", span(Duration::from_millis(now_ms - at_ms)))
+    }
+}
+
+/// A time of today by the clock, any other with its date. The script shows it in the viewer's zone.
+pub(crate) fn time(at_ms: u64, now_ms: u64) -> Markup {
+    if at_ms.abs_diff(now_ms) > CLOCK_ALONE_MS {
+        let at = rfc3339(at_ms);
+        return html! { time datetime=(at) { (date_and_clock(&at)) } };
+    }
+    let at = rfc3339(at_ms);
+    html! { time datetime=(at) { (at.get(11..19).unwrap_or(&at)) " UTC" } }
+}
+
+/// A time by the clock, and UTC beside it.
+pub(crate) fn clock_time(at_ms: u64) -> Markup {
+    let at = rfc3339(at_ms);
+    html! { time datetime=(at) data-utc { (at.get(11..19).unwrap_or(&at)) " UTC" } }
+}
+
+/// A time with its date, and UTC beside it.
+pub(crate) fn full_time(at_ms: u64) -> Markup {
+    let at = rfc3339(at_ms);
+    html! { time datetime=(at) data-utc { (date_and_clock(&at)) } }
+}
+
+/// A time to the millisecond, and UTC beside it.
+pub(crate) fn exact_time(at_us: u64) -> Markup {
+    let at = rfc3339(at_us / 1_000);
+    html! { time datetime=(at) data-utc { (at.get(11..23).unwrap_or(&at)) " UTC" } }
+}
+
+fn date_and_clock(at: &str) -> String {
+    match (at.get(..10), at.get(11..19)) {
+        (Some(date), Some(clock)) => format!("{date} {clock} UTC"),
+        _ => at.to_owned(),
+    }
+}
+
+/// The address of a path with these parameters, as any page leads to it. It is relative, so a proxy may put any prefix
+/// before the pages. Ids are never a part of the path: browsers change `..` there.
+pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+    let path = if path.starts_with('/') { format!(".{path}") } else { path.to_owned() };
+    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
+    if query.is_empty() { path } else { format!("{path}?{query}") }
+}
+
+/// The path of a page about a job.
+pub(crate) fn job_link(path: &str, job: &JobRef) -> String {
+    link(path, &[("queue", job.queue.as_str()), ("id", job.id.as_str())])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hourhand_core::names::{JobId, Name};
+
+    #[test]
+    fn numbers_have_thin_spaces() {
+        assert_eq!(
+            [0, 999, 1_000, 1_234_567].map(number).join(" "),
+            "0 999 1\u{202f}000 1\u{202f}234\u{202f}567"
+        );
+    }
+
+    #[test]
+    fn durations_have_one_unit() {
+        let texts = [161, 9_999, 10_000, 999_999, 3_240_000, 41_000_000, 240_000_000].map(duration_us);
+        assert_eq!(texts, ["0.16 ms", "10.00 ms", "10 ms", "999 ms", "3.2 s", "41 s", "4 min"]);
+        assert_eq!(
+            (from_now(5_000, 1_000), from_now(0, 600_000)),
+            ("in 4 s".to_owned(), "10 min ago".to_owned())
+        );
+    }
+
+    #[test]
+    fn a_time_has_its_date_when_the_day_matters() {
+        let now_ms = 1_796_115_600_000;
+        assert!(time(now_ms - 1_000, now_ms).0.ends_with(">08:59:59 UTC</time>"));
+        assert!(time(now_ms - 86_400_000, now_ms).0.ends_with(">2026-11-30 09:00:00 UTC</time>"));
+        assert!(exact_time(now_ms * 1_000 + 7_900).0.ends_with(">09:00:00.007 UTC</time>"));
+    }
+
+    #[test]
+    fn any_id_fits_into_a_link() {
+        let job =
+            JobRef { queue: Name::new("q").expect("a name"), id: JobId::new("../a b&c=ü").expect("an id") };
+        assert_eq!(job_link("/job", &job), "./job?queue=q&id=..%2Fa+b%26c%3D%C3%BC");
+        assert_eq!(link("/jobs", &[("q", "")]), "./jobs");
+    }
+}

@@ -1,4 +1,0 @@
-//! Commands that measure this machine.
-
-pub(crate) mod bench;
-pub(crate) mod plan;

@@ -1,6 +1,0 @@
-//! Who may call: tokens, sign-in, origins and rate limits.
-
-pub(crate) mod limits;
-pub(crate) mod origin;
-pub(crate) mod sign_in;
-pub(crate) mod tokens;
