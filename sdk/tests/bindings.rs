@@ -1,6 +1,6 @@
 //! `src/bindings.rs` is what the generator makes of `wit/`.
 //!
-//! After a change of `wit/`: `UPDATE_BINDINGS=1 scripts/cargo.sh test --test bindings`.
+//! After a change of `wit/`: `UPDATE_BINDINGS=1 scripts/build/cargo.sh test --test bindings`.
 
 use std::fs;
 use std::path::Path;

@@ -262,7 +262,7 @@ impl Drop for Browser {
 
 /// The script of axe-core, which is installed on the first call.
 pub fn axe() -> String {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/npm-package.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/build/npm-package.sh");
     let output = Command::new(script).args(["axe-core", "4.11.0"]).output().expect("run the script");
     assert!(output.status.success(), "axe-core:\n{}", String::from_utf8_lossy(&output.stderr));
     let path = PathBuf::from(String::from_utf8(output.stdout).expect("text").trim_end());

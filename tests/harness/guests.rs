@@ -24,11 +24,12 @@ fn root() -> PathBuf {
 fn build_if_stale() {
     let root = root();
     let built = fs::metadata(root.join("target/guests/.built")).and_then(|stamp| stamp.modified());
-    let sources = ["guest-examples", "sdk", "wit", "scripts/guests.sh"];
+    let sources = ["guest-examples", "sdk", "wit", "scripts/build/guests.sh"];
     if built.is_ok_and(|built| sources.iter().all(|source| newest(&root.join(source)) < built)) {
         return;
     }
-    let output = Command::new(root.join("scripts/guests.sh")).output().expect("run scripts/guests.sh");
+    let output =
+        Command::new(root.join("scripts/build/guests.sh")).output().expect("run scripts/build/guests.sh");
     assert!(output.status.success(), "build the guests:\n{}", String::from_utf8_lossy(&output.stderr));
 }
 

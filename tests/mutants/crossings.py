@@ -47,7 +47,7 @@ def patch(texts: dict[Path, str], binary: Path, mutant: Path) -> None:
 
 
 def build_binary() -> None:
-    subprocess.run(["scripts/cargo.sh", "build", "-q", "--bins", "--examples"], cwd=ROOT, check=True)
+    subprocess.run(["scripts/build/cargo.sh", "build", "-q", "--bins", "--examples"], cwd=ROOT, check=True)
 
 
 def rebuild(texts: dict[Path, str], mutant: Path) -> None:

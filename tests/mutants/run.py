@@ -29,7 +29,7 @@ PATIENCE_SECONDS = 180
 
 def build(suite: str) -> str:
     """Builds a suite, and returns the path of its program."""
-    command = ["scripts/cargo.sh", "test", "--test", suite, "--no-run", "--message-format", "json"]
+    command = ["scripts/build/cargo.sh", "test", "--test", suite, "--no-run", "--message-format", "json"]
     built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True)
     for line in built.stdout.splitlines():
         message = json.loads(line)

@@ -81,11 +81,11 @@ pub(crate) fn assert_verified(here: &Hourhand, calls: &[Seen]) {
     assert!(!calls.is_empty());
     let calls = calls.iter().map(|seen| json!({"body": text(&seen.body), "headers": seen.headers}));
     fs::write(here.dir.path().join("calls.json"), Value::from_iter(calls).to_string()).expect("a file");
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/standardwebhooks.sh"))
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/test/standardwebhooks.sh"))
         .args(["-c", VERIFY])
         .current_dir(here.dir.path())
         .output()
-        .expect("run scripts/standardwebhooks.sh");
+        .expect("run scripts/test/standardwebhooks.sh");
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
 

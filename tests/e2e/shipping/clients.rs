@@ -25,7 +25,7 @@ fn the_installed_packages_enqueue_over_http_and_into_the_outbox_table() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let app = tempfile::tempdir().expect("a directory");
     let app = app.path();
-    succeeds(Command::new(root.join("scripts/package-clients.sh")).arg(app));
+    succeeds(Command::new(root.join("scripts/build/package-clients.sh")).arg(app));
     // Without a registry, a dependency would fail the installation.
     let version = env!("CARGO_PKG_VERSION");
     let pip = ["-m", "pip", "install", "--no-index", "--no-compile", "--target", "site"];

@@ -52,7 +52,7 @@ struct Pod<'a> {
 
 impl<'a> Pod<'a> {
     fn new(here: &'a Hourhand, store: &str) -> Self {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/kubernetes.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/test/kubernetes.sh");
         let all = serde_json::from_str(&output(Command::new(script).arg("--json"))).expect("JSON");
         fs::set_permissions(here.dir.path(), Permissions::from_mode(0o755)).expect("a mode");
         let user = here.command(&["--version"]).uid(USER).gid(USER).output().is_ok().then_some(USER);

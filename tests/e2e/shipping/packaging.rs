@@ -250,7 +250,7 @@ fn a_binary_that_cannot_start_itself_compiles_through_its_launcher() {
 #[test]
 fn the_debian_package_has_all_that_a_service_needs_and_deletes_nothing() {
     let out = tempfile::tempdir().expect("a directory");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/package.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/build/package.sh");
     let built = Command::new(script)
         .arg(out.path())
         .envs([("HOURHAND_BIN", BINARY), ("PACKAGE_COMPRESSION", "fast")])

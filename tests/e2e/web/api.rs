@@ -302,7 +302,7 @@ fn the_openapi_document_says_what_the_server_does() {
         wait["schema"] = json!({"type": "string", "enum": ["0", "1ms"]});
     }
     fs::write(here.dir.path().join("openapi.json"), document.to_string()).expect("a file");
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/schemathesis.sh"))
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/test/schemathesis.sh"))
         .args(["run", "openapi.json", "--url", &format!("http://{}", local.address)])
         .args(["--max-examples", small_or_full("5", "20")])
         .args([

@@ -1,5 +1,5 @@
 //! What a runner measures, as Prometheus reads it; and the alerts, the dashboard and the page of documentation that are
-//! made for it. `promtool` is the judge (scripts/promtool.sh).
+//! made for it. `promtool` is the judge (scripts/test/promtool.sh).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -259,7 +259,8 @@ fn from_root(path: &str) -> PathBuf {
 /// Runs promtool in the root of the tree. It must find nothing wrong.
 #[track_caller]
 fn promtool(args: &[&str], stdin: &str) {
-    let found = Command::new(from_root("scripts/promtool.sh")).output().expect("run scripts/promtool.sh");
+    let found =
+        Command::new(from_root("scripts/test/promtool.sh")).output().expect("run scripts/test/promtool.sh");
     assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
     let program = String::from_utf8(found.stdout).expect("a path");
     let mut command = Command::new(program.trim_end());

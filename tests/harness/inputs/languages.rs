@@ -1,4 +1,4 @@
-//! Modules in other languages, and the tools that build them. `scripts/languages.sh` installs the tools on first use.
+//! Modules in other languages, and the tools that build them. `scripts/build/languages.sh` installs the tools on first use.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -53,12 +53,12 @@ fn succeeds(arguments: &[&OsStr]) -> String {
 }
 
 fn script(arguments: &[&OsStr]) -> Result<String, String> {
-    let output = Command::new(root().join("scripts/languages.sh"))
+    let output = Command::new(root().join("scripts/build/languages.sh"))
         .args(arguments)
         .env("HOURHAND_BIN", env!("CARGO_BIN_EXE_hourhand"))
         .env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"))
         .output()
-        .expect("run scripts/languages.sh");
+        .expect("run scripts/build/languages.sh");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }

@@ -1,0 +1,32 @@
+#!/bin/sh
+# Builds the manual as a site with a search, into target/manual.
+# mdBook stays beside the compiled dependencies (scripts/build/compiled.sh). With micromamba it is a download; otherwise cargo compiles it.
+set -eu
+cd "$(dirname "$0")/../.."
+version=0.5.2
+tools=${HOURHAND_BUILD_CACHE:-${XDG_CACHE_HOME:-${HOME:?}/.cache}/hourhand-build}/mdbook-$version
+download() {
+    command -v micromamba >/dev/null &&
+        micromamba create --yes --quiet --root-prefix "$tools/mamba" --prefix "$tools/env" --override-channels --channel conda-forge "mdbook=$version"
+}
+[ -x "$tools/env/bin/mdbook" ] || download ||
+    cargo install --locked --debug --no-default-features --features search --root "$tools/env" "mdbook@$version"
+
+out=$PWD/target/manual
+staged=$(mktemp -d)
+trap 'rm -rf "$staged"' EXIT
+cp -r docs "$staged/src"
+mv "$staged/src/book.toml" "$staged"
+sed 's,](docs/,](,g' CHANGELOG.md >"$staged/src/CHANGELOG.md"
+printf '\n[Changelog](CHANGELOG.md)\n' >>"$staged/src/SUMMARY.md"
+sed -i 's,](\.\./\.\./CHANGELOG,](../CHANGELOG,g' "$staged"/src/*/*.md
+# The site has only the pages, so a link to another file of the source becomes that file's path.
+# shellcheck disable=SC2016 # backticks of Markdown
+sed -i -E -e 's,\[`?([^]`]+)`?\]\(\.\./\.\./(([^)#]*/)?\1)(#[^)]*)?\),`\2`,g' \
+    -e 's,\[([^]]+)\]\(\.\./\.\./([^)#]+)[^)]*\),\1 (`\2` in the source),g' "$staged"/src/*/*.md
+# A warning means that a page lost text, for example to an HTML tag.
+if ! warnings=$(MDBOOK_LOG=warn "$tools/env/bin/mdbook" build --dest-dir "$out" "$staged" 2>&1) || [ -n "$warnings" ]; then
+    echo "docs: $warnings" >&2
+    exit 1
+fi
+echo "docs: open $out/index.html"
