@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds the example handlers into target/guests, one file a kind: all, or those that are named.
+# Builds the example handlers and the fixtures into target/guests, one file a kind: all, or those that are named.
 set -eu
 cd "$(dirname "$0")/../.."
 out=target/guests
@@ -16,7 +16,7 @@ packages=--workspace
 
 for module in target/guests-build/wasm32-wasip1/release/*.wasm; do
     name=$(basename "$module")
-    [ -d "guest-examples/${name%.wasm}" ] || continue # of an example that is gone
+    [ -d "guest-examples/${name%.wasm}" ] || [ -d "guest-examples/fixtures/${name%.wasm}" ] || continue # of an example that is gone
     cmp -s "$module" "$out/$name" && continue
     staged=$(mktemp "$out/.staged.XXXXXX")
     cp "$module" "$staged"

@@ -1,4 +1,4 @@
-"""The handlers for cases.toml, as in guest-examples/cases."""
+"""The handlers for cases.toml, as in guest-examples/fixtures/cases."""
 
 import os
 import random

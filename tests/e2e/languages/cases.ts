@@ -1,4 +1,4 @@
-// The handlers for cases.toml, as in guest-examples/cases.
+// The handlers for cases.toml, as in guest-examples/fixtures/cases.
 import { Decode, handler, Permanent, type Priority, Refused, Retry, Snooze, SqlError } from "hourhand";
 import { z } from "zod";
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::support::{grants, start_with};
 
 #[allow(dead_code, reason = "a module has more than its handler")]
-#[path = "../../../../guest-examples/fetch/src/lib.rs"]
+#[path = "../../../../guest-examples/fixtures/fetch/src/lib.rs"]
 mod native;
 
 /// Header fields of all answers. The second is the runner's own, which no handler sees.

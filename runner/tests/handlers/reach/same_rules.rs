@@ -9,7 +9,7 @@ use hourhand_sdk::testing::TestHost;
 use serde_json::{Value, json};
 
 #[allow(dead_code, reason = "a module has more than its handler")]
-#[path = "../../../../guest-examples/reach/src/lib.rs"]
+#[path = "../../../../guest-examples/fixtures/reach/src/lib.rs"]
 mod native;
 
 /// Values that both find.
