@@ -1,0 +1,64 @@
+PRAGMA foreign_keys=OFF;
+BEGIN TRANSACTION;
+CREATE TABLE customers (name text primary key);
+INSERT INTO customers VALUES('ada');
+INSERT INTO customers VALUES('grace');
+CREATE TABLE bookings (job text not null, customer text not null references customers (name));
+INSERT INTO bookings VALUES('done-sql','ada');
+INSERT INTO bookings VALUES('sent-deleted','ada');
+INSERT INTO bookings VALUES('member-1','ada');
+INSERT INTO bookings VALUES('parent','ada');
+INSERT INTO bookings VALUES('waited-for','ada');
+INSERT INTO bookings VALUES('written-row','ada');
+INSERT INTO bookings VALUES('written-child','ada');
+INSERT INTO bookings VALUES('written','ada');
+INSERT INTO bookings VALUES('written-slot@2025-11-03T09:00:08Z','ada');
+INSERT INTO bookings VALUES('written-parent','ada');
+CREATE TABLE hourhand_receipts (
+  job_key    blob primary key,
+  job        text not null,
+  outcome    blob,
+  written_at text not null default current_timestamp
+);
+INSERT INTO hourhand_receipts VALUES(X'c95e8e7a3a22c34ddb21f050deb8098e70a7e904cc1eb8ccb0d92b475f990390','89rcu0ftdtugakz294jg/138/shop/done-sql',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303430303936332c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:00');
+INSERT INTO hourhand_receipts VALUES(X'360a40871ba1ea5cfa36f2d4ca1e70011c290267c0631d72e5afed9193909a87','89rcu0ftdtugakz294jg/157/orders/sent-deleted',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303430303938332c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:00');
+INSERT INTO hourhand_receipts VALUES(X'ed461cfcdf59d1c907177233f069ad9ddca9b20636010bfb3c908ac4156ce965','89rcu0ftdtugakz294jg/149/shop/member-1',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303430303939392c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:01');
+INSERT INTO hourhand_receipts VALUES(X'2928e8a76438f838d4185a0fcfc3fd13bb853fb43644d4325d879f8c42404426','89rcu0ftdtugakz294jg/143/shop/parent',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303430323734362c22726573756c74223a2265794a686448526c62584230496a6f784c434a7a64475677637949365733736959326868626d646c5a4349364d53776959323973645731756379493657313073496d786863335266615751694f6a5173496e4a7664334d694f6c74646653776964334a706448526c6269316a61476c735a434a6466513d3d222c226a6f6273223a5b7b226b696e64223a22626f6f6b222c227175657565223a22626f6f6b222c226964223a227772697474656e2d6368696c64222c227072696f72697479223a226e6f726d616c222c22647565223a7b22696e223a307d2c226d61785f617474656d707473223a6e756c6c2c2274696d656f75745f6d73223a6e756c6c2c226d657461223a5b5b22686f757268616e642e6465707468222c2231225d2c5b22686f757268616e642e706172656e74222c2273686f702f706172656e74225d5d2c227061796c6f6164223a2265794a6a64584e306232316c6369493665794a755957316c496a6f6959575268496e3139227d5d7d','2025-11-03 09:00:02');
+INSERT INTO hourhand_receipts VALUES(X'28f382c5befec6d8035bce0575f5228c79773fe4e3084f3742b6acdc276536a4','89rcu0ftdtugakz294jg/178/shop/waited-for',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303430343834352c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:04');
+INSERT INTO hourhand_receipts VALUES(X'fd4c7b571d7507c2a47c2192a8acc10ab66646350047109dac4de727b0c3d452','89rcu0ftdtugakz294jg/158/book/written-row',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303431343833362c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:14');
+INSERT INTO hourhand_receipts VALUES(X'8dcd328bb64605517440db3201bd427ee496021b76f8444efed164f8afc0614e','89rcu0ftdtugakz294jg/173/book/written-child',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303431343834342c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:14');
+INSERT INTO hourhand_receipts VALUES(X'16683ed0595b1a0fbba424742b136c6353df760aa04206ad5350f0f983780f0d','89rcu0ftdtugakz294jg/198/book/written',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303431343834392c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:14');
+INSERT INTO hourhand_receipts VALUES(X'1a3a60eb070fe791ccacdd27779e54295b8cd77432bf147e44b6372536f02ba4','89rcu0ftdtugakz294jg/201/book/written-slot@2025-11-03T09:00:08Z',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303431343834392c22726573756c74223a2265794a6a614746755a32566b496a6f784c434a796233647a496a706265794a69623239726157356e637949364d58316466513d3d227d','2025-11-03 09:00:14');
+INSERT INTO hourhand_receipts VALUES(X'a6d444d9308bbcca39c121809564023bad2563febbb3fcea6c26c3853105226f','89rcu0ftdtugakz294jg/199/book/written-parent',X'7b22666f726d6174223a312c2274616b656e5f6d73223a313736323136303431353436322c22726573756c74223a2265794a686448526c62584230496a6f784c434a7a64475677637949365733736959326868626d646c5a4349364d53776959323973645731756379493657313073496d786863335266615751694f6a45774c434a796233647a496a706258583073496d4e6f6157786b4c57396d4c584a6c59325670634851695858303d222c226a6f6273223a5b7b226b696e64223a22626f6f6b222c227175657565223a22626f6f6b222c226964223a226368696c642d6f662d72656365697074222c227072696f72697479223a226e6f726d616c222c22647565223a7b22696e223a317d2c226d61785f617474656d707473223a6e756c6c2c2274696d656f75745f6d73223a6e756c6c2c226d657461223a5b5b22686f757268616e642e6465707468222c2231225d2c5b22686f757268616e642e706172656e74222c22626f6f6b2f7772697474656e2d706172656e74225d5d2c227061796c6f6164223a2265794a6a64584e306232316c6369493665794a755957316c496a6f6959575268496e3139227d5d7d','2025-11-03 09:00:15');
+CREATE TABLE hourhand_outbox (
+  seq        integer primary key autoincrement,
+  action     text not null default 'enqueue',
+  job        text not null,
+  created_at text not null default (strftime('%Y-%m-%d %H:%M:%f', 'now')),
+  state      integer not null default 0,
+  sent_at    text,
+  error      text
+);
+INSERT INTO hourhand_outbox VALUES(1,'enqueue','{"kind": "book", "id": "sent-deleted", "queue": "orders", "payload": {"customer": {"name": "ada"}}}','2025-11-03 09:00:00.620',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(2,'enqueue','{"kind": "book", "id": "written-row", "queue": "book", "payload": {"customer": {"name": "ada"}}}','2025-11-03 09:00:00.624',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(3,'enqueue','{"kind": "book", "id": "sent-cancelled", "queue": "orders", "payload": {"customer": {"name": "ada"}}, "at": "2090-01-01T00:00:00.000Z"}','2025-11-03 09:00:00.625',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(4,'enqueue','{"kind": "book", "id": "sent-moved", "queue": "orders", "payload": {"customer": {"name": "ada"}}, "at": "2090-01-01T00:00:00.000Z"}','2025-11-03 09:00:00.625',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(5,'enqueue','{"kind": "book", "id": "sent-to-cancel", "queue": "orders", "payload": {"customer": {"name": "ada"}}, "at": "2090-01-01T00:00:00.000Z"}','2025-11-03 09:00:00.626',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(6,'enqueue','{"kind": "book", "id": "sent-to-move", "queue": "orders", "payload": {"customer": {"name": "ada"}}, "at": "2090-01-01T00:00:00.000Z"}','2025-11-03 09:00:00.629',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(7,'cancel','{"id": "sent-cancelled"}','2025-11-03 09:00:00.630',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(8,'reschedule','{"id": "sent-moved", "at": "2091-01-01T00:00:00Z"}','2025-11-03 09:00:00.630',1,'2025-11-03 09:00:00.738',NULL);
+INSERT INTO hourhand_outbox VALUES(9,'enqueue','{"kind": "report", "id": "refused", "queue": "orders"}','2025-11-03 09:00:00.631',2,NULL,'kind: got report: add it to outbox.kinds in hourhand.toml; expected one of book, notify');
+INSERT INTO hourhand_outbox VALUES(10,'enqueue','{"kind": "book", "id": "unread", "queue": "orders", "payload": {"customer": {"name": "ada"}}, "delay": "30m"}','2025-11-03 09:00:15.590',0,NULL,NULL);
+INSERT INTO hourhand_outbox VALUES(11,'enqueue','{"kind": "book", "queue": "orders", "payload": {"customer": {"name": "ada"}}}','2025-11-03 09:00:15.591',0,NULL,NULL);
+INSERT INTO hourhand_outbox VALUES(12,'enqueue','{"kind": "book", "id": "unread-pair", "queue": "orders", "payload": {"customer": {"name": "ada"}}, "at": "2090-01-01T00:00:00.000Z"}','2025-11-03 09:00:15.591',0,NULL,NULL);
+INSERT INTO hourhand_outbox VALUES(13,'cancel','{"id": "unread-pair"}','2025-11-03 09:00:15.592',0,NULL,NULL);
+INSERT INTO hourhand_outbox VALUES(14,'enqueue','{"kind": "book", "id": "unread-moved", "queue": "orders", "payload": {"customer": {"name": "ada"}}, "delay": "30m"}','2025-11-03 09:00:15.593',0,NULL,NULL);
+INSERT INTO hourhand_outbox VALUES(15,'reschedule','{"id": "unread-moved", "at": "2090-01-01T00:00:00.000Z"}','2025-11-03 09:00:15.593',0,NULL,NULL);
+INSERT INTO hourhand_outbox VALUES(16,'cancel','{"id": "sent-to-cancel", "queue": "orders"}','2025-11-03 09:00:15.594',0,NULL,NULL);
+INSERT INTO hourhand_outbox VALUES(17,'reschedule','{"id": "sent-to-move", "delay": "1h", "kind": "book"}','2025-11-03 09:00:15.595',0,NULL,NULL);
+DELETE FROM sqlite_sequence;
+INSERT INTO sqlite_sequence VALUES('hourhand_outbox',17);
+CREATE INDEX hourhand_receipts_written_at on hourhand_receipts (written_at);
+CREATE INDEX hourhand_outbox_state on hourhand_outbox (state, seq);
+CREATE INDEX hourhand_outbox_sent_at on hourhand_outbox (sent_at);
+COMMIT;
