@@ -1,39 +1,45 @@
 # The menu. Each target installs what it needs: the Rust target for handlers, and for tests Debian packages.
+# `## text` after a target puts it into the menu, and `##@ title` begins a group.
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build package-tools package try-package workflows docs reference guests languages demo demo-binary demo-guests check format types kubernetes advisories advisories-if-possible test full faults fuzz soak schedules keys crossings copies canaries databases outbox old-projects cluster newest-servers planning month many-runners scale soak-handlers mutants mutants-crossings bench bench-check bench-loop bench-peers bench-outbox bench-shards bench-stages bench-native cost api-load
+.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
 
-help: ## show this menu
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+SECONDS ?= 60
+COST_SECONDS ?= 60
+JOBS ?= 200000
+RELOADS ?= 500
+RUNNERS ?= 200
+STAGES ?= 500000 128
+ARCH =
 
-toolchain:
-	@scripts/build/setup.sh build
-	@scripts/build/compiled.sh take
+help:
+	@awk -F':.*## ' '/^##@ /{printf "\n%s\n", substr($$0, 5)} /^[a-z-]+:.*## /{ \
+		sub(/^full-/, "  AREA=", $$1) || $$1 != "bench-check" && sub(/^bench-/, "  PART=", $$1) || sub(/^/, "make ", $$1); \
+		printf "  %-23s %s\n", $$1, $$2}' Makefile
 
-setup: ## install what is missing: wasm32-wasip1, and for tests redis-server, postgresql, pgbouncer, mariadb-server, sqlite3, jq, python3-venv, openssl, faketime, nodejs, npm, php-cli, default-jdk-headless, chromium, chromium-driver
-	@scripts/build/setup.sh tests
+demo: toolchain ## build target/debug/hourhand, and show a runner with a few real jobs; installs sqlite3
+	@scripts/build/setup.sh demo
+	@$(MAKE) --no-print-directory --jobs demo-binary demo-guests
+	@scripts/demo.sh
+
+test: setup format ## everything that must hold: what check looks at, and all tests against real servers
+	@scripts/test/test.sh
+
+test-all: setup format ## make test, and the tests that need other toolchains or a browser; CI runs this
+	@scripts/test/test.sh all
+
+check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
+	@scripts/test/lint.sh
 
 build: toolchain ## build target/release/hourhand
 	cargo build --release --locked --package hourhand
 
-ARCH =
-package-tools: toolchain
-	@PACKAGE_ARCH="$(ARCH)" scripts/build/setup.sh package
-
-package: package-tools ## build a .deb, a tarball, a wheel and an npm tarball into target/package; make package ARCH=arm64 installs a cross compiler and qemu-user
-	@PACKAGE_ARCH="$(ARCH)" scripts/build/package.sh
-
-try-package: package-tools ## run real jobs on the tarball that make package has built: make try-package ARCH=arm64
-	@scripts/build/guests.sh echo spin recurse command
-	@PACKAGE_ARCH="$(ARCH)" scripts/build/try-package.sh
-
-workflows: ## check the release workflow with actionlint; needs micromamba, or actionlint and shellcheck
-	@scripts/test/workflows.sh
-
 docs: ## build the manual as a site with a search, into target/manual; installs mdBook
 	@scripts/build/docs.sh
 
-reference: toolchain ## write the generated pages of docs/reference again
-	UPDATE_REFERENCE=1 scripts/build/cargo.sh test -q --test e2e -- shipping::reference::
+##@ Parts of the build
+
+setup: ## install what the tests need and is missing: a Rust target, and servers and tools from Debian
+	@scripts/build/setup.sh tests
 
 guests: toolchain ## build the example handlers into target/guests
 	@scripts/build/guests.sh
@@ -42,10 +48,12 @@ languages: setup ## build the examples in other languages into target/languages 
 	@$(MAKE) --no-print-directory demo-binary
 	@scripts/build/languages.sh
 
-demo: toolchain ## build target/debug/hourhand, and show a runner with a few real jobs; installs sqlite3
-	@scripts/build/setup.sh demo
-	@$(MAKE) --no-print-directory --jobs demo-binary demo-guests
-	@scripts/demo.sh
+reference: toolchain ## write the generated pages of docs/reference again
+	UPDATE_REFERENCE=1 scripts/build/cargo.sh test -q --test e2e -- shipping::reference::
+
+toolchain:
+	@scripts/build/setup.sh build
+	@scripts/build/compiled.sh take
 
 # There are no examples: asking for them turns on the features of dev-dependencies, so that `make test` reuses this build.
 demo-binary:
@@ -54,14 +62,16 @@ demo-binary:
 demo-guests:
 	@nice scripts/build/guests.sh faults thumbnail
 
-check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
-	@scripts/test/lint.sh
+##@ Single checks
 
 types: ## types, lints and formatting of JavaScript, TypeScript and Python; needs npm, which make setup installs
 	@scripts/test/types.sh
 
 kubernetes: ## check examples/kubernetes against the schemas of Kubernetes; needs python3-venv, which make setup installs
 	@scripts/test/kubernetes.sh
+
+workflows: ## check the release workflow with actionlint; needs micromamba, or actionlint and shellcheck
+	@scripts/test/workflows.sh
 
 advisories: ## known advisories, licences and sources of all dependencies; needs cargo-deny and a network
 	@scripts/test/advisories.sh
@@ -75,48 +85,31 @@ format: toolchain
 	cargo fmt --manifest-path examples/plain-rust/Cargo.toml --check
 	cargo fmt --manifest-path scripts/bench/peers/apalis/Cargo.toml --check
 
-test: setup format ## everything that must hold: what check looks at, and all tests against real servers
-	@scripts/test/test.sh
+##@ Packages
 
-full: setup guests ## all tests of make test at their full sizes; the fault scenarios have make faults
-	HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --no-fail-fast
+package: package-tools ## build a .deb, a tarball, a wheel and an npm tarball into target/package; ARCH=arm64 installs a cross compiler and qemu-user
+	@PACKAGE_ARCH="$(ARCH)" scripts/build/package.sh
 
-SEED ?=
-SCENARIO ?=
-faults: setup guests ## every fault at full size, with ledger and doctor: make faults SEED=7 SCENARIO=kills (half an hour for all)
+try-package: package-tools ## run real jobs on the tarball that make package has built: ARCH=arm64
+	@scripts/build/guests.sh echo spin recurse command
+	@PACKAGE_ARCH="$(ARCH)" scripts/build/try-package.sh
+
+package-tools: toolchain
+	@PACKAGE_ARCH="$(ARCH)" scripts/build/setup.sh package
+
+##@ Long tests
+
+faults: setup guests ## every fault at full size, with ledger and doctor: SEED=7 SCENARIO=kills (half an hour for all)
 	@scripts/test/faults.sh "$(SEED)" "$(SCENARIO)"
 
-SECONDS ?= 60
-TARGET ?=
-fuzz: toolchain ## random input for every parser, with caps on time and memory: make fuzz SECONDS=600 SEED=7 TARGET=cron
+fuzz: toolchain ## random input for every parser, with caps on time and memory: SECONDS=600 SEED=7 TARGET=cron
 	HOURHAND_FUZZ_SECONDS=$(SECONDS) HOURHAND_TEST_SEED=$(SEED) scripts/build/cargo.sh test -q --test fuzz -- --nocapture --test-threads=32 $(TARGET)
 
-soak: setup guests ## random steps against a model of the stores: make soak SECONDS=60
+soak: setup guests ## random steps against a model of the stores: SECONDS=60
 	@scripts/test/soak.sh $(SECONDS)
 
-schedules: setup guests ## a schedule of seconds on both stores, while runners and stores are killed: make schedules SECONDS=300
-	HOURHAND_TEST_SECONDS=$(SECONDS) scripts/build/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 schedules::on_
-
-keys: setup guests ## order, limits and rates with four runners that are killed, and a million jobs behind one key (some six minutes)
-	HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 keys::
-
-crossings: setup guests ## whole runners with random manifests, jobs and verbs, on both stores: make crossings SECONDS=600, or SEED=7 again
-	HOURHAND_TEST_SECONDS=$(SECONDS) HOURHAND_TEST_SEED="$(SEED)" scripts/build/cargo.sh test -q --test e2e -- --nocapture crossings::random::
-
-copies: setup guests ## random work on two stores, copies in both directions and backups, against a model: make copies SECONDS=600, or SEED=7 again
-	HOURHAND_TEST_SECONDS=$(SECONDS) HOURHAND_TEST_SEED="$(SEED)" scripts/build/cargo.sh test -q --test e2e -- --nocapture copying_random::
-
-canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,000 of equal ones, 100,000 jobs on each store, 100 replays (some ten minutes)
-	HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 canar replays::
-
-databases: setup guests ## SQL from handlers on each database with each store: 5,000 jobs while runners are killed, and outages of a minute
-	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" scripts/build/cargo.sh test -q --test e2e -- --nocapture --test-threads=2 databases::
-
-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s
-	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" scripts/build/cargo.sh test -q --test e2e -- --nocapture --test-threads=2 outbox::
-
-old-projects: setup ## projects in JavaScript and Python as the second release made them still build (some minutes)
-	scripts/build/cargo.sh test -q --test e2e -- --ignored projects::packages::
+soak-handlers: setup guests ## a runner's memory over 200,000 jobs and 500 replaced handlers, then odd modules and random deployments for SECONDS=60 each (some ten minutes)
+	@scripts/test/soak-handlers.sh $(JOBS) $(RELOADS) $(SECONDS)
 
 cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a runner does there (some ten minutes)
 	@scripts/test/cluster.sh
@@ -124,70 +117,102 @@ cluster: setup guests ## the rules of the stores on a Redis Cluster, and what a 
 newest-servers: setup ## the suite of the stores on the newest Redis and the newest Valkey of conda-forge; needs micromamba
 	@scripts/test/newest-servers.sh
 
-planning: setup guests ## what `hourhand plan` says, beside a minute of the load that it was asked about (some two minutes)
-	scripts/build/cargo.sh test -q --test e2e -- --include-ignored --nocapture --test-threads=1 planning::
-
-month: setup guests ## a simulated month of mixed use: both stores stop growing, at the size that `hourhand plan` gives (some minutes)
-	HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --test e2e -- --nocapture --test-threads=1 stores::month::
-
-RUNNERS ?= 200
-many-runners: setup guests ## what a large fleet costs its Redis, and how it shares the work: make many-runners RUNNERS=200 (a release build first; 60 MB for each)
-	HOURHAND_TEST_RUNNERS=$(RUNNERS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture many_runners::
-
-scale: toolchain setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
-	scripts/build/cargo.sh test -q --test stores -- --ignored --nocapture --test-threads=1 redis_scale::
-
-JOBS ?= 200000
-RELOADS ?= 500
-soak-handlers: setup guests ## a runner's memory over 200,000 jobs and 500 replaced handlers, then odd modules and random deployments for SECONDS=60 each (some ten minutes)
-	@scripts/test/soak-handlers.sh $(JOBS) $(RELOADS) $(SECONDS)
-
 mutants: setup guests ## deliberate faults in the stores: the conformance suite must notice each
 	python3 tests/mutants/run.py
 
 mutants-crossings: setup guests ## deliberate faults where features meet: the random test of whole runners must notice each (some ten minutes)
 	python3 tests/mutants/crossings.py
 
-BENCH ?=
-bench: setup guests ## measure both stores beside what must be reached: make bench BENCH="--rounds 5 --seconds 60" (half an hour and more)
-	@scripts/bench/bench.sh $(BENCH)
+full: full-$(or $(AREA),all) ## all tests at their full sizes, or one area at length: make full AREA=keys
 
-ROUNDS ?= 5
-PEERS ?=
-QUICK ?=
-bench-peers: setup guests ## jobs that POST, update a row or do nothing, beside bee-queue, BullMQ, Celery, apalis-redis and DBOS: make bench-peers PART="https http" PEERS=bullmq (half an hour for all)
-	@scripts/build/setup.sh peers
-	$(if $(HOURHAND_BIN),,$(MAKE) build)
-	@scripts/bench/peers/bench.py $(PEERS) $(if $(QUICK),--quick,--rounds $(ROUNDS) --jobs $(JOBS)) $(addprefix --part ,$(PART)) $(BENCH)
+full-all: setup guests
+	HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --no-fail-fast
 
-BEFORE ?=
+E2E = scripts/build/cargo.sh test -q --test e2e -- --nocapture
+
+full-canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,000 of equal ones, 100,000 jobs on each store, 100 replays (some ten minutes)
+	HOURHAND_TEST_FULL=1 $(E2E) --test-threads=1 canar replays::
+
+full-copies: setup guests ## random work on two stores, copies in both directions and backups, against a model: SECONDS=600, or SEED=7 again
+	HOURHAND_TEST_SECONDS=$(SECONDS) HOURHAND_TEST_SEED="$(SEED)" $(E2E) copying_random::
+
+full-crossings: setup guests ## whole runners with random manifests, jobs and verbs, on both stores: SECONDS=600, or SEED=7 again
+	HOURHAND_TEST_SECONDS=$(SECONDS) HOURHAND_TEST_SEED="$(SEED)" $(E2E) crossings::random::
+
+full-databases: setup guests ## SQL from handlers on each database with each store: 5,000 jobs while runners are killed, and outages of a minute
+	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 databases::
+
+full-keys: setup guests ## order, limits and rates with four runners that are killed, and a million jobs behind one key (some six minutes)
+	HOURHAND_TEST_FULL=1 $(E2E) --test-threads=1 keys::
+
+full-month: setup guests ## a simulated month of mixed use: both stores stop growing, at the size that `hourhand plan` gives (some minutes)
+	HOURHAND_TEST_FULL=1 $(E2E) --test-threads=1 stores::month::
+
+full-old-projects: setup ## projects in JavaScript and Python as the second release made them still build (some minutes)
+	scripts/build/cargo.sh test -q --test e2e -- --ignored projects::packages::
+
+full-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s
+	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 outbox::
+
+full-planning: setup guests ## what `hourhand plan` says, beside a minute of the load that it was asked about (some two minutes)
+	$(E2E) --include-ignored --test-threads=1 planning::
+
+full-scale: toolchain setup ## the longest scripts, and the size of a job, with a million jobs in Redis (a minute, and half a gigabyte)
+	scripts/build/cargo.sh test -q --test stores -- --ignored --nocapture --test-threads=1 redis_scale::
+
+full-schedules: setup guests ## a schedule of seconds on both stores, while runners and stores are killed: SECONDS=300
+	HOURHAND_TEST_SECONDS=$(SECONDS) $(E2E) --test-threads=1 schedules::on_
+
+##@ Benchmarks
+
 bench-check: setup guests ## whether this build is slower than an earlier one: make bench-check BEFORE=path/to/a/copy/of/hourhand (a minute and a half for each of 5 rounds)
 	@test -x "$(BEFORE)" || { echo "error: BEFORE is no program: copy target/release/hourhand before your change, and name the copy" >&2; exit 2; }
 	@$(MAKE) build
 	@scripts/bench/peers/compare_builds.py "$(BEFORE)" target/release/hourhand $(ROUNDS)
 
-bench-loop: setup ## how soon a change in JavaScript or Python shows, and what their jobs cost: make bench-loop BEFORE=path/to/an/earlier/hourhand (some five minutes)
+bench: bench-$(or $(firstword $(PART)),stores) ## both stores beside their budgets: BENCH="--rounds 5 --seconds 60" (half an hour and more); or one other part: make bench PART=peers
+
+bench-stores: setup guests
+	@scripts/bench/bench.sh $(BENCH)
+
+bench-api-load: setup guests ## the HTTP API under 1,000 requests/s beside jobs, on both stores: SECONDS=60 each (a release build first)
+	HOURHAND_LOAD_SECONDS=$(SECONDS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture --test-threads=1 api_load::
+
+bench-cost: setup guests ## measure a runner that is idle, cut off from its store, and flooded (some fifteen minutes)
+	@scripts/bench/cost.sh $(COST_SECONDS) $(JOBS)
+
+bench-loop: setup ## how soon a change in JavaScript or Python shows, and what their jobs cost: BEFORE=path/to/an/earlier/hourhand (some five minutes)
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@scripts/bench/loop.py "$(or $(HOURHAND_BIN),target/release/hourhand)" $(if $(BEFORE),--before "$(BEFORE)") $(BENCH)
 
-bench-outbox: setup guests ## the outbox table on each database with each store: rows/s, commit to start, and idle reads (up to three minutes)
-	$(if $(HOURHAND_BIN),,$(MAKE) build)
-	@scripts/bench/peers/outbox.py $(BENCH)
-
-bench-shards: setup guests build ## one queue in 1, 2 and 4 shards of a cluster: jobs/s, and the core time of its nodes (some three minutes)
-	@scripts/bench/peers/shards.py $(ROUNDS)
-
-STAGES ?= 500000 128
-bench-stages: setup guests build ## where the time of a job goes, by thread and script: make bench-stages STAGES="500000 256"
-	@scripts/bench/stages.py $(STAGES)
+bench-many-runners: setup guests ## what a large fleet costs its Redis, and how it shares the work: RUNNERS=200 (a release build first; 60 MB for each)
+	HOURHAND_TEST_RUNNERS=$(RUNNERS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture many_runners::
 
 bench-native: setup guests build ## a handler that computes beside the same code run natively (some three minutes)
 	@scripts/test/photographs.sh
 	@scripts/bench/native.py
 
-COST_SECONDS ?= 60
-cost: setup guests ## measure a runner that is idle, cut off from its store, and flooded (some fifteen minutes)
-	@scripts/bench/cost.sh $(COST_SECONDS) $(JOBS)
+bench-outbox: setup guests ## the outbox table on each database with each store: rows/s, commit to start, and idle reads (up to three minutes)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/peers/outbox.py $(BENCH)
 
-api-load: setup guests ## the HTTP API under 1,000 requests/s beside jobs, on both stores: SECONDS=60 each (a release build first)
-	HOURHAND_LOAD_SECONDS=$(SECONDS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture --test-threads=1 api_load::
+bench-peers: setup guests ## jobs that POST, update a row or do nothing, beside bee-queue, BullMQ, Celery, apalis-redis and DBOS: PART="peers https http" PEERS=bullmq (half an hour for all)
+	@scripts/build/setup.sh peers
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/peers/bench.py $(PEERS) $(if $(QUICK),--quick,$(addprefix --rounds ,$(ROUNDS)) --jobs $(JOBS)) $(addprefix --part ,$(filter-out peers,$(PART))) $(BENCH)
+
+bench-shards: setup guests build ## one queue in 1, 2 and 4 shards of a cluster: jobs/s, and the core time of its nodes (some three minutes)
+	@scripts/bench/peers/shards.py $(ROUNDS)
+
+bench-stages: setup guests build ## where the time of a job goes, by thread and script: STAGES="500000 256"
+	@scripts/bench/stages.py $(STAGES)
+
+full-% bench-%:
+	@echo "error: there is no area or part '$*': make lists them" >&2; exit 2
+
+# Released names of areas and parts.
+AREA_NAMES = canaries copies crossings databases keys month old-projects outbox planning scale schedules
+PART_NAMES = api-load cost many-runners
+.PHONY: $(AREA_NAMES) $(PART_NAMES)
+$(AREA_NAMES): %: full-%
+$(PART_NAMES): %: bench-%
