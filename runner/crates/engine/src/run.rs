@@ -3,7 +3,10 @@
 pub(crate) mod events;
 pub(crate) mod executor;
 pub(crate) mod executor_pool;
+mod guest_job;
+mod provisions;
 pub(crate) mod receipt;
+mod recording;
 pub(crate) mod retry_policy;
 pub(crate) mod run_job;
 pub(crate) mod sql_run;

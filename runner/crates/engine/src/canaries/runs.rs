@@ -10,6 +10,7 @@ use hourhand_store::records::minutes::CanaryCount;
 use hourhand_store::{Settled, Settlement};
 use parking_lot::Mutex;
 
+use super::versions::Version;
 use crate::run::executor::Executor;
 use crate::shared::active_job::ActiveJob;
 
@@ -19,6 +20,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const IDS_MAX: usize = 100_000;
 
 /// One side of a canary in one step.
+#[derive(Clone)]
 pub(crate) struct CountedAs {
     /// The name of its counts.
     pub(crate) name: String,
@@ -83,11 +85,9 @@ impl CanaryRuns {
     }
 }
 
-/// Counts the start of a run, unless it is a retry.
-pub(crate) fn begun(executor: &Executor, job: &ActiveJob, counted_as: &CountedAs) {
-    if job.attempt > 1 {
-        return;
-    }
+/// Counts the start of a run, unless it is a retry or belongs to no canary.
+pub(crate) fn begun(executor: &Executor, job: &ActiveJob, version: &Version) {
+    let Some(counted_as) = version.counted_as.as_ref().filter(|_| job.attempt <= 1) else { return };
     let now_us = job.clock.now_us();
     let count = CanaryCount::Begun { delay_us: now_us.saturating_sub(job.due_ms.saturating_mul(1_000)) };
     executor.link.runs.of_canary(now_us / 60_000_000, &job.job.kind, &counted_as.name, count);

@@ -1,29 +1,21 @@
 //! One job, from its slot to its outcome: pick the handler, set the limits, run it, classify the end.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
-use hourhand_core::effects::JOURNAL_BYTES_MAX;
-use hourhand_core::job::BatchScope;
 use hourhand_core::outcome::{Outcome, Reason, RunEnd};
 use hourhand_handlers::Handler;
-use hourhand_handlers::manifest::Record;
-use hourhand_sandbox::{
-    GuestJob, HostAccess, HostServices, Journal, Limits, Recorder, RunId, RunReport, Scrub,
-};
 use hourhand_store::{ClaimedJob, RunFacts, Settlement};
 
-use super::executor::Executor;
-use super::executor::Slot;
-use super::retry_policy::{Attempt, backoff_fact, outcome_of, retried_on_stable, unkept};
-use super::sql_run::SqlRun;
-use super::webhook_key;
+use super::executor::{Executor, Slot};
+use super::guest_job::guest_job;
+use super::provisions::{Finished, Provisions};
+use super::recording;
+use super::retry_policy::{Attempt, outcome_of, retried_on_stable, unkept};
 use crate::canaries::runs;
-use crate::canaries::shadows::{ShadowOf, ShadowRun};
 use crate::canaries::versions::Version;
 use crate::random_unit;
 use crate::settle::pending_outcomes::settlement_bytes;
@@ -71,117 +63,41 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
 }
 
 async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version) -> Settlement {
-    let Version { handler, is_trial, counted_as, shadow } = version;
-    let (kind, limits, mut guest_job) = (&job.job.kind, limits(job, &handler), guest_job(job, &handler));
-    if handler.grants.webhook.is_some() {
-        let Some(key) = Box::pin(webhook_key::of(executor, job)).await else {
-            return executor.policy.release(job);
-        };
-        guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
-    }
-    let is_recorded = shadow.is_some() || handler.record != Record::Off;
-    let recorder = is_recorded.then(|| Recorder::record(&handler.sha256, &guest_job)).flatten();
-    // Boxed, so that the future of a job without databases stays small.
-    let sql = match handler.grants.sql.is_empty() {
-        true => None,
-        false => Box::pin(SqlRun::start(executor, job, &handler)).await,
+    let handler = &version.handler;
+    let mut guest_job = guest_job(job, handler);
+    let Some(provisions) = Provisions::obtain(executor, job, handler, &mut guest_job).await else {
+        return executor.policy.release(job);
     };
-    if let Some(counted_as) = &counted_as {
-        runs::begun(executor, job, counted_as);
-    }
+    let recorder = recording::begin(&version, &guest_job);
+    runs::begun(executor, job, &version);
+
     let (started, began) = (monotonic(), boot_time());
-    let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
-    let access = HostAccess {
-        grants: Arc::clone(&handler.grants),
-        services: Some(services),
-        http_answers: None,
-        sql: sql.as_ref().and_then(SqlRun::peer),
-        recorder: recorder.clone(),
-    };
-    let report = if sql.is_some() && access.sql.is_none() {
-        RunReport { end: RunEnd::Released(String::new()), memory_bytes_peak: 0, effects: None }
-    } else {
-        let (stop, log) = (job.stop.clone(), Arc::clone(&job.log));
-        executor.sandbox.run_with(&handler.module, guest_job, &limits, access, stop, log).await
-    };
-    match &report.end {
-        RunEnd::NoRoom(why) => executor.memory.refused(kind, why),
-        _ => executor.memory.served(kind),
-    }
+    let report = provisions.run(guest_job, recorder.clone()).await;
+    executor.memory.ended(&job.job.kind, &report.end);
     // Of the handler's own report: a replay commits nothing, and has the names of batches as the handler gave them.
     let journal = recorder.map(|recorder| recorder.journal(&report, boot_time().since(began)));
-    let (report, is_from_receipt) = match sql {
-        Some(sql) => Box::pin(sql.finish(report)).await,
-        None => (in_scope_of(job, report), false),
+    let (report, journal, counted_as) = match provisions.finish(report).await {
+        Finished::Now(report) => (report, journal, version.counted_as.as_ref()),
+        Finished::Earlier(report) => (report, None, None),
     };
-    let journal = journal.filter(|_| !is_from_receipt);
+
     let attempt = Attempt { backoff: handler.backoff, keep_results: handler.keep_results, ..attempt(job) };
-    let note = unkept(&report.end, attempt);
-    let facts = RunFacts { note, ..facts(executor, job, &handler, started, began) };
-    if let Some(counted_as) = counted_as.filter(|_| !is_from_receipt) {
-        Box::pin(runs::ended(executor, job, counted_as, &report, facts.duration_us)).await;
+    let facts =
+        RunFacts { note: unkept(&report.end, attempt), ..facts(executor, job, handler, started, began) };
+    if let Some(counted_as) = counted_as {
+        Box::pin(runs::ended(executor, job, counted_as.clone(), &report, facts.duration_us)).await;
     }
-    let end = whose_timeout(report.end, job, &handler);
-    let (end, attempt) = if is_trial { retried_on_stable(end, attempt) } else { (end, attempt) };
-    let outcome = outcome_of(end, attempt, random_unit);
-    let has_failed = matches!(outcome, Outcome::Retry { .. } | Outcome::Dead { .. });
-    if let Some(journal) = journal.filter(|_| has_failed || matches!(outcome, Outcome::Completed { .. })) {
-        if let Err(why) = keep_journal(job, &handler, journal.as_ref(), has_failed) {
-            job.log.note(&format!("no journal of this attempt is kept: {why}"));
-        }
-        if let Some((versions, candidate)) = shadow {
-            offer(
-                executor,
-                job,
-                ShadowOf { versions, stable: Arc::clone(&handler), candidate },
-                journal.ok(),
-            );
-        }
-    }
-    let settlement = executor.policy.settlement(job, Some(&handler), outcome, Some(facts));
+    let outcome = outcome(job, &version, report.end, attempt);
+    recording::end(executor, job, &version, journal, &outcome);
+    let settlement = executor.policy.settlement(job, Some(handler), outcome, Some(facts));
     Settlement { effects: report.effects, ..settlement }
 }
 
-/// Keeps the children of a bound token's job in the batches of that token.
-pub(super) fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
-    if let Some(effects) = &mut report.effects
-        && let Some(scope) = BatchScope::of(&parent.job.meta)
-        && let Err(error) = effects.children.iter_mut().try_for_each(|child| scope.add_to(child))
-    {
-        // Needs no scrubber: the sandbox has validated the job, so the error has only sizes, and no text of the handler.
-        let message = format!("cannot enqueue a job: {error}");
-        (report.end, report.effects) = (RunEnd::Permanent { reason: Reason::Permanent, message }, None);
-    }
-    report
-}
-
-/// Queues a shadow run of the same job. Without a journal, the job is counted as left out.
-fn offer(executor: &Executor, job: &Arc<ActiveJob>, of: ShadowOf, journal: Option<Journal>) {
-    let limits = limits(job, &of.candidate);
-    let run = journal.map(|journal| ShadowRun { journal, limits, services: Arc::<ActiveJob>::clone(job) });
-    executor.shadows.offer(of, run);
-}
-
-/// Keeps the journal of a run that has ended, if its manifest says so.
-///
-/// # Errors
-/// Why it is not kept.
-fn keep_journal(
-    job: &ActiveJob,
-    handler: &Handler,
-    journal: Result<&Journal, &String>,
-    has_failed: bool,
-) -> Result<(), String> {
-    if handler.record == Record::Off || !has_failed && handler.record == Record::Failures {
-        return Ok(());
-    }
-    let [cleaned] = Scrub::new(&[&handler.grants]).clean([journal.map_err(Clone::clone)?.clone()]);
-    let bytes = cleaned.bytes();
-    if bytes.len() > JOURNAL_BYTES_MAX {
-        return Err(format!("it has {} bytes, over the limit of {JOURNAL_BYTES_MAX}", bytes.len()));
-    }
-    job.set_journal(bytes);
-    Ok(())
+/// What becomes of the job after this end of its run.
+fn outcome(job: &ClaimedJob, version: &Version, end: RunEnd, attempt: Attempt) -> Outcome {
+    let end = whose_timeout(end, job, &version.handler);
+    let (end, attempt) = if version.is_trial { retried_on_stable(end, attempt) } else { (end, attempt) };
+    outcome_of(end, attempt, random_unit)
 }
 
 /// The settlement of a job during which the runner panicked.
@@ -205,49 +121,6 @@ fn attempt(claimed: &ClaimedJob) -> Attempt {
         backoff: Backoff::default(),
         keep_results: false,
     }
-}
-
-/// What the guest sees of its job.
-pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
-    let job = &claimed.job;
-    // The jobs that it enqueues inherit this, and its journal has it for replays.
-    let of_attempt = claimed.trace.get().map(|trace| trace.context.to_string());
-    let traceparent = of_attempt.or_else(|| job.traceparent.clone()).map(|t| ("traceparent".to_owned(), t));
-    // From the id, because a random number would cost every job a system call.
-    let draw = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str()) as f64 / u64::MAX as f64;
-    let facts =
-        traceparent.into_iter().chain([backoff_fact(&handler.backoff, claimed.attempt, draw)]).collect();
-    let (mut meta, mut payload) = (job.meta.clone(), job.payload.clone());
-    if let Some(scope) = BatchScope::of(&meta) {
-        scope.remove_from(&mut meta, &mut payload);
-    }
-    GuestJob {
-        id: job.id.to_string(),
-        kind: job.kind.to_string(),
-        queue: job.queue.to_string(),
-        attempt: claimed.attempt,
-        // A job that failed on a candidate may have one attempt more than it allows.
-        max_attempts: claimed.max_attempts.max(claimed.attempt),
-        enqueued_ms: job.enqueued_ms,
-        due_ms: claimed.due_ms,
-        meta,
-        facts,
-        payload,
-        run_id: RunId {
-            record: claimed.lease.record,
-            session: Arc::clone(&claimed.lease.session.0),
-            token: claimed.lease.token,
-        },
-    }
-}
-
-/// The handler's limits. The timeout is the smaller of the job's and the handler's.
-pub(super) fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
-    let mut limits = handler.limits.clone();
-    if let Some(timeout_ms) = claimed.job.timeout_ms {
-        limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
-    }
-    limits
 }
 
 /// Adds to a timeout's message whether the job's or the handler's limit applied.

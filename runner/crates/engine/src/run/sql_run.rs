@@ -17,9 +17,10 @@ use hourhand_store::checks::lasting_name;
 use parking_lot::Mutex;
 
 use super::executor::Executor;
+use super::guest_job::{guest_job, in_scope_of, limits};
+use super::provisions::Finished;
 use super::receipt::{Written, key_of, label};
 use super::retry_policy::kept;
-use super::run_job::{guest_job, in_scope_of, limits};
 use super::sql_spans::{self, Traced};
 use crate::shared::active_job::ActiveJob;
 
@@ -98,8 +99,8 @@ impl SqlRun {
         Some(Arc::new(Traced { peer, trace: Arc::clone(trace), databases }))
     }
 
-    /// Commits or rolls back. Returns the report that counts, and whether it is that of an earlier attempt.
-    pub(super) async fn finish(self, report: RunReport) -> (RunReport, bool) {
+    /// Commits or rolls back.
+    pub(super) async fn finish(self, report: RunReport) -> Finished {
         let SqlJob { executor, job, .. } = &*self.job;
         let (report, verdict) = match &self.attempt {
             Ok(attempt) => self.end(attempt, report).await,
@@ -110,8 +111,8 @@ impl SqlRun {
         let failed =
             |message| RunEnd::Failed { reason: Reason::Error, message: scrubbed(message), after_ms: None };
         let end = match verdict {
-            None => return (report, false),
-            Some(Verdict::Receipt(outcome)) => return (self.of_receipt(&outcome, report), true),
+            None => return Finished::Now(report),
+            Some(Verdict::Receipt(outcome)) => return Finished::Earlier(self.of_receipt(&outcome, report)),
             Some(_) if report.end == RunEnd::Cancelled => RunEnd::Cancelled,
             Some(Verdict::Again(why)) if count >= REPEATS_MAX => {
                 failed(format!("{why}, {REPEATS_MAX} times in a row"))
@@ -123,7 +124,7 @@ impl SqlRun {
             Some(Verdict::Wait(why) | Verdict::Again(why)) => RunEnd::Released(scrubbed(why)),
             Some(Verdict::Failed(why)) => failed(why),
         };
-        (RunReport { end, effects: None, ..report }, false)
+        Finished::Now(RunReport { end, effects: None, ..report })
     }
 
     async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {

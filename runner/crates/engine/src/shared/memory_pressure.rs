@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_core::outcome::RunEnd;
 use parking_lot::Mutex;
 
 use hourhand_admin::observe::telemetry::Throttled;
@@ -64,8 +65,16 @@ pub(crate) struct Room {
 }
 
 impl MemoryPressure {
+    /// Records how a run of this kind has ended.
+    pub(crate) fn ended(&self, kind: &Name, end: &RunEnd) {
+        match end {
+            RunEnd::NoRoom(why) => self.refused(kind, why),
+            _ => self.served(kind),
+        }
+    }
+
     /// Records that a guest of this kind was refused memory or open files.
-    pub(crate) fn refused(&self, kind: &Name, why: &str) {
+    fn refused(&self, kind: &Name, why: &str) {
         let now = monotonic();
         let mut state = self.state.lock();
         state.refused(kind, now);
@@ -79,7 +88,7 @@ impl MemoryPressure {
 
     /// Records that a job of this kind got what it needed, so other kinds need not wait for it. The kind stays short for a
     /// while, because its next job may need more.
-    pub(crate) fn served(&self, kind: &Name) {
+    fn served(&self, kind: &Name) {
         if self.any.load(Relaxed)
             && let Some(short) = self.state.lock().kinds.get_mut(kind)
         {

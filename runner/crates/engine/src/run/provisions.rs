@@ -1,0 +1,78 @@
+//! What a run needs besides its sandbox, by the grants of its handler: the key of a webhook, or a database's transaction.
+//!
+//! A new kind of handler adds its part here.
+
+use std::sync::Arc;
+
+use hourhand_core::outcome::RunEnd;
+use hourhand_handlers::Handler;
+use hourhand_sandbox::{GuestJob, HostAccess, HostServices, Recorder, RunReport};
+
+use super::executor::Executor;
+use super::guest_job::{in_scope_of, limits};
+use super::sql_run::SqlRun;
+use super::webhook_key;
+use crate::shared::active_job::ActiveJob;
+
+pub(super) struct Provisions<'a> {
+    executor: &'a Executor,
+    job: &'a Arc<ActiveJob>,
+    handler: &'a Handler,
+    sql: Option<SqlRun>,
+}
+
+/// The report that decides a job's outcome.
+pub(super) enum Finished {
+    /// The handler has made it in this attempt.
+    Now(RunReport),
+    /// An earlier attempt has committed its writes, and left this report in a receipt.
+    Earlier(RunReport),
+}
+
+impl<'a> Provisions<'a> {
+    /// Obtains what the handler needs, and adds facts to `guest_job`. `None` if the job must be released.
+    ///
+    /// The futures are boxed, so that the future of a job that needs neither stays small.
+    pub(super) async fn obtain(
+        executor: &'a Arc<Executor>,
+        job: &'a Arc<ActiveJob>,
+        handler: &'a Arc<Handler>,
+        guest_job: &mut GuestJob,
+    ) -> Option<Self> {
+        if handler.grants.webhook.is_some() {
+            let key = Box::pin(webhook_key::of(executor, job)).await?;
+            guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
+        }
+        let sql = match handler.grants.sql.is_empty() {
+            true => None,
+            false => Box::pin(SqlRun::start(executor, job, handler)).await,
+        };
+        Some(Self { executor, job, handler, sql })
+    }
+
+    /// Runs the handler, unless a database keeps it from starting.
+    pub(super) async fn run(&self, guest_job: GuestJob, recorder: Option<Arc<Recorder>>) -> RunReport {
+        let Self { executor, job, handler, sql } = self;
+        let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
+        let access = HostAccess {
+            grants: Arc::clone(&handler.grants),
+            services: Some(services),
+            http_answers: None,
+            sql: sql.as_ref().and_then(SqlRun::peer),
+            recorder,
+        };
+        if sql.is_some() && access.sql.is_none() {
+            return RunReport { end: RunEnd::Released(String::new()), memory_bytes_peak: 0, effects: None };
+        }
+        let (limits, stop, log) = (limits(job, handler), job.stop.clone(), Arc::clone(&job.log));
+        executor.sandbox.run_with(&handler.module, guest_job, &limits, access, stop, log).await
+    }
+
+    /// Commits or rolls back what the handler wrote outside the store.
+    pub(super) async fn finish(self, report: RunReport) -> Finished {
+        match self.sql {
+            Some(sql) => Box::pin(sql.finish(report)).await,
+            None => Finished::Now(in_scope_of(self.job, report)),
+        }
+    }
+}

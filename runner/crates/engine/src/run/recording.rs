@@ -1,0 +1,66 @@
+//! The journal of a run: whether it is recorded, and what it is used for afterwards.
+
+use std::sync::Arc;
+
+use hourhand_core::effects::JOURNAL_BYTES_MAX;
+use hourhand_core::outcome::Outcome;
+use hourhand_handlers::Handler;
+use hourhand_handlers::manifest::Record;
+use hourhand_sandbox::{GuestJob, Journal, Recorder, Scrub};
+
+use super::executor::Executor;
+use super::guest_job::limits;
+use crate::canaries::shadows::{ShadowOf, ShadowRun};
+use crate::canaries::versions::Version;
+use crate::shared::active_job::ActiveJob;
+
+/// A recorder, if the manifest or a shadow needs a journal.
+pub(super) fn begin(version: &Version, guest_job: &GuestJob) -> Option<Arc<Recorder>> {
+    let is_recorded = version.shadow.is_some() || version.handler.record != Record::Off;
+    is_recorded.then(|| Recorder::record(&version.handler.sha256, guest_job)).flatten()
+}
+
+/// Keeps the journal of a run that has completed or failed, and queues its shadow run.
+pub(super) fn end(
+    executor: &Executor,
+    job: &Arc<ActiveJob>,
+    version: &Version,
+    journal: Option<Result<Journal, String>>,
+    outcome: &Outcome,
+) {
+    let has_failed = matches!(outcome, Outcome::Retry { .. } | Outcome::Dead { .. });
+    let Some(journal) = journal.filter(|_| has_failed || matches!(outcome, Outcome::Completed { .. })) else {
+        return;
+    };
+    if let Err(why) = keep_journal(job, &version.handler, journal.as_ref(), has_failed) {
+        job.log.note(&format!("no journal of this attempt is kept: {why}"));
+    }
+    if let Some((versions, candidate)) = version.shadow.clone() {
+        let (limits, services) = (limits(job, &candidate), Arc::<ActiveJob>::clone(job));
+        // Without a journal, the job is counted as left out.
+        let run = journal.ok().map(|journal| ShadowRun { journal, limits, services });
+        executor.shadows.offer(ShadowOf { versions, stable: Arc::clone(&version.handler), candidate }, run);
+    }
+}
+
+/// Keeps the journal of a run that has ended, if its manifest says so.
+///
+/// # Errors
+/// Why it is not kept.
+fn keep_journal(
+    job: &ActiveJob,
+    handler: &Handler,
+    journal: Result<&Journal, &String>,
+    has_failed: bool,
+) -> Result<(), String> {
+    if handler.record == Record::Off || !has_failed && handler.record == Record::Failures {
+        return Ok(());
+    }
+    let [cleaned] = Scrub::new(&[&handler.grants]).clean([journal.map_err(Clone::clone)?.clone()]);
+    let bytes = cleaned.bytes();
+    if bytes.len() > JOURNAL_BYTES_MAX {
+        return Err(format!("it has {} bytes, over the limit of {JOURNAL_BYTES_MAX}", bytes.len()));
+    }
+    job.set_journal(bytes);
+    Ok(())
+}
