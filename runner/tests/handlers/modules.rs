@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use hourhand::outcome::RunEnd;
-use hourhand_sandbox::{self, Form, Inspection, JobLog, LoadError, Sandbox, SandboxConfig, StopSignal};
+use hourhand_sandbox::{
+    self as sandbox, Form, Inspection, JobLog, LoadError, Sandbox, SandboxConfig, StopSignal,
+};
 use wasm_encoder::{Instruction as I, MemoryType, ValType};
 use wit_component::ComponentEncoder;
 

@@ -5,4 +5,6 @@ pub mod fleet;
 pub mod json;
 pub mod observe;
 pub mod operate;
+#[cfg(any(test, feature = "samples"))]
+pub mod samples;
 pub mod setup;

@@ -113,7 +113,7 @@ pub(crate) fn waits_for_database<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::stats_out::tests::{name, session};
+    use crate::samples::{name, session};
 
     fn runner(waits: &[(&str, DatabaseState, &[&str])]) -> RunnerInfo {
         let mut info = session(&["a", "b", "c"], 0).info.expect("info");

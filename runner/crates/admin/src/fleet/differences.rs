@@ -256,7 +256,7 @@ pub mod tests {
 
     use super::*;
     use crate::fleet::report::{ReleaseReport, Serving};
-    use crate::json::stats_out::tests::{name, session};
+    use crate::samples::{name, session};
 
     /// A runner that serves the kinds `k` and `l` on this version.
     pub fn runner(called: &str, version: &str) -> LiveRunner {

@@ -132,7 +132,7 @@ pub fn outboxes<'a>(runners: impl Iterator<Item = &'a RunnerInfo>) -> BTreeMap<N
 mod tests {
     use super::*;
     use crate::fleet::database_wait::{broken_modules, database_waits};
-    use crate::json::stats_out::tests::{name, session};
+    use crate::samples::{name, session};
 
     #[test]
     fn the_runner_that_fares_best_reports_for_the_fleet() {

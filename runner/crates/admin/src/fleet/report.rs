@@ -236,7 +236,7 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::stats_out::tests::{name, session};
+    use crate::samples::{name, session};
 
     #[test]
     fn a_report_is_read_as_it_was_written() {

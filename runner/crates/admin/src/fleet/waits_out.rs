@@ -142,9 +142,9 @@ fn for_a_slot(serving: &[&RunnerInfo]) -> WaitOut {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::job_out::tests::sample;
     use crate::json::stats_out::FRESH_MS;
-    use crate::json::stats_out::tests::{NOW, name, session};
+    use crate::samples::sample;
+    use crate::samples::{NOW, name, session};
 
     #[test]
     fn a_waiting_job_has_its_reasons() {

@@ -303,64 +303,11 @@ fn pairs<S: Serializer>(pairs: &&[(String, String)], serializer: S) -> Result<S:
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use hourhand_core::job::Job;
-    use hourhand_core::names::{JobId, Name};
-
-    /// A job that has seen everything.
-    pub fn sample() -> JobView {
-        JobView {
-            job: Job {
-                id: JobId::new("order 7").expect("an id"),
-                kind: Name::new("order_close").expect("a name"),
-                queue: Name::new("orders").expect("a name"),
-                priority: Priority::High,
-                enqueued_ms: 1_796_115_600_000,
-                max_attempts: None,
-                timeout_ms: None,
-                meta: vec![("b".to_owned(), "1".to_owned()), ("a".to_owned(), "2".to_owned())],
-                traceparent: None,
-                source: "cli:me@here".to_owned(),
-                payload: Bytes::from_static(b" {\"a\": 1,\"a\":[]} \n"),
-            },
-            state: State::Dead,
-            blocked: None,
-            attempt: 2,
-            max_attempts: 2,
-            crashes: 1,
-            due_ms: 1_796_115_601_000,
-            started_us: Some(1_796_115_601_001_234),
-            ended_us: Some(1_796_115_601_003_300),
-            lateness_us: Some(1_234),
-            runner: Some("host:7".to_owned()),
-            handler: Some("0123456789ab".to_owned()),
-            error: Some(Failure {
-                reason: Reason::Panic,
-                message: "bad id 7".to_owned(),
-                attempt: 2,
-                at_us: 1_796_115_601_003_300,
-            }),
-            result: None,
-            progress: Some(ProgressSeen {
-                percent: 40,
-                message: "2 of 5".to_owned(),
-                attempt: 2,
-                at_us: 1_796_115_601_002_000,
-            }),
-            history: vec![HistoryEvent {
-                at_us: 1_796_115_600_000_000,
-                event: "enqueued".to_owned(),
-                attempt: 0,
-                runner: None,
-                handler: None,
-                reason: None,
-                message: None,
-            }],
-        }
-    }
+    use crate::samples::sample;
 
     #[test]
     fn the_json_of_a_job_has_every_field_in_its_order() {

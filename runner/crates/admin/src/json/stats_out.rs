@@ -253,72 +253,9 @@ pub(crate) fn serves(info: &RunnerInfo, kind: &Name, queue: &Name) -> bool {
 }
 
 #[cfg(test)]
-pub mod tests {
-    use std::sync::Arc;
-
+mod tests {
     use super::*;
-    use hourhand_store::{RunnerInfo, SessionId};
-
-    pub const NOW: u64 = 1_796_115_600_000;
-
-    pub fn name(text: &str) -> Name {
-        Name::new(text).expect("a name")
-    }
-
-    pub fn session(kinds: &[&str], age_ms: u64) -> SessionSeen {
-        SessionSeen {
-            session: SessionId(Arc::from("s1")),
-            beat: 3,
-            beat_ms: NOW - age_ms,
-            info: Some(RunnerInfo {
-                name: "host:7".to_owned(),
-                host: "host".to_owned(),
-                pid: 7,
-                version: "0.1.0".to_owned(),
-                started_ms: NOW - 60_000,
-                concurrency: 128,
-                running: 2,
-                held: 1,
-                kinds: kinds.iter().map(|k| name(k)).collect(),
-                stopping: false,
-                queues: Vec::new(),
-                broken: Vec::new(),
-                candidates: Vec::new(),
-                reports: None,
-                share: None,
-                loading: false,
-            }),
-            lease_ms: 5_000,
-        }
-    }
-
-    pub fn counts() -> Counts {
-        Counts {
-            queues: vec![QueueCounts {
-                queue: name("orders"),
-                kinds: vec![name("order_close"), name("order_notify")],
-                scheduled: 3,
-                ready: 2,
-                overdue: 1,
-                running: 1,
-                blocked: 7,
-                dead: 4,
-                completed: 5,
-                cancelled: 6,
-                oldest_due_ms: Some(NOW - 1),
-                paused: true,
-                enqueued_total: 21,
-                completed_total: 8,
-                failed_total: 9,
-                dead_dropped_total: 10,
-            }],
-            now_ms: NOW,
-            stale_total: 0,
-            orphans: 0,
-            quarantined: 0,
-            left_out: false,
-        }
-    }
+    use crate::samples::{NOW, counts, name, session};
 
     #[test]
     fn the_json_of_stats() {

@@ -228,7 +228,7 @@ pub async fn search_each(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::job_out::tests::sample;
+    use crate::samples::sample;
 
     #[test]
     fn a_text_is_found_in_id_metadata_and_payload() {

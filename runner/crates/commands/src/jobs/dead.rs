@@ -278,7 +278,7 @@ async fn change(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hourhand_admin::json::job_out::tests::sample;
+    use hourhand_admin::samples::sample;
 
     #[test]
     fn dead_letters_are_counted_by_day_kind_and_error() {

@@ -203,7 +203,7 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
 mod tests {
     use super::*;
     use crate::print::output::tests::captured;
-    use hourhand_admin::json::stats_out::tests::{NOW, counts};
+    use hourhand_admin::samples::{NOW, counts};
     use hourhand_util::units::rfc3339;
 
     #[test]

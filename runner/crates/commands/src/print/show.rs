@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::print::output::tests::captured;
-    use hourhand_admin::json::job_out::tests::sample;
+    use hourhand_admin::samples::sample;
     use hourhand_core::effects::ProgressSeen;
 
     #[test]

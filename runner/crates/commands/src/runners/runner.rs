@@ -73,7 +73,7 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
 mod tests {
     use super::*;
     use crate::print::output::tests::captured;
-    use hourhand_admin::json::stats_out::tests::{NOW, session};
+    use hourhand_admin::samples::{NOW, session};
 
     #[test]
     fn a_runner_that_went_silent_is_shown_as_such() {

@@ -147,7 +147,7 @@ pub(crate) async fn follow_fleet(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hourhand_admin::json::stats_out::tests::{NOW, name, session};
+    use hourhand_admin::samples::{NOW, name, session};
 
     #[test]
     fn a_limit_holds_for_kinds_that_an_unlimited_runner_serves_and_grows_with_the_runs_of_all() {

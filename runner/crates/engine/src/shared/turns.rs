@@ -95,7 +95,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use hourhand_admin::json::stats_out::tests::{NOW, name, session};
+    use hourhand_admin::samples::{NOW, name, session};
     use hourhand_store::Wake;
 
     /// A fake that, when enabled, signals the heads of all lanes except those of the queue `silent`.

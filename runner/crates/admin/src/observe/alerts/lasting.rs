@@ -146,10 +146,10 @@ mod tests {
     use hourhand_core::clock::monotonic;
 
     use super::*;
-    use crate::json::stats_out::tests::name;
     use crate::observe::alerts::board::Board;
     use crate::observe::alerts::message::Context;
     use crate::observe::verdict::tests::late_by;
+    use crate::samples::name;
 
     #[test]
     fn problems_without_a_place_share_an_alert_that_names_new_ones_now_and_then() {

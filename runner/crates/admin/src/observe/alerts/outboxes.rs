@@ -140,7 +140,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::stats_out::tests::name;
+    use crate::samples::name;
     use hourhand_core::clock::monotonic;
 
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the

@@ -112,8 +112,8 @@ impl LateQueues {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::stats_out::tests::name;
     use crate::observe::verdict::tests::late_by;
+    use crate::samples::name;
     use hourhand_core::clock::monotonic;
 
     /// How late the queue is at each look, ten seconds apart, and whether it is found.

@@ -196,10 +196,10 @@ mod tests {
     use hourhand_store::{Backlogs, Counts, Reports};
 
     use super::*;
-    use crate::json::stats_out::tests::{NOW, counts, session};
     use crate::observe::alerts::board::Board;
     use crate::observe::alerts::message::Context;
     use crate::observe::verdict::tests::late_by;
+    use crate::samples::{NOW, counts, session};
 
     #[test]
     fn only_a_second_reading_confirms_a_late_queue() {

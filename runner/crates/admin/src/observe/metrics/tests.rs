@@ -14,9 +14,9 @@ use hourhand_store::{
 use super::problems::{NAMES_MAX, ProblemSample};
 use super::queues::{QUEUES_MAX, ShownQueues};
 use super::*;
-use crate::json::stats_out::tests::{NOW, counts, name, session};
 use crate::observe::status::RunnerStatus;
 use crate::observe::verdict::{Known, Problem, Verdict, Verdicts, judge};
+use crate::samples::{NOW, counts, name, session};
 
 fn queue(queue: &str, late_ms: u64) -> QueueCounts {
     QueueCounts {

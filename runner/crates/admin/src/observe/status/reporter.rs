@@ -63,7 +63,7 @@ impl Reporter {
 mod tests {
     use super::*;
     use crate::json::stats_out::FRESH_MS;
-    use crate::json::stats_out::tests::{NOW, session};
+    use crate::samples::{NOW, session};
 
     #[test]
     fn the_oldest_live_runner_with_a_webhook_reports() {

@@ -6,7 +6,7 @@ use hourhand_store::{
 
 use super::*;
 use crate::fleet::report::{LimitUse, Obstacles, Report, Serving};
-use crate::json::stats_out::tests::{NOW, counts, name, session};
+use crate::samples::{NOW, counts, name, session};
 
 /// A runner with 2 of 128 slots in use, and this backlog of its kind.
 fn known(backlog: Backlog, obstacles: Obstacles, runs: &[(u64, u64, u64)]) -> Known {

@@ -177,7 +177,7 @@ mod tests {
     use hourhand_store::{FleetLimits, Lane, LaneHead, Rate};
 
     use super::*;
-    use hourhand_admin::json::stats_out::tests::{NOW, name};
+    use hourhand_admin::samples::{NOW, name};
 
     /// With this wait, a second claim follows just before the look.
     const AFTER_A_PAUSE: u64 = 15_000;

@@ -117,7 +117,7 @@ impl LostSessionDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hourhand_admin::json::stats_out::tests::session;
+    use hourhand_admin::samples::session;
     use hourhand_core::clock::boot_time;
 
     const LEASE_MS: u64 = 5_000;

@@ -189,7 +189,7 @@ fn tail(text: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hourhand_admin::json::job_out::tests::sample;
+    use hourhand_admin::samples::sample;
     use hourhand_core::outcome::HistoryEvent;
 
     fn event(at_us: u64, event: &str, attempt: u32) -> HistoryEvent {
