@@ -21,11 +21,11 @@ demo: toolchain ## build target/debug/hourhand, and show a runner with a few rea
 	@$(MAKE) --no-print-directory --jobs demo-binary demo-guests
 	@scripts/demo.sh
 
-test: setup format ## everything that must hold: what check looks at, and all tests against real servers
+test: test-tools format ## formatting, lints, and the tests against real servers; first lists the Debian packages that it installs
 	@scripts/test/test.sh
 
-test-all: setup format ## make test, and the tests that need other toolchains or a browser; CI runs this
-	@scripts/test/test.sh all
+test-all: test setup ## make test, then the tests that need other toolchains or a browser, or run long; CI runs this
+	@scripts/test/test.sh further
 
 check: toolchain format types advisories-if-possible ## formatting, lints and known advisories of everything
 	@scripts/test/lint.sh
@@ -38,8 +38,8 @@ docs: ## build the manual as a site with a search, into target/manual; installs 
 
 ##@ Parts of the build
 
-setup: ## install what the tests need and is missing: a Rust target, and servers and tools from Debian
-	@scripts/build/setup.sh tests
+setup: ## install what make test-all needs and is missing: a Rust target, and servers and tools from Debian
+	@scripts/build/setup.sh further
 
 guests: toolchain ## build the example handlers into target/guests
 	@scripts/build/guests.sh
@@ -54,6 +54,9 @@ reference: toolchain ## write the generated pages of docs/reference again
 toolchain:
 	@scripts/build/setup.sh build
 	@scripts/build/compiled.sh take
+
+test-tools:
+	@scripts/build/setup.sh tests
 
 # There are no examples: asking for them turns on the features of dev-dependencies, so that `make test` reuses this build.
 demo-binary:
@@ -165,10 +168,11 @@ full-schedules: setup guests ## a schedule of seconds on both stores, while runn
 
 ##@ Benchmarks
 
-bench-check: setup guests ## whether this build is slower than an earlier one: make bench-check BEFORE=path/to/a/copy/of/hourhand (a minute and a half for each of 5 rounds)
-	@test -x "$(BEFORE)" || { echo "error: BEFORE is no program: copy target/release/hourhand before your change, and name the copy" >&2; exit 2; }
-	@$(MAKE) build
-	@scripts/bench/peers/compare_builds.py "$(BEFORE)" target/release/hourhand $(ROUNDS)
+bench-check: setup guests ## whether a job takes more core time than before your work: BEFORE=release, a commit or a binary (some five minutes after the builds)
+	@scripts/build/setup.sh peers
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@before=$$(scripts/bench/earlier.sh "$(BEFORE)") && scripts/bench/peers/compare_builds.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)" \
+		$(addprefix --rounds ,$(ROUNDS)) $(addprefix --part ,$(filter-out check,$(PART))) $(BENCH)
 
 bench: bench-$(or $(firstword $(PART)),stores) ## both stores beside their budgets: BENCH="--rounds 5 --seconds 60" (half an hour and more); or one other part: make bench PART=peers
 

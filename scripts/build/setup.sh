@@ -3,7 +3,8 @@
 #   setup.sh build   what the build needs
 #   setup.sh demo    that, and sqlite3
 #   setup.sh package that, and the tools that build and try the packages for PACKAGE_ARCH
-#   setup.sh tests   that, and what the tests need: servers, tools and Node.js from Debian's packages
+#   setup.sh tests   what the demo needs, and the servers and tools of make test
+#   setup.sh further that, and the toolchains and the browser of make test-all
 #   setup.sh peers   that, and the web server of make bench-peers
 set -eu
 
@@ -37,7 +38,7 @@ add_target() {
     rustup target add "$1"
 }
 add_target wasm32-wasip1
-[ "${1:-tests}" != build ] || exit 0
+[ "${1:-}" != build ] || exit 0
 
 command -v sqlite3 >/dev/null 2>&1 || missing="$missing sqlite3"
 if [ "${1:-}" = demo ]; then
@@ -46,11 +47,13 @@ if [ "${1:-}" = demo ]; then
 fi
 
 command -v python3 >/dev/null 2>&1 || missing="$missing python3"
-# A Python without ensurepip makes no virtual environments (Debian keeps it in a package of its own).
-python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
-# What handlers in TypeScript and the npm package are built with.
-command -v node >/dev/null 2>&1 || missing="$missing nodejs"
-command -v npm >/dev/null 2>&1 || missing="$missing npm"
+if [ "${1:-}" != tests ]; then
+    # A Python without ensurepip makes no virtual environments (Debian keeps it in a package of its own).
+    python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
+    # What handlers in TypeScript and the npm package are built with.
+    command -v node >/dev/null 2>&1 || missing="$missing nodejs"
+    command -v npm >/dev/null 2>&1 || missing="$missing npm"
+fi
 if [ "${1:-}" = package ]; then
     # shellcheck source=scripts/build/architecture.sh
     . "$(dirname "$0")/architecture.sh"
@@ -79,6 +82,12 @@ command -v jq >/dev/null 2>&1 || missing="$missing jq"
 command -v openssl >/dev/null 2>&1 || missing="$missing openssl"
 # A library that is loaded into processes whose clocks are set: there is no command to look for.
 [ -n "$(find /usr/lib -name libfaketime.so.1 -print -quit 2>/dev/null)" ] || missing="$missing faketime"
+if [ "${1:-}" = tests ]; then
+    echo "setup: make test needs Redis, PostgreSQL, PgBouncer, MariaDB, sqlite3, python3, jq, openssl and faketime. Missing:${missing:- none}" >&2
+    install_missing
+    exit 0
+fi
+
 # What enqueue.php and Enqueue.java in examples/enqueue run on.
 command -v php >/dev/null 2>&1 || missing="$missing php-cli"
 command -v javac >/dev/null 2>&1 || missing="$missing default-jdk-headless"

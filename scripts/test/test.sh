@@ -1,93 +1,106 @@
 #!/bin/sh
-# Lints, runs every test, and lists what was not tried. Uses cargo-nextest where it is installed, else cargo test.
+# Runs one tier of the tests, and lists what was not tried. Uses cargo-nextest where it is installed, else cargo test.
+#   test.sh            lints, and runs every test that further.txt doesn't name
+#   test.sh further    runs the tests of further.txt, and the checks that need other toolchains
+#   test.sh packages   runs only the native tests of the packages for JavaScript and Python
 set -eu
 cd "$(dirname "$0")/../.."
 # No test uses a store that it did not start itself.
 unset REDIS_URL HOURHAND_STORE HOURHAND_NAMESPACE HOURHAND_HANDLERS HOURHAND_CONFIG HOURHAND_DEV_STORE || true
+mkdir -p target
+export HOURHAND_TEST_NOT_TRIED="$PWD/target/not-tried"
+: >"$HOURHAND_TEST_NOT_TRIED"
+further=$(grep -v -e '^#' -e '^$' scripts/test/further.txt)
 
 failed=""
 attempt() { # command...
-    "$@" || failed="$failed; $*"
-}
-finish() {
-    [ -n "$failed" ] || exit 0
-    echo "test: FAILED: ${failed#; }" >&2
-    exit 1
+    "$@" || failed="$failed; $1"
 }
 
-# What make bench-peers makes of its figures; the queues themselves are measured by hand.
-check_peers() (
+# Many tests wait for servers, due times and ends of processes, so three run on each core.
+run_tests() { # filters...
+    threads=$(($(nproc) * 3))
+    if cargo nextest --version >/dev/null 2>&1; then
+        # Most tests take two slots there.
+        scripts/build/cargo.sh nextest run --config-file scripts/test/nextest.toml --no-fail-fast --test-threads "$((threads * 2))" -- "$@"
+    else
+        scripts/build/cargo.sh test --lib --tests --no-fail-fast -- --test-threads "$threads" "$@"
+    fi
+}
+
+# What the benchmarks make of their figures. The measurements themselves run on demand.
+check_benchmarks() (
     cd scripts/bench/peers && python3 -m doctest report.py nginx.py updates.py compare_builds.py && python3 -m py_compile ./*.py celery/app.py dbos/app.py &&
         node --check node/bee.js && node --check node/bullmq.js && node --check node/common.js && node --check node/orders.js
 )
 
-# The native tests of the packages for JavaScript and Python.
 test_packages() (
     npm=$(scripts/build/languages.sh --tools npm) && pip=$(scripts/build/languages.sh --tools pip) &&
         (cd sdk/js && NODE_PATH=$npm/node_modules npm test --silent) &&
         cd sdk/python && "$pip/bin/python" -m pytest --quiet -p no:cacheprovider
 )
-if [ "${1:-}" = packages ]; then
-    attempt test_packages
-    finish
-fi
 
-# The work beside the build. It runs at a low priority, and takes the time that the build leaves over.
-if [ "${1:-}" = beside ]; then
+# Runs a function at a low priority beside a command, and prints its output afterwards.
+beside() { # name of the function, command...
+    # In a process group of its own, so that Ctrl-C or a failed command can end all of it.
+    setsid nice scripts/test/test.sh "$1" >target/beside.log 2>&1 &
+    beside=$!
+    trap 'kill -- "-$beside" 2>/dev/null || true' EXIT
+    trap 'exit 130' INT TERM HUP
+    shift
+    "$@"
+    wait "$beside" || failed="$failed; see target/beside.log"
+    trap - EXIT
+    cat target/beside.log
+}
+
+# The tools and modules that the further tests use. The engines of TypeScript and Python compile here, once for all tests.
+prepare_further() {
     # Downloads. The tests that need them try again, and report a failure.
     { scripts/test/schemathesis.sh --version || :; scripts/test/promtool.sh || :; scripts/test/standardwebhooks.sh -V || :; scripts/test/photographs.sh || :; } >/dev/null 2>&1 &
-    attempt scripts/build/guests.sh
-    attempt scripts/build/languages.sh c go plain-rust
+    attempt scripts/build/languages.sh typescript python c go plain-rust
+    wait "$!"
+}
+
+case ${1:-} in
+"")
+    beside guests scripts/test/lint.sh
+    # Before the tests, so that the next clone has the compiled dependencies even if one fails.
+    scripts/build/compiled.sh keep
+    # --doc ignores `doctest = false`, and that package repeats the source of `hourhand` under another name.
+    attempt scripts/build/cargo.sh test --doc --no-fail-fast --exclude hourhand-without-runner
+    # shellcheck disable=SC2046,SC2086 # words
+    attempt run_tests $(printf -- '--skip %s ' $further)
+    ;;
+further)
+    beside checks prepare_further
+    # shellcheck disable=SC2086 # words
+    attempt run_tests $further
+    ;;
+guests) attempt scripts/build/guests.sh ;;
+checks)
     attempt cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native
     attempt scripts/test/types.sh
     attempt test_packages
     attempt scripts/test/advisories.sh if-possible
-    attempt check_peers
+    attempt check_benchmarks
     attempt scripts/test/kubernetes.sh
     attempt scripts/build/docs.sh
-    wait
-    finish
-fi
-
-mkdir -p target
-export HOURHAND_TEST_NOT_TRIED="$PWD/target/not-tried"
-: >"$HOURHAND_TEST_NOT_TRIED"
-
-list_not_tried() {
-    echo
-    echo "Not tried in this run:"
-    sort -u "$HOURHAND_TEST_NOT_TRIED" | sed 's/^/  /'
-    [ -s "$HOURHAND_TEST_NOT_TRIED" ] || echo "  nothing was missing on this machine"
-    echo "Full sizes and measurements, which run on demand:"
-    make --no-print-directory help | sed -n '/^  make test /,$p' | tail -n +2
-}
-
-# In a process group of its own, so that Ctrl-C or a failed build can end all of it.
-setsid nice scripts/test/test.sh beside >target/beside.log 2>&1 &
-beside=$!
-trap 'kill -- "-$beside" 2>/dev/null || true' EXIT
-trap 'exit 130' INT TERM HUP
-scripts/test/lint.sh
-echo "test: waiting for the example handlers and the checks of types (target/beside.log)" >&2
-wait "$beside" || failed="; see target/beside.log"
-trap - EXIT
-cat target/beside.log
-# Before the tests, so that the next clone has the compiled dependencies even if one fails.
-scripts/build/compiled.sh keep
-# This compiles both engines for all tests. A runner compiles at a low priority, and beside busy tests it could reach its time limit.
-attempt scripts/build/languages.sh typescript python
-
-# Tests wait more than they compute: for servers, due times and ends of processes.
-threads=$(($(nproc) * 3))
-if cargo nextest --version >/dev/null 2>&1; then
-    # --doc ignores `doctest = false`, and that package repeats the source of `hourhand` under another name.
-    attempt scripts/build/cargo.sh test --doc --no-fail-fast --exclude hourhand-without-runner
-    # Most tests take two slots there.
-    attempt scripts/build/cargo.sh nextest run --config-file scripts/test/nextest.toml --no-fail-fast --test-threads "$((threads * 2))"
-else
-    attempt scripts/build/cargo.sh test --no-fail-fast -- --test-threads "$threads"
-fi
+    ;;
+packages) attempt test_packages ;;
+*)
+    echo "usage: scripts/test/test.sh [further|packages]" >&2
+    exit 2
+    ;;
+esac
 
 # After a failure, the output ends with that of the failed tests.
-[ -n "$failed" ] || list_not_tried
-finish
+if [ -n "$failed" ]; then
+    echo "test: FAILED: ${failed#; }" >&2
+    exit 1
+fi
+if [ -s "$HOURHAND_TEST_NOT_TRIED" ]; then
+    printf '\nNot tried in this run:\n'
+    sort -u "$HOURHAND_TEST_NOT_TRIED" | sed 's/^/  /'
+fi
+[ $# -gt 0 ] || printf '\nmake test-all also runs the tests that need other toolchains or a browser. make lists the long tests and the benchmarks.\n'
