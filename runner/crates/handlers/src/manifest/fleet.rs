@@ -15,7 +15,7 @@ const INTERVAL_US_MAX: u64 = 31_557_600_000_000;
 /// in microseconds.
 const BURST_YEARS_MAX: u64 = 20;
 /// How two limits on starts are written.
-const TWO_RATES: &str = "for at most 10 a second and 2000 a day, write rate = \"2000/d\" and burst = 10";
+const TWO_RATES: &str = "for at most 10 a second and 2000 a day, write rate = \"1990/d\" and burst = 10";
 /// The longest JSON pointer, in bytes.
 const POINTER_BYTES_MAX: usize = 1_000;
 
