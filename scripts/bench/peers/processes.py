@@ -76,9 +76,11 @@ class Process:
         return memory_bytes(self.child.pid, "smaps_rollup", "Pss:")
 
     def core_s(self) -> float:
-        """The core time of all its threads so far, in user code and in the kernel."""
-        fields = Path(f"/proc/{self.child.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        """The core time of all its threads so far, in user code and in the kernel. Unlike /proc, this clock counts nanoseconds."""
+        clock = ctypes.c_int()
+        if LIBC.clock_getcpuclockid(self.child.pid, ctypes.byref(clock)):
+            raise Failure(f"a process has ended; its log ends:\n{tail(self.log)}")
+        return time.clock_gettime(clock.value)
 
 
 def signal_session(child: subprocess.Popen, number: int) -> None:
@@ -143,6 +145,7 @@ class Redis:
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
         self.port = free_port()
+        self.url = f"redis://127.0.0.1:{self.port}"
         settings = [word for name, value in (REDIS_SETTINGS | (more_settings or {})).items() for word in (f"--{name}", value)]
         self.process = Process(["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", *settings],
                                folder / "redis.log", folder)
@@ -191,3 +194,15 @@ class Redis:
         """What its data takes, without the buffers of its log, which come and go."""
         info = dict(line.split(":", 1) for line in str(self.ask("INFO", "memory")).splitlines() if ":" in line)
         return int(info["used_memory"]) - int(info["mem_aof_buffer"]) - int(info["mem_clients_normal"])
+
+
+class Embedded:
+    """An embedded store in a new folder."""
+
+    def __init__(self, folder: Path):
+        self.folder = folder
+        folder.mkdir(parents=True)
+        self.url = f"sqlite://{folder}/hourhand.db"
+
+
+Store = Redis | Embedded

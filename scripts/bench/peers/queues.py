@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Self
 
 from postgres import Postgres
-from processes import Failure, Process, Redis, free_port, run
+from processes import Failure, Process, Redis, Store, free_port, run
 
 ROOT = Path(__file__).resolve().parents[3]
 HOME = ROOT / "target" / "peers"
@@ -209,8 +209,8 @@ class Hourhand:
         other.job = job
         return other
 
-    def home(self, redis: Redis) -> Path:
-        home = redis.folder / "hourhand"
+    def home(self, store: Store) -> Path:
+        home = store.folder / "hourhand"
         if not home.exists():
             (home / "handlers").mkdir(parents=True)
             (home / "handlers" / f"{self.kind}{self.module.suffix}").write_bytes(self.module.read_bytes())
@@ -219,24 +219,24 @@ class Hourhand:
                 (home / "hourhand.toml").write_text(self.job.settings)
         return home
 
-    def env(self, redis: Redis) -> dict:
+    def env(self, store: Store) -> dict:
         ours = {name: value for name, value in os.environ.items()
                 if not name.startswith("HOURHAND_") and name != "REDIS_URL" and not name.lower().endswith("_proxy")}
-        home = self.home(redis)
-        return dict(ours | self.job.env, HOURHAND_STORE=f"redis://127.0.0.1:{redis.port}", HOURHAND_STATE_DIR=str(home / "state"),
+        home = self.home(store)
+        return dict(ours | self.job.env, HOURHAND_STORE=store.url, HOURHAND_STATE_DIR=str(home / "state"),
                     HOURHAND_CACHE_DIR=str(HOME / "cache"))
 
-    def ask(self, redis: Redis, *words: str) -> str:
-        return run([str(self.binary), *words], self.home(redis), self.env(redis))
+    def ask(self, store: Store, *words: str) -> str:
+        return run([str(self.binary), *words], self.home(store), self.env(store))
 
-    def enqueue(self, redis: Redis, count: int, delay_ms: Callable[[int], int]) -> float:
+    def enqueue(self, store: Store, count: int, delay_ms: Callable[[int], int], first: int = 0) -> float:
         """Enqueues jobs from a file; a second, the program's start and the reading of the file included."""
-        lines = self.home(redis) / "jobs.ndjson"
+        lines = self.home(store) / "jobs.ndjson"
         with lines.open("w") as out:
-            for n in range(count):
+            for n in range(first, first + count):
                 out.write(f'{{"kind":"{self.kind}","delay":"{delay_ms(n)}ms","payload":{self.job.payload_of(n)}}}\n')
         begun = time.monotonic()
-        self.ask(redis, "enqueue", "--ndjson", str(lines))
+        self.ask(store, "enqueue", "--ndjson", str(lines))
         return count / (time.monotonic() - begun)
 
     def single(self, redis: Redis, count: int) -> float | None:
@@ -254,9 +254,9 @@ class Hourhand:
     def fill_far(self, redis: Redis, count: int) -> None:
         self.enqueue(redis, count, lambda n: 5 * 86_400_000 + n)
 
-    def start(self, redis: Redis, *flags: str) -> Process:
-        command = [str(self.binary), "run", "--http", f"127.0.0.1:{free_port()}", *flags]
-        runner = Process(command, redis.folder / "runner.log", self.home(redis), self.env(redis))
+    def start(self, store: Store, *flags: str, port: int = 0) -> Process:
+        command = [str(self.binary), "run", "--http", f"127.0.0.1:{port or free_port()}", *flags]
+        runner = Process(command, store.folder / "runner.log", self.home(store), self.env(store))
         runner.wait_for("the runner serves")
         return runner
 

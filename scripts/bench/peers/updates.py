@@ -64,9 +64,17 @@ class Shop:
     def settings(self, update: Update) -> str:
         return SETTINGS % (self.postgres.url, self.connections, str(update.receipts).lower())
 
+    def job(self, hourhand: Hourhand, update: Update) -> Job:
+        return Job(hourhand.module.stem, PAYLOAD, f'allow.sql.shop = "{update.grant}"\n', settings=self.settings(update))
+
+    def renew(self, count: int) -> None:
+        """Makes a new database with so many orders. The order with the id 0 is paid, and its job must leave it alone."""
+        self.postgres.renew((SHOP / "orders.sql").read_text(), "truncate orders", self.receipts_table,
+                            f"insert into orders select n, case n when 0 then 'paid' else 'unpaid' end from generate_series(0, {count - 1}) n")
+
     def doing(self, queue: Hourhand | Peer, update: Update) -> Hourhand | Peer:
         if isinstance(queue, Hourhand):
-            return queue.doing(Job(queue.module.stem, PAYLOAD, f'allow.sql.shop = "{update.grant}"\n', settings=self.settings(update)))
+            return queue.doing(self.job(queue, update))
         env = {"BENCH_DATABASE": self.postgres.url, "BENCH_STATEMENT": STATEMENT, "BENCH_RECEIPTS": "yes" if update.receipts else "",
                "BENCH_CONNECTIONS": str(self.connections // len(queue.updating))}
         return replace(queue, job=Job(HANDLER.stem, PAYLOAD, env=env), workers=queue.updating, postgres=self.postgres)
@@ -75,12 +83,14 @@ class Shop:
         """Jobs a second, by the rows, and microseconds of the workers' core time for a job."""
         count = max(10, round(count * queue.update_share))
         queue = self.doing(queue, update)
-        # The order with the id 0 is paid, and its job must leave it alone.
-        self.postgres.renew((SHOP / "orders.sql").read_text(), "truncate orders", self.receipts_table,
-                            f"insert into orders select n, case n when 0 then 'paid' else 'unpaid' end from generate_series(0, {count - 1}) n")
+        self.renew(count)
         queue.fill(redis, count)
         self.postgres.ask("vacuum analyze orders", "checkpoint")
         workers_s = queue.work(redis, count, EVERY_S).core_s
+        return {"per_second": self.closed_per_second(queue.receipts, count, update), "workers_us": workers_s * 1e6 / count}
+
+    def closed_per_second(self, receipts: str, count: int, update: Update) -> float:
+        """Checks the orders and the table of receipts after so many jobs, and returns their rate."""
         rows = self.postgres.ask(f"""select count(*) filter (where state = 'closed'), count(*) filter (where state = 'paid'),
-            (select count(*) from {queue.receipts}), extract(epoch from max(closed_at) - min(closed_at)) from orders""")
-        return {"per_second": closed_per_second(rows, count, update.receipts), "workers_us": workers_s * 1e6 / count}
+            (select count(*) from {receipts}), extract(epoch from max(closed_at) - min(closed_at)) from orders""")
+        return closed_per_second(rows, count, update.receipts)

@@ -1,0 +1,204 @@
+"""Measures the core time of a job in two builds, whose runners work in turns."""
+
+import http.client
+import json
+import resource
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import posts
+import updates
+from nginx import Nginx, make_certificates, served
+from postgres import Postgres
+from processes import Embedded, Failure, Redis, free_port
+from queues import HOME, NOOP, PAYLOAD, ROOT, Hourhand, Job
+
+# The turns of a round. In each four of them, a steady drift of the machine's speed hits both builds alike.
+TURNS = [0, 1, 1, 0] * 2
+FEWEST_JOBS = 20
+EVERY_S = 0.01
+# A runner may have to compile its handler first.
+PATIENCE_S = 900
+
+
+@dataclass(frozen=True)
+class Part:
+    """One kind of job."""
+
+    title: str
+    # A module of target/guests, a language of the directory handlers, or "sql".
+    handler: str
+    embedded: bool = False
+    # Each job has its own calls to the store: a request to the HTTP API enqueues it, and the runner has one slot.
+    single: bool = False
+
+
+PARTS = {
+    "noop": Part("no-op", "noop"),
+    "single": Part("no-op, one at a time", "noop", single=True),
+    "embedded": Part("no-op, embedded", "noop", embedded=True),
+    "embedded-single": Part("no-op, embedded, one at a time", "noop", embedded=True, single=True),
+    "post": Part("POST from Rust", "fetch"),
+    "update": Part("update from Rust", "order_update"),
+    "sql": Part("update from SQL", "sql"),
+    "typescript": Part("POST from TypeScript", "javascript"),
+    "python": Part("POST from Python", "python"),
+}
+LANGUAGES = ("javascript", "python")
+UPDATING = ("order_update", "sql")
+
+
+def commands_core_s() -> float:
+    """The core time of all child processes that have ended."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+class Side:
+    """A new runner of one build, with its own store. All core time of both is booked, also that between its turns."""
+
+    def __init__(self, stack: ExitStack, folder: Path, hourhand: Hourhand, job: Job, part: Part):
+        self.part = part
+        self.store = Embedded(folder) if part.embedded else stack.enter_context(Redis(folder))
+        # The layout of a file in the page cache changes the cost of a start by a tenth. With a new copy, that is noise and no bias.
+        self.hourhand = hourhand.doing(job)
+        self.hourhand.binary = Path(shutil.copy(hourhand.binary, folder / "program"))
+        self.port = free_port()
+        flags = ["--concurrency", "1"] if part.single else []
+        self.runner = stack.enter_context(self.hourhand.start(self.store, *flags, port=self.port))
+        self.token = self.ask("token", "add", "bench", "--role", "enqueue").strip() if part.single else ""
+        self.processes = [self.runner, self.store.process] if isinstance(self.store, Redis) else [self.runner]
+        self.jobs = 0
+        self.read_s = 0.0
+        self.spent_s = {"run": 0.0, "enqueue": 0.0}
+
+    def ask(self, *words: str) -> str:
+        return self.hourhand.ask(self.store, *words)
+
+    def book(self, figure: str) -> None:
+        """Adds the core time since the last call to a figure."""
+        before_s, self.read_s = self.read_s, sum(process.core_s() for process in self.processes)
+        self.spent_s[figure] += self.read_s - before_s
+
+    def reset(self) -> None:
+        self.book("run")
+        self.spent_s = dict.fromkeys(self.spent_s, 0.0)
+
+    def turn(self, count: int, first: int) -> None:
+        """Enqueues jobs into the paused queue, and then lets the runner run them."""
+        self.ask("queue", "pause", self.hourhand.kind)
+        self.book("run")
+        if self.part.single:
+            self.enqueue_singly(count)
+        else:
+            before_s = commands_core_s()
+            self.hourhand.enqueue(self.store, count, lambda _: 0, first)
+            self.spent_s["enqueue"] += commands_core_s() - before_s
+        self.book("enqueue")
+        self.jobs += count
+        self.ask("queue", "resume", self.hourhand.kind)
+        self.until_completed()
+
+    def enqueue_singly(self, count: int) -> None:
+        body = f'{{"kind":"{self.hourhand.kind}","payload":{PAYLOAD}}}'.encode()
+        headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
+        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=60)) as api:
+            for _ in range(count):
+                api.request("POST", "/v1/jobs", body, headers)
+                answer = api.getresponse()
+                text = answer.read().decode()
+                if answer.status != 201:
+                    raise Failure(f"expected status 201 for an enqueue, got {answer.status}: {text}")
+
+    def until_completed(self) -> None:
+        """Asks the store only while the runner is idle, because the questions would cost a slower build more."""
+        give_up = time.monotonic() + PATIENCE_S
+        while time.monotonic() < give_up:
+            self.runner.check()
+            before_s = self.runner.core_s()
+            time.sleep(EVERY_S)
+            if self.runner.core_s() - before_s > EVERY_S / 100:
+                continue
+            queue = json.loads(self.ask("queue", "show", self.hourhand.kind, "--json"))
+            if queue["failed_total"]:
+                raise Failure(f"jobs failed: {self.ask('job', 'list', '--limit', '1')}")
+            if queue["completed_total"] == self.jobs:
+                return
+        raise Failure(f"jobs were left after {PATIENCE_S} s")
+
+
+def with_handler(binary: Path, handler: str, folder: Path) -> Hourhand:
+    """A build with its own version of the handler, so that changes of the libraries for handlers count too."""
+    if handler in LANGUAGES:
+        folder.mkdir()
+        return Hourhand(binary, Path(shutil.copy(posts.built(binary, handler).module, folder)))
+    guests = binary.with_name("guests") if binary.with_name("guests").is_dir() else ROOT / "target/guests"
+    return Hourhand(binary, updates.HANDLER if handler == "sql" else guests / f"{handler}.wasm")
+
+
+class Trial:
+    """Both builds with the handler of one part, and the server that its jobs call."""
+
+    def __init__(self, stack: ExitStack, binaries: list[Path], part: Part):
+        self.part = part
+        HOME.mkdir(parents=True, exist_ok=True)
+        # Not in /tmp, which may be in memory.
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=HOME)))
+        self.builds = [with_handler(binary, part.handler, self.folder / f"built{n}") for n, binary in enumerate(binaries)]
+        self.shop = updates.Shop(stack.enter_context(Postgres()), self.builds[0], 10) if part.handler in UPDATING else None
+        self.post = posts.Post("http", make_certificates(self.folder)) if part.handler in ("fetch", *LANGUAGES) else None
+
+    @contextmanager
+    def job(self, folder: Path, count: int) -> Iterator[Job]:
+        """The job of a round. Afterwards, its server must have seen the work of so many jobs."""
+        if self.shop:
+            self.shop.renew(count)
+            self.shop.postgres.ask("vacuum analyze orders")
+            yield self.shop.job(self.builds[0], updates.RECEIPT)
+            self.shop.closed_per_second("hourhand_receipts", count, updates.RECEIPT)
+        elif self.post:
+            with Nginx(folder / "nginx", self.post.scheme, self.post.authority) as nginx:
+                yield self.post.to(nginx.port)
+                served(nginx.requests(), count, len(PAYLOAD))
+        else:
+            yield NOOP
+
+    def round(self, turns: list[int], count: int) -> list[dict[str, float]]:
+        """Microseconds of core time for a job, by build and figure. Each build has one more turn first, which warms its runner."""
+        warming = turns[:2]
+        with ExitStack() as stack:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=self.folder)))
+            job = stack.enter_context(self.job(folder, count * len(warming + turns)))
+            sides = {n: Side(stack, folder / str(n), self.builds[n], job, self.part) for n in warming}
+            for place, n in enumerate(warming + turns):
+                if place == len(warming):
+                    for side in sides.values():
+                        side.reset()
+                sides[n].turn(count, place * count)
+            for side in sides.values():
+                side.book("run")
+        return [{figure: s * 1e6 / (count * turns.count(n)) for figure, s in sides[n].spent_s.items()} for n in (0, 1)]
+
+    def jobs_for(self, turn_s: float) -> int:
+        """How many jobs take about so much core time. Small turns cost more for each job, so this takes two steps."""
+        count = FEWEST_JOBS
+        for _ in range(2):
+            job_us = max(sum(spent.values()) for spent in self.round(TURNS[:2], count))
+            count = max(FEWEST_JOBS, round(turn_s * 1e6 / job_us))
+        return count
+
+
+def measure(binaries: list[Path], part: Part, rounds: int, turn_s: float) -> dict[str, list[tuple[float, float]]]:
+    """For each figure of a part, the microseconds of both builds in each round."""
+    with ExitStack() as stack:
+        trial = Trial(stack, binaries, part)
+        count = trial.jobs_for(turn_s)
+        # Neither build is always the first.
+        seen = [trial.round([n ^ (number % 2) for n in TURNS], count) for number in range(rounds)]
+    figures = ("run", "enqueue") if part.handler == "noop" else ("run",)
+    return {figure: [(before[figure], after[figure]) for before, after in seen] for figure in figures}
