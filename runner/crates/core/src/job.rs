@@ -1,25 +1,26 @@
 //! What a job is: its parts, states and limits. Pure, no IO.
 
-use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{JobId, Name, shortened};
-use crate::outcome::capped;
+use crate::spelled;
 use crate::words;
 
 mod batch_scope;
+pub mod hidden;
 pub mod id_until;
 mod key;
 pub mod reserved;
 mod view;
 
 pub use batch_scope::BatchScope;
+pub use hidden::awaited;
 pub use id_until::IdUntil;
 pub use id_until::id_until;
-pub use key::{KEY_BYTES_MAX, Key};
+pub use key::{BATCH_BYTES_MAX, KEY_BYTES_MAX, Key};
 pub use reserved::{META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY};
 pub use view::{BLOCKED, Blocked, JobView, ProgressSeen};
 
@@ -46,45 +47,18 @@ pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
 /// A job with so many crashes in a row is a poison pill: dead-lettered as `lost`.
 pub const CRASHES_MAX: u32 = 3;
 
-/// Suffixes of `source` that mark a job for which a command waits: `enqueue --wait`, and the doctor's smoke job.
-const AWAITED: [&str; 2] = [" --wait", " --smoke"];
-
-/// Marks `source` as that of a job for which a command waits. The job's record is kept briefly after its end, regardless of retention.
-pub fn awaited(source: &str) -> String {
-    capped(source.to_owned(), SOURCE_BYTES_MAX - AWAITED[0].len()) + AWAITED[0]
-}
-
-/// How urgent a job is among the jobs of its queue and kind, and, strictly, among all that a runner
-/// serves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Priority {
-    /// Before all others.
-    High,
-    /// The default.
-    #[default]
-    Normal,
-    /// After all others.
-    Low,
-}
-
-impl Priority {
-    /// All, the most urgent first.
-    pub const ALL: [Self; 3] = [Self::High, Self::Normal, Self::Low];
-
-    /// The name used in all input and output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::High => "high",
-            Self::Normal => "normal",
-            Self::Low => "low",
-        }
-    }
-}
-
-impl fmt::Display for Priority {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+spelled! {
+    /// How urgent a job is among the jobs of its queue and kind, and, strictly, among all that a runner
+    /// serves.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+    pub enum Priority: Serialize, Deserialize {
+        /// Before all others.
+        High = "high",
+        /// The default.
+        #[default]
+        Normal = "normal",
+        /// After all others.
+        Low = "low",
     }
 }
 
@@ -97,52 +71,31 @@ impl FromStr for Priority {
     }
 }
 
-/// Where a job is in its life: `scheduled -> ready -> running -> completed | dead | cancelled`.
-///
-/// A retry is `scheduled` with an attempt above 0. A job without a handler stays `ready`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    /// Its due time is ahead.
-    Scheduled,
-    /// It may be claimed.
-    Ready,
-    /// A runner has it.
-    Running,
-    /// It succeeded.
-    Completed,
-    /// It failed for good: a dead letter.
-    Dead,
-    /// It was cancelled.
-    Cancelled,
+spelled! {
+    /// Where a job is in its life: `scheduled -> ready -> running -> completed | dead | cancelled`.
+    ///
+    /// A retry is `scheduled` with an attempt above 0. A job without a handler stays `ready`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum State: Serialize, Deserialize {
+        /// Its due time is ahead.
+        Scheduled = "scheduled",
+        /// It may be claimed.
+        Ready = "ready",
+        /// A runner has it.
+        Running = "running",
+        /// It succeeded.
+        Completed = "completed",
+        /// It failed for good: a dead letter.
+        Dead = "dead",
+        /// It was cancelled.
+        Cancelled = "cancelled",
+    }
 }
 
 impl State {
-    /// All, in the order of a job's life.
-    pub const ALL: [Self; 6] =
-        [Self::Scheduled, Self::Ready, Self::Running, Self::Completed, Self::Dead, Self::Cancelled];
-
-    /// The name used in all input and output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Scheduled => "scheduled",
-            Self::Ready => "ready",
-            Self::Running => "running",
-            Self::Completed => "completed",
-            Self::Dead => "dead",
-            Self::Cancelled => "cancelled",
-        }
-    }
-
     /// True for `completed`, `dead` and `cancelled`.
     pub fn is_finished(self) -> bool {
         matches!(self, Self::Completed | Self::Dead | Self::Cancelled)
-    }
-}
-
-impl fmt::Display for State {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 
@@ -173,30 +126,19 @@ impl Due {
     pub const NOW: Self = Self::In(0);
 }
 
-/// What to do when the id exists in the queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum OnConflict {
-    /// Keep the existing job, and report that it exists.
-    #[default]
-    Keep,
-    /// The new job takes the old one's place; only while that is scheduled or ready.
-    Replace,
-    /// Only the due time changes; only while the old job is scheduled or ready.
-    Reschedule,
-    /// Refuse.
-    Reject,
-}
-
-impl OnConflict {
-    /// The name used in all input and output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Keep => "keep",
-            Self::Replace => "replace",
-            Self::Reschedule => "reschedule",
-            Self::Reject => "reject",
-        }
+spelled! {
+    /// What to do when the id exists in the queue.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub enum OnConflict: Serialize, Deserialize {
+        /// Keep the existing job, and report that it exists.
+        #[default]
+        Keep = "keep",
+        /// The new job takes the old one's place; only while that is scheduled or ready.
+        Replace = "replace",
+        /// Only the due time changes; only while the old job is scheduled or ready.
+        Reschedule = "reschedule",
+        /// Refuse.
+        Reject = "reject",
     }
 }
 
@@ -204,10 +146,9 @@ impl FromStr for OnConflict {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        words::named(&[Self::Keep, Self::Replace, Self::Reschedule, Self::Reject], Self::as_str, text)
-            .ok_or_else(|| {
-                format!("invalid value {}: expected keep, replace, reschedule or reject", shortened(text))
-            })
+        words::named(&Self::ALL, Self::as_str, text).ok_or_else(|| {
+            format!("invalid value {}: expected keep, replace, reschedule or reject", shortened(text))
+        })
     }
 }
 
@@ -384,10 +325,5 @@ impl Job {
     /// Until when it may start, if it expires, in milliseconds since 1970.
     pub fn expires_ms(&self) -> Option<u64> {
         self.enqueued_ms.checked_add(reserved::value(&self.meta, META_EXPIRES)?.parse().ok()?)
-    }
-
-    /// Whether a command waits for its end.
-    pub fn is_awaited(&self) -> bool {
-        AWAITED.iter().any(|end| self.source.ends_with(end))
     }
 }

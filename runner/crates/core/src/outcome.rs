@@ -1,11 +1,12 @@
 //! What a run ended in, why it failed, and the events of a job's life. Pure, no IO.
 
-use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::job::State;
+use crate::spelled;
 use crate::words;
 
 /// Longest failure message that is kept, in bytes.
@@ -17,83 +18,38 @@ pub const HISTORY_FIRST: usize = 10;
 /// Events that a job's history keeps from its end.
 pub const HISTORY_LAST: usize = 40;
 
-/// Why an attempt failed. The word is the same in records, JSON and metric labels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Reason {
-    /// The handler returned an error and asks for a retry.
-    Error,
-    /// The handler returned an error that a retry cannot fix.
-    Permanent,
-    /// The handler panicked.
-    Panic,
-    /// The module trapped: unreachable, out-of-bounds access, division by zero.
-    Trap,
-    /// It ran longer than its timeout.
-    Timeout,
-    /// It wanted more memory than it may have.
-    Memory,
-    /// Its stack overflowed.
-    Stack,
-    /// Its result is larger than it may be.
-    Output,
-    /// It ended the process with a non-zero code.
-    Exit,
-    /// Its payload is not what the handler takes.
-    Decode,
-    /// It did what its manifest does not grant.
-    Denied,
-    /// Its runner was lost.
-    Lost,
-    /// It was cancelled.
-    Cancelled,
-    /// It was not started in time.
-    Expired,
-}
-
-impl Reason {
-    /// All of them.
-    pub const ALL: [Self; 14] = [
-        Self::Error,
-        Self::Permanent,
-        Self::Panic,
-        Self::Trap,
-        Self::Timeout,
-        Self::Memory,
-        Self::Stack,
-        Self::Output,
-        Self::Exit,
-        Self::Decode,
-        Self::Denied,
-        Self::Lost,
-        Self::Cancelled,
-        Self::Expired,
-    ];
-
-    /// The name used in all input and output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Error => "error",
-            Self::Permanent => "permanent",
-            Self::Panic => "panic",
-            Self::Trap => "trap",
-            Self::Timeout => "timeout",
-            Self::Memory => "memory",
-            Self::Stack => "stack",
-            Self::Output => "output",
-            Self::Exit => "exit",
-            Self::Decode => "decode",
-            Self::Denied => "denied",
-            Self::Lost => "lost",
-            Self::Cancelled => "cancelled",
-            Self::Expired => "expired",
-        }
-    }
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+spelled! {
+    /// Why an attempt failed. The word is the same in records, JSON and metric labels.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum Reason: Serialize, Deserialize {
+        /// The handler returned an error and asks for a retry.
+        Error = "error",
+        /// The handler returned an error that a retry cannot fix.
+        Permanent = "permanent",
+        /// The handler panicked.
+        Panic = "panic",
+        /// The module trapped: unreachable, out-of-bounds access, division by zero.
+        Trap = "trap",
+        /// It ran longer than its timeout.
+        Timeout = "timeout",
+        /// It wanted more memory than it may have.
+        Memory = "memory",
+        /// Its stack overflowed.
+        Stack = "stack",
+        /// Its result is larger than it may be.
+        Output = "output",
+        /// It ended the process with a non-zero code.
+        Exit = "exit",
+        /// Its payload is not what the handler takes.
+        Decode = "decode",
+        /// It did what its manifest does not grant.
+        Denied = "denied",
+        /// Its runner was lost.
+        Lost = "lost",
+        /// It was cancelled.
+        Cancelled = "cancelled",
+        /// It was not started in time.
+        Expired = "expired",
     }
 }
 
@@ -222,10 +178,24 @@ pub struct HistoryEvent {
     pub runner: Option<String>,
     /// First 12 hex digits of the sha256 of the module that ran it.
     pub handler: Option<String>,
-    /// Why, when it was a failure.
+    /// Why, when it was a failure. A `completed` event has [`Reason::Output`] if its result was too large to keep.
     pub reason: Option<Reason>,
     /// What happened, for people.
     pub message: Option<String>,
+}
+
+impl HistoryEvent {
+    /// Why the attempt failed, if it did.
+    pub fn failure(&self) -> Option<Reason> {
+        self.reason.filter(|_| self.event != State::Completed.as_str())
+    }
+
+    /// The runner's explanation, if this is a completion whose result was not kept.
+    pub fn unkept_result(&self) -> Option<&str> {
+        let is_unkept = self.event == State::Completed.as_str() && self.reason == Some(Reason::Output);
+        // The store may have appended a note of its own.
+        self.message.as_deref().filter(|_| is_unkept)?.split("; ").next()
+    }
 }
 
 /// The end of a text that [`capped`] has cut.

@@ -6,6 +6,7 @@
 //! Only first attempts run on a candidate. A job that fails there is retried on the stable version.
 
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::spelled;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -51,31 +52,22 @@ impl Ramp {
     }
 }
 
-/// The state of a candidate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    /// It runs a share of the jobs.
-    Running,
-    /// It runs finished jobs again, without any effect.
-    Shadow,
-    /// It runs no job.
-    Aborted,
-    /// It runs all jobs.
-    Promoted,
+spelled! {
+    /// The state of a candidate.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum State: Serialize, Deserialize {
+        /// It runs a share of the jobs.
+        Running = "running",
+        /// It runs finished jobs again, without any effect.
+        Shadow = "shadow",
+        /// It runs no job.
+        Aborted = "aborted",
+        /// It runs all jobs.
+        Promoted = "promoted",
+    }
 }
 
 impl State {
-    /// The name used in all output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Shadow => "shadow",
-            Self::Aborted => "aborted",
-            Self::Promoted => "promoted",
-        }
-    }
-
     /// The event that marks entering this state.
     fn begun(self) -> What {
         match self {

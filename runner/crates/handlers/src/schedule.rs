@@ -8,6 +8,7 @@ use bytes::Bytes;
 use hourhand_core::job::reserved::{self, META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR};
 use hourhand_core::job::{BatchScope, DELAY_MS_MAX, Due, NewJob};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::spelled;
 use hourhand_core::words;
 use hourhand_util::units;
 use serde::{Deserialize, Serialize};
@@ -71,33 +72,23 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// What becomes of slots that passed while no runner lived.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Missed {
-    /// They are left out.
-    Skip,
-    /// The last of them runs.
-    #[default]
-    Once,
-    /// The last [`ALL_MAX`](Self::ALL_MAX) of them run.
-    All,
+spelled! {
+    /// What becomes of slots that passed while no runner lived.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    pub enum Missed: Serialize, Deserialize {
+        /// They are left out.
+        Skip = "skip",
+        /// The last of them runs.
+        #[default]
+        Once = "once",
+        /// The last [`ALL_MAX`](Self::ALL_MAX) of them run.
+        All = "all",
+    }
 }
 
 impl Missed {
     /// The most missed slots that `all` catches up on.
     pub const ALL_MAX: usize = 100;
-    const VALUES: [Self; 3] = [Self::Skip, Self::Once, Self::All];
-
-    /// The name used in all input and output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Skip => "skip",
-            Self::Once => "once",
-            Self::All => "all",
-        }
-    }
-
     /// The most missed slots to catch up on.
     fn most(self) -> usize {
         match self {
@@ -108,26 +99,15 @@ impl Missed {
     }
 }
 
-/// What becomes of a slot if the job of an earlier one has not ended.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Overlap {
-    /// Both run.
-    #[default]
-    Allow,
-    /// The slot is left out.
-    Skip,
-}
-
-impl Overlap {
-    const VALUES: [Self; 2] = [Self::Allow, Self::Skip];
-
-    /// The name used in all input and output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Allow => "allow",
-            Self::Skip => "skip",
-        }
+spelled! {
+    /// What becomes of a slot if the job of an earlier one has not ended.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    pub enum Overlap: Serialize, Deserialize {
+        /// Both run.
+        #[default]
+        Allow = "allow",
+        /// The slot is left out.
+        Skip = "skip",
     }
 }
 

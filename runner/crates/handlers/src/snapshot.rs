@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hourhand_core::backoff::Backoff;
 use hourhand_core::names::Name;
+use hourhand_core::spelled;
 use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{Build, Limits, Module};
 use serde::{Deserialize, Serialize};
@@ -97,28 +98,18 @@ impl Handler {
     }
 }
 
-/// The state of a file, or of one of its kinds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Status {
-    /// Serves its kind.
-    Active,
-    /// Does not serve; `error` has the reason. An older version may serve in its place.
-    Broken,
-    /// A new version that runs only the jobs that a canary gives it.
-    Candidate,
-    /// Replaced or removed, while jobs still run on it.
-    Draining,
-}
-
-impl Status {
-    /// The name of the status in all output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Active => "active",
-            Self::Broken => "broken",
-            Self::Candidate => "candidate",
-            Self::Draining => "draining",
-        }
+spelled! {
+    /// The state of a file, or of one of its kinds.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Status {
+        /// Serves its kind.
+        Active = "active",
+        /// Does not serve; `error` has the reason. An older version may serve in its place.
+        Broken = "broken",
+        /// A new version that runs only the jobs that a canary gives it.
+        Candidate = "candidate",
+        /// Replaced or removed, while jobs still run on it.
+        Draining = "draining",
     }
 }
 

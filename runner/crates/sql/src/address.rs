@@ -7,25 +7,18 @@ mod tests;
 use std::fmt;
 use std::path::PathBuf;
 
-/// The kind of a database.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
-    /// PostgreSQL.
-    Postgres,
-    /// MySQL and MariaDB.
-    Mysql,
-    /// A SQLite file.
-    Sqlite,
-}
+use hourhand_core::spelled;
 
-impl Dialect {
-    /// The name used in all input and output, which is also the scheme of its URLs.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Postgres => "postgres",
-            Self::Mysql => "mysql",
-            Self::Sqlite => "sqlite",
-        }
+spelled! {
+    /// The kind of a database.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Dialect {
+        /// PostgreSQL.
+        Postgres = "postgres",
+        /// MySQL and MariaDB.
+        Mysql = "mysql",
+        /// A SQLite file.
+        Sqlite = "sqlite",
     }
 }
 

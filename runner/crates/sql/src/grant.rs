@@ -1,43 +1,24 @@
 //! What a handler may do in a database, and what answers its statements.
 
-use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
+use hourhand_core::spelled;
 use serde::{Deserialize, Serialize};
 
 use crate::{Bounds, CallError, Rows, Settings, Statement};
 
-/// How a handler uses a database. Each one needs more of the server than the one before.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Access {
-    /// Each statement has a read-only transaction.
-    Read,
-    /// Each statement commits.
-    Autocommit,
-    /// The attempt is one transaction.
-    Write,
-}
-
-impl Access {
-    /// All of them.
-    pub const ALL: [Self; 3] = [Self::Read, Self::Autocommit, Self::Write];
-
-    /// The name used in all input and output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Autocommit => "autocommit",
-            Self::Write => "write",
-        }
-    }
-}
-
-impl fmt::Display for Access {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+spelled! {
+    /// How a handler uses a database. Each one needs more of the server than the one before.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Access: Serialize, Deserialize {
+        /// Each statement has a read-only transaction.
+        Read = "read",
+        /// Each statement commits.
+        Autocommit = "autocommit",
+        /// The attempt is one transaction.
+        Write = "write",
     }
 }
 

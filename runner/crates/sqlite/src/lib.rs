@@ -16,6 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hourhand_core::clock::{HostClock, SystemClock};
 use hourhand_core::names::Name;
+use hourhand_core::spelled;
 use hourhand_core::words;
 use hourhand_store::checks::random_text;
 use hourhand_store::{IdMemory, Store, StoreError};
@@ -33,23 +34,15 @@ pub mod spool;
 mod tables;
 mod work;
 
-/// Which failures an acknowledged enqueue or settle survives.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Durability {
-    /// Survives a power failure: the call returns only after the disk has the data.
-    #[default]
-    Full,
-    /// Survives the crash of any program, `kill -9` included. A power failure may lose the latest writes.
-    Normal,
-}
-
-impl Durability {
-    /// Its name in settings, flags and reports.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Full => "full",
-            Self::Normal => "normal",
-        }
+spelled! {
+    /// Which failures an acknowledged enqueue or settle survives.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub enum Durability {
+        /// Survives a power failure: the call returns only after the disk has the data.
+        #[default]
+        Full = "full",
+        /// Survives the crash of any program, `kill -9` included. A power failure may lose the latest writes.
+        Normal = "normal",
     }
 }
 
@@ -57,7 +50,7 @@ impl FromStr for Durability {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        words::named(&[Self::Full, Self::Normal], Self::as_str, text)
+        words::named(&Self::ALL, Self::as_str, text)
             .ok_or_else(|| format!("invalid durability {text:?}: expected full or normal"))
     }
 }

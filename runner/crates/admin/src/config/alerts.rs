@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
+use hourhand_core::spelled;
 use hourhand_core::words;
 use hourhand_sandbox::Proxy;
 use hourhand_sandbox::grants::SecretText;
@@ -42,61 +43,34 @@ pub struct Webhook {
     pub secret: Option<SecretText>,
 }
 
-/// The form of the calls of a webhook.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
-    /// A text for people, and fields for programs.
-    Hourhand,
-    /// Only the key `text`.
-    Text,
-    /// An incoming webhook of Slack.
-    Slack,
-    /// A workflow of Microsoft Teams.
-    Teams,
-    /// An incoming webhook of Google Chat.
-    GoogleChat,
-    /// A custom bot of Feishu or Lark.
-    Feishu,
-    /// A custom robot of DingTalk.
-    DingTalk,
-    /// A group robot of WeCom.
-    WeCom,
-    /// PagerDuty's Events API v2.
-    PagerDuty,
-    /// Alertmanager's API v2.
-    Alertmanager,
+spelled! {
+    /// The form of the calls of a webhook.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Format {
+        /// A text for people, and fields for programs.
+        Hourhand = "hourhand",
+        /// Only the key `text`.
+        Text = "text",
+        /// An incoming webhook of Slack.
+        Slack = "slack",
+        /// A workflow of Microsoft Teams.
+        Teams = "teams",
+        /// An incoming webhook of Google Chat.
+        GoogleChat = "google_chat",
+        /// A custom bot of Feishu or Lark.
+        Feishu = "feishu",
+        /// A custom robot of DingTalk.
+        DingTalk = "dingtalk",
+        /// A group robot of WeCom.
+        WeCom = "wecom",
+        /// PagerDuty's Events API v2.
+        PagerDuty = "pagerduty",
+        /// Alertmanager's API v2.
+        Alertmanager = "alertmanager",
+    }
 }
 
 impl Format {
-    const ALL: [Self; 10] = [
-        Self::Hourhand,
-        Self::Text,
-        Self::Slack,
-        Self::Teams,
-        Self::GoogleChat,
-        Self::Feishu,
-        Self::DingTalk,
-        Self::WeCom,
-        Self::PagerDuty,
-        Self::Alertmanager,
-    ];
-
-    /// Its word in `alert_format`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Hourhand => "hourhand",
-            Self::Text => "text",
-            Self::Slack => "slack",
-            Self::Teams => "teams",
-            Self::GoogleChat => "google_chat",
-            Self::Feishu => "feishu",
-            Self::DingTalk => "dingtalk",
-            Self::WeCom => "wecom",
-            Self::PagerDuty => "pagerduty",
-            Self::Alertmanager => "alertmanager",
-        }
-    }
-
     /// Whether the receiver keeps an alert open until it is resolved.
     pub fn is_pager(self) -> bool {
         matches!(self, Self::PagerDuty | Self::Alertmanager)

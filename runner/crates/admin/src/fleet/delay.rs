@@ -1,96 +1,64 @@
 //! Why a job waits, or something else is wrong: the words that `job show` and the list of problems share.
 
-use serde::{Serialize, Serializer};
+use hourhand_core::spelled;
+use serde::Serialize;
 
-/// Why a job has not started, or the cause of another problem.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Delay {
-    /// Its due time has not come.
-    DueTime,
-    /// Its ordering key, limit key or batch blocks it.
-    Key,
-    /// Its queue is paused.
-    PausedQueue,
-    /// No live runner takes jobs of its queue.
-    NoRunner,
-    /// No live runner has a handler for its kind.
-    NoHandler,
-    /// The module of its kind does not load.
-    BrokenModule,
-    /// A database of its handler is unavailable on all its runners.
-    UnavailableDatabase,
-    /// Its runners use all their connections to a database of its handler.
-    BusyDatabase,
-    /// All slots of its runners are busy.
-    FullRunners,
-    /// It is due, and its runners have free slots.
-    Turn,
-    /// A limit of its kind, or the memory for jobs, is used up.
-    Limit,
-    /// This runner's claims fail.
-    FailingClaims,
-    /// More attempts fail than complete.
-    Failing,
-    /// Its runners complete jobs, but too few.
-    TooSlow,
-    /// The store does not answer, or does not take the rows of an outbox table.
-    UnavailableStore,
-    /// The store answers, but takes no new jobs.
-    RefusingStore,
-    /// Its kind keeps to its rate.
-    Rate,
-    /// Its kind keeps to its other limits over all runners.
-    FleetLimit,
-    /// A dead letter holds its ordering key.
-    HeldKey,
-    /// Jobs have just failed for good.
-    DeadLetters,
-    /// An outbox table has refused rows.
-    RefusedRows,
-    /// A schedule is rejected.
-    BrokenSchedule,
-    /// The runners differ in their versions.
-    Versions,
+spelled! {
+    /// Why a job has not started, or the cause of another problem.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum Delay: Serialize {
+        /// Its due time has not come.
+        DueTime = "due_time",
+        /// Its ordering key, limit key or batch blocks it.
+        Key = "key",
+        /// Its queue is paused.
+        PausedQueue = "paused_queue",
+        /// No live runner takes jobs of its queue.
+        NoRunner = "no_runner",
+        /// No live runner has a handler for its kind.
+        NoHandler = "no_handler",
+        /// The module of its kind does not load.
+        BrokenModule = "broken_module",
+        /// A database of its handler is unavailable on all its runners.
+        UnavailableDatabase = "unavailable_database",
+        /// Its runners use all their connections to a database of its handler.
+        BusyDatabase = "busy_database",
+        /// All slots of its runners are busy.
+        FullRunners = "full_runners",
+        /// It is due, and its runners have free slots.
+        Turn = "turn",
+        /// A limit of its kind, or the memory for jobs, is used up.
+        Limit = "limit",
+        /// This runner's claims fail.
+        FailingClaims = "failing_claims",
+        /// More attempts fail than complete.
+        Failing = "failing",
+        /// Its runners complete jobs, but too few.
+        TooSlow = "too_slow",
+        /// The store does not answer, or does not take the rows of an outbox table.
+        UnavailableStore = "unavailable_store",
+        /// The store answers, but takes no new jobs.
+        RefusingStore = "refusing_store",
+        /// Its kind keeps to its rate.
+        Rate = "rate",
+        /// Its kind keeps to its other limits over all runners.
+        FleetLimit = "fleet_limit",
+        /// A dead letter holds its ordering key.
+        HeldKey = "held_key",
+        /// Jobs have just failed for good.
+        DeadLetters = "dead_letters",
+        /// An outbox table has refused rows.
+        RefusedRows = "refused_rows",
+        /// A schedule is rejected.
+        BrokenSchedule = "broken_schedule",
+        /// The runners differ in their versions.
+        Versions = "versions",
+    }
 }
 
 impl Delay {
-    /// The word in JSON and in logs. Programs rely on it.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::DueTime => "due_time",
-            Self::Key => "key",
-            Self::PausedQueue => "paused_queue",
-            Self::NoRunner => "no_runner",
-            Self::NoHandler => "no_handler",
-            Self::BrokenModule => "broken_module",
-            Self::UnavailableDatabase => "unavailable_database",
-            Self::BusyDatabase => "busy_database",
-            Self::FullRunners => "full_runners",
-            Self::Turn => "turn",
-            Self::Limit => "limit",
-            Self::FailingClaims => "failing_claims",
-            Self::Failing => "failing",
-            Self::TooSlow => "too_slow",
-            Self::UnavailableStore => "unavailable_store",
-            Self::RefusingStore => "refusing_store",
-            Self::Rate => "rate",
-            Self::FleetLimit => "fleet_limit",
-            Self::HeldKey => "held_key",
-            Self::DeadLetters => "dead_letters",
-            Self::RefusedRows => "refused_rows",
-            Self::BrokenSchedule => "broken_schedule",
-            Self::Versions => "versions",
-        }
-    }
-
     /// Whether its explanation can name runners, modules and databases.
     pub fn is_about_runners(self) -> bool {
         !matches!(self, Self::DueTime | Self::Key | Self::PausedQueue | Self::Rate | Self::FleetLimit)
-    }
-}
-
-impl Serialize for Delay {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.as_str())
     }
 }

@@ -4,61 +4,51 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
+use hourhand_core::spelled;
 use hourhand_store::RunnerInfo;
 use hourhand_store::store_view::Seen;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::report::{LiveRunner, Progress, Refused, Report, live};
+use crate::json::schema;
 
 /// Most kinds, versions or runners in one list of a message.
 const NAMED_MAX: usize = 5;
 /// In place of the version of a runner that reports none.
 const UNKNOWN: &str = "unknown";
 
-/// The sorts of difference.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum What {
-    /// Runners don't serve the current release.
-    Release,
-    /// Runners serve a kind on different versions.
-    Versions,
-    /// Runners serve a kind on the same version, but some have another file for it that doesn't load.
-    Refused,
-    /// Like `Versions`, but by the runners' settings: they take a limited share, or have no queue in common.
-    Intended,
-    /// Runners report no versions.
-    Unknown,
-}
-
-impl What {
-    /// All sorts.
-    pub const ALL: [Self; 5] = [Self::Release, Self::Versions, Self::Refused, Self::Intended, Self::Unknown];
-
-    /// The name in all output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Release => "release",
-            Self::Versions => "versions",
-            Self::Refused => "refused",
-            Self::Intended => "intended",
-            Self::Unknown => "unknown",
-        }
+spelled! {
+    /// The sorts of difference.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum What: Serialize {
+        /// Runners don't serve the current release.
+        Release = "release",
+        /// Runners serve a kind on different versions.
+        Versions = "versions",
+        /// Runners serve a kind on the same version, but some have another file for it that doesn't load.
+        Refused = "refused",
+        /// Like `Versions`, but by the runners' settings: they take a limited share, or have no queue in common.
+        Intended = "intended",
+        /// Runners report no versions.
+        Unknown = "unknown",
     }
 }
 
-/// One difference. Kinds that differ in the same way, as those of one module do, share one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// A difference in what the live runners serve. Kinds that differ in the same way, as those of one module do, share one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Difference {
-    /// Its sort.
+    /// The sort of difference.
+    #[schemars(with = "String", extend("enum" = What::ALL))]
     pub what: What,
-    /// Its kinds; none if it is about whole runners.
+    /// Empty for `release` and `unknown`.
+    #[schemars(with = "Vec<schema::Name>")]
     pub kinds: Vec<Name>,
-    /// The names of the runners on each version, or on each release that is not the current one.
+    /// The names of runners, by what they serve: a version, `release N`, `a part of release N`, `no release` or `unknown`.
     pub runners: Sides,
-    /// Why a runner does not serve what it should, if it reports that.
+    /// Why a runner does not serve what it should.
     pub reason: Option<String>,
-    /// All of that in a sentence.
+    /// The difference in one sentence.
     pub message: String,
 }
 

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::spelled;
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{
     BATCH_MAX, Change, Counted, JobRef, ListQuery, Operate, Page, Retention, StoreError, Verdict,
@@ -21,28 +22,18 @@ pub mod order;
 /// How many jobs that [held their keys](Listed::held_key) a retry keeps in memory.
 const HOLDERS_MAX: usize = 100_000;
 
-/// What an operator does to many jobs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
-    Retry,
-    RunNow,
-    Cancel,
-    Delete,
+spelled! {
+    /// What an operator does to many jobs.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Action {
+        Retry = "retry",
+        RunNow = "run-now",
+        Cancel = "cancel",
+        Delete = "delete",
+    }
 }
 
 impl Action {
-    pub const ALL: [Self; 4] = [Self::Retry, Self::RunNow, Self::Cancel, Self::Delete];
-
-    /// Its name in addresses and forms.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Retry => "retry",
-            Self::RunNow => "run-now",
-            Self::Cancel => "cancel",
-            Self::Delete => "delete",
-        }
-    }
-
     /// The order to do it to `jobs`, such as "Run 3 jobs now".
     pub fn of(self, jobs: &str) -> String {
         match self {

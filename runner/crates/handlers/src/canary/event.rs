@@ -1,5 +1,6 @@
 //! The events that a canary keeps, for its log, its alerts and its metrics.
 
+use hourhand_core::spelled;
 use serde::{Deserialize, Serialize};
 
 /// Something that has happened to a canary.
@@ -27,48 +28,23 @@ impl Event {
     }
 }
 
-/// The type of a canary's event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum What {
-    /// The candidate got its first share, or a new one from an operator.
-    Started,
-    /// The candidate runs finished jobs again.
-    Shadowed,
-    /// The next step of the ramp began.
-    Raised,
-    /// The step has lasted long enough, but the candidate is not known to be no worse.
-    Waiting,
-    /// The candidate runs no more jobs.
-    Aborted,
-    /// The canary is over without a verdict: a shadow was ended, or the candidate is gone.
-    Ended,
-    /// The candidate runs all jobs.
-    Promoted,
-}
-
-impl What {
-    /// All of them.
-    pub const ALL: [Self; 7] = [
-        Self::Started,
-        Self::Shadowed,
-        Self::Raised,
-        Self::Waiting,
-        Self::Aborted,
-        Self::Ended,
-        Self::Promoted,
-    ];
-
-    /// The name used in all output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Started => "started",
-            Self::Shadowed => "shadowed",
-            Self::Raised => "raised",
-            Self::Waiting => "waiting",
-            Self::Aborted => "aborted",
-            Self::Ended => "ended",
-            Self::Promoted => "promoted",
-        }
+spelled! {
+    /// The type of a canary's event.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum What: Serialize, Deserialize {
+        /// The candidate got its first share, or a new one from an operator.
+        Started = "started",
+        /// The candidate runs finished jobs again.
+        Shadowed = "shadowed",
+        /// The next step of the ramp began.
+        Raised = "raised",
+        /// The step has lasted long enough, but the candidate is not known to be no worse.
+        Waiting = "waiting",
+        /// The candidate runs no more jobs.
+        Aborted = "aborted",
+        /// The canary is over without a verdict: a shadow was ended, or the candidate is gone.
+        Ended = "ended",
+        /// The candidate runs all jobs.
+        Promoted = "promoted",
     }
 }

@@ -104,11 +104,11 @@ impl Wanted {
             kind,
             payload,
             missed: match &self.missed {
-                Some(text) => named(&Missed::VALUES, Missed::as_str, text).map_err(wrong("missed"))?,
+                Some(text) => named(&Missed::ALL, Missed::as_str, text).map_err(wrong("missed"))?,
                 None => Missed::default(),
             },
             overlap: match &self.overlap {
-                Some(text) => named(&Overlap::VALUES, Overlap::as_str, text).map_err(wrong("overlap"))?,
+                Some(text) => named(&Overlap::ALL, Overlap::as_str, text).map_err(wrong("overlap"))?,
                 None => Overlap::default(),
             },
             jitter_ms,

@@ -6,6 +6,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use hourhand_core::spelled;
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, Store, Trap,
     WasmBacktraceDetails,
@@ -40,29 +41,22 @@ pub(crate) const TABLES_OF_MODULE_MAX: u32 = 4;
 /// The check at start must stop an endless loop within this time.
 const SELF_CHECK: Duration = Duration::from_secs(5);
 
-/// Where instances get their memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Allocation {
-    /// From a pool with 4 GiB of address space per slot, so guests need no bounds checks.
-    Pool,
-    /// From a pool whose slots reserve only the largest memory that a guest may have.
-    TightPool,
-    /// From the system, for each instance.
-    OnDemand,
+spelled! {
+    /// Where instances get their memory.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) enum Allocation {
+        /// From a pool with 4 GiB of address space per slot, so guests need no bounds checks.
+        Pool = "pool",
+        /// From a pool whose slots reserve only the largest memory that a guest may have.
+        TightPool = "tight-pool",
+        /// From the system, for each instance.
+        OnDemand = "on-demand",
+    }
 }
 
 impl Allocation {
-    /// The name used in the arguments of a compile process.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Pool => "pool",
-            Self::TightPool => "tight-pool",
-            Self::OnDemand => "on-demand",
-        }
-    }
-
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        [Self::Pool, Self::TightPool, Self::OnDemand].into_iter().find(|one| one.as_str() == name)
+        Self::ALL.into_iter().find(|one| one.as_str() == name)
     }
 }
 

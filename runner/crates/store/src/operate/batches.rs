@@ -1,6 +1,7 @@
 //! Batches of jobs, as operators see them.
 
 use hourhand_core::outcome::capped;
+use hourhand_core::spelled;
 
 use super::listing::LIMIT_MAX;
 use crate::{JobRef, StoreError};
@@ -8,27 +9,20 @@ use crate::{JobRef, StoreError};
 /// How many waiting last jobs a [`BatchSeen`] names.
 pub const LAST_JOBS_SHOWN: usize = 20;
 
-/// The stage of a batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BatchState {
-    /// No last job has started. New members add to its numbers.
-    Open,
-    /// Its only waiting last job was cancelled or deleted. A new last job opens it again.
-    GivenUp,
-    /// A last job has started. The numbers are final.
-    Ended,
+spelled! {
+    /// The stage of a batch.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum BatchState {
+        /// No last job has started. New members add to its numbers.
+        Open = "open",
+        /// Its only waiting last job was cancelled or deleted. A new last job opens it again.
+        GivenUp = "given_up",
+        /// A last job has started. The numbers are final.
+        Ended = "ended",
+    }
 }
 
 impl BatchState {
-    /// The name in JSON.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Open => "open",
-            Self::GivenUp => "given_up",
-            Self::Ended => "ended",
-        }
-    }
-
     /// The state that a store keeps under this letter. A batch without a letter is open.
     pub fn of_letter(letter: &str) -> Self {
         match letter {

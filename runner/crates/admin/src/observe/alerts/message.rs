@@ -2,58 +2,41 @@
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Reason;
+use hourhand_core::spelled;
 use hourhand_util::units::rfc3339;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::delay::Delay;
 use crate::observe::verdict::{Problem, State};
 
-/// What an alert is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Subject {
-    /// Jobs are due, and have not started.
-    Overdue,
-    /// No claim of a runner succeeds.
-    Claims,
-    /// `watch` cannot read the store.
-    Store,
-    /// Jobs of a kind have become dead letters.
-    DeadLetters,
-    /// Something was decided about a new version of a handler.
-    Canary,
-    /// Rows of an outbox table wait, or it cannot be read.
-    Outbox,
-    /// An outbox table has refused rows.
-    OutboxRefused,
-    /// Runners stay on different versions.
-    Versions,
-    /// `hourhand alerts test` tries the webhook.
-    Test,
-    /// A dead letter holds the key of due jobs.
-    Held,
-    /// Most attempts of a kind fail, or a database is unavailable.
-    Failing,
-    /// A module or schedule doesn't load.
-    Broken,
-}
-
-impl Subject {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Overdue => "overdue",
-            Self::Claims => "claims",
-            Self::Store => "store",
-            Self::DeadLetters => "dead_letters",
-            Self::Canary => "canary",
-            Self::Outbox => "outbox",
-            Self::OutboxRefused => "outbox_refused",
-            Self::Versions => "versions",
-            Self::Test => "test",
-            Self::Held => "held",
-            Self::Failing => "failing",
-            Self::Broken => "broken",
-        }
+spelled! {
+    /// What an alert is about.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Subject: Serialize, Deserialize {
+        /// Jobs are due, and have not started.
+        Overdue = "overdue",
+        /// No claim of a runner succeeds.
+        Claims = "claims",
+        /// `watch` cannot read the store.
+        Store = "store",
+        /// Jobs of a kind have become dead letters.
+        DeadLetters = "dead_letters",
+        /// Something was decided about a new version of a handler.
+        Canary = "canary",
+        /// Rows of an outbox table wait, or it cannot be read.
+        Outbox = "outbox",
+        /// An outbox table has refused rows.
+        OutboxRefused = "outbox_refused",
+        /// Runners stay on different versions.
+        Versions = "versions",
+        /// `hourhand alerts test` tries the webhook.
+        Test = "test",
+        /// A dead letter holds the key of due jobs.
+        Held = "held",
+        /// Most attempts of a kind fail, or a database is unavailable.
+        Failing = "failing",
+        /// A module or schedule doesn't load.
+        Broken = "broken",
     }
 }
 

@@ -1,6 +1,7 @@
 //! The numbers behind [`Metrics`](super::Metrics).
 
 use hourhand_core::names::Name;
+use hourhand_core::spelled;
 use hourhand_handlers::canary::What;
 use hourhand_store::Reclaimed;
 use http::StatusCode;
@@ -28,27 +29,26 @@ pub(super) struct Recorded {
     rejected: [u64; Rejection::ALL.len()],
 }
 
-/// Why a job was not enqueued.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rejection {
-    /// The request is wrong.
-    Invalid,
-    /// Another job has the id.
-    Conflict,
-    /// The token may not do it.
-    Denied,
-    /// There were too many requests, or too large ones.
-    Limit,
-    /// The store did not take it.
-    Unavailable,
-    /// The spool had taken it, and the store refused it later.
-    Spooled,
+spelled! {
+    /// Why a job was not enqueued.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Rejection {
+        /// The request is wrong.
+        Invalid = "invalid",
+        /// Another job has the id.
+        Conflict = "conflict",
+        /// The token may not do it.
+        Denied = "denied",
+        /// There were too many requests, or too large ones.
+        Limit = "limit",
+        /// The store did not take it.
+        Unavailable = "unavailable",
+        /// The spool had taken it, and the store refused it later.
+        Spooled = "spooled",
+    }
 }
 
 impl Rejection {
-    const ALL: [Self; 6] =
-        [Self::Invalid, Self::Conflict, Self::Denied, Self::Limit, Self::Unavailable, Self::Spooled];
-
     /// What an HTTP answer says.
     pub(super) fn of(answer: StatusCode) -> Self {
         match answer {
@@ -57,17 +57,6 @@ impl Rejection {
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::TOO_MANY_REQUESTS => Self::Limit,
             answer if answer.is_server_error() => Self::Unavailable,
             _ => Self::Invalid,
-        }
-    }
-
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Invalid => "invalid",
-            Self::Conflict => "conflict",
-            Self::Denied => "denied",
-            Self::Limit => "limit",
-            Self::Unavailable => "unavailable",
-            Self::Spooled => "spooled",
         }
     }
 }

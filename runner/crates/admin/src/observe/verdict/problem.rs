@@ -3,44 +3,28 @@
 use std::time::Duration;
 
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::spelled;
 use serde::{Serialize, Serializer};
 
 use super::words::span;
 use crate::fleet::delay::Delay;
 
-/// The sorts of problem, the worst first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    /// The store doesn't answer, so anything may be wrong.
-    Unknown,
-    /// Jobs are due, and should have started.
-    Late,
-    /// Jobs never start unless an operator acts.
-    Held,
-    /// Attempts fail, or something that they need.
-    Failing,
-    /// A module or schedule doesn't load, or runners differ.
-    Broken,
-    /// Jobs wait on purpose: for a limit, a key, or the end of a pause.
-    Waiting,
-}
-
-impl State {
-    /// All states.
-    pub const ALL: [Self; 6] =
-        [Self::Unknown, Self::Late, Self::Held, Self::Failing, Self::Broken, Self::Waiting];
-
-    /// The name in all output.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Late => "late",
-            Self::Held => "held",
-            Self::Failing => "failing",
-            Self::Broken => "broken",
-            Self::Waiting => "waiting",
-        }
+spelled! {
+    /// The sorts of problem, the worst first.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    pub enum State: Serialize {
+        /// The store doesn't answer, so anything may be wrong.
+        Unknown = "unknown",
+        /// Jobs are due, and should have started.
+        Late = "late",
+        /// Jobs never start unless an operator acts.
+        Held = "held",
+        /// Attempts fail, or something that they need.
+        Failing = "failing",
+        /// A module or schedule doesn't load, or runners differ.
+        Broken = "broken",
+        /// Jobs wait on purpose: for a limit, a key, or the end of a pause.
+        Waiting = "waiting",
     }
 }
 

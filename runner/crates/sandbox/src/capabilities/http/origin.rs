@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use hourhand_core::spelled;
+
 const EXPECTED: &str = "expected scheme, host and port, as in \"https://api.example.com\", \"http://127.0.0.1:8080\" or \
                         \"https://*.example.com\"";
 /// The host that stands for every public host.
@@ -10,24 +12,18 @@ const ANY_HOST: &str = "*";
 /// The port that stands for every port. No request has it.
 const ANY_PORT: u16 = 0;
 
-/// `http` or `https`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Scheme {
-    /// Without encryption.
-    Http,
-    /// With TLS.
-    Https,
+spelled! {
+    /// `http` or `https`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum Scheme {
+        /// Without encryption.
+        Http = "http",
+        /// With TLS.
+        Https = "https",
+    }
 }
 
 impl Scheme {
-    /// The scheme as written in URLs.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Http => "http",
-            Self::Https => "https",
-        }
-    }
-
     /// The default port.
     pub fn port(self) -> u16 {
         match self {
