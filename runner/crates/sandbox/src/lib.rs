@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::BootTime;
 use hourhand_util::loop_monitor::LoopMonitor;
+use hourhand_util::units::exact_size;
 
 use self::attempt::run::SharedEngine;
 use self::capabilities::files::calls::FileCalls;
@@ -299,45 +300,13 @@ fn check_memory(config: &SandboxConfig) -> Result<(), SandboxError> {
         if bytes < *MEMORY_BYTES.start() {
             return Err(SandboxError::Setting(format!(
                 "{what}: expected 64 KiB or more, got {}",
-                size(bytes)
+                exact_size(bytes)
             )));
         }
     }
     if config.memory_bytes_max > *MEMORY_BYTES.end() {
-        let got = size(config.memory_bytes_max);
+        let got = exact_size(config.memory_bytes_max);
         return Err(SandboxError::Setting(format!("memory of a handler: expected at most 4 GiB, got {got}")));
     }
     Ok(())
-}
-
-/// Formats `bytes` without rounding: `64 MiB`, `1.5 MiB`, `1048577 bytes`. Two sizes that differ never look the same.
-fn size(bytes: u64) -> String {
-    for (unit, name) in [(1_u64 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")] {
-        // At most one digit after the point.
-        if bytes >= unit && u128::from(bytes) * 10 % u128::from(unit) == 0 {
-            return format!("{} {name}", bytes as f64 / unit as f64);
-        }
-    }
-    format!("{bytes} bytes")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_size_is_said_exactly() {
-        for (bytes, said) in [
-            (0, "0 bytes"),
-            (1_000, "1000 bytes"),
-            (1 << 20, "1 MiB"),
-            ((1 << 20) + 1, "1048577 bytes"),
-            ((128 << 20) + (64 << 10), "131136 KiB"),
-            (3 << 19, "1.5 MiB"),
-            (4 << 30, "4 GiB"),
-            (u64::MAX, "18446744073709551615 bytes"),
-        ] {
-            assert_eq!(size(bytes), said);
-        }
-    }
 }

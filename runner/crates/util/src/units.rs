@@ -10,9 +10,11 @@ use hourhand_core::words;
 use crate::problems::cut_short;
 
 mod duration;
+mod shown;
 
 use duration::rough_ms;
 pub use duration::{duration_ms, rounded_ms};
+pub use shown::{counted, exact_size, rounded_size};
 
 /// Stands in messages for a date that RFC 3339 cannot express.
 const BEYOND: &str = "beyond all calendars";

@@ -1,21 +1,18 @@
 //! What a runner reports about an outbox table in its heartbeat, and what follows for the whole fleet.
 //!
-//! Like a [`DatabaseWait`](super::database_wait::DatabaseWait), a report is an entry of [`RunnerInfo::broken`]. Its
-//! `kind` is `database/NAME/outbox`, and its `error` is JSON. A table that is well has a report too: it shows that one
-//! runner drains what another cannot read.
+//! A table that is well has a report too: it shows that one runner drains what another cannot read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_store::{BrokenModule, RunnerInfo};
+use hourhand_util::units::counted;
 use serde::{Deserialize, Serialize};
 
-use super::database_wait::PREFIX;
 use super::delay::Delay;
+use super::report::LiveRunner;
 use crate::observe::verdict::words::span;
 
-const SUFFIX: &str = "/outbox";
 /// The dashboard and the doctor call a table stuck after this time. Alerts have `alert_after`.
 pub const STUCK_AFTER: Duration = Duration::from_secs(5);
 
@@ -42,17 +39,6 @@ pub struct OutboxReport {
 }
 
 impl OutboxReport {
-    /// The entry for a heartbeat.
-    pub fn entry(&self, database: &Name) -> BrokenModule {
-        let error = serde_json::to_string(self).expect("numbers and texts are JSON");
-        BrokenModule { kind: format!("{PREFIX}{database}{SUFFIX}"), error }
-    }
-
-    fn of_entry(entry: &BrokenModule) -> Option<(Name, Self)> {
-        let database = entry.kind.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
-        Some((Name::new(database).ok()?, serde_json::from_str(&entry.error).ok()?))
-    }
-
     pub(crate) fn waited(&self) -> Duration {
         Duration::from_millis(self.waited_ms)
     }
@@ -111,19 +97,16 @@ impl OutboxReport {
 
 /// A number of refused rows, with the words for them.
 pub fn refused_rows(count: u64) -> String {
-    if count == 1 { "1 refused row".to_owned() } else { format!("{count} refused rows") }
-}
-
-/// The reports of one runner, by database.
-pub(crate) fn outbox_reports(info: &RunnerInfo) -> impl Iterator<Item = (Name, OutboxReport)> {
-    info.broken.iter().filter_map(OutboxReport::of_entry)
+    counted(count, "refused row")
 }
 
 /// One report for each outbox table that any of these runners has.
-pub fn outboxes<'a>(runners: impl Iterator<Item = &'a RunnerInfo>) -> BTreeMap<Name, OutboxReport> {
+pub fn outboxes(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxReport> {
     let mut all = BTreeMap::<Name, OutboxReport>::new();
-    for (database, report) in runners.flat_map(outbox_reports) {
-        all.entry(database).and_modify(|known| known.merge(report.clone())).or_insert(report);
+    for (database, report) in runners.iter().flat_map(LiveRunner::outboxes) {
+        all.entry(database.clone())
+            .and_modify(|known| known.merge(report.clone()))
+            .or_insert_with(|| report.clone());
     }
     all
 }
@@ -131,8 +114,9 @@ pub fn outboxes<'a>(runners: impl Iterator<Item = &'a RunnerInfo>) -> BTreeMap<N
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fleet::database_wait::{broken_modules, database_waits};
-    use crate::samples::{name, session};
+    use crate::fleet::report::Report;
+    use crate::fleet::report::tests::runner;
+    use crate::samples::name;
 
     #[test]
     fn the_runner_that_fares_best_reports_for_the_fleet() {
@@ -144,12 +128,9 @@ mod tests {
         };
         let fleet = |reports: [&OutboxReport; 2]| {
             let runners = reports.map(|report| {
-                let mut info = session(&[], 0).info.expect("info");
-                info.broken.push(report.entry(&name("shop")));
-                assert_eq!((broken_modules(&info).count(), database_waits(&info).count()), (0, 0));
-                info
+                runner(&[], Report { outboxes: [(name("shop"), report.clone())].into(), ..Report::default() })
             });
-            outboxes(runners.iter()).remove(&name("shop")).expect("a report")
+            outboxes(&runners).remove(&name("shop")).expect("a report")
         };
         let blind = report(false, 5, None, Some(Culprit::Database));
         let (waiting, failing) =

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
+use hourhand_util::units::exact_size;
 use wasmtime::{PoolConcurrencyLimitError, Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
@@ -14,10 +15,10 @@ use super::direct::TooMuchAtOnce;
 use super::guest::GuestState;
 use super::output::OutputFull;
 use super::stop::Stop;
+use crate::Limits;
 use crate::capabilities::TooManyCalls;
 use crate::limits::engine::STACK_BYTES;
 use crate::limits::limiter::{RunnerFilesFull, RunnerMemoryFull};
-use crate::{Limits, size};
 
 /// The shortest snooze, in milliseconds.
 const SNOOZE_MS_MIN: u64 = 1_000;
@@ -150,7 +151,7 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
         return failed(Reason::Memory, format!("memory limit {}", state.memory.limit()));
     }
     if trap == Some(&Trap::StackOverflow) || ran_below_zero(error, trap) {
-        return failed(Reason::Stack, format!("stack overflow ({})", size(STACK_BYTES as u64)));
+        return failed(Reason::Stack, format!("stack overflow ({})", exact_size(STACK_BYTES as u64)));
     }
     if trap.is_none() && too_much_at_once(error) {
         return match error.downcast_ref::<WasmBacktrace>() {

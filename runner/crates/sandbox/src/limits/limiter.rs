@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use hourhand_util::units::exact_size;
 use wasmtime::ResourceLimiter;
 
 use super::engine::{CORE_INSTANCES_MAX, MEMORIES_MAX, TABLES_MAX};
-use crate::size;
 
 /// The host memory that a job may use without counting against its own limit. Ordinary jobs need no more.
 const HELD_FREE_BYTES: u64 = 1 << 20;
@@ -116,9 +116,9 @@ impl JobMemory {
     pub(crate) fn limit(&self) -> String {
         let cap = self.meter.alone;
         if cap < self.limit {
-            return format!("{} for all jobs of this runner (--memory-total)", size(cap));
+            return format!("{} for all jobs of this runner (--memory-total)", exact_size(cap));
         }
-        size(self.limit)
+        exact_size(self.limit)
     }
 
     /// Whether a growth was denied. Later failures then count as out of memory.

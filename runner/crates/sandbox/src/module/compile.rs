@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use hourhand_util::memory;
+use hourhand_util::units::exact_size;
 use parking_lot::Mutex;
 use rayon::ThreadPool;
 use wasmtime::Engine;
@@ -25,8 +26,8 @@ use wasmtime::Engine;
 use super::cache;
 use super::code::{Code, Source};
 use super::compile_process::{COMMAND, CompileTask};
+use crate::LoadError;
 use crate::limits::engine::CodeSettings;
-use crate::{LoadError, size};
 
 /// The most that a compile process may write, in bytes.
 const CODE_BYTES_MAX: u64 = 256 << 20;
@@ -175,7 +176,7 @@ impl Compiler {
                     LoadError::NotNow(format!(
                         "the compiler was stopped just below the memory limit of {}: raise the limit of this container or \
                          service",
-                        size(limit.bytes >> 20 << 20)
+                        exact_size(limit.bytes >> 20 << 20)
                     ))
                 })?,
                 None => u64::MAX,
@@ -192,7 +193,7 @@ impl Compiler {
 
     fn taken(&self, answer: Vec<u8>) -> Result<Compiled, LoadError> {
         if answer.len() as u64 > CODE_BYTES_MAX {
-            let most = size(CODE_BYTES_MAX);
+            let most = exact_size(CODE_BYTES_MAX);
             return Err(LoadError::Compile(format!("its compiled code is larger than {most}")));
         }
         let damaged = || LoadError::NotNow("its compiled code arrived incomplete".to_owned());
@@ -239,7 +240,7 @@ impl Compiler {
     }
 
     fn too_large(&self) -> String {
-        let most = size(self.bounds.memory_bytes_max);
+        let most = exact_size(self.bounds.memory_bytes_max);
         format!("compiling it takes more than {most} of memory: make its functions smaller")
     }
 

@@ -4,7 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use hourhand_core::hex;
 use hourhand_core::outcome::capped;
+use hourhand_util::units::exact_size;
 use sha2::{Digest, Sha256};
 use wasmtime::Engine;
 use wasmtime_wasi::p2::bindings::CommandPre;
@@ -302,14 +304,14 @@ impl Loader {
     }
 
     fn check_memory(&self, info: &ModuleInfo) -> Result<(), LoadError> {
-        let starts = crate::size(info.memory_bytes_initial);
+        let starts = exact_size(info.memory_bytes_initial);
         let refused =
             |rest: String| Err(LoadError::Refused(format!("it starts with {starts} of memory, and {rest}")));
         if info.memory_bytes_initial > self.memory_bytes_max {
-            return refused(format!("handlers may have {}", crate::size(self.memory_bytes_max)));
+            return refused(format!("handlers may have {}", exact_size(self.memory_bytes_max)));
         }
         if info.memory_bytes_initial > self.memory_bytes_total {
-            let total = crate::size(self.memory_bytes_total);
+            let total = exact_size(self.memory_bytes_total);
             return refused(format!("all jobs of this runner may have {total} together (--memory-total)"));
         }
         Ok(())
@@ -318,5 +320,5 @@ impl Loader {
 
 /// The hash of some bytes: 64 hex digits.
 pub fn sha256_of(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }

@@ -1,5 +1,6 @@
 //! Reads a module's imports, exports, memories and metadata, without compiling or running it.
 
+use hourhand_util::units::exact_size;
 use wasmparser::{Encoding, KnownCustom, Parser, Payload, TypeRef};
 
 use super::handler_metadata;
@@ -194,7 +195,7 @@ fn note_name(info: &mut ModuleInfo, bytes: usize) -> Result<(), LoadError> {
         )));
     }
     if info.name_bytes > NAME_BYTES_MAX {
-        let most = crate::size(NAME_BYTES_MAX as u64);
+        let most = exact_size(NAME_BYTES_MAX as u64);
         return Err(LoadError::Refused(format!(
             "the names of its imports and exports take more than {most}"
         )));

@@ -3,9 +3,10 @@
 //! The time to compile a function grows faster than its length. No toolchain writes functions as long as this. The
 //! compile process limits time and memory for the rest.
 
+use hourhand_util::units::exact_size;
 use wasmparser::{Parser, Payload};
 
-use crate::{LoadError, size};
+use crate::LoadError;
 
 /// The maximum size of a function body, in bytes. The largest that we have seen, in Python's interpreter, has 420 KiB.
 const FUNCTION_BYTES_MAX: u64 = 2 << 20;
@@ -32,8 +33,8 @@ fn check_with(bytes: &[u8], function_bytes_max: u64, functions_max: u64) -> Resu
     if longest > function_bytes_max {
         return Err(LoadError::Refused(format!(
             "it has a function of {}, and at most {} are compiled: split it, or generate data in its place",
-            size(longest),
-            size(function_bytes_max)
+            exact_size(longest),
+            exact_size(function_bytes_max)
         )));
     }
     if functions > functions_max {

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock;
+use hourhand_util::units::exact_size;
 use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, Instance, Linker, Val, WasmList};
 use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap, UpdateDeadline, bail};
@@ -17,7 +18,7 @@ use super::handler_metadata;
 use super::image::{IMAGE, READ_MEMORY, Separated};
 use super::module_info::HANDLERS_SECTION;
 use crate::limits::engine::TABLE_ELEMENTS_MAX;
-use crate::{LoadError, Sandbox, size};
+use crate::{LoadError, Sandbox};
 
 /// The most random bytes of one call.
 const RANDOM_BYTES_MAX: u64 = 1 << 20;
@@ -111,7 +112,7 @@ fn stopped(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError {
         Some(Trap::StackOverflow) => "the code outside of handlers recursed too deeply".to_owned(),
         Some(trap) => format!(
             "the engine crashed in the code outside of handlers ({trap}): it may have needed more than {} of memory",
-            size(memory_bytes_max)
+            exact_size(memory_bytes_max)
         ),
         None => error.root_cause().to_string(),
     })

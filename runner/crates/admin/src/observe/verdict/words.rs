@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand_util::units::counted;
+
 /// Most names in a text.
 pub(super) const NAMED_MAX: usize = 10;
 
@@ -17,7 +19,7 @@ pub fn span(span: Duration) -> String {
 
 /// A number of jobs, with the word for them.
 pub fn jobs(count: u64) -> String {
-    if count == 1 { "1 job".to_owned() } else { format!("{count} jobs") }
+    counted(count, "job")
 }
 
 /// The first names, and how many more there are.

@@ -4,6 +4,7 @@ use hourhand_sql::Access;
 use hourhand_store::maintain::examination::Value;
 use hourhand_store::maintain::finding::REPAIR;
 use hourhand_store::{Finding, Severity};
+use hourhand_util::units::rounded_size;
 
 use super::DoctorOut;
 use super::databases::DatabaseOut;
@@ -82,7 +83,7 @@ fn shown(name: &str, value: &Value) -> (String, String) {
     let text = match (value, unit) {
         (Value::Text(text), _) if text.is_empty() => "none".to_owned(),
         (Value::Text(text), _) => text.clone(),
-        (Value::Number(bytes), Some("_bytes")) => size(*bytes),
+        (Value::Number(bytes), Some("_bytes")) => rounded_size(*bytes),
         (Value::Number(number), Some("_s")) => format!("{number} s"),
         (Value::Number(number), _) => number.to_string(),
         (Value::Decimal(number), Some("_ms")) => format!("{number:.3} ms"),
@@ -90,14 +91,6 @@ fn shown(name: &str, value: &Value) -> (String, String) {
     };
     let name = name.strip_suffix(unit.unwrap_or_default()).unwrap_or(name);
     (name.replace('_', " "), text)
-}
-
-fn size(bytes: u64) -> String {
-    const UNITS: [(u32, &str); 3] = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match UNITS.into_iter().find(|(shift, _)| bytes >> shift > 0) {
-        Some((shift, unit)) => format!("{:.1} {unit}", bytes as f64 / (1u64 << shift) as f64),
-        None => format!("{bytes} B"),
-    }
 }
 
 fn smoke_line(smoke: &SmokeOut) -> String {

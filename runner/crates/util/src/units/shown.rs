@@ -1,0 +1,47 @@
+//! Formats sizes, durations and counts for messages.
+
+const SIZES: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+
+/// A limit, without rounding: `64 MiB`, `1.5 MiB`, `1048577 bytes`. Two sizes that differ never look the same.
+pub fn exact_size(bytes: u64) -> String {
+    // At most one digit after the point.
+    match SIZES.into_iter().find(|&(unit, _)| bytes >= unit && u128::from(bytes) * 10 % u128::from(unit) == 0)
+    {
+        Some((unit, name)) => format!("{} {name}", bytes as f64 / unit as f64),
+        None => format!("{bytes} bytes"),
+    }
+}
+
+/// A measured size, in its largest unit: `1.3 MiB`, `12 B`.
+pub fn rounded_size(bytes: u64) -> String {
+    match SIZES.into_iter().find(|&(unit, _)| bytes >= unit) {
+        Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
+/// A number with its noun: `1 job`, `2 jobs`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_is_said_exactly() {
+        for (bytes, said) in [
+            (0, "0 bytes"),
+            (1_000, "1000 bytes"),
+            (1 << 20, "1 MiB"),
+            ((1 << 20) + 1, "1048577 bytes"),
+            ((128 << 20) + (64 << 10), "131136 KiB"),
+            (3 << 19, "1.5 MiB"),
+            (4 << 30, "4 GiB"),
+            (u64::MAX, "18446744073709551615 bytes"),
+        ] {
+            assert_eq!(exact_size(bytes), said);
+        }
+    }
+}
