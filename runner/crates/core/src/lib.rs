@@ -3,6 +3,7 @@
 pub mod backoff;
 pub mod clock;
 pub mod effects;
+pub mod hex;
 pub mod job;
 pub mod names;
 pub mod outcome;

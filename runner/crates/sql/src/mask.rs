@@ -1,5 +1,7 @@
 //! Removes the values of parameters from a server's message, which goes into histories, logs and alerts.
 
+use hourhand_core::hex;
+
 use crate::Value;
 
 /// Servers cut long values. So many bytes of a value's beginning are enough to find it.
@@ -37,7 +39,7 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
             Value::Bytes(bytes) => {
                 let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES_MAX)];
                 find(&String::from_utf8_lossy(bytes));
-                find(&bytes.iter().fold("\\x".to_owned(), |hex, byte| hex + &format!("{byte:02x}")));
+                find(&format!("\\x{}", hex::encode(bytes)));
             }
             Value::Texts(texts) => texts.iter().flatten().for_each(|text| find(text)),
         }

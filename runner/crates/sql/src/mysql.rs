@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::hex;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use tokio::time::{timeout, timeout_at};
@@ -97,9 +98,8 @@ async fn mark(conn: &mut Conn, id: u32) -> Vec<String> {
     strings(conn, &text).await.unwrap_or_default()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    format!("x'{}'", digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect::<String>())
+fn hex_literal(bytes: &[u8]) -> String {
+    format!("x'{}'", hex::encode(bytes))
 }
 
 fn closed() -> Error {
@@ -109,8 +109,8 @@ fn closed() -> Error {
 fn insert(Receipt { key, job }: Receipt<'_>) -> String {
     format!(
         "insert into hourhand_receipts (job_key, job) values ({}, _utf8mb4 {})",
-        hex(key),
-        hex(job.as_bytes())
+        hex_literal(key),
+        hex_literal(job.as_bytes())
     )
 }
 
@@ -204,7 +204,7 @@ impl Mysql {
 
     async fn write_outcome(&mut self, key: &Key, outcome: &[u8]) -> Result<(), Error> {
         let update = |value: &str| {
-            format!("update hourhand_receipts set outcome = {value} where job_key = {}", hex(key))
+            format!("update hourhand_receipts set outcome = {value} where job_key = {}", hex_literal(key))
         };
         if outcome.len() + PACKET_BYTES_SPARE > self.packet_max {
             return Err(Error::Limit(format!(
@@ -214,7 +214,7 @@ impl Mysql {
                 self.packet_max.saturating_sub(PACKET_BYTES_SPARE)
             )));
         } else if outcome.len() <= LITERAL_BYTES_MAX.min(self.packet_max / 4) {
-            self.send(&update(&hex(outcome))).await.map_err(of_outcome)?;
+            self.send(&update(&hex_literal(outcome))).await.map_err(of_outcome)?;
         } else {
             self.conn()?
                 .exec_drop(update("?"), (outcome,))

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{HostClock, SystemClock};
+use hourhand_core::hex;
 use hourhand_core::job::NewJob;
 use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior};
 use sha2::{Digest, Sha256};
@@ -205,7 +206,7 @@ impl Spool {
     }
 
     fn lock(&self, store: &str) -> Result<Option<File>, SpoolError> {
-        let name: String = Sha256::digest(store)[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+        let name = hex::encode(&Sha256::digest(store)[..6]);
         let path = self.dir.join(format!("spool-{name}.lock"));
         let failed = |error: io::Error| SpoolError::Unusable(format!("{}: {error}", path.display()));
         // A lock needs no permission to write, so another user's file is fine.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::NewJob;
 use super::key::BATCH_BYTES_MAX;
 use super::reserved::{META_AFTER_BATCH, META_BATCH, META_BATCHES, value};
+use crate::hex;
 
 const MARK: &str = "~of-";
 /// The bytes of a hash that a suffix has, as hex digits.
@@ -27,7 +28,7 @@ fn names_batch(key: &str) -> bool {
 impl BatchScope {
     /// The scope for a hash of a token's bounds.
     pub fn new(hash: &[u8; 32]) -> Self {
-        let digits: String = hash[..HASH_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex::encode(&hash[..HASH_BYTES]);
         Self(format!("{MARK}{digits}"))
     }
 

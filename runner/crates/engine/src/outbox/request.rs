@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock::{self, Monotonic, monotonic};
+use hourhand_core::hex;
 use hourhand_core::job::reserved::{self, META_EXPIRES, META_OUTBOX_ROW};
 use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob};
 use hourhand_core::names::{JobId, Name};
@@ -195,7 +196,7 @@ pub(super) fn source(database: &Name) -> String {
 /// The id for a row without one.
 fn id_of(row: &Row) -> Result<JobId, String> {
     let hash = Sha256::new().chain_update(row.created_ms.to_le_bytes()).chain_update(&row.job).finalize();
-    let digits: String = hash[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(&hash[..6]);
     JobId::new(&format!("row-{}-{digits}", row.seq)).map_err(|error| error.to_string())
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use hourhand_core::hex;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::{FOLLOW, Registry, RegistryConfig, Versions};
 use hourhand_sandbox::{Sandbox, SandboxConfig};
@@ -161,6 +162,6 @@ async fn reclaim_all(
 pub(crate) fn new_session() -> anyhow::Result<SessionId> {
     let mut bytes = [0u8; 12];
     getrandom::fill(&mut bytes).map_err(|e| anyhow::anyhow!("no randomness from the system: {e}"))?;
-    let text: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
+    let text = hex::encode(bytes);
     Ok(SessionId(text.into()))
 }

@@ -4,8 +4,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use hourhand_core::hex;
 use hourhand_core::job::reserved::{self, META_OUTBOX_ROW, META_RECEIPT};
-use hourhand_core::job::{Due, Job, JobView, NewJob, Priority, State};
+use hourhand_core::job::{Due, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_handlers::schedule::Slot;
 use hourhand_sql::receipts::Key;
@@ -139,17 +140,16 @@ impl Written {
         })
     }
 
-    /// Whether the job has completed after this was written, and before the claim at `taken_ms`. Then an operator has
-    /// retried it. A later completion is that of an attempt that has overtaken the claim.
-    pub(crate) fn is_of_an_earlier_life(&self, view: &JobView, taken_ms: u64) -> bool {
-        let completed = view.history.iter().filter(|event| event.event == State::Completed.as_str());
-        completed.map(|event| event.at_us / 1_000).any(|at_ms| (self.taken_ms..taken_ms).contains(&at_ms))
+    /// Whether the job has completed after this was written. Then an operator has retried it. `completed_us` is from
+    /// [`Job::completed_us`].
+    pub(crate) fn is_of_an_earlier_life(&self, completed_us: u64) -> bool {
+        self.taken_ms <= completed_us / 1_000
     }
 
     /// The children with the metadata that gives each the same key, however often it is enqueued from this receipt.
     pub(crate) fn marked_children(&self, parent: &Key) -> Vec<NewJob> {
         let hash = Sha256::new().chain_update(parent).chain_update(self.taken_ms.to_le_bytes()).finalize();
-        let origin: String = hash[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+        let origin = hex::encode(&hash[..12]);
         let mut children = self.children.clone();
         children.iter_mut().for_each(|child| child.meta.push((META_RECEIPT.to_owned(), origin.clone())));
         children
@@ -190,7 +190,7 @@ mod tests {
             source: String::new(),
             payload: Bytes::from_static(b"{}"),
         };
-        let hex: String = key_of(&name("hourhand"), &job).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(key_of(&name("hourhand"), &job));
         assert_eq!(hex, "6d6ebc8ab4498a5c1b0a4a1310cf0554fe06947b2807d70980994ec7c0ca87d0");
         let job = Job { id: JobId::new("é/%41").unwrap(), ..job };
         assert_eq!(label("5f", 9, &job), "5f/9/orders/%C3%A9/%2541");

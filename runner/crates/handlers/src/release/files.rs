@@ -1,4 +1,4 @@
-//! Keeps files by hash in the store, as entries of two buckets of state.
+//! Keeps files by hash in the store, as [records of the runner](own) in two buckets.
 //!
 //! One bucket has the pieces of all files. The other is their catalog, so that listing the files reads none of them. A file
 //! enters the catalog before its first piece is written, and leaves it after its last piece is deleted.
@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use hourhand_core::effects::{RELEASES_BUCKET, STATE_VALUE_BYTES_MAX};
-use hourhand_core::names::Name;
+use hourhand_core::hex;
+use hourhand_store::records::own::{self, Bucket, PIECE_BYTES, ReleaseFile, ReleasePiece};
 use hourhand_store::{HandlerState, StoreError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -18,8 +18,6 @@ use super::record::Release;
 use super::set::{File, FileHash, INDEX_BYTES_MAX, Set, Sets};
 use crate::MODULE_BYTES_MAX;
 
-/// The size of a piece. Only the last one of a file is smaller.
-const PIECE_BYTES: usize = STATE_VALUE_BYTES_MAX;
 /// The pieces of one read, and of one [`put`].
 const STEP_PIECES: usize = 4;
 /// The most bytes of one [`put`].
@@ -36,20 +34,8 @@ pub struct Listed {
     pub is_whole: bool,
 }
 
-fn bucket(suffix: &str) -> Result<Name, StoreError> {
-    Name::new(&format!("{RELEASES_BUCKET}{suffix}")).map_err(|error| StoreError::Invalid(error.to_string()))
-}
-
-fn pieces_bucket() -> Result<Name, StoreError> {
-    bucket("")
-}
-
-fn catalog_bucket() -> Result<Name, StoreError> {
-    bucket(".catalog")
-}
-
-fn keys(hash: &FileHash, pieces: Range<usize>) -> Vec<String> {
-    pieces.map(|piece| format!("{hash}/{piece}")).collect()
+fn keys(hash: &FileHash, pieces: Range<usize>) -> Vec<ReleasePiece<'_>> {
+    pieces.map(|piece| ReleasePiece(hash.as_str(), piece)).collect()
 }
 
 fn pieces_of(bytes: u64) -> usize {
@@ -68,30 +54,21 @@ async fn all<T>(calls: Vec<impl Future<Output = Result<T, StoreError>>>) -> Resu
 
 /// All files of which the store may have pieces.
 pub async fn catalog(store: &dyn HandlerState) -> Result<BTreeMap<FileHash, Listed>, StoreError> {
-    let (mut files, mut cursor) = (BTreeMap::new(), None);
-    loop {
-        let page = store.state_page(&catalog_bucket()?, cursor).await?;
-        for entry in page.items {
-            files.extend(FileHash::try_from(entry.key).ok().map(|hash| (hash, listed(&entry.found.value))));
-        }
-        cursor = page.cursor;
-        if cursor.is_none() {
-            return Ok(files);
-        }
-    }
+    let entries = own::read_all::<ReleaseFile<'_>>(store).await?.into_iter();
+    Ok(entries.filter_map(|(hash, value)| Some((FileHash::try_from(hash).ok()?, listed(&value)))).collect())
 }
 
 /// The bytes that the pieces of all files take, with their keys.
 pub async fn bytes_used(store: &dyn HandlerState) -> Result<u64, StoreError> {
-    Ok(store.read_state(&pieces_bucket()?, &[]).await?.bytes)
+    Ok(store.read_state(&Bucket::ReleasePieces.name(), &[]).await?.bytes)
 }
 
 /// Enters files into the catalog, as whole or as open for [`put`].
 pub async fn list(store: &dyn HandlerState, files: &[&File], is_whole: bool) -> Result<(), StoreError> {
-    let (bucket, mut calls) = (&catalog_bucket()?, Vec::new());
+    let mut calls = Vec::new();
     for file in files {
         let value = serde_json::to_vec(&Listed { bytes: file.bytes, is_whole }).unwrap_or_default();
-        calls.push(async move { store.set_state(bucket, file.hash.as_str(), &value).await });
+        calls.push(async move { own::write(store, ReleaseFile(file.hash.as_str()), &value).await });
     }
     all(calls).await.map(drop)
 }
@@ -107,8 +84,8 @@ pub async fn put(
     offset: u64,
     part: &[u8],
 ) -> Result<(), StoreError> {
-    let found = store.read_state(&catalog_bucket()?, &[hash.to_string()]).await?.values.pop().flatten();
-    let Some(Listed { bytes, is_whole }) = found.map(|found| listed(&found.value)) else {
+    let found = own::read_one(store, ReleaseFile(hash.as_str())).await?;
+    let Some(Listed { bytes, is_whole }) = found.as_deref().map(listed) else {
         return Err(StoreError::Invalid(format!("expected a file that the deploy lacks, got {hash}")));
     };
     let expected = bytes.saturating_sub(offset).min(PUT_BYTES_MAX as u64);
@@ -127,10 +104,9 @@ async fn write_part(
     offset: usize,
     part: &[u8],
 ) -> Result<(), StoreError> {
-    let (bucket, first) = (pieces_bucket()?, offset / PIECE_BYTES);
-    let (keys, mut calls) = (keys(hash, first..first + STEP_PIECES), Vec::new());
-    for (key, piece) in keys.iter().zip(part.chunks(PIECE_BYTES)) {
-        calls.push(store.set_state(&bucket, key, piece));
+    let (first, mut calls) = (offset / PIECE_BYTES, Vec::new());
+    for (key, piece) in keys(hash, first..first + STEP_PIECES).into_iter().zip(part.chunks(PIECE_BYTES)) {
+        calls.push(own::write(store, key, piece));
     }
     all(calls).await.map(drop)
 }
@@ -157,18 +133,18 @@ async fn read_pieces(
     hash: &FileHash,
     pieces: usize,
 ) -> Result<Option<Bytes>, StoreError> {
-    let (bucket, mut bytes, mut digest) = (pieces_bucket()?, Vec::new(), Sha256::new());
+    let (mut bytes, mut digest) = (Vec::new(), Sha256::new());
     for step in keys(hash, 0..pieces).chunks(STEP_PIECES) {
-        let found = store.read_state(&bucket, step).await?.values;
+        let found = own::read(store, step).await?;
         for piece in found.iter().map_while(Option::as_ref) {
-            digest.update(&piece.value);
-            bytes.extend_from_slice(&piece.value);
+            digest.update(piece);
+            bytes.extend_from_slice(piece);
         }
         if found.iter().any(Option::is_none) {
             break;
         }
     }
-    let found: String = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    let found = hex::encode(digest.finalize());
     Ok((found == hash.as_str()).then(|| bytes.into()))
 }
 
@@ -202,11 +178,10 @@ pub async fn remove(store: &dyn HandlerState, file: &File) -> Result<(), StoreEr
         Err(StoreError::Full(_)) => {}
         listed => listed?,
     }
-    let (bucket, keys, mut calls) =
-        (pieces_bucket()?, keys(&file.hash, 0..pieces_of(file.bytes)), Vec::new());
-    for key in &keys {
-        calls.push(store.delete_state(&bucket, key));
+    let mut calls = Vec::new();
+    for key in keys(&file.hash, 0..pieces_of(file.bytes)) {
+        calls.push(own::delete(store, key));
     }
     all(calls).await?;
-    store.delete_state(&catalog_bucket()?, file.hash.as_str()).await.map(drop)
+    own::delete(store, ReleaseFile(file.hash.as_str())).await
 }

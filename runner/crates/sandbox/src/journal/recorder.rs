@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
+use hourhand_core::hex;
 use parking_lot::Mutex;
 
 use super::clocks::Readings;
@@ -130,7 +131,7 @@ impl Recorder {
         let (asked, answers) = self.http.lock().complete();
         let sql = self.sql.lock();
         let inputs = Inputs {
-            seed: self.seed.iter().map(|byte| format!("{byte:02x}")).collect(),
+            seed: hex::encode(self.seed),
             deadline_ms: self.deadline_ms.load(Relaxed),
             wall: wall.differences.clone(),
             monotonic: monotonic.differences.clone(),

@@ -1,5 +1,7 @@
 //! Recognises files that are not WebAssembly, and suggests a fix for each type.
 
+use hourhand_core::hex;
+
 use super::check::HOW_TO_BUILD;
 use crate::LoadError;
 
@@ -89,7 +91,7 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
 }
 
 fn first_bytes(bytes: &[u8]) -> String {
-    bytes[..bytes.len().min(4)].iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(&bytes[..bytes.len().min(4)])
 }
 
 fn is_text(bytes: &[u8]) -> bool {

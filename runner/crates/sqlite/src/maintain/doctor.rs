@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use hourhand_core::hex;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Finding, JobRef, RepairStore, SetAside, Severity, StoreError};
 use rusqlite::types::ValueRef;
@@ -203,7 +204,7 @@ fn row_json(row: &Row<'_>) -> rusqlite::Result<Value> {
             ValueRef::Real(number) => json!(number),
             ValueRef::Text(text) => json!(String::from_utf8_lossy(text)),
             ValueRef::Blob(bytes) => {
-                json!({ "hex": bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() })
+                json!({ "hex": hex::encode(bytes) })
             }
         };
         all.insert(name.to_owned(), value);

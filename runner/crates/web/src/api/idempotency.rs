@@ -1,13 +1,14 @@
 //! The header `Idempotency-Key`, which makes an enqueue safe to repeat.
 //!
-//! The key gives each job without an id its id, so the store recognizes a repeat like any other. A mark in the source of
-//! the jobs has hashes of the key and of the jobs: it tells a repeat from another request with the same key.
+//! The key gives each job without an id its id, so the store recognizes a repeat like any other. Each job also stores
+//! hashes of the key and of the jobs: they tell a repeat from another request with the same key.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, id_until};
+use hourhand_core::hex;
+use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, hidden, id_until};
 use hourhand_core::names::JobId;
 use hourhand_store::{Disposition, FindJobs, IdMemory, StoreError};
 use http::header::WARNING;
@@ -18,7 +19,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 use super::Problem;
-use super::access::tokens::{Caller, hex};
+use super::access::tokens::Caller;
 use super::call::Answer;
 use hourhand_client::{ANSWER_WITHIN, Accepted};
 
@@ -34,7 +35,7 @@ pub(super) struct Keyed {
     key: String,
     /// The hash of the jobs.
     jobs: String,
-    /// The job whose mark is compared: the first one that has its id from the key, if there is one.
+    /// The job whose hashes are compared: the first one that has its id from the key, if there is one.
     witness: usize,
 }
 
@@ -92,7 +93,7 @@ fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
 
 /// The first bytes of a hash, in hex. Stored jobs have these hashes: they must stay as they are.
 fn hashed(bytes: usize, text: impl AsRef<[u8]>) -> String {
-    hex(&Sha256::digest(text)[..bytes])
+    hex::encode(&Sha256::digest(text)[..bytes])
 }
 
 /// The hash of a payload: of its value if it is JSON.
@@ -127,8 +128,8 @@ fn content(job: &NewJob) -> serde_json::Value {
 }
 
 impl Keyed {
-    /// Gives the jobs of a request with a key their ids and their mark.
-    pub(super) fn mark(
+    /// Gives the jobs of a request with a key their ids.
+    pub(super) fn give_ids(
         headers: &HeaderMap,
         caller: &Caller,
         jobs: &mut [NewJob],
@@ -146,9 +147,13 @@ impl Keyed {
                 let id = format!("key-{}", hashed(12, format!("{key}\n{index}")));
                 job.id = Some(JobId::new(&id).expect("it is short and plain"));
             }
-            job.source += &format!(" key:{}.{}", keyed.key, keyed.jobs);
         }
         Ok(Some(keyed))
+    }
+
+    /// Stores the request's hashes in one of its jobs.
+    pub(super) fn mark(&self, job: &mut NewJob) {
+        hidden::set_request(job, &format!("{}.{}", self.key, self.jobs));
     }
 
     /// Refuses a key that is known with other jobs, before anything is enqueued.
@@ -216,11 +221,8 @@ impl Keyed {
     async fn is_stored(&self, store: &dyn FindJobs, job: &NewJob) -> Result<Option<bool>, StoreError> {
         let Some(id) = &job.id else { return Ok(None) };
         let Some(view) = store.find(Some(&job.queue), id).await?.pop() else { return Ok(None) };
-        Ok(view
-            .job
-            .source
-            .split_once(&format!(" key:{}.", self.key))
-            .map(|(_, jobs)| jobs.starts_with(&self.jobs)))
+        let hashes = view.job.request().and_then(|hashes| hashes.split_once('.'));
+        Ok(hashes.filter(|(key, _)| *key == self.key).map(|(_, jobs)| jobs == self.jobs))
     }
 }
 

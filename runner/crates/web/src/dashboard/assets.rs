@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use axum::body::Body;
 use axum::extract::{Path, RawQuery};
+use hourhand_core::hex;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderValue, Response, StatusCode};
 use sha2::{Digest, Sha256};
@@ -20,7 +21,7 @@ const FILES: [(&str, &str, &str); 3] = [
 /// Ends the address of each, so that browsers keep them until they change.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let all: Vec<&str> = FILES.iter().map(|(_, _, content)| *content).collect();
-    Sha256::digest(all.concat()).iter().take(4).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(all.concat())[..4])
 });
 
 pub(super) fn address(name: &str) -> String {

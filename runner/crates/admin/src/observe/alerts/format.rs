@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use hourhand_core::hex;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
 use ring::hmac;
@@ -127,7 +128,7 @@ fn code(key: &str, text: &[u8]) -> hmac::Tag {
 /// HMAC-SHA256 of the time, a dot and the body, in hex digits. Receivers depend on this form, which is not that of Standard Webhooks.
 fn signature(secret: &str, time: u64, body: &[u8]) -> String {
     let tag = code(secret, &[time.to_string().as_bytes(), b".", body].concat());
-    tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(tag)
 }
 
 /// Whether the receiver has accepted the message. Some refuse with status 200.

@@ -8,15 +8,17 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
+use hourhand_core::hex;
 use hourhand_store::Store;
 use http::header::{COOKIE, HOST};
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use ring::hmac;
+use schemars::JsonSchema;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::tokens::{Caller, LOCAL, Role, bearer, hex, is_same, key, secret};
+use super::tokens::{Caller, LOCAL, Role, bearer, is_same, key, secret};
 use crate::api::call::{Answer, Call};
 use crate::api::{Api, Problem};
 
@@ -52,17 +54,20 @@ pub(crate) struct SignedIn {
     pub(crate) form_key: String,
 }
 
-#[derive(Serialize)]
-struct LinkOut {
+/// A link to the dashboard.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SignInLink")]
+pub(crate) struct LinkOut {
+    /// The path of the link, on the host and port of this API. It works once.
     path: String,
     valid_seconds: u64,
-    /// What tells this store from others on this machine. It does not name it.
+    /// A hash that distinguishes the store from others on this machine.
     store: String,
 }
 
 /// Tells a store from others, as all processes of this machine name it: a copy of a store is another one.
 pub fn mark_of(store: &dyn Store) -> String {
-    hex(&Sha256::digest(store.address()))
+    hex::encode(Sha256::digest(store.address()))
 }
 
 impl Default for Links {
@@ -169,7 +174,7 @@ impl Api {
             return Err(refused(ENDED));
         }
         // Only this browser has the cookie, and no page can read it.
-        let form_key = hex(&Sha256::digest(format!("form:{cookie}")));
+        let form_key = hex::encode(Sha256::digest(format!("form:{cookie}")));
         Ok(SignedIn { caller, form_key })
     }
 
@@ -178,7 +183,7 @@ impl Api {
         // Another store may be served at this address later.
         let store = mark_of(&*self.store().ok()?.store);
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.tokens.own_secret()?.as_bytes());
-        Some(hex(hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes()).as_ref()))
+        Some(hex::encode(hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes()).as_ref()))
     }
 }
 

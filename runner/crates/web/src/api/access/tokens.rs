@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::hex;
 use hourhand_store::{ApiTokens, Store, StoreError, StoredToken};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
@@ -25,7 +26,7 @@ mod record;
 pub(crate) use caller::Caller;
 pub use local::LocalToken;
 pub use record::is_readable_token;
-pub use record::{NewToken, Rights, Role, StoredRecord, check_name, hex, secret};
+pub use record::{NewToken, Rights, Role, StoredRecord, check_name, secret};
 
 /// What every token begins with.
 const START: &str = "hh_";
@@ -103,7 +104,7 @@ impl Tokens {
         store: Option<Arc<dyn ApiTokens>>,
     ) -> Result<Caller, Problem> {
         let (name, secret) = bearer(headers)?;
-        self.marked(name, hex(&Sha256::digest(secret)), store).await
+        self.marked(name, hex::encode(Sha256::digest(secret)), store).await
     }
 
     /// The caller with this name and this hash of a secret.
@@ -129,7 +130,7 @@ impl Tokens {
     /// The caller with the token in the file, if there is one.
     pub(crate) fn local(&self) -> Option<Caller> {
         let text = self.file.read().ok()?.0;
-        Some(Caller::local(hex(&Sha256::digest(text.rsplit_once('_')?.1))))
+        Some(Caller::local(hex::encode(Sha256::digest(text.rsplit_once('_')?.1))))
     }
 
     /// The token in the file, as it was within the last second.
@@ -145,7 +146,7 @@ impl Tokens {
     fn is_local(&self, given: &str) -> bool {
         let matches = |text: &str| {
             let secret = text.rsplit_once('_').map_or("", |(_, secret)| secret);
-            !secret.is_empty() && is_same(given, &hex(&Sha256::digest(secret)))
+            !secret.is_empty() && is_same(given, &hex::encode(Sha256::digest(secret)))
         };
         let mut local = self.local.lock();
         let now = monotonic();

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
+use hourhand_core::hex;
 use hourhand_core::job::{Due, NewJob, OnConflict};
 use hourhand_store::checks::random_text;
 use hourhand_store::{Disposition, JobRef};
@@ -12,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::schedule::obstacles;
 use crate::api::Problem;
-use crate::api::access::tokens::{Role, hex};
+use crate::api::access::tokens::Role;
 use crate::api::call::Answer;
 use crate::api::routes::enqueue;
 use crate::dashboard::parts::fields::{self, Fields, Wrong, typed};
@@ -105,6 +106,6 @@ fn parsed<T: FromStr<Err: Display>>(visit: &Visit, name: &'static str) -> Result
 /// The idempotency key. A form that is sent twice makes one job, unless it was changed in between.
 fn key(visit: &Visit) -> HeaderMap {
     let sent = ["once", "kind", "queue", "payload", "due", "id", "priority"].map(|name| visit.field(name));
-    let key = HeaderValue::from_str(&hex(&Sha256::digest(format!("{sent:?}"))));
+    let key = HeaderValue::from_str(&hex::encode(Sha256::digest(format!("{sent:?}"))));
     HeaderMap::from_iter(key.map(|key| (http::HeaderName::from_static("idempotency-key"), key)))
 }

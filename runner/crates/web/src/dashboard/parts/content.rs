@@ -110,7 +110,7 @@ fn forms(bytes: &[u8], what: &str, page: &str, path: &str, chosen: Option<&str>)
                 (rest(shown.unwrap_or_default().len(), bytes))
             }
             Form::Hex => {
-                pre.box.wide tabindex="0" role="region" aria-label=(label) { (hex(bytes)) }
+                pre.box.wide tabindex="0" role="region" aria-label=(label) { (hex_dump(bytes)) }
                 (rest(HEX_SHOWN.min(bytes.len()), bytes))
             }
         }
@@ -138,7 +138,7 @@ fn cut(text: &str) -> &str {
     &text[..end]
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn hex_dump(bytes: &[u8]) -> String {
     let mut dump = String::new();
     for (line, part) in bytes[..bytes.len().min(HEX_SHOWN)].chunks(HEX_LINE).enumerate() {
         let digits: String = part.iter().map(|byte| format!("{byte:02x} ")).collect();

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 
+use hourhand_core::hex;
 use hourhand_core::names::Name;
 use hourhand_store::StoredToken;
 use serde::{Deserialize, Serialize};
@@ -115,7 +116,7 @@ impl NewToken {
     pub fn new(name: Name, record: StoredRecord) -> io::Result<Self> {
         let secret = secret()?;
         let record = StoredRecord {
-            sha256: hex(&Sha256::digest(&secret)),
+            sha256: hex::encode(Sha256::digest(&secret)),
             public_key: key::public(&secret),
             ..record
         };
@@ -130,11 +131,7 @@ impl NewToken {
 pub fn secret() -> io::Result<String> {
     let mut bytes = [0; SECRET_BYTES];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
-    Ok(hex(&bytes))
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    Ok(hex::encode(bytes))
 }
 
 /// Whether a name can be given to a token.
