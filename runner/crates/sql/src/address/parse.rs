@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use percent_encoding::percent_decode_str;
+
 use super::{ChannelBinding, Dialect, Host, Password, PostgresOptions, Server, SslMode, Tls};
 
 const ENCODE: &str = "in a name or a password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
@@ -177,14 +179,14 @@ fn choice<T: Copy>(parts: &Parts, name: &str, choices: &[(&str, T)]) -> Result<O
 
 /// Undoes percent-encoding. A plus sign stays, as in libpq.
 fn decode(text: &str) -> Result<String, String> {
-    let invalid =
-        || format!("expected two hexadecimal digits after each %, for UTF-8 without zero bytes: {ENCODE}");
-    let mut pieces = text.split('%');
-    let mut bytes = Vec::from(pieces.next().unwrap_or_default());
-    for piece in pieces {
-        let digits = piece.get(..2).filter(|digits| !digits.starts_with('+'));
-        bytes.push(digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()).ok_or_else(invalid)?);
-        bytes.extend(piece[2..].bytes());
+    // The decoder would keep a stray percent sign.
+    let has_digits = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    match percent_decode_str(text).decode_utf8() {
+        Ok(decoded) if text.split('%').skip(1).all(has_digits) && !decoded.contains('\0') => {
+            Ok(decoded.into_owned())
+        }
+        _ => Err(format!(
+            "expected two hexadecimal digits after each %, for UTF-8 without zero bytes: {ENCODE}"
+        )),
     }
-    String::from_utf8(bytes).ok().filter(|text| !text.contains('\0')).ok_or_else(invalid)
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use url::Url;
@@ -63,8 +64,9 @@ impl Proxy {
         };
         let port = url.port_or_known_default().filter(|port| *port > 0).ok_or_else(|| wrong("port 0"))?;
         let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-        let authorization =
-            (login != ":").then(|| SecretText(format!("Basic {}", STANDARD.encode(unescaped(&login)))));
+        let authorization = (login != ":").then(|| {
+            SecretText(format!("Basic {}", STANDARD.encode(Vec::from_iter(percent_decode_str(&login)))))
+        });
         Ok(Self { host, port, authorization, except: NoProxy::default(), resolves: false })
     }
 
@@ -169,19 +171,6 @@ async fn read_status(stream: &mut TcpStream) -> Result<u16, String> {
     }
 }
 
-/// Decodes `%XX`.
-fn unescaped(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let digits = part.get(..2).filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
-        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        bytes.push(byte.unwrap_or(b'%'));
-        bytes.extend(part.bytes().skip(if byte.is_some() { 2 } else { 0 }));
-    }
-    bytes
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -202,6 +191,11 @@ mod tests {
         let proxy = Proxy::parse("http://me:hunter2@[::1]").unwrap();
         assert_eq!(proxy.to_string(), "http://[::1]:80");
         assert!(format!("{proxy:?}").contains("authorization: Some(***)"));
-        assert_eq!(unescaped("a%2fb%+1%zz%"), b"a/b%+1%zz%");
+    }
+
+    #[test]
+    fn a_login_is_decoded_and_keeps_a_stray_percent_sign() {
+        let sent = Proxy::parse("http://me:a%2fb%+1%zz%@[::1]").unwrap().authorization.unwrap();
+        assert_eq!(sent.0, format!("Basic {}", STANDARD.encode("me:a/b%+1%zz%")));
     }
 }
