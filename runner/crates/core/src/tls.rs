@@ -8,13 +8,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::client::Resumption;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, ClientConfig};
 use tokio::task::spawn_blocking;
 
-use self::verifier::Verifier;
-pub use self::verifier::{signature_algorithm, verify_name};
+pub use self::verifier::{Policy, Trusted, is_readable, signature_algorithm};
 use crate::clock::{Monotonic, monotonic};
 
 /// How long the CA certificates are cached. A runner outlives certificates, so it rereads them, which takes some milliseconds.
@@ -27,8 +25,7 @@ static READING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// The trusted certificates, and the settings that follow from them.
 #[derive(Clone)]
 struct Trust {
-    listed: Arc<[CertificateDer<'static>]>,
-    verifier: Arc<dyn ServerCertVerifier>,
+    trusted: Trusted,
     config: Arc<ClientConfig>,
 }
 
@@ -41,17 +38,12 @@ pub async fn config() -> Result<Arc<ClientConfig>, String> {
     Ok(trust().await?.config)
 }
 
-/// Verifies the certificates of servers against these authorities, or else against those of this machine.
+/// The certificates that this machine trusts, for a connection with its own [`Policy`].
 ///
 /// # Errors
-/// When there is no usable certificate of an authority.
-pub async fn verifier(
-    authorities: Option<Vec<CertificateDer<'static>>>,
-) -> Result<Arc<dyn ServerCertVerifier>, String> {
-    match authorities {
-        Some(listed) => Ok(Arc::new(Verifier::new(listed.into()).ok_or("it has no usable certificate")?)),
-        None => Ok(trust().await?.verifier),
-    }
+/// Those of [`config`].
+pub async fn trusted() -> Result<Trusted, String> {
+    Ok(trust().await?.trusted)
 }
 
 async fn trust() -> Result<Trust, String> {
@@ -85,8 +77,7 @@ async fn trust() -> Result<Trust, String> {
 /// # Errors
 /// Those of [`config`].
 pub async fn authorities() -> Result<Arc<[CertificateDer<'static>]>, String> {
-    config().await?;
-    Ok(KNOWN.lock().as_ref().map(|(trust, _)| Arc::clone(&trust.listed)).unwrap_or_default())
+    Ok(trusted().await?.listed)
 }
 
 /// What to do about a server's certificate that was refused.
@@ -110,26 +101,19 @@ pub fn remedy(why: &CertificateError) -> &'static str {
 fn read(last: Option<Trust>) -> Result<Trust, String> {
     let mut found = rustls_native_certs::load_native_certs();
     found.certs.sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
-    if let Some(last) = last.filter(|last| *last.listed == *found.certs) {
+    if let Some(last) = last.filter(|last| *last.trusted.listed == *found.certs) {
         return Ok(last);
     }
-    let listed: Arc<[_]> = found.certs.into();
-    let Some(verifier) = Verifier::new(Arc::clone(&listed)).map(Arc::new) else {
+    let Some(trusted) = Trusted::new(found.certs.into()) else {
         let errors: String = found.errors.iter().map(|error| format!(" ({error})")).collect();
         return Err(format!(
             "this machine has no CA certificates{errors}: install ca-certificates, or name a file of them in SSL_CERT_FILE"
         ));
     };
-    let provider = provider();
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier.clone())
-        .with_no_client_auth();
+    let mut config = Policy::Web(trusted.clone()).client()?.with_no_client_auth();
     // Its users must not share sessions. Each of them that resumes has a copy with a session store of its own.
     config.resumption = Resumption::disabled();
-    Ok(Trust { listed, verifier, config: Arc::new(config) })
+    Ok(Trust { trusted, config: Arc::new(config) })
 }
 
 /// The cryptography of every TLS client and server.
@@ -148,7 +132,8 @@ mod tests {
         let Ok(first) = read(None) else { return };
         let again = read(Some(first.clone())).unwrap();
         assert!(Arc::ptr_eq(&first.config, &again.config));
-        let fewer = Trust { listed: first.listed[1..].into(), ..first.clone() };
+        let mut fewer = first.clone();
+        fewer.trusted.listed = first.trusted.listed[1..].into();
         assert!(!Arc::ptr_eq(&first.config, &read(Some(fewer)).unwrap().config));
     }
 }

@@ -3,14 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use hourhand_core::tls;
+use hourhand_core::tls::{self, Policy, Trusted};
 use ring::digest;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::{CertificateError, Error};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -30,22 +27,18 @@ pub(crate) struct Connector {
 impl Connector {
     /// Reads the files that the URL names.
     pub(crate) async fn new(settings: &Tls, host: &str) -> Result<Self, String> {
-        let authority = match &settings.authorities {
+        let checks_name = settings.mode == SslMode::VerifyFull;
+        let policy = match &settings.authorities {
             Some(path) => {
-                let verifier = tls::verifier(Some(read("sslrootcert", path).await?)).await;
-                Some(verifier.map_err(|why| format!("cannot use sslrootcert {}: {why}", path.display()))?)
+                let trusted = Trusted::new(read("sslrootcert", path).await?.into()).ok_or_else(|| {
+                    format!("cannot use sslrootcert {}: it has no usable certificate", path.display())
+                })?;
+                if checks_name { Policy::NameOrSubject(trusted) } else { Policy::AnyName(trusted) }
             }
-            None if settings.mode == SslMode::VerifyFull => Some(tls::verifier(None).await?),
-            None => None,
+            None if checks_name => Policy::NameOrSubject(tls::trusted().await?),
+            None => Policy::Any,
         };
-        let provider = hourhand_core::tls::provider();
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier = Verifier { authority, checks_name: settings.mode == SslMode::VerifyFull, algorithms };
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+        let builder = policy.client()?;
         let config = match &settings.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -87,7 +80,7 @@ async fn read<T: PemObject>(parameter: &str, path: &Path) -> Result<Vec<T>, Stri
 
 /// The hash of the server's certificate for channel binding (RFC 5929), if its signature names a known hash.
 pub(crate) fn end_point(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
-    let certificate = stream.get_ref().1.peer_certificates()?.first().filter(|it| is_readable(it))?;
+    let certificate = stream.get_ref().1.peer_certificates()?.first().filter(|it| tls::is_readable(it))?;
     let rsa = tls::signature_algorithm(certificate)?.strip_prefix(b"\x2a\x86\x48\x86\xf7\x0d\x01\x01");
     let ecdsa = tls::signature_algorithm(certificate)?.strip_prefix(b"\x2a\x86\x48\xce\x3d\x04\x03");
     let hash = match (rsa, ecdsa) {
@@ -97,75 +90,4 @@ pub(crate) fn end_point(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
         _ => return None,
     };
     Some(digest::digest(hash, certificate).as_ref().to_vec())
-}
-
-/// False for X.509 version 1, which `openssl x509 -req` writes by default before OpenSSL 3.2.
-fn is_readable(certificate: &CertificateDer<'_>) -> bool {
-    ParsedCertificate::try_from(certificate).is_ok()
-}
-
-#[derive(Debug)]
-struct Verifier {
-    /// Without it, any certificate is accepted.
-    authority: Option<Arc<dyn ServerCertVerifier>>,
-    checks_name: bool,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl Verifier {
-    /// Where any certificate will do, its signature matters only for channel binding, which needs a readable one.
-    fn skips_signature(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.authority.is_none() && !is_readable(certificate)
-    }
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(authority) = &self.authority else { return Ok(ServerCertVerified::assertion()) };
-        match authority.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            // The name is checked last. Like libpq, `verify_name` also takes it from the subject.
-            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
-                if self.checks_name {
-                    tls::verify_name(certificate, name)?;
-                }
-                Ok(ServerCertVerified::assertion())
-            }
-            other => other,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        if self.skips_signature(certificate) {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        if self.skips_signature(certificate) {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

@@ -1,4 +1,4 @@
-//! Verifies the certificate of a server: it comes from a trusted authority, or is itself among the trusted certificates.
+//! Verifies the certificate of a server, by the policy of the connection.
 //!
 //! `openssl req -x509` makes a certificate that is its own authority, and often has its name only in the subject. The
 //! rules of the web refuse both. curl, Python and Node.js accept such a certificate if it is listed, and so does Hourhand.
@@ -6,28 +6,77 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{WantsClientCert, WebPkiServerVerifier, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
+};
 
 /// The object identifier of a common name (CN).
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 
+/// Which certificates of servers a client accepts.
 #[derive(Debug)]
-pub(super) struct Verifier {
-    web: Arc<WebPkiServerVerifier>,
-    listed: Arc<[CertificateDer<'static>]>,
+pub enum Policy {
+    /// A trusted certificate for the server's name. Only a listed certificate may have the name in its subject.
+    Web(Trusted),
+    /// A trusted certificate for the server's name, which may be in its subject: libpq's `verify-full`.
+    NameOrSubject(Trusted),
+    /// A trusted certificate for any name: libpq's `verify-ca`.
+    AnyName(Trusted),
+    /// This certificate alone, whatever names and dates it has.
+    Pinned(CertificateDer<'static>),
+    /// Any certificate: libpq's `require`.
+    Any,
 }
 
-impl Verifier {
+impl Policy {
+    /// The settings of a client with this policy. The caller adds the client's certificate, or none.
+    ///
+    /// # Errors
+    /// When the cryptography supports no safe version of TLS.
+    pub fn client(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+        let provider = super::provider();
+        let verifier = Verifier { policy: self, algorithms: provider.signature_verification_algorithms };
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        Ok(builder
+            .map_err(|error| error.to_string())?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier)))
+    }
+}
+
+/// The trusted certificates: the listed ones, and those that a listed authority has issued.
+#[derive(Debug, Clone)]
+pub struct Trusted {
+    web: Arc<WebPkiServerVerifier>,
+    pub(super) listed: Arc<[CertificateDer<'static>]>,
+}
+
+impl Trusted {
     /// `None` if none of the certificates is usable.
-    pub(super) fn new(listed: Arc<[CertificateDer<'static>]>) -> Option<Self> {
+    pub fn new(listed: Arc<[CertificateDer<'static>]>) -> Option<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
         let provider = super::provider();
         let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()?;
         Some(Self { web, listed })
+    }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    policy: Policy,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    /// Where any certificate will do, its signature matters only for channel binding, which needs a readable one.
+    fn skips_signature(&self, certificate: &CertificateDer<'_>) -> bool {
+        matches!(self.policy, Policy::Any) && !is_readable(certificate)
     }
 }
 
@@ -40,7 +89,14 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let why = match self.web.verify_server_cert(certificate, intermediates, name, ocsp, now) {
+        let trusted = match &self.policy {
+            Policy::Web(trusted) | Policy::NameOrSubject(trusted) | Policy::AnyName(trusted) => trusted,
+            Policy::Pinned(pinned) if pinned != certificate => {
+                return Err(CertificateError::ApplicationVerificationFailure.into());
+            }
+            Policy::Pinned(_) | Policy::Any => return Ok(ServerCertVerified::assertion()),
+        };
+        let why = match trusted.web.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             Err(Error::InvalidCertificate(why)) if is_authority(&why) => CertificateError::UnknownIssuer,
             Err(Error::InvalidCertificate(why)) => why,
             other => return other,
@@ -48,10 +104,19 @@ impl ServerCertVerifier for Verifier {
         // webpki checks the dates first, so these errors mean that the dates are valid.
         let is_current =
             matches!(why, CertificateError::UnknownIssuer | CertificateError::NotValidForNameContext { .. });
-        if is_current && self.listed.iter().any(|listed| listed == certificate) {
-            return verify_name(certificate, name).map(|()| ServerCertVerified::assertion());
+        let is_listed = trusted.listed.iter().any(|listed| listed == certificate);
+        let checked = if is_current && is_listed { verify_name(certificate, name) } else { Err(why.into()) };
+        // The name is checked last, so this error means that all else is valid.
+        let has_other_name = matches!(
+            checked,
+            Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }))
+        );
+        match self.policy {
+            Policy::NameOrSubject(_) if has_other_name => verify_name(certificate, name)?,
+            Policy::AnyName(_) if has_other_name => {}
+            _ => checked?,
         }
-        Err(why.into())
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -60,7 +125,10 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.web.verify_tls12_signature(message, certificate, signed)
+        if self.skips_signature(certificate) {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -69,12 +137,20 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.web.verify_tls13_signature(message, certificate, signed)
+        if self.skips_signature(certificate) {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.web.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
+}
+
+/// False for X.509 version 1, which `openssl x509 -req` writes by default before OpenSSL 3.2.
+pub fn is_readable(certificate: &CertificateDer<'_>) -> bool {
+    ParsedCertificate::try_from(certificate).is_ok()
 }
 
 /// Whether the certificate was refused because it is that of an authority.
@@ -84,10 +160,7 @@ fn is_authority(why: &CertificateError) -> bool {
 }
 
 /// Checks the name against the certificate's alternative names (SAN), or against its common name if it has none.
-///
-/// # Errors
-/// When the certificate is for other names.
-pub fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
     match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
         Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, presented }))
             if presented.is_empty() =>
