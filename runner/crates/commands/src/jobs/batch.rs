@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use super::listing::PAGE_MAX;
 use crate::context::Context;
-use crate::print::output::{note, plain};
+use crate::print::output::plain;
 use crate::print::table::Table;
 use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
 use hourhand_admin::json::job_out::List;
@@ -81,11 +81,7 @@ async fn list(
         let (name, state) = (batch.name.clone(), batch.state.as_str().to_owned());
         table.row([name, state, jobs, open, completed, dead, cancelled, out.changed_at.unwrap_or_default()]);
     }
-    table.print(&mut context.out, "no batches");
-    context.out.flush();
-    if let Some(cursor) = cursor.filter(|_| !context.out.is_closed()) {
-        note(&format!("there may be more: --cursor {cursor}"));
-    }
+    table.print_page(&mut context.out, "no batches", cursor);
     Ok(())
 }
 
@@ -108,8 +104,6 @@ async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<
     fields.extend(out.changed_at.map(|at| ("changed", at)));
     fields
         .extend(batch.last_jobs.iter().map(|job| ("last job", format!("{} in queue {}", job.id, job.queue))));
-    for (name, text) in fields {
-        context.out.line(&format!("{name:11} {text}"));
-    }
+    context.out.fields(11, fields);
     Ok(())
 }

@@ -95,11 +95,7 @@ async fn jobs_table(
             break;
         }
     }
-    table.print(&mut context.out, "no jobs");
-    context.out.flush();
-    if let Some(cursor) = query.cursor.filter(|_| !context.out.is_closed()) {
-        crate::print::output::note(&format!("there may be more: --cursor {cursor}"));
-    }
+    table.print_page(&mut context.out, "no jobs", query.cursor);
     Ok(ExitCode::Done)
 }
 

@@ -192,11 +192,7 @@ async fn list(
         let error = row.error.clone().unwrap_or_default();
         shown.row([row.seq.to_string(), span(row.age()), row.action.clone(), error, job]);
     }
-    shown.print(&mut context.out, empty);
-    context.out.flush();
-    if let Some(cursor) = cursor {
-        note(&format!("there are more: --cursor {cursor}"));
-    }
+    shown.print_page(&mut context.out, empty, cursor);
     Ok(())
 }
 

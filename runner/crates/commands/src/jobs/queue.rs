@@ -175,7 +175,7 @@ fn notes(queue: &QueueOut<'_>) -> String {
 fn show(out: &mut Out, details: &QueueDetails<'_>) {
     let queue = &details.counts;
     let kinds: Vec<&str> = details.kinds.iter().map(Name::as_str).collect();
-    for (name, text) in [
+    let fields = [
         ("queue", queue.queue.to_owned()),
         ("kinds", kinds.join(", ")),
         ("scheduled", queue.scheduled.to_string()),
@@ -194,9 +194,8 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
             ),
         ),
         ("notes", notes(queue)),
-    ] {
-        out.line(format!("{name:11} {text}").trim_end());
-    }
+    ];
+    out.fields(11, fields);
 }
 
 #[cfg(test)]

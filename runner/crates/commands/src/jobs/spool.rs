@@ -125,10 +125,7 @@ fn list(
         let (accepted, due) = (&item.accepted_at, &item.due_at);
         table.row([item.id, item.queue, item.kind, item.state, accepted, due, item.store, reason]);
     }
-    table.print(&mut context.out, "the spool is empty");
-    if let Some(cursor) = cursor {
-        note(&format!("there may be more: --cursor {cursor}"));
-    }
+    table.print_page(&mut context.out, "the spool is empty", cursor);
     Ok(ExitCode::Done)
 }
 

@@ -68,9 +68,7 @@ pub fn show(out: &mut Out, trial: &Trial) {
     if let Some(result) = &trial.result {
         lines.push(("result", result_words(trial, result)));
     }
-    for (name, text) in lines {
-        out.line(&format!("{name:9} {text}"));
-    }
+    out.fields(9, lines);
     if !trial.log.is_empty() {
         out.line("log");
         for line in trial.log.lines() {

@@ -71,6 +71,13 @@ impl Out {
         self.bytes(b"\n");
     }
 
+    /// Writes a line for each name and its value. The names are padded to `width`.
+    pub fn fields<'a>(&mut self, width: usize, fields: impl IntoIterator<Item = (&'a str, String)>) {
+        for (name, value) in fields {
+            if value.is_empty() { self.line(name) } else { self.line(&format!("{name:width$} {value}")) }
+        }
+    }
+
     /// Writes a value as one line of JSON.
     pub fn value(&mut self, value: &impl Serialize) {
         match serde_json::to_string(value) {

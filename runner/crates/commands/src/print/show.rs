@@ -100,14 +100,12 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], now_ms: u64) {
         let said = if message.is_empty() { String::new() } else { format!(": {message}") };
         fields.push(("progress", format!("{} %{said} (at {at})", progress.percent)));
     }
-    fields.extend(job.meta.iter().map(|(k, v)| ("meta", format!("{}={}", plain(k), plain(v)))));
+    fields.extend(job.shown_meta().map(|(k, v)| ("meta", format!("{}={}", plain(k), plain(v)))));
     fields.push(("payload", bytes_shown(&job.payload)));
     if let Some(result) = &view.result {
         fields.push(("result", bytes_shown(result)));
     }
-    for (name, text) in fields {
-        out.line(&format!("{name:11} {text}"));
-    }
+    out.fields(11, fields);
     history(out, view);
 }
 
@@ -117,7 +115,7 @@ fn history(out: &mut Out, view: &JobView) {
     }
     let mut table = Table::new(&["at", "event", "attempt", "runner", "handler", "why"]);
     for event in &view.history {
-        let why = match (&event.reason, &event.message) {
+        let why = match (event.failure(), &event.message) {
             (Some(reason), Some(message)) => format!("{reason}: {message}"),
             (Some(reason), None) => reason.to_string(),
             (None, message) => message.clone().unwrap_or_default(),

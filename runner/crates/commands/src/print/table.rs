@@ -3,7 +3,7 @@
 //! If a table is too wide for the terminal, its longest cells are cut. If that is not enough, each row becomes a block
 //! of `name: value` lines. In a pipe nothing is cut.
 
-use super::output::{Out, plain};
+use super::output::{Out, note, plain};
 
 /// Columns are not cut below this width.
 const COLUMN_MIN: usize = 10;
@@ -33,11 +33,20 @@ impl Table {
     /// Writes the table, or the note `empty` to stderr if it has no rows.
     pub fn print(&self, out: &mut Out, empty: &str) {
         if self.rows.is_empty() {
-            super::output::note(empty);
+            note(empty);
             return;
         }
         for line in self.lines(out.columns()) {
             out.line(&line);
+        }
+    }
+
+    /// Writes the table as one page of a list, and the cursor of the next page to stderr.
+    pub(crate) fn print_page(&self, out: &mut Out, empty: &str, cursor: Option<String>) {
+        self.print(out, empty);
+        out.flush();
+        if let Some(cursor) = cursor.filter(|_| !out.is_closed()) {
+            note(&format!("there may be more: --cursor {cursor}"));
         }
     }
 

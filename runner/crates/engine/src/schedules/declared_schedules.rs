@@ -16,7 +16,8 @@ use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Upheld};
 use hourhand_handlers::schedules_file::FileSchedules;
 use hourhand_store::{
-    Counted, RunnerSessions, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError, StoredSchedule,
+    Counted, Page, RunnerSessions, ScheduleChange, ScheduleChanged, SessionId, Store, StoreError,
+    StoredSchedule,
 };
 use tokio::sync::watch;
 
@@ -165,15 +166,8 @@ impl DeclaredSchedules {
             return Ok(());
         }
         let live = live(store).await?;
-        let (mut known, mut cursor) = (BTreeMap::new(), None);
-        loop {
-            let page = store.schedules(cursor).await?;
-            known.extend(page.items.into_iter().map(|stored| (stored.name.clone(), stored)));
-            cursor = page.cursor;
-            if cursor.is_none() {
-                break;
-            }
-        }
+        let stored = Page::all(|cursor| store.schedules(cursor)).await?;
+        let known: BTreeMap<_, _> = stored.into_iter().map(|stored| (stored.name.clone(), stored)).collect();
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
         let mut records = Vec::with_capacity(known.len());
         for (name, stored) in &known {

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use hourhand_store::{
-    BATCH_MAX, Counted, LeaseSeen, ReclaimJobs, Retention, SessionId, SettleJobs, Settlement, Store,
+    BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SettleJobs, Settlement, Store,
     StoreError,
 };
 
@@ -14,16 +14,7 @@ use hourhand_admin::observe::metrics::Metrics;
 
 /// Every lease in the store, page by page. Bounded by the slots of the fleet.
 pub(crate) async fn all(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, StoreError> {
-    let mut leases = Vec::new();
-    let mut cursor = None;
-    loop {
-        let page = store.leases(cursor).await?;
-        leases.extend(page.items);
-        match page.cursor {
-            Some(next) => cursor = Some(next),
-            None => return Ok(leases),
-        }
-    }
+    Page::all(|cursor| store.leases(cursor)).await
 }
 
 /// Whether any runner has a job of a lane that is served here.

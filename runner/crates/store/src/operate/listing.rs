@@ -70,6 +70,25 @@ pub struct Page<T> {
     pub cursor: Option<String>,
 }
 
+impl<T> Page<T> {
+    /// The items of all pages. `read` gets the cursor of each page.
+    ///
+    /// # Errors
+    /// The first error of `read`.
+    pub async fn all<E, F>(mut read: impl FnMut(Option<String>) -> F) -> Result<Vec<T>, E>
+    where
+        F: Future<Output = Result<Self, E>>,
+    {
+        let Self { mut items, mut cursor } = read(None).await?;
+        while cursor.is_some() {
+            let page = read(cursor).await?;
+            items.extend(page.items);
+            cursor = page.cursor;
+        }
+        Ok(items)
+    }
+}
+
 /// How many index entries a page scans when the filter needs each job's record.
 pub(crate) const STEP_ENTRIES: usize = 1_000;
 /// The same if most entries are [skipped](skips_untried). Each stands for hundreds of skipped ones.

@@ -377,7 +377,5 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
             fields.push((name, list.join(", ")));
         }
     }
-    for (name, text) in fields {
-        out.line(format!("{name:11} {}", plain(&text)).trim_end());
-    }
+    out.fields(11, fields.into_iter().map(|(name, text)| (name, plain(&text))));
 }

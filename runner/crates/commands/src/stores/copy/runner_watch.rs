@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_store::{LEASE_DEFAULT, LeaseSeen, ReclaimJobs, RunnerSessions, SessionId, SessionSeen, Work};
+use hourhand_store::{
+    LEASE_DEFAULT, LeaseSeen, Page, ReclaimJobs, RunnerSessions, SessionId, SessionSeen, Work,
+};
 
 use crate::print::output::note;
 use hourhand_admin::operate::exit::CliError;
@@ -96,11 +98,5 @@ fn runner_name(seen: &SessionSeen) -> String {
 
 /// The leases of all jobs.
 pub(super) async fn leases(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, CliError> {
-    let (mut leases, mut cursor) = (Vec::new(), None);
-    loop {
-        let page = store.leases(cursor).await?;
-        leases.extend(page.items);
-        let Some(next) = page.cursor else { return Ok(leases) };
-        cursor = Some(next);
-    }
+    Ok(Page::all(|cursor| store.leases(cursor)).await?)
 }
