@@ -9,63 +9,13 @@ use hourhand_admin::operate::exit::CliError;
 const DIRECTORY: &str = "hourhand-sdk";
 const LINTS: &str = "[lints]\nworkspace = true\n\n";
 
-/// The files of the SDK's crates, by their paths in `sdk/`.
-macro_rules! sources {
-    ($($path:literal),* $(,)?) => {
-        [$(($path, include_str!(concat!("../../../templates/sdk/", $path)))),*]
-    };
-}
-
 const MANIFESTS: [(&str, &str); 2] = [
     ("Cargo.toml", include_str!("../../../templates/sdk/Cargo.toml.txt")),
     ("macros/Cargo.toml", include_str!("../../../templates/sdk/macros/Cargo.toml.txt")),
 ];
 
-const SOURCES: [(&str, &str); 43] = sources![
-    "macros/src/expand.rs",
-    "macros/src/lib.rs",
-    "macros/src/settings.rs",
-    "macros/src/signature.rs",
-    "src/bindings.rs",
-    "src/context.rs",
-    "src/enqueue.rs",
-    "src/failure.rs",
-    "src/guest.rs",
-    "src/handler.rs",
-    "src/host.rs",
-    "src/http.rs",
-    "src/http/date.rs",
-    "src/http/error.rs",
-    "src/http/exchange.rs",
-    "src/http/redirect.rs",
-    "src/http/request.rs",
-    "src/http/response.rs",
-    "src/http/url.rs",
-    "src/lib.rs",
-    "src/log.rs",
-    "src/payload.rs",
-    "src/prelude.rs",
-    "src/refused.rs",
-    "src/result.rs",
-    "src/rt.rs",
-    "src/spans.rs",
-    "src/sql.rs",
-    "src/sql/cell.rs",
-    "src/sql/error.rs",
-    "src/sql/exchange.rs",
-    "src/sql/parameters.rs",
-    "src/sql/row.rs",
-    "src/sql/value.rs",
-    "src/state.rs",
-    "src/testing.rs",
-    "src/testing/http.rs",
-    "src/testing/jobs.rs",
-    "src/testing/recorder.rs",
-    "src/testing/reserved.rs",
-    "src/testing/run.rs",
-    "src/testing/sql.rs",
-    "src/testing/state.rs",
-];
+/// The sources of the SDK's crates, by their paths in `sdk/`. `build.rs` lists them.
+const SOURCES: &[(&str, &str)] = &include!(concat!(env!("OUT_DIR"), "/rust.rs"));
 
 /// The dependency of a new crate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,7 +72,7 @@ mod tests {
     use super::*;
 
     fn source() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk").canonicalize().expect("the SDK")
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../sdk").canonicalize().expect("the SDK")
     }
 
     #[test]
@@ -152,7 +102,7 @@ mod tests {
         let mut copied: Vec<String> =
             files.iter().map(|(path, _)| path.trim_start_matches("hourhand-sdk/").to_owned()).collect();
         copied.sort();
-        assert_eq!(copied, expected, "add what is missing to SOURCES");
+        assert_eq!(copied, expected);
         assert!(files.iter().all(|(_, text)| !text.contains("docs/")), "the copy needs files outside of it");
         for (path, text) in files.iter().filter(|(path, _)| path.ends_with("Cargo.toml")) {
             assert!(!text.contains("workspace"), "{path}: {text}");
