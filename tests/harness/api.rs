@@ -2,12 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use serde_json::Value;
 
 use super::hourhand::{Hourhand, Runner};
-use super::waiting::eventually;
+use super::waiting::{PATIENCE, eventually};
 
 /// A runner's API, called with one token.
 #[derive(Clone)]
@@ -50,7 +49,7 @@ pub fn runner_with_api(here: &Hourhand, args: &[&str]) -> (Runner, Api) {
 
 /// The API of a runner, with the token of this machine's user.
 pub fn api_of(runner: &Runner, here: &Hourhand) -> Api {
-    let address = eventually("the API is open", Duration::from_secs(20), || {
+    let address = eventually("the API is open", PATIENCE, || {
         let log = runner.log();
         let line = log.lines().find(|line| line.contains("the HTTP API is open"))?;
         Some(line.split("address=").nth(1)?.split_whitespace().next()?.to_owned())
@@ -92,7 +91,7 @@ impl Api {
             head += &format!("{name}: {value}\r\n");
         }
         let mut stream = TcpStream::connect(&self.address).expect("the API is open");
-        stream.set_read_timeout(Some(Duration::from_secs(40))).expect("a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream.write_all(format!("{head}\r\n").as_bytes()).expect("send the head");
         // An early refusal closes the connection.
         let _ = stream.write_all(body.unwrap_or_default().as_bytes());

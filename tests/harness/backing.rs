@@ -1,5 +1,5 @@
 //! The store of a test: a Redis of its own, or an SQLite file in a directory of its own. A scenario that is written
-//! against a [`Backing`] runs on both by [`on_both_stores!`].
+//! against a [`Backing`] runs on either, by [`on_both_stores!`] or [`on_one_store!`].
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,8 @@ use tempfile::TempDir;
 
 use super::servers::at_redis;
 use super::servers::redis_server::RedisServer;
+use super::size::small_or_full;
+use super::waiting::PATIENCE;
 
 /// Makes two tests of each scenario, one a store: functions of this module that take a [`StoreKind`].
 macro_rules! on_both_stores {
@@ -36,6 +38,22 @@ macro_rules! on_both_stores {
 }
 pub(crate) use on_both_stores;
 
+/// Makes one test of each scenario that doesn't depend on the store: `Redis: first second; Sqlite: third;`. At full size, the
+/// test also plays it on the other store.
+#[allow(unused_macros, reason = "each test binary uses a part of this")]
+macro_rules! on_one_store {
+    ($($store:ident: $($scenario:ident)+;)+) => {
+        mod on_one_store {
+            $($(#[test]
+            fn $scenario() {
+                crate::harness::backing::StoreKind::$store.or_both().into_iter().for_each(super::$scenario);
+            })+)+
+        }
+    };
+}
+#[allow(unused_imports, reason = "each test binary uses a part of this")]
+pub(crate) use on_one_store;
+
 /// Where a Redis keeps its append-only file, in its directory.
 const AOF_DIR: &str = "appendonlydir";
 
@@ -54,6 +72,11 @@ pub enum StoreKind {
 }
 
 impl StoreKind {
+    /// This store, or at full size both.
+    pub fn or_both(self) -> Vec<Self> {
+        small_or_full(vec![self], vec![Self::Redis, Self::Sqlite])
+    }
+
     /// An empty store.
     pub fn start(self) -> Backing {
         match self {
@@ -290,7 +313,7 @@ impl SqliteFile {
 
 fn client(path: &Path) -> Connection {
     let client = Connection::open(path).expect("open the database");
-    client.busy_timeout(Duration::from_secs(30)).expect("patience");
+    client.busy_timeout(PATIENCE).expect("patience");
     client
 }
 

@@ -11,13 +11,16 @@ use tempfile::TempDir;
 use super::backing::WriteLock;
 use super::doctor::assert_healthy;
 use super::guests::guest;
-use super::waiting::{eventually, poll};
+use super::peek::Peek;
+use super::waiting::{PATIENCE, eventually, poll};
 
 /// One test's world. When it ends, the doctor must find nothing wrong in its store.
 pub struct Hourhand {
     pub store: String,
     pub dir: TempDir,
     started: std::sync::atomic::AtomicU32,
+    /// The lease of its runners, unless they get one as a flag.
+    lease: Option<&'static str>,
 }
 
 impl Drop for Hourhand {
@@ -35,11 +38,19 @@ impl Hourhand {
     /// A deployment on this store with these example handlers in its directory.
     pub fn new(store: &str, handlers: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a directory for the test");
-        let this = Self { store: store.to_owned(), dir, started: 0.into() };
+        let this = Self { store: store.to_owned(), dir, started: 0.into(), lease: None };
         fs::create_dir(this.handlers()).expect("a handlers directory");
         for name in handlers {
             this.install(name, name);
         }
+        this
+    }
+
+    /// The same with a lease that outlasts the test: no runner is taken for lost, however busy the machine is. The jobs of a killed
+    /// runner come back only when another one starts with its state directory.
+    pub fn patient(store: &str, handlers: &[&str]) -> Self {
+        let mut this = Self::new(store, handlers);
+        this.lease = Some("1h");
         this
     }
 
@@ -76,6 +87,7 @@ impl Hourhand {
             .env("HOURHAND_STORE", &self.store)
             // Runners of all tests would want the same port.
             .env("HOURHAND_HTTP", "off")
+            .envs(self.lease.map(|lease| ("HOURHAND_LEASE", lease)))
             .stdin(Stdio::null());
         command
     }
@@ -137,8 +149,11 @@ impl Hourhand {
     /// Waits until the job is in this state; the job.
     #[track_caller]
     pub fn job_in(&self, id: &str, state: &str, within: Duration) -> Value {
-        let mut last = Value::Null;
+        let (mut last, within) = (Value::Null, within.max(PATIENCE));
         let found = poll(within, || {
+            if let Some(peek) = Peek::at(&self.store) {
+                peek.wait_for(id, state);
+            }
             last = self.job(id);
             (last["state"] == state).then_some(())
         });
@@ -156,9 +171,7 @@ impl Hourhand {
         let runner = self.runner_made(args, |command| {
             command.envs(variables.iter().copied());
         });
-        eventually("the runner serves", Duration::from_secs(60), || {
-            runner.log().contains("the runner serves").then_some(())
-        });
+        runner.logs("the runner serves");
         runner
     }
 
@@ -179,9 +192,7 @@ impl Hourhand {
         let mut all = vec!["watch"];
         all.extend(args);
         let watch = self.process(&all, |_| {});
-        eventually("it watches", Duration::from_secs(60), || {
-            watch.log().contains("watching the store").then_some(())
-        });
+        watch.logs("watching the store");
         watch
     }
 
@@ -234,9 +245,7 @@ impl Hourhand {
             .stderr(file);
         let child = command.spawn().expect("start a runner");
         let runner = Runner { child, log };
-        eventually("the runner serves", Duration::from_secs(60), || {
-            runner.log().contains("the runner serves").then_some(())
-        });
+        runner.logs("the runner serves");
         Some(runner)
     }
 
@@ -279,7 +288,7 @@ impl Hourhand {
     pub fn freeze(&self, process: &Runner) {
         let _lock = self.store.strip_prefix("sqlite://").map(|file| WriteLock::take(Path::new(file)));
         process.signal(libc::SIGSTOP);
-        eventually("all threads have stopped", Duration::from_secs(60), || {
+        eventually("all threads have stopped", PATIENCE, || {
             let threads = fs::read_dir(format!("/proc/{}/task", process.child.id())).expect("a live process");
             let mut states =
                 threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
@@ -300,6 +309,12 @@ impl Runner {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Waits until its log has this text. A thread of its own writes the log, so a line may come after its event.
+    #[track_caller]
+    pub fn logs(&self, text: &str) {
+        eventually(&format!("the log has {text:?}"), PATIENCE, || self.log().contains(text).then_some(()));
+    }
+
     /// Sends a signal to this process.
     pub fn signal(&self, signal: i32) {
         // SAFETY: kill() has no memory effects; the pid is our own child's, not yet waited for.
@@ -317,7 +332,7 @@ impl Runner {
     /// SIGTERM, and wait for the end.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(libc::SIGTERM);
-        self.wait(Duration::from_secs(60))
+        self.wait(PATIENCE)
     }
 
     /// Waits for the end.

@@ -2,23 +2,27 @@
 
 use std::time::{Duration, Instant};
 
+/// The deadline against hangs. It is so long that a busy machine doesn't reach it, so it proves no speed.
+pub const PATIENCE: Duration = Duration::from_secs(120);
+
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Polls until `found` returns a value.
 ///
 /// # Panics
-/// With `what` when it has not after `within`.
+/// With `what` when it has not after [`PATIENCE`], or after `within` if that is longer.
 #[track_caller]
 pub fn eventually<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) -> T {
+    let within = within.max(PATIENCE);
     let Some(value) = poll(within, found) else { panic!("{what}: not within {within:?}") };
     value
 }
 
-/// The same, but returns `None` after `within`.
+/// Polls until `found` returns a value, and returns `None` after exactly `within`.
 ///
 /// A cheap check runs every 10 ms. A costly one, such as a command, backs off so that it leaves the CPU to other tests. Beyond
-/// those 10 ms, a pause is at most a quarter of the wait so far, so a short state early in the wait is still seen.
+/// those 10 ms, a pause is at most half of the wait so far, so a short state early in the wait is still seen.
 pub fn poll<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option<T> {
     #[allow(clippy::disallowed_methods, reason = "a test's own deadline")]
     let start = Instant::now();
@@ -31,7 +35,7 @@ pub fn poll<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option
         if waited >= within {
             return None;
         }
-        let pause = (waited.saturating_sub(before) * 15).min(waited / 4).clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = (waited.saturating_sub(before) * 50).min(waited / 2).clamp(PAUSE_MIN, PAUSE_MAX);
         std::thread::sleep(pause.min(within.saturating_sub(waited)));
     }
 }

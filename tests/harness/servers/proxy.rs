@@ -42,6 +42,8 @@ struct Orders {
     /// So is each so manieth; 0 for none.
     lose_every: AtomicU64,
     decide: Mutex<Option<Decide>>,
+    /// The first reply with this text is held back, with all later ones.
+    held_reply: Mutex<Option<&'static str>>,
     /// The connections whose next reply is lost.
     doomed: Mutex<Vec<usize>>,
     replies: AtomicU64,
@@ -144,6 +146,16 @@ impl Proxy {
         self.orders.held[TO_SERVER].load(SeqCst)
     }
 
+    /// Holds back the first reply that has this text, with all later ones, as [`hold`](Self::hold) does.
+    pub(crate) fn hold_replies_from(&self, text: &'static str) {
+        *self.orders.held_reply.lock().expect("no panic") = Some(text);
+    }
+
+    /// Whether what comes from the server is held back.
+    pub(crate) fn holds_replies(&self) -> bool {
+        self.orders.held[FROM_SERVER].load(SeqCst)
+    }
+
     /// How many replies were lost.
     pub(crate) fn lost(&self) -> usize {
         self.orders.lost.load(SeqCst)
@@ -194,6 +206,13 @@ impl Orders {
             Some(Fate::LosesReply) => self.doomed.lock().expect("no panic").push(connection),
             Some(Fate::IsHeld) => self.held[TO_SERVER].store(true, SeqCst),
             Some(Fate::Passes) | None => {}
+        }
+    }
+
+    fn notice_reply(&self, reply: &[u8]) {
+        let is_in = |text: &mut &str| reply.windows(text.len()).any(|bytes| bytes == text.as_bytes());
+        if self.held_reply.lock().expect("no panic").take_if(is_in).is_some() {
+            self.held[FROM_SERVER].store(true, SeqCst);
         }
     }
 
@@ -265,6 +284,8 @@ async fn pass_on(
             }
             if direction == TO_SERVER && size > 0 {
                 orders.notice(&buffer[..size], number);
+            } else {
+                orders.notice_reply(&buffer[..size]);
             }
             last = orders.arrival(size, last);
             if size == 0 || under_way.send((last, buffer[..size].to_vec())).await.is_err() {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use hourhand_core::clock::monotonic;
 
 /// How long a server may take to answer.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_PATIENCE: Duration = Duration::from_secs(120);
 
 /// A running server.
 pub(crate) struct RedisServer {
