@@ -8,6 +8,7 @@ pub(crate) mod half_open;
 pub(crate) mod managed;
 pub(crate) mod month;
 pub(crate) mod outages;
+pub(crate) mod own_records;
 pub(crate) mod sentinel;
 pub(crate) mod shards;
 pub(crate) mod spooling;

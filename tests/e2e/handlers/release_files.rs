@@ -276,16 +276,16 @@ fn an_upload_that_fills_redis_ends_at_once_and_frees_its_room() {
 }
 
 #[test]
-fn no_handler_gets_a_bucket_of_the_releases() {
+fn no_handler_gets_a_reserved_bucket() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &["nonce"]);
     for (bucket, is_granted) in
-        [("hourhand.own", true), (BUCKET, false), ("hourhand.releases.catalog", false)]
+        [("hourhand_own", true), (BUCKET, false), ("hourhand.outbox", false), ("hourhand.own", false)]
     {
         here.manifest("nonce", &format!("[allow]\nstate = '{bucket}'\n"));
         let listed = here.json(&["handler", "list", "--handlers", "handlers"])["items"][0].to_string();
         let found =
-            (listed.contains(&format!("\"bucket\":\"{bucket}\"")), listed.contains("reserved for releases"));
+            (listed.contains(&format!("\"bucket\":\"{bucket}\"")), listed.contains("is reserved, like all"));
         assert_eq!(found, (is_granted, !is_granted), "{listed}");
     }
 }

@@ -24,18 +24,12 @@ pub const CHILDREN_LANES_MAX: usize = 64;
 /// Bytes of payloads of all jobs that one attempt enqueues.
 pub const CHILDREN_BYTES_MAX: usize = 4 << 20;
 
-/// The bucket with the files of releases. The name of their catalog begins the same.
-pub const RELEASES_BUCKET: &str = "hourhand.releases";
+/// How the names of the buckets begin in which runners keep their own records.
+pub const RESERVED_PREFIX: &str = "hourhand.";
 
-/// The bucket with a week's counts of runs.
-pub const CHARTS_BUCKET: &str = "hourhand.charts";
-
-/// What Hourhand keeps in a bucket of its own. Handlers and `hourhand state` have no access to such a bucket.
-pub fn reserved_for(bucket: &Name) -> Option<&'static str> {
-    match bucket.as_str() {
-        CHARTS_BUCKET => Some("charts"),
-        name => name.starts_with(RELEASES_BUCKET).then_some("releases"),
-    }
+/// Whether a bucket is for the runners' own records. Handlers and `hourhand state` have no access to such a bucket.
+pub fn is_reserved(bucket: &Name) -> bool {
+    bucket.as_str().starts_with(RESERVED_PREFIX)
 }
 
 /// Buffered until the attempt completes.

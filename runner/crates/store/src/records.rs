@@ -3,6 +3,7 @@
 pub mod canaries;
 pub mod journals;
 pub mod minutes;
+pub mod own;
 pub mod schedules;
 pub mod tokens;
 

@@ -9,17 +9,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use hourhand_core::effects::{CHARTS_BUCKET, StateValue};
-use hourhand_core::names::Name;
+use bytes::Bytes;
 use hourhand_store::records::minutes::{Minute, OTHERS, lines};
+pub use hourhand_store::records::own::STEP_MINUTES as STEP;
+use hourhand_store::records::own::{self, ChartStep, STEP_KINDS_BYTES_MAX, STEPS_KEPT};
 use hourhand_store::{HandlerState, KindMinute, Store, StoreError};
 
-/// Minutes of a step.
-pub const STEP: u64 = 10;
-/// Entries of the ring.
-const STEPS: u64 = 7 * 24 * 60 / STEP;
-/// Bytes of the kinds that have their own line in a step. The first line and that of [`OTHERS`] take at most 1,100 more.
-const KINDS_BYTES_MAX: usize = 7_000;
 /// Entries that one call reads.
 const READ_AT_ONCE: usize = 72;
 
@@ -29,17 +24,17 @@ pub struct RunHistory(BTreeMap<u64, String>);
 
 impl RunHistory {
     pub async fn read(store: &dyn HandlerState) -> Result<Self, StoreError> {
-        let keys: Vec<String> = (0..STEPS).map(|slot| key(slot * STEP)).collect();
+        let keys: Vec<ChartStep> = (0..STEPS_KEPT).map(|slot| ChartStep(slot * STEP)).collect();
         let mut history = Self::default();
         for keys in keys.chunks(READ_AT_ONCE) {
-            history.extend(store.read_state(&bucket()?, keys).await?.values);
+            history.extend(own::read(store, keys).await?);
         }
         Ok(history)
     }
 
-    fn extend(&mut self, entries: Vec<Option<StateValue>>) {
+    fn extend(&mut self, entries: Vec<Option<Bytes>>) {
         self.0.extend(entries.into_iter().flatten().filter_map(|entry| {
-            let text = String::from_utf8(entry.value.to_vec()).ok()?;
+            let text = String::from_utf8(entry.to_vec()).ok()?;
             Some((text.lines().next()?.parse().ok()?, text))
         }));
     }
@@ -88,12 +83,12 @@ pub async fn fold(store: &dyn Store, since: u64) -> Result<bool, StoreError> {
     if steps.is_empty() {
         return Ok(false);
     }
-    let (bucket, keys) = (bucket()?, steps.keys().copied().map(key).collect::<Vec<_>>());
+    let keys: Vec<ChartStep> = steps.keys().copied().map(ChartStep).collect();
     let (mut stored, mut wrote) = (RunHistory::default(), false);
-    stored.extend(store.read_state(&bucket, &keys).await?.values);
+    stored.extend(own::read(store, &keys).await?);
     for (minute, kinds) in steps {
         if outcomes(&kinds) > outcomes(&stored.step(minute)) {
-            store.set_state(&bucket, &key(minute), entry(minute, kinds).as_bytes()).await?;
+            own::write(store, ChartStep(minute), entry(minute, kinds).as_bytes()).await?;
             wrote = true;
         }
     }
@@ -106,19 +101,11 @@ fn entry(minute: u64, mut kinds: Vec<KindMinute>) -> String {
     let (mut text, mut others) = (String::new(), None);
     for kind in &kinds {
         let line = lines([kind].into_iter());
-        if kind.kind != OTHERS && text.len() + line.len() <= KINDS_BYTES_MAX {
+        if kind.kind != OTHERS && text.len() + line.len() <= STEP_KINDS_BYTES_MAX {
             text += &line;
         } else {
             others.get_or_insert_with(|| KindMinute::new(minute, OTHERS, "")).add(kind);
         }
     }
     format!("{minute}\n{text}{}", lines(others.iter()))
-}
-
-fn key(minute: u64) -> String {
-    (minute / STEP % STEPS).to_string()
-}
-
-fn bucket() -> Result<Name, StoreError> {
-    Name::new(CHARTS_BUCKET).map_err(|error| StoreError::Invalid(error.to_string()))
 }

@@ -6,8 +6,9 @@ use std::ffi::OsString;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
-use hourhand_core::effects::{BucketSeen, StateEntry, StateValue, reserved_for};
+use hourhand_core::effects::{BucketSeen, RESERVED_PREFIX, StateEntry, StateValue, is_reserved};
 use hourhand_core::names::Name;
+use hourhand_store::records::own::Bucket;
 use hourhand_store::{HandlerState, Page, StoreError};
 use serde::Serialize;
 use serde_json::json;
@@ -94,11 +95,11 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
     | StateCommand::Get { bucket, .. }
     | StateCommand::Set { bucket, .. }
     | StateCommand::Delete { bucket, .. } = command
-        && let Some(purpose) = reserved_for(bucket)
+        && is_reserved(bucket)
     {
-        let command = if purpose == "releases" { "deploy list" } else { "dashboard" };
+        let purpose = Bucket::named(bucket).map_or("Hourhand's own records", Bucket::purpose);
         return Err(CliError::usage(format!(
-            "expected a bucket of handlers, got {bucket}, which is reserved for {purpose}: `hourhand {command}` shows them"
+            "expected a bucket of handlers, got {bucket}, which is reserved for {purpose}: only Hourhand uses buckets that begin with `{RESERVED_PREFIX}`"
         )));
     }
     // Setting an entry may be the first write, so it creates a missing store.
@@ -162,7 +163,7 @@ async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result
         bytes: u64,
     }
     let mut buckets = all(async |cursor| store.buckets(cursor).await).await?;
-    buckets.retain(|seen| reserved_for(&seen.bucket).is_none());
+    buckets.retain(|seen| !is_reserved(&seen.bucket));
     if context.out.json() {
         let out = |BucketSeen { bucket, entries, bytes }| BucketOut { bucket, entries, bytes };
         listing::whole(context, buckets.into_iter().map(out).collect());

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_store::records::own::{self, OutboxMark};
 use hourhand_store::{HandlerState, StoreError};
 use serde::{Deserialize, Serialize};
 
 use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_link::StoreLink;
 
-/// The bucket of state that has the marks.
-const BUCKET: &str = "hourhand.outbox";
 /// How far an offset stays above the measured one, in milliseconds.
 const OFFSET_EXCESS_MS_MAX: i64 = 1_000;
 /// The time between two reads of the mark while no row comes.
@@ -39,25 +38,22 @@ struct Entry {
 #[derive(Debug)]
 pub(super) struct Mark {
     entry: Entry,
-    next_key: String,
-}
-
-fn bucket() -> Result<Name, StoreError> {
-    Name::new(BUCKET).map_err(|error| StoreError::Invalid(error.to_string()))
+    database: Name,
+    /// The key that the next batch writes to: 0 or 1.
+    next_key: usize,
 }
 
 impl Mark {
     pub(super) async fn read(store: &dyn HandlerState, database: &Name) -> Result<Self, StoreError> {
-        let keys = [format!("{database}/a"), format!("{database}/b")];
-        let found = store.read_state(&bucket()?, &keys).await?.values;
-        let entry = |at: usize| serde_json::from_slice(&found.get(at)?.as_ref()?.value).ok();
-        Ok(Self::of([0, 1].map(|at| entry(at).unwrap_or_default()), &keys))
+        let found = own::read(store, &[OutboxMark(database, 0), OutboxMark(database, 1)]).await?;
+        let entry = |at: usize| serde_json::from_slice(found.get(at)?.as_ref()?).ok();
+        Ok(Self::of([0, 1].map(|at| entry(at).unwrap_or_default()), database.clone()))
     }
 
-    fn of(entries: [Entry; 2], keys: &[String; 2]) -> Self {
+    fn of(entries: [Entry; 2], database: Name) -> Self {
         let newer = usize::from(entries[1].sent_ms > entries[0].sent_ms);
         let valid = if entries[newer].before_ms == entries[1 - newer].sent_ms { newer } else { 1 - newer };
-        Self { entry: entries[valid], next_key: keys[1 - valid].clone() }
+        Self { entry: entries[valid], database, next_key: 1 - valid }
     }
 
     /// The offset between the clocks for a batch whose oldest row is from `oldest_ms`. Measurements jitter. The offset falls by
@@ -76,7 +72,8 @@ impl Mark {
     ) -> Result<u64, StoreError> {
         let before_ms = self.entry.sent_ms;
         let entry = Entry { sent_ms: now_ms.max(before_ms.saturating_add(1)), before_ms, offset_ms };
-        store.set_state(&bucket()?, &self.next_key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
+        let key = OutboxMark(&self.database, self.next_key);
+        own::write(store, key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
         Ok(entry.sent_ms)
     }
 }
@@ -145,20 +142,20 @@ mod tests {
 
     fn mark(entries: [(u64, u64); 2]) -> Mark {
         let entries = entries.map(|(sent_ms, before_ms)| Entry { sent_ms, before_ms, offset_ms: 50 });
-        Mark::of(entries, &["a".to_owned(), "b".to_owned()])
+        Mark::of(entries, Name::new("shop").expect("a name"))
     }
 
     #[test]
     fn an_entry_that_does_not_follow_the_other_hides_no_loss() {
         for (entries, sent_ms, next_key) in [
-            ([(0, 0), (0, 0)], 0, "b"),
-            ([(0, 0), (10, 0)], 10, "a"),
-            ([(20, 10), (10, 0)], 20, "b"),
-            ([(60, 50), (10, 0)], 10, "a"),
-            ([(0, 0), (50, 40)], 0, "b"),
+            ([(0, 0), (0, 0)], 0, 1),
+            ([(0, 0), (10, 0)], 10, 0),
+            ([(20, 10), (10, 0)], 20, 1),
+            ([(60, 50), (10, 0)], 10, 0),
+            ([(0, 0), (50, 40)], 0, 1),
         ] {
             let mark = mark(entries);
-            assert_eq!((mark.entry.sent_ms, mark.next_key.as_str()), (sent_ms, next_key), "{entries:?}");
+            assert_eq!((mark.entry.sent_ms, mark.next_key), (sent_ms, next_key), "{entries:?}");
         }
     }
 

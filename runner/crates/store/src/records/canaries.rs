@@ -1,8 +1,8 @@
 //! The stored form of canaries: one record for all kinds. The module `canary` interprets it.
 
-use crate::StoreError;
+pub use super::own::check_canaries;
 
-/// Longest record, in bytes.
+/// Longest record without its [list of releases](super::own), in bytes.
 pub const CANARIES_BYTES_MAX: usize = 1 << 20;
 
 /// All canaries of a namespace.
@@ -10,17 +10,6 @@ pub const CANARIES_BYTES_MAX: usize = 1 << 20;
 pub struct StoredCanaries {
     /// Counts up with each change; 0 before the first.
     pub version: u64,
-    /// The state of all canaries, as JSON of at most [`CANARIES_BYTES_MAX`]; empty before the first change.
+    /// The state of all canaries and the list of releases, as JSON; empty before the first change.
     pub record: String,
-}
-
-/// Checks a new record.
-pub fn check_canaries(record: &str) -> Result<(), StoreError> {
-    let bytes = record.len();
-    if bytes > CANARIES_BYTES_MAX {
-        return Err(StoreError::Invalid(format!(
-            "record of {bytes} bytes for canaries: expected at most {CANARIES_BYTES_MAX}"
-        )));
-    }
-    Ok(())
 }

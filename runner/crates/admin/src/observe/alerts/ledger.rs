@@ -1,16 +1,15 @@
 //! The alerts that a receiver has as open, kept in the store, so that they end although their process is gone.
 //!
-//! Each receiver has one entry in the bucket of the charts: a JSON object with its open alerts by key. All processes with
-//! that receiver write their changes into it.
+//! Each receiver has one [record](OpenAlerts): a JSON object with its open alerts by key. All processes with that receiver
+//! write their changes into it. Alerts that version 0.3 has stored count too, and move there with the next write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_core::effects::CHARTS_BUCKET;
-use hourhand_core::names::Name;
 use hourhand_sandbox::sha256_of;
+use hourhand_store::records::own::{self, ALERTS_MAX, FormerOpenAlerts, OpenAlerts};
 use hourhand_store::store_view::StoreView;
 use hourhand_store::{Store, StoreError};
 use serde::Deserialize;
@@ -24,18 +23,14 @@ use crate::config::alerts::{Format, Webhook};
 use crate::fleet::delay::Delay;
 use crate::observe::verdict::{Problem, State};
 
-/// How the names of the entries begin.
-const ENTRIES: &str = "alerts/";
-/// An entry with so many alerts takes none about dead letters. The others always have room: there are few of them.
-const ALERTS_MAX: usize = 100;
 /// When a write that has failed is tried again.
 const RETRY: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(super) struct Ledger {
     view: Arc<StoreView>,
-    bucket: Name,
-    entry: String,
+    /// A hash of the receiver.
+    receiver: String,
     after: Duration,
     /// Since when each alert of another process has had no problem.
     quiet_since: BTreeMap<String, Monotonic>,
@@ -48,16 +43,17 @@ impl Ledger {
         let receiver =
             format!("{} {} {}", webhook.format.as_str(), webhook.url, service.map_or("", |key| &key.0));
         // So short that it tells receivers apart, but can't give their tokens away.
-        let entry = format!("{ENTRIES}{}", &sha256_of(receiver.as_bytes())[..8]);
-        Self { view, bucket: bucket(), entry, after, quiet_since: BTreeMap::new() }
+        let receiver = sha256_of(receiver.as_bytes())[..8].to_owned();
+        Self { view, receiver, after, quiet_since: BTreeMap::new() }
     }
 
-    /// The entry, with these changes.
-    async fn read(&self, changes: Changes) -> Result<Map<String, Value>, StoreError> {
-        let found = self.view.store().read_state(&self.bucket, std::slice::from_ref(&self.entry)).await?;
-        let stored = found.values.into_iter().flatten().next();
-        let mut alerts: Map<String, Value> =
-            stored.and_then(|stored| serde_json::from_slice(&stored.value).ok()).unwrap_or_default();
+    /// The record with these changes, and whether version 0.3 has one.
+    async fn read(&self, changes: Changes) -> Result<(Map<String, Value>, bool), StoreError> {
+        let store = &**self.view.store();
+        // In this order, alerts that another process is moving are found in one of the two places.
+        let former = own::read_one(store, FormerOpenAlerts(&self.receiver)).await?;
+        let stored = own::read_one(store, OpenAlerts(&self.receiver)).await?;
+        let mut alerts: Map<String, Value> = stored.iter().chain(&former).flat_map(|it| parsed(it)).collect();
         alerts.retain(|key, _| !changes.contains_key(key));
         for (key, open) in changes {
             if let Some(open) =
@@ -66,18 +62,18 @@ impl Ledger {
                 alerts.insert(key, json!(open));
             }
         }
-        Ok(alerts)
+        Ok((alerts, former.is_some()))
     }
 
     async fn write(&self, changes: Changes) -> Result<(), StoreError> {
-        let (alerts, store) = (self.read(changes).await?, self.view.store());
+        let ((alerts, has_former), store) = (self.read(changes).await?, &**self.view.store());
         if alerts.is_empty() {
-            return store.delete_state(&self.bucket, &self.entry).await.map(drop);
+            own::delete(store, OpenAlerts(&self.receiver)).await?;
+        } else {
+            own::write(store, OpenAlerts(&self.receiver), Value::Object(alerts).to_string().as_bytes())
+                .await?;
         }
-        store
-            .set_state(&self.bucket, &self.entry, Value::Object(alerts).to_string().as_bytes())
-            .await
-            .map(drop)
+        if has_former { own::delete(store, FormerOpenAlerts(&self.receiver)).await } else { Ok(()) }
     }
 
     /// Writes the changes of the board until it is dropped. No call of the webhook waits for that.
@@ -100,7 +96,7 @@ impl Ledger {
 
     /// Tells the board what other processes have raised. If that can't be read, the next look does it.
     pub(super) async fn inherit(&self, board: &Board) {
-        let Ok(alerts) = self.read(board.changes()).await else { return };
+        let Ok((alerts, _)) = self.read(board.changes()).await else { return };
         // A later version may have other subjects.
         board.inherit(
             alerts
@@ -129,24 +125,16 @@ impl Ledger {
     }
 }
 
-fn bucket() -> Name {
-    Name::new(CHARTS_BUCKET).expect("it is a name")
+/// A damaged record counts as empty.
+fn parsed(record: &[u8]) -> Map<String, Value> {
+    serde_json::from_slice(record).unwrap_or_default()
 }
 
 /// The keys of the alerts that a store has as open, at any receiver.
 pub async fn open_keys(store: &dyn Store) -> Result<BTreeSet<String>, StoreError> {
-    let (mut keys, mut cursor) = (BTreeSet::new(), None);
-    loop {
-        let page = store.state_page(&bucket(), cursor).await?;
-        for entry in page.items.iter().filter(|entry| entry.key.starts_with(ENTRIES)) {
-            let alerts: Map<String, Value> = serde_json::from_slice(&entry.found.value).unwrap_or_default();
-            keys.extend(alerts.into_iter().map(|(key, _)| key));
-        }
-        cursor = page.cursor;
-        if cursor.is_none() {
-            return Ok(keys);
-        }
-    }
+    let mut records = own::read_all::<FormerOpenAlerts<'_>>(store).await?;
+    records.extend(own::read_all::<OpenAlerts<'_>>(store).await?);
+    Ok(records.iter().flat_map(|(_, record)| parsed(record)).map(|(key, _)| key).collect())
 }
 
 /// The key of a shared alert names no queue, kind or file. Its members are not kept, so each problem of its sort counts.

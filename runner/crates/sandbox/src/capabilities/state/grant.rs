@@ -1,8 +1,9 @@
 //! The key `state` in `[allow]` and `[ceiling.allow]`, and the grant that follows from both.
 
-use hourhand_core::effects::reserved_for;
+use hourhand_core::effects::{RESERVED_PREFIX, is_reserved};
 use hourhand_core::names::Name;
 use hourhand_util::document::{Item, Keys, units_of_bytes};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::grants::Narrowing;
@@ -14,10 +15,12 @@ const BYTES_DEFAULT: u64 = 16 << 20;
 const ENTRIES_MAX: u64 = 10_000_000;
 const BYTES_MAX: u64 = 16 << 30;
 
-/// State that outlives a handler's jobs. Its fields are keys of `handler list --json`.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+/// State that outlives a handler's jobs.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct StateGrant {
     /// The bucket: named like the kind, unless the manifest names another one, which handlers may share.
+    #[schemars(with = "String")]
     pub bucket: Name,
     /// The maximum number of entries in the bucket.
     pub entries_max: u64,
@@ -91,9 +94,9 @@ impl StateRule {
             return None;
         }
         let bucket = self.bucket.clone().unwrap_or_else(|| narrowing.kind.clone());
-        if let Some(purpose) = reserved_for(&bucket) {
+        if is_reserved(&bucket) {
             narrowing.note(&format!(
-                "allow.state: the bucket {bucket} is reserved for {purpose}: name another one"
+                "allow.state: the bucket {bucket} is reserved, like all that begin with `{RESERVED_PREFIX}`: name another one"
             ));
             return None;
         }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use hourhand_core::effects::reserved_for;
 use hourhand_core::job::reserved::{self, META_SCHEDULE};
 use hourhand_core::job::{Key, State};
 use hourhand_core::names::{JobId, Name};
@@ -12,6 +11,7 @@ use super::merge::{ABSENT, Version, digest};
 use super::transfer::Stage;
 use super::{Exported, ExportedJob, ExportedQueue, ExportedState, JobEnd, RememberedId};
 use crate::history::{Event, letter_of, read_event};
+use crate::records::own::Bucket;
 use crate::{BATCH_MAX, BatchQuery, BatchSeen, BatchState, Batches, JobRef, Maintain, StoreError};
 
 /// The things of one store.
@@ -103,8 +103,8 @@ impl Survey {
             for item in &page.items {
                 match item {
                     Exported::Id(id) if id.forget_ms <= now_ms => {}
-                    // The command copies the files that the releases need. Charts stay with their store.
-                    Exported::State(state) if reserved_for(&state.bucket).is_some() => {}
+                    Exported::State(state)
+                        if Bucket::named(&state.bucket).is_some_and(|it| !it.is_copied()) => {}
                     _ => _ = self.add_item(item, part),
                 }
             }

@@ -1,0 +1,262 @@
+//! The runner's own records: the place, the key and the limit of each.
+//!
+//! All but one are entries of [reserved](hourhand_core::effects::is_reserved) buckets, and only this module names those. Their
+//! writers repeat or repair each other's work, so they need no compare-and-set.
+//!
+//! The list of releases is a field of the record that [`Canaries`](crate::Canaries) replaces by compare-and-set. So a promotion
+//! and its release are one write, which a full store accepts and each heartbeat announces. Runners of 0.3 look for it there too.
+
+use bytes::Bytes;
+use hourhand_core::effects::STATE_VALUE_BYTES_MAX;
+use hourhand_core::names::Name;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::canaries::CANARIES_BYTES_MAX;
+use crate::{HandlerState, StoreError};
+
+/// Longest list of releases, in bytes of JSON.
+pub const RELEASES_BYTES_MAX: usize = 1 << 20;
+/// The size of a [`ReleasePiece`]. Only the last one of a file is smaller.
+pub const PIECE_BYTES: usize = STATE_VALUE_BYTES_MAX;
+/// Minutes of a [`ChartStep`].
+pub const STEP_MINUTES: u64 = 10;
+/// The steps that are kept: those of a week.
+pub const STEPS_KEPT: u64 = 7 * 24 * 60 / STEP_MINUTES;
+/// Bytes of the kinds that have their own line in a step. The step's other lines take at most 1,100 more.
+pub const STEP_KINDS_BYTES_MAX: usize = 7_000;
+/// [`OpenAlerts`] with so many alerts take none about dead letters. The others always have room: there are few of them.
+pub const ALERTS_MAX: usize = 100;
+
+/// A reserved bucket that is in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bucket {
+    /// See [`ReleasePiece`].
+    ReleasePieces,
+    /// See [`ReleaseFile`].
+    ReleaseCatalog,
+    /// See [`ChartStep`].
+    Charts,
+    /// See [`OpenAlerts`].
+    Alerts,
+    /// See [`OutboxMark`].
+    OutboxMarks,
+}
+
+impl Bucket {
+    const ALL: [Self; 5] =
+        [Self::ReleasePieces, Self::ReleaseCatalog, Self::Charts, Self::Alerts, Self::OutboxMarks];
+
+    /// Its name, and what it holds in words for people.
+    fn row(self) -> (&'static str, &'static str) {
+        match self {
+            Self::ReleasePieces => ("hourhand.releases", "releases"),
+            Self::ReleaseCatalog => ("hourhand.releases.catalog", "releases"),
+            Self::Charts => ("hourhand.charts", "charts"),
+            Self::Alerts => ("hourhand.alerts", "open alerts"),
+            Self::OutboxMarks => ("hourhand.outbox", "the markers of outbox tables"),
+        }
+    }
+
+    /// The bucket with this name.
+    pub fn named(name: &Name) -> Option<Self> {
+        Self::ALL.into_iter().find(|bucket| bucket.row().0 == name.as_str())
+    }
+
+    /// Its name in a store.
+    pub fn name(self) -> Name {
+        Name::new(self.row().0).expect("it is a name")
+    }
+
+    /// What it holds, for people.
+    pub fn purpose(self) -> &'static str {
+        self.row().1
+    }
+
+    /// Whether a copy of a store treats it like the state of handlers. The marks must follow the jobs, or all rows are sent
+    /// again. A copy brings only the files that its releases need. Charts and alerts stay with their store.
+    pub fn is_copied(self) -> bool {
+        self == Self::OutboxMarks
+    }
+}
+
+/// The key of one sort of record.
+pub trait Key {
+    /// The bucket of all records of this sort.
+    const BUCKET: Bucket;
+    /// How their keys begin.
+    const PREFIX: &'static str = "";
+
+    /// The key, without the prefix.
+    fn text(&self) -> String;
+}
+
+/// A piece of a file of a release, by the file's hash and the piece's number.
+#[derive(Debug)]
+pub struct ReleasePiece<'a>(pub &'a str, pub usize);
+
+/// The entry of a file in the catalog of releases, by the file's hash.
+#[derive(Debug)]
+pub struct ReleaseFile<'a>(pub &'a str);
+
+/// The counts of runs in the step with this minute since 1970. A step replaces the one of a week before.
+#[derive(Debug)]
+pub struct ChartStep(pub u64);
+
+/// The alerts that a receiver has as open, by a hash of the receiver.
+#[derive(Debug)]
+pub struct OpenAlerts<'a>(pub &'a str);
+
+/// The place where version 0.3 keeps [`OpenAlerts`]. Later versions only read and delete it.
+#[derive(Debug)]
+pub struct FormerOpenAlerts<'a>(pub &'a str);
+
+/// One of the two entries, 0 or 1, that mark the last sent row of a database's outbox table.
+#[derive(Debug)]
+pub struct OutboxMark<'a>(pub &'a Name, pub usize);
+
+impl Key for ReleasePiece<'_> {
+    const BUCKET: Bucket = Bucket::ReleasePieces;
+
+    fn text(&self) -> String {
+        format!("{}/{}", self.0, self.1)
+    }
+}
+
+impl Key for ReleaseFile<'_> {
+    const BUCKET: Bucket = Bucket::ReleaseCatalog;
+
+    fn text(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
+impl Key for ChartStep {
+    const BUCKET: Bucket = Bucket::Charts;
+
+    fn text(&self) -> String {
+        (self.0 / STEP_MINUTES % STEPS_KEPT).to_string()
+    }
+}
+
+impl Key for OpenAlerts<'_> {
+    const BUCKET: Bucket = Bucket::Alerts;
+
+    fn text(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
+impl Key for FormerOpenAlerts<'_> {
+    const BUCKET: Bucket = Bucket::Charts;
+    const PREFIX: &'static str = "alerts/";
+
+    fn text(&self) -> String {
+        self.0.to_owned()
+    }
+}
+
+impl Key for OutboxMark<'_> {
+    const BUCKET: Bucket = Bucket::OutboxMarks;
+
+    fn text(&self) -> String {
+        format!("{}/{}", self.0, ["a", "b"][self.1])
+    }
+}
+
+fn stored<K: Key>(key: &K) -> String {
+    K::PREFIX.to_owned() + &key.text()
+}
+
+/// Reads some records at one moment, in the order of their keys.
+pub async fn read<K: Key>(store: &dyn HandlerState, keys: &[K]) -> Result<Vec<Option<Bytes>>, StoreError> {
+    let keys: Vec<String> = keys.iter().map(stored).collect();
+    let found = store.read_state(&K::BUCKET.name(), &keys).await?;
+    Ok(found.values.into_iter().map(|found| Some(found?.value)).collect())
+}
+
+/// Reads one record.
+pub async fn read_one<K: Key>(store: &dyn HandlerState, key: K) -> Result<Option<Bytes>, StoreError> {
+    Ok(read(store, &[key]).await?.pop().flatten())
+}
+
+/// Reads all records of a sort, each with the [text](Key::text) of its key. A record may come twice.
+pub async fn read_all<K: Key>(store: &dyn HandlerState) -> Result<Vec<(String, Bytes)>, StoreError> {
+    let (mut all, mut cursor) = (Vec::new(), None);
+    loop {
+        let page = store.state_page(&K::BUCKET.name(), cursor).await?;
+        for entry in page.items {
+            all.extend(entry.key.strip_prefix(K::PREFIX).map(|key| (key.to_owned(), entry.found.value)));
+        }
+        cursor = page.cursor;
+        if cursor.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Writes a record. Safe to repeat.
+pub async fn write<K: Key>(store: &dyn HandlerState, key: K, value: &[u8]) -> Result<(), StoreError> {
+    store.set_state(&K::BUCKET.name(), &stored(&key), value).await.map(drop)
+}
+
+/// Deletes a record, if there is one. A full store does that too.
+pub async fn delete<K: Key>(store: &dyn HandlerState, key: K) -> Result<(), StoreError> {
+    store.delete_state(&K::BUCKET.name(), &stored(&key)).await.map(drop)
+}
+
+/// Checks a new record of canaries and releases. Each part has its own limit, so neither takes the room of the other.
+pub fn check_canaries(record: &str) -> Result<(), StoreError> {
+    #[derive(Deserialize)]
+    struct Parts<'a> {
+        #[serde(borrow)]
+        releases: &'a RawValue,
+    }
+    let releases = serde_json::from_str(record).map_or(0, |parts: Parts<'_>| parts.releases.get().len());
+    for (what, bytes, max) in [
+        ("canaries", record.len() - releases, CANARIES_BYTES_MAX),
+        ("releases", releases, RELEASES_BYTES_MAX),
+    ] {
+        if bytes > max {
+            return Err(StoreError::Invalid(format!(
+                "record of {bytes} bytes for {what}: expected at most {max}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_core::effects::is_reserved;
+
+    use super::*;
+
+    #[test]
+    fn each_record_has_its_stored_place_in_a_reserved_bucket() {
+        fn place<K: Key>(key: &K) -> String {
+            let name = K::BUCKET.name();
+            assert!(is_reserved(&name) && Bucket::named(&name) == Some(K::BUCKET), "{name}");
+            format!("{name} {}", stored(key))
+        }
+        let shop = Name::new("shop").expect("a name");
+        assert_eq!(place(&ReleasePiece("ab", 3)), "hourhand.releases ab/3");
+        assert_eq!(place(&ReleaseFile("ab")), "hourhand.releases.catalog ab");
+        assert_eq!(place(&ChartStep(10_080 + 29)), "hourhand.charts 2");
+        assert_eq!(place(&OpenAlerts("ab")), "hourhand.alerts ab");
+        assert_eq!(place(&FormerOpenAlerts("ab")), "hourhand.charts alerts/ab");
+        assert_eq!(place(&OutboxMark(&shop, 0)), "hourhand.outbox shop/a");
+        assert_eq!(place(&OutboxMark(&shop, 1)), "hourhand.outbox shop/b");
+    }
+
+    #[test]
+    fn canaries_and_releases_each_have_their_own_limit() {
+        let check = |canaries: usize, releases: usize| {
+            let record = serde_json::json!({"kinds": "x".repeat(canaries), "releases": "x".repeat(releases)});
+            check_canaries(&record.to_string()).map_err(|error| error.to_string())
+        };
+        assert_eq!(check(1_000_000, 1_000_000), Ok(()));
+        assert!(check(1 << 20, 0).expect_err("too long").contains("for canaries"));
+        assert!(check(0, 1 << 20).expect_err("too long").contains("1048578 bytes for releases"));
+    }
+}

@@ -1,0 +1,64 @@
+//! The runner's own records lie in reserved buckets: commands can't change them, and a copy brings only those that it must.
+
+use hourhand::names::Name;
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+
+on_both_stores! {
+    no_command_touches_a_reserved_bucket_and_a_copy_brings_the_outbox_marks
+}
+
+/// The bucket, a key, the purpose in the refusal, and whether a copy brings the entry.
+const ENTRIES: [(&str, &str, &str, bool); 5] = [
+    ("hourhand.outbox", "shop/a", "the markers of outbox tables", true),
+    ("hourhand.alerts", "12345678", "open alerts", false),
+    ("hourhand.charts", "alerts/12345678", "charts", false),
+    ("hourhand.releases", "ab/0", "releases", false),
+    // A handler of 0.3 may have used it.
+    ("hourhand.other", "key", "Hourhand's own records", true),
+];
+
+fn no_command_touches_a_reserved_bucket_and_a_copy_brings_the_outbox_marks(on: StoreKind) {
+    let (from, to) = (on.start(), StoreKind::Sqlite.start());
+    from.make();
+    let (here, io) = (Hourhand::new(&from.url(), &[]), Runtime::new().expect("a runtime"));
+    let name = |bucket| Name::new(bucket).expect("a name");
+    for (bucket, key, purpose, _) in ENTRIES {
+        let value = json!({format!("s/{bucket}"): {}}).to_string();
+        io.block_on(async { from.open().set_state(&name(bucket), key, value.as_bytes()).await })
+            .expect("set");
+        for args in [
+            &["delete", bucket, "--yes"][..],
+            &["delete", bucket, key],
+            &["set", bucket, key, "x"],
+            &["get", bucket, key],
+            &["list", bucket],
+        ] {
+            let refused = here.run(&[&["state"], args].concat());
+            let has_reason =
+                String::from_utf8_lossy(&refused.stderr).contains(&format!("reserved for {purpose}"));
+            assert!(refused.status.code() == Some(2) && has_reason, "{refused:?}");
+        }
+    }
+    here.ok(&["state", "set", "hourhand", "key", "x"]);
+    assert_eq!(
+        here.json(&["state", "list"])["items"],
+        json!([{"bucket": "hourhand", "entries": 1, "bytes": 4}])
+    );
+
+    let copy = here.run(&["store", "copy", "--from", &from.url(), "--to", &to.url()]);
+    let notes = String::from_utf8_lossy(&copy.stderr);
+    assert!(copy.status.success(), "{copy:?}");
+    // Version 0.3 keeps open alerts among the charts.
+    assert!(
+        notes.contains("s/hourhand.alerts is open") && notes.contains("s/hourhand.charts is open"),
+        "{notes}"
+    );
+    for (bucket, _, _, is_copied) in ENTRIES {
+        let found = io.block_on(async { to.open().read_state(&name(bucket), &[]).await }).expect("read");
+        assert_eq!(found.entries, u64::from(is_copied), "{bucket}");
+    }
+}
