@@ -6,3 +6,4 @@ pub mod differences;
 pub mod outbox_report;
 pub mod report;
 pub mod waits_out;
+pub(crate) mod why_waiting;

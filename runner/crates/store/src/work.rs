@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::{
     AttemptLog, ClaimRequest, Claimed, ClaimedJob, CountJobs, Enqueued, GetsKey, JobRef, Lane, LeaseSeen,
-    LogWrite, Offered, Page, Pruned, Pulse, Reclaimed, Registered, Retention, RunnerInfo, SessionId,
+    LogWrite, Offered, Page, Pruned, Pulse, Reclaimed, Registered, Reports, Retention, RunnerInfo, SessionId,
     SessionSeen, Settled, Settlement, StoreError, Wake,
 };
 
@@ -118,19 +118,30 @@ pub trait RunnerSessions: Send + Sync {
         info: &RunnerInfo,
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<Pulse, StoreError>;
+    ) -> Result<Pulse, StoreError> {
+        self.heartbeat_with(session, (info, None), known_beat, lanes).await
+    }
 
     /// Like `heartbeat`, and keeps `report` with the session until its next heartbeat. Each claim rewrites the session,
     /// and all runners read it every second, so a report must be small.
     async fn heartbeat_with(
         &self,
         session: &SessionId,
-        (info, _report): (&RunnerInfo, Option<&RawValue>),
+        (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
     ) -> Result<Pulse, StoreError> {
-        self.heartbeat(session, info, known_beat, lanes).await
+        Ok(self.exchange_reports(session, (info, report), known_beat, lanes).await?.0)
     }
+
+    /// Like `heartbeat_with`, and also returns the reports of the reply's sessions.
+    async fn exchange_reports(
+        &self,
+        session: &SessionId,
+        said: (&RunnerInfo, Option<&RawValue>),
+        known_beat: u64,
+        lanes: &[Lane],
+    ) -> Result<(Pulse, Reports), StoreError>;
 
     /// Removes a session that has no lease.
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError>;

@@ -31,6 +31,9 @@ pub(crate) async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     let reports = store.registered().await.expect("sessions").reports;
     let reports: Vec<_> = reports.iter().map(|(session, report)| (session, report.get())).collect();
     assert_eq!(reports, [(&one.session, report.get())]);
+    let (_, heard) =
+        store.exchange_reports(&two.session, (&info(&two.session), None), 0, &[]).await.expect("a pulse");
+    assert_eq!(Vec::from_iter(heard.iter().map(|(session, report)| (session, report.get()))), reports);
     store.end_session(&one.session).await.expect("ended");
     assert_eq!(store.sessions().await.expect("sessions").len(), 1);
 }

@@ -1,4 +1,4 @@
-//! What a runner reports with each heartbeat about the versions that it serves.
+//! What a runner reports with each heartbeat about the versions that it serves, and about what keeps it from working.
 //!
 //! Each claim rewrites the heartbeat in the store, so the report has a short form there. It names no kind: its versions are
 //! in the order of [`RunnerInfo::kinds`].
@@ -9,9 +9,13 @@ use hourhand_core::names::Name;
 use hourhand_handlers::Trial;
 use hourhand_handlers::which_serves::Source;
 use hourhand_store::{Reports, RunnerInfo, SessionId, SessionSeen};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::database_wait::DatabaseWait;
+use super::outbox_report::OutboxReport;
+use crate::json::schema;
 use crate::json::stats_out::is_live;
 
 /// What one runner serves.
@@ -33,6 +37,10 @@ pub struct Report {
     pub follows: u64,
     /// What keeps it from starting due jobs.
     pub obstacles: Obstacles,
+    /// The databases that its kinds wait for.
+    pub databases: Vec<DatabaseWait>,
+    /// The outbox tables that it drains, by database.
+    pub outboxes: BTreeMap<Name, OutboxReport>,
 }
 
 /// What keeps a runner with free slots from starting due jobs.
@@ -74,20 +82,23 @@ pub struct LimitUse {
 }
 
 /// The version that serves a kind on one runner.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Serving {
-    /// Its name: `MODULE+MANIFEST` in short hashes.
+    /// `MODULE+MANIFEST` in short hashes. A missing manifest is `none`.
     pub version: String,
-    /// Where it comes from.
+    /// `last` means that the version stays in service because the intended version can't serve.
     pub source: Source,
 }
 
 /// A file that a runner cannot load.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Refused {
     /// Its name, without the directory.
     pub file: String,
-    /// The kinds that another version of its module serves meanwhile.
+    /// The kinds that the other version serves.
+    #[schemars(with = "Vec<schema::Name>")]
     pub kinds: Vec<Name>,
     /// Why, in one short line.
     pub error: String,
@@ -146,6 +157,18 @@ pub struct LiveRunner {
     pub report: Option<Report>,
 }
 
+impl LiveRunner {
+    /// The databases that its kinds wait for.
+    pub fn database_waits(&self) -> impl Iterator<Item = &DatabaseWait> {
+        self.report.iter().flat_map(|report| &report.databases)
+    }
+
+    /// Its outbox tables, by database.
+    pub fn outboxes(&self) -> impl Iterator<Item = (&Name, &OutboxReport)> {
+        self.report.iter().flat_map(|report| &report.outboxes)
+    }
+}
+
 /// The live runners, by name. `now_ms` is the store's clock.
 pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<LiveRunner> {
     let runner = |seen: &SessionSeen| {
@@ -179,6 +202,29 @@ struct Short {
     follows: u64,
     #[serde(default, skip_serializing_if = "Obstacles::is_empty")]
     obstacles: Obstacles,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    databases: Vec<DatabaseWait>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    outboxes: BTreeMap<Name, OutboxReport>,
+}
+
+/// The sessions, each without the kinds whose databases are unavailable to its runner. Each runner calls this after every
+/// heartbeat, so it reads only that part of the reports.
+pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &Reports) -> Vec<SessionSeen> {
+    #[derive(Deserialize)]
+    struct Part {
+        #[serde(default)]
+        databases: Vec<DatabaseWait>,
+    }
+    let mut sessions = sessions.to_vec();
+    for SessionSeen { session, info, .. } in &mut sessions {
+        let part = reports.get(session).and_then(|report| serde_json::from_str(report.get()).ok());
+        let (Some(info), Some(Part { databases })) = (info, part) else { continue };
+        for wait in databases.iter().filter(|wait| wait.is_unavailable()) {
+            info.kinds.retain(|kind| !wait.kinds.contains(kind));
+        }
+    }
+    sessions
 }
 
 fn usual(release: Option<&ReleaseReport>) -> Source {
@@ -188,7 +234,18 @@ fn usual(release: Option<&ReleaseReport>) -> Source {
 impl Report {
     /// The kinds and the report of a heartbeat. Each is useless with those of another moment.
     pub fn write(self) -> (Vec<Name>, Box<RawValue>) {
-        let Self { versions, trials, refused, schedules, release, notes, follows, obstacles } = self;
+        let Self {
+            versions,
+            trials,
+            refused,
+            schedules,
+            release,
+            notes,
+            follows,
+            obstacles,
+            databases,
+            outboxes,
+        } = self;
         let (mut names, mut before) = (Vec::new(), "");
         for Serving { version, .. } in versions.values() {
             names.push(if std::mem::replace(&mut before, version) == version { "" } else { version });
@@ -205,6 +262,8 @@ impl Report {
             notes,
             follows,
             obstacles,
+            databases,
+            outboxes,
         };
         let json = serde_json::value::to_raw_value(&short).expect("names and numbers are JSON");
         (versions.into_keys().collect(), json)
@@ -222,6 +281,8 @@ impl Report {
             notes,
             follows,
             obstacles,
+            databases,
+            outboxes,
         } = serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
         let (mut names, mut version, mut versions) = (names.split(','), "", BTreeMap::new());
         for kind in &seen.info.as_ref()?.kinds {
@@ -229,14 +290,49 @@ impl Report {
             let source = sources.get(kind).copied().unwrap_or(usual(release.as_ref()));
             versions.insert(kind.clone(), Serving { version: version.to_owned(), source });
         }
-        Some(Self { versions, trials, refused, schedules, release, notes, follows, obstacles })
+        Some(Self {
+            versions,
+            trials,
+            refused,
+            schedules,
+            release,
+            notes,
+            follows,
+            obstacles,
+            databases,
+            outboxes,
+        })
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use crate::fleet::database_wait::DatabaseState;
     use crate::samples::{name, session};
+
+    /// A live runner of these kinds.
+    pub(crate) fn runner(kinds: &[&str], report: Report) -> LiveRunner {
+        let SessionSeen { session, info, .. } = session(kinds, 0);
+        LiveRunner { session, info: info.expect("info"), report: Some(report) }
+    }
+
+    pub(crate) fn wait(database: &str, state: DatabaseState, kinds: &[&str]) -> DatabaseWait {
+        let kinds = kinds.iter().map(|kind| name(kind)).collect();
+        DatabaseWait { database: name(database), state, kinds, message: "why".to_owned() }
+    }
+
+    #[test]
+    fn only_an_unavailable_database_takes_kinds_from_a_runner() {
+        let databases =
+            vec![wait("shop", DatabaseState::Unavailable, &["a"]), wait("logs", DatabaseState::Busy, &["b"])];
+        let down = session(&["a", "b", "c"], 0);
+        let reports = [(down.session.clone(), Report { databases, ..Report::default() }.write().1)].into();
+        let well = SessionSeen { session: SessionId("s2".into()), ..down.clone() };
+        let kinds = |seen: SessionSeen| seen.info.expect("info").kinds;
+        let found: Vec<_> = with_runnable_kinds(&[down, well], &reports).into_iter().map(kinds).collect();
+        assert_eq!(found, [&["b", "c"].map(name)[..], &["a", "b", "c"].map(name)]);
+    }
 
     #[test]
     fn a_report_is_read_as_it_was_written() {
@@ -247,7 +343,14 @@ mod tests {
             of("c", "3+none", Source::Release),
         ];
         let release = ReleaseReport { next: Some((7, Progress::Failed("no".into()))), ..Default::default() };
-        let full = Report { versions: versions.into(), release: Some(release), ..Report::default() };
+        let outbox = OutboxReport { is_readable: true, waited_ms: 9, refused: Some(2), obstacle: None };
+        let full = Report {
+            versions: versions.into(),
+            release: Some(release),
+            databases: vec![wait("shop", DatabaseState::Busy, &["a"])],
+            outboxes: [(name("shop"), outbox)].into(),
+            ..Report::default()
+        };
         for report in [Report::default(), full] {
             let (kinds, json) = report.clone().write();
             let mut seen = session(&[], 0);

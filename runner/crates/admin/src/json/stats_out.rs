@@ -10,11 +10,13 @@ use hourhand_core::names::Name;
 use hourhand_store::operate::counts::OVERDUE_MS;
 use hourhand_store::{BrokenModule, Counts, QueueCounts, Reports, RunnerInfo, SessionSeen};
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::fleet::database_wait::{DatabaseWait, broken_modules, database_waits};
+use crate::fleet::database_wait::DatabaseWait;
 use crate::fleet::differences::{Difference, differences};
 use crate::fleet::report::{Refused, Report, Serving, live};
+use crate::json::schema;
 
 /// Age of a heartbeat from which a runner is not live, in milliseconds.
 pub const FRESH_MS: u64 = 10_000;
@@ -34,21 +36,23 @@ pub struct StatsOut<'a> {
     pub differences: Vec<Difference>,
 }
 
-/// The list of runners.
-#[derive(Debug, Serialize)]
+/// All runners.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Runners")]
 pub struct RunnersOut<'a> {
     /// All known runners, by name.
     pub items: Vec<RunnerOut<'a>>,
-    /// Always `null`, as this list is complete.
+    /// Always `null`, because the list is complete.
     pub cursor: Option<String>,
     /// Where the live ones differ.
     pub differences: Vec<Difference>,
 }
 
-/// Counts of one queue.
-#[derive(Debug, Serialize)]
+/// The counts of a queue.
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct QueueOut<'a> {
     /// Name of the queue.
+    #[schemars(with = "schema::Name")]
     pub queue: &'a str,
     /// Jobs that are due later.
     pub scheduled: u64,
@@ -56,19 +60,20 @@ pub struct QueueOut<'a> {
     pub ready: u64,
     /// Jobs that run.
     pub running: u64,
-    /// Always 0: no job waits for another one.
+    /// Due jobs that wait for their key. They don't count as `ready`.
     pub blocked: u64,
     /// Dead letters.
     pub dead: u64,
     /// Completed jobs that are still kept.
     pub completed: u64,
-    /// Jobs that have been due for a second or longer, and have not started.
+    /// Ready jobs that have been due for a second or longer.
     pub overdue: u64,
-    /// The earliest due time of waiting jobs.
+    /// The earliest due time of all waiting jobs that are not blocked.
+    #[schemars(with = "Option<schema::Time>")]
     pub oldest_due_at: Option<String>,
     /// Whether it is paused.
     pub paused: bool,
-    /// Whether a live runner serves it.
+    /// Whether a live runner takes jobs from this queue.
     pub served: bool,
     /// Jobs ever enqueued.
     pub enqueued_total: u64,
@@ -76,54 +81,61 @@ pub struct QueueOut<'a> {
     pub completed_total: u64,
     /// Attempts ever failed.
     pub failed_total: u64,
-    /// Dead letters ever removed because there were too many or too large ones.
+    /// Dead letters that `dead_count` or `dead_bytes` has removed.
     pub dead_dropped_total: u64,
 }
 
-/// One runner.
-#[derive(Debug, Serialize)]
+/// A runner. If only its leases remain in the store, all keys that allow `null` are `null`.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Runner")]
 pub struct RunnerOut<'a> {
-    /// Its name.
+    /// The runner's name.
     pub runner: Option<&'a str>,
-    /// Its session, from start to end.
+    /// Identifies the runner from its start to its end.
     pub session: &'a str,
     /// Name of its machine.
     pub host: Option<&'a str>,
     /// Its process id.
     pub pid: Option<u32>,
-    /// Its version of Hourhand.
+    /// The version of Hourhand.
     pub version: Option<&'a str>,
     /// When it started.
+    #[schemars(with = "Option<schema::Time>")]
     pub started_at: Option<String>,
-    /// Time of its last heartbeat.
+    /// The last heartbeat.
+    #[schemars(with = "Option<schema::Time>")]
     pub seen_at: Option<String>,
-    /// Whether that is less than [`FRESH_MS`] ago.
+    /// Whether the last heartbeat is less than 10 s old.
     pub live: bool,
-    /// Most jobs that it runs at once.
+    /// The number of slots.
     pub concurrency: Option<u32>,
     /// Running jobs.
     pub running: Option<u32>,
     /// Prefetched jobs that are not due yet.
     pub held: Option<u32>,
-    /// Kinds that it serves.
+    /// The kinds that it serves.
+    #[schemars(with = "Vec<schema::Name>")]
     pub kinds: &'a [Name],
     /// Whether it has stopped claiming.
     pub stopping: bool,
     /// Its lease, in milliseconds.
     pub lease_ms: Option<u64>,
-    /// The only queues that it takes jobs from; all when empty.
+    /// The queues that it takes jobs from. An empty list means all.
+    #[schemars(with = "Vec<schema::Name>")]
     pub queues: &'a [Name],
-    /// The first modules that it cannot load.
-    pub broken: Vec<&'a BrokenModule>,
-    /// The databases that its kinds wait for.
-    pub database_waits: Vec<DatabaseWait<'a>>,
-    /// The share of the work that it takes at most, in percent; `null` without a limit.
+    /// The first 10 modules that it can't load.
+    #[schemars(with = "Vec<schema::BrokenModule>")]
+    pub broken: &'a [BrokenModule],
+    /// The databases that kinds of this runner wait for.
+    pub database_waits: Vec<DatabaseWait>,
+    /// Its maximum percentage of the jobs that other runners also serve; `null` without a limit.
     pub share: Option<u8>,
-    /// The version of each kind; `null` if it reports none.
+    /// The version of each kind; `null` for a runner of an earlier Hourhand.
+    #[schemars(with = "Option<BTreeMap<String, Serving>>")]
     pub versions: Option<BTreeMap<Name, Serving>>,
-    /// The first files that it cannot load, although another version serves.
+    /// The first 10 files that it can't load, although another version serves.
     pub refused: Vec<Refused>,
-    /// The number of the release that it serves; `null` without one.
+    /// The number of the release that it serves.
     pub release: Option<u64>,
 }
 
@@ -212,8 +224,8 @@ fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<
         stopping: info.is_some_and(|i| i.stopping),
         lease_ms: Some(seen.lease_ms).filter(|ms| *ms > 0),
         queues: info.map_or(&[], |i| &i.queues),
-        broken: info.into_iter().flat_map(broken_modules).collect(),
-        database_waits: info.into_iter().flat_map(database_waits).collect(),
+        broken: info.map_or(&[], |i| &i.broken),
+        database_waits: report.iter().flat_map(|report| report.databases.clone()).collect(),
         share: info.and_then(|i| i.share),
         release: report.as_ref().and_then(|report| report.release.as_ref()?.serves),
         refused: report.iter().flat_map(|report| report.refused.clone()).collect(),

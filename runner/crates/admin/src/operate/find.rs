@@ -8,6 +8,7 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::CliError;
+use crate::fleet::report::live;
 use crate::fleet::waits_out::{WaitOut, waits_for};
 
 /// What is known of a job whose record was removed, while its id is taken.
@@ -109,13 +110,14 @@ pub async fn what_waits(store: &dyn Operate, view: &JobView) -> Result<(Vec<Wait
         return Ok((Vec::new(), store.counts_of(Counted::None).await?.now_ms));
     }
     let queue = &view.job.queue;
-    let (sessions, counts) = (store.sessions().await?, store.counts_of(Counted::One(queue)).await?);
+    let (all, counts) = (store.registered().await?, store.counts_of(Counted::One(queue)).await?);
     let paused = counts.queues.iter().any(|counts| counts.queue == *queue && counts.paused);
     let before = match (view.job.key(), view.blocked.as_ref().and_then(|blocked| blocked.by.as_ref())) {
         (Some(Key::Ordering(_)), Some(id)) => store.find(Some(queue), id).await?.pop(),
         _ => None,
     };
-    Ok((waits_for(view, before.as_ref(), &sessions, paused, counts.now_ms), counts.now_ms))
+    let runners = live(&all.sessions, &all.reports, counts.now_ms);
+    Ok((waits_for(view, before.as_ref(), &runners, paused), counts.now_ms))
 }
 
 /// The word that `job show` prints for a job in this state. The verdicts of a store call a blocked job `ready`.

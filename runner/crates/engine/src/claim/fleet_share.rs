@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 
 use crate::liveness::store_link::StoreLink;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::fleet::database_wait::can_run;
 use hourhand_admin::json::stats_out::serving;
 
 /// How often the runs of the fleet are read.
@@ -63,6 +62,7 @@ impl FleetShare {
     }
 
     /// Updates from a heartbeat's reply which kinds unlimited runners serve too. `about` is this runner's own report.
+    /// `sessions` have only the kinds that they can run now.
     pub(crate) fn look_around(
         &self,
         (own, about): (&SessionId, &RunnerInfo),
@@ -76,7 +76,7 @@ impl FleetShare {
                 serving(&others, now_ms).filter(|info| info.share.is_none()).collect();
             // Shared means that unlimited runners serve the kind in every queue that this runner serves.
             let is_shared = |kind: &Name| {
-                let of_kind = || free.iter().filter(|info| can_run(info, kind));
+                let of_kind = || free.iter().filter(|info| info.kinds.contains(kind));
                 let is_served = |queue| of_kind().any(|info| info.queues.contains(queue));
                 of_kind().any(|info| info.queues.is_empty())
                     || !about.queues.is_empty() && about.queues.iter().all(is_served)

@@ -18,6 +18,7 @@ use crate::shared::in_flight::InFlight;
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
 use hourhand_admin::config::RunSettings;
+use hourhand_admin::fleet::report::{Report, with_runnable_kinds};
 use hourhand_admin::observe::status::Reporter;
 
 /// The data about schedules in the last heartbeat reply. Times are on the store's clock, in milliseconds since 1970.
@@ -118,16 +119,18 @@ impl Heartbeat {
         let asked = monotonic();
         let (info, report) = self.info();
         let said = (&info, Some(&*report));
-        let pulse = self.link.store.heartbeat_with(&self.session.id, said, before.beat, &lanes).await?;
+        let (pulse, reports) =
+            self.link.store.exchange_reports(&self.session.id, said, before.beat, &lanes).await?;
         self.link.metrics.heartbeat(monotonic().duration_since(asked));
         self.link.read_clock(pulse.now_us, asked);
         self.next_due.watched(&lanes, &pulse);
         self.reporter.choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
-        self.share.look_around((&self.session.id, &info), &pulse.sessions, pulse.now_us / 1_000);
+        let fleet = with_runnable_kinds(&pulse.sessions, &reports);
+        self.share.look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
         self.answered.notify_waiters();
         let now_ms = pulse.now_us / 1_000;
         let about = (&self.session.id, &info);
-        self.next_due.lanes().turns.learn(self.link.store.clone(), about, &pulse.sessions, now_ms);
+        self.next_due.lanes().turns.learn(self.link.store.clone(), about, &fleet, now_ms);
         // A period that ends in the future is from before the store's clock was set back.
         let away = pulse.away.filter(|away| away.to_ms <= now_ms);
         self.schedules.send_replace(SchedulesSeen { now_ms, wake_ms: pulse.schedules_ms, away });
@@ -199,7 +202,7 @@ impl Heartbeat {
         self.answered.notified().await;
     }
 
-    fn info(&self) -> (RunnerInfo, Arc<RawValue>) {
+    fn info(&self) -> (RunnerInfo, Box<RawValue>) {
         let (counts, served) = (self.in_flight.counts(), &self.next_due.served);
         // Read before `said`: once `loading` is false, `kinds` must be complete.
         let loading = !served.registry.is_settled();
@@ -207,18 +210,25 @@ impl Heartbeat {
             .obstacles
             .count(|kind| self.in_flight.busy(kind), |kind| Some(served.handler(kind)?.fleet.limits.kind));
         let said = served.said();
+        let report = Report {
+            obstacles: served.obstacles.at(monotonic()),
+            databases: served.database_waits(),
+            outboxes: self.link.metrics.outboxes.reports(),
+            ..said.report.clone()
+        };
+        let (kinds, report) = report.write();
         let info = RunnerInfo {
             started_ms: self.started_ms.load(SeqCst),
             running: counts.running as u32,
             held: counts.prefetched as u32,
             loading,
-            kinds: said.kinds,
+            kinds,
             stopping: self.shutdown.is_begun(),
-            broken: [said.broken, served.database_waits(), self.link.metrics.outboxes.entries()].concat(),
+            broken: said.broken.clone(),
             candidates: served.candidates(),
             reports: self.reporter.reports(),
             ..self.about.clone()
         };
-        (info, said.report)
+        (info, report)
     }
 }

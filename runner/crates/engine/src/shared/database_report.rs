@@ -5,15 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_sql::Usage;
-use hourhand_store::BrokenModule;
 
 use super::served::Served;
 use hourhand_admin::fleet::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
 use hourhand_admin::observe::metrics::DatabaseSample;
 
 impl Served {
-    /// The heartbeat's entries for the databases that kinds wait for.
-    pub(crate) fn database_waits(&self) -> Vec<BrokenModule> {
+    /// The databases that kinds wait for.
+    pub(crate) fn database_waits(&self) -> Vec<DatabaseWait> {
         let mut waits: BTreeMap<(DatabaseState, Name, String), BTreeSet<Name>> = BTreeMap::new();
         for (kind, database, trouble) in self.waiting_for_databases() {
             let message = capped(trouble.message, MESSAGE_BYTES_MAX);
@@ -37,12 +36,13 @@ impl Served {
                 self.kinds().into_iter().filter(uses_it).collect(),
             );
         }
-        let entry =
-            |((state, database, message), kinds): (&(DatabaseState, Name, String), &BTreeSet<Name>)| {
-                let kinds = kinds.iter().map(Name::as_str).collect();
-                DatabaseWait { database: database.as_str(), state: *state, kinds, message }.entry()
-            };
-        waits.iter().map(entry).collect()
+        let wait = |((state, database, message), kinds)| DatabaseWait {
+            database,
+            state,
+            kinds: Vec::from_iter(kinds),
+            message,
+        };
+        waits.into_iter().map(wait).collect()
     }
 
     /// The databases in use, for the metrics.

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use hourhand_core::names::Name;
 use hourhand_store::{Lane, RunnerInfo, SessionId, SessionSeen, WakeSignals};
 
-use hourhand_admin::fleet::database_wait::can_run;
 use hourhand_admin::json::stats_out::is_live;
 
 /// Claims are not staggered if at most this many other runners serve the kind.
@@ -32,7 +31,7 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// Updates the view of the fleet from a heartbeat's reply.
+    /// Updates the view of the fleet from a heartbeat's reply. `sessions` have only the kinds that they can run now.
     pub(crate) fn learn(
         &mut self,
         signals: Arc<dyn WakeSignals>,
@@ -53,7 +52,7 @@ impl Turns {
         self.own = number(own);
         self.others.clear();
         for kind in about.kinds.iter().filter(|_| all.len() > SMALL) {
-            let of_kind = all.iter().filter(|(_, info)| can_run(info, kind));
+            let of_kind = all.iter().filter(|(_, info)| info.kinds.contains(kind));
             let others: Vec<_> = of_kind.map(|(number, info)| (*number, info.queues.clone())).collect();
             if others.len() > SMALL {
                 self.others.insert(kind.clone(), others);

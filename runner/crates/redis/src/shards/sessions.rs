@@ -12,7 +12,8 @@ use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::continuity::{Continuity, RollbackDetector};
 use hourhand_store::{
     BATCH_MAX, ClaimRequest, ClaimedJob, Lane, LeaseSeen, Offered, Page, Pulse, ReclaimJobs, Reclaimed,
-    Registered, RestoreJobs, Retention, RunnerInfo, RunnerSessions, SessionId, SessionSeen, StoreError,
+    Registered, Reports, RestoreJobs, Retention, RunnerInfo, RunnerSessions, SessionId, SessionSeen,
+    StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -63,13 +64,13 @@ impl ClusterStore {
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
+    ) -> Result<(Pulse, Reports), StoreError> {
         let store = self.shard(shard);
         let before = self.0.sessions.lock().entry(session.clone()).or_default().shards[shard].watermark();
         let known_beat = if shard == HOME { known_beat % BREAK } else { before.beat };
         // Reports are read from shard 0 only.
         let said = (info, report.filter(|_| shard == HOME));
-        let mut pulse = store.heartbeat_with(session, said, known_beat, lanes).await?;
+        let (mut pulse, reports) = store.exchange_reports(session, said, known_beat, lanes).await?;
         if shard != HOME && pulse.identity.is_empty() {
             self.restore_pauses(shard).await?;
             pulse.identity = store.identity().await?;
@@ -87,7 +88,7 @@ impl ClusterStore {
                 beats.have_lost.insert(shard);
             }
         }
-        Ok(pulse)
+        Ok((pulse, reports))
     }
 
     async fn beat_of(&self, shard: usize, session: &SessionId) -> Result<u64, StoreError> {
@@ -129,23 +130,13 @@ fn merge(pulse: &mut Pulse, shard: usize, other: Pulse) {
 
 #[async_trait]
 impl RunnerSessions for ClusterStore {
-    async fn heartbeat(
-        &self,
-        session: &SessionId,
-        info: &RunnerInfo,
-        known_beat: u64,
-        lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
-        self.heartbeat_with(session, (info, None), known_beat, lanes).await
-    }
-
-    async fn heartbeat_with(
+    async fn exchange_reports(
         &self,
         session: &SessionId,
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
+    ) -> Result<(Pulse, Reports), StoreError> {
         check_heartbeat(session, lanes)?;
         if known_beat == 0 {
             self.0.sessions.lock().remove(session);
@@ -155,9 +146,9 @@ impl RunnerSessions for ClusterStore {
         let beat_in = |shard| self.heartbeat_in(shard, session, (info, report), known_beat, lanes);
         let pulses = each(others.clone(), beat_in).await?;
         // Shard 0 comes last: other runners watch its beat, and must reclaim the jobs of a runner that can't reach all shards.
-        let mut pulse = beat_in(HOME).await?;
+        let (mut pulse, reports) = beat_in(HOME).await?;
         self.note_room(pulse.now_us / 1_000);
-        others.into_iter().zip(pulses).for_each(|(shard, other)| merge(&mut pulse, shard, other));
+        others.into_iter().zip(pulses).for_each(|(shard, (other, _))| merge(&mut pulse, shard, other));
 
         let seen =
             self.0.sessions.lock().get(session).map(|it| (it.breaks, it.last_loss, it.have_lost.clone()));
@@ -173,7 +164,7 @@ impl RunnerSessions for ClusterStore {
             known if known < breaks => None,
             _ => pulse.beat_before.map(|beat| breaks * BREAK + beat),
         };
-        Ok(pulse)
+        Ok((pulse, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {

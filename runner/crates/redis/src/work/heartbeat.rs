@@ -7,8 +7,8 @@ use hourhand_store::checks::check_heartbeat;
 use hourhand_store::records::schedules::{AWAY_MS, BACK_MS};
 use hourhand_store::work::session::said;
 use hourhand_store::{
-    Away, Lane, Pulse, Recall, RecallAction, Registered, RunnerInfo, RunnerSessions, SessionId, SessionSeen,
-    StoreError,
+    Away, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo, RunnerSessions, SessionId,
+    SessionSeen, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -22,23 +22,13 @@ const PLACES_STEP: &str = "1000";
 
 #[async_trait]
 impl RunnerSessions for RedisStore {
-    async fn heartbeat(
-        &self,
-        session: &SessionId,
-        info: &RunnerInfo,
-        known_beat: u64,
-        lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
-        self.heartbeat_with(session, (info, None), known_beat, lanes).await
-    }
-
-    async fn heartbeat_with(
+    async fn exchange_reports(
         &self,
         session: &SessionId,
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
+    ) -> Result<(Pulse, Reports), StoreError> {
         check_heartbeat(session, lanes)?;
         let json = said(info, report, self.lease)?;
         let text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
@@ -60,8 +50,7 @@ impl RunnerSessions for RedisStore {
         let (now_us, beat) = (items.number()?, items.number()?);
         let (beat_before, mark) = (items.text()?.parse().ok(), items.number()?);
         let identity = items.text()?;
-        let mut sessions = Vec::new();
-        read_sessions(items.list()?, |seen, _| sessions.push(seen))?;
+        let Registered { sessions, reports } = read_sessions(items.list()?)?;
         let mut recalls = Vec::new();
         let mut list = items.list()?;
         while !list.is_empty() {
@@ -81,7 +70,7 @@ impl RunnerSessions for RedisStore {
                 .script(&self.scripts.mend_gates, self.keys.globals(), &most, Repeat::Once)
                 .await?;
         }
-        Ok(Pulse {
+        let pulse = Pulse {
             now_us,
             beat,
             beat_before,
@@ -95,7 +84,8 @@ impl RunnerSessions for RedisStore {
             schedules_ms,
             away,
             canaries,
-        })
+        };
+        Ok((pulse, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -111,22 +101,19 @@ impl RunnerSessions for RedisStore {
     async fn registered(&self) -> Result<Registered, StoreError> {
         let mut cmd = redis::cmd("HGETALL");
         cmd.arg(self.keys.global("sessions"));
-        let list = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
-        let mut all = Registered::default();
-        read_sessions(list, |seen, said| all.add(seen, said))?;
-        Ok(all)
+        read_sessions(Items::of(self.connection.command(&cmd, Repeat::Once).await?)?)
     }
 }
 
-/// Passes each session to `add`, with the JSON of its heartbeat.
-fn read_sessions(mut list: Items, mut add: impl FnMut(SessionSeen, &str)) -> Result<(), StoreError> {
+fn read_sessions(mut list: Items) -> Result<Registered, StoreError> {
+    let mut all = Registered::default();
     while !list.is_empty() {
         let session = SessionId(Arc::from(list.text()?));
         let text = list.text()?;
         let (seen, said) = read_session(session, &text);
-        add(seen, said);
+        all.add(seen, said);
     }
-    Ok(())
+    Ok(all)
 }
 
 /// Parses `beat beat_ms \31 name \31 JSON`. The text is empty for a session that has leases but no entry in `sessions`.

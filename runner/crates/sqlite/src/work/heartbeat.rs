@@ -7,8 +7,8 @@ use hourhand_store::checks::check_heartbeat;
 use hourhand_store::records::schedules::away_after;
 use hourhand_store::work::session::said;
 use hourhand_store::{
-    Away, LISTED_MAX, Lane, Pulse, Recall, RecallAction, Registered, RunnerInfo, RunnerSessions, SessionId,
-    SessionSeen, StoreError,
+    Away, LISTED_MAX, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo, RunnerSessions,
+    SessionId, SessionSeen, StoreError,
 };
 use serde_json::value::RawValue;
 
@@ -28,28 +28,18 @@ const RECALLS_STEP: u64 = 5_000;
 
 #[async_trait]
 impl RunnerSessions for SqliteStore {
-    async fn heartbeat(
-        &self,
-        session: &SessionId,
-        info: &RunnerInfo,
-        known_beat: u64,
-        lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
-        self.heartbeat_with(session, (info, None), known_beat, lanes).await
-    }
-
-    async fn heartbeat_with(
+    async fn exchange_reports(
         &self,
         session: &SessionId,
         (info, report): (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
-    ) -> Result<Pulse, StoreError> {
+    ) -> Result<(Pulse, Reports), StoreError> {
         check_heartbeat(session, lanes)?;
         let json = said(info, report, self.database.shared.options.lease)?;
         let (session, name) = (session.clone(), info.name.replace(char::is_control, "?"));
         let lanes = lanes.to_vec();
-        let pulse = self
+        let (pulse, reports) = self
             .database
             .write(Durable::No, move |tx| {
                 let beat_before = tx.row(
@@ -68,13 +58,14 @@ impl RunnerSessions for SqliteStore {
                 )?;
                 let away = note_life(tx)?;
                 mend(tx, PLACES_STEP)?;
-                Ok(Pulse {
+                let Registered { sessions, reports } = pulse_sessions(tx)?;
+                let pulse = Pulse {
                     now_us: tx.now_us,
                     beat,
                     beat_before,
                     mark: tx.next_number()?,
                     identity: identity(tx)?,
-                    sessions: pulse_sessions(tx)?,
+                    sessions,
                     recalls: recalls(tx, &session)?,
                     next_due_ms: next_due(tx, &lanes)?,
                     leased: tx.number("SELECT 1 FROM leases WHERE ns = ?1 LIMIT 1", [tx.ns])? > 0,
@@ -86,11 +77,12 @@ impl RunnerSessions for SqliteStore {
                     )?.flatten(),
                     away,
                     canaries: tx.number("SELECT canaries_version FROM namespaces WHERE ns = ?1", [tx.ns])?,
-                })
+                };
+                Ok((pulse, reports))
             })
             .await?;
         // Runners set their clock by this answer, so it is read as late as possible.
-        Ok(Pulse { now_us: self.database.shared.time.latest_us(), ..pulse })
+        Ok((Pulse { now_us: self.database.shared.time.latest_us(), ..pulse }, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -107,9 +99,7 @@ impl RunnerSessions for SqliteStore {
     }
 
     async fn registered(&self) -> Result<Registered, StoreError> {
-        let mut all = Registered::default();
-        self.database.read(registered).await?.into_iter().for_each(|(seen, said)| all.add(seen, &said));
-        Ok(all)
+        self.database.read(registered).await
     }
 }
 
@@ -145,27 +135,30 @@ fn identity(tx: &Tx<'_>) -> Result<String, StoreError> {
     Ok(name.flatten().unwrap_or_default())
 }
 
-/// The registered sessions, each with the JSON of its heartbeat.
-fn registered(tx: &Tx<'_>) -> Result<Vec<(SessionSeen, String)>, StoreError> {
-    tx.rows("SELECT session, beat, beat_ms, info FROM sessions WHERE ns = ?1", [tx.ns], |row| {
-        let session = SessionId(Arc::from(row.get::<_, String>(0)?));
-        let said: String = row.get(3)?;
-        Ok((SessionSeen::heard(session, row.get(1)?, row.get(2)?, &said), said))
-    })
+fn registered(tx: &Tx<'_>) -> Result<Registered, StoreError> {
+    let rows =
+        tx.rows("SELECT session, beat, beat_ms, info FROM sessions WHERE ns = ?1", [tx.ns], |row| {
+            let session = SessionId(Arc::from(row.get::<_, String>(0)?));
+            let said: String = row.get(3)?;
+            Ok((SessionSeen::heard(session, row.get(1)?, row.get(2)?, &said), said))
+        })?;
+    let mut all = Registered::default();
+    rows.into_iter().for_each(|(seen, said)| all.add(seen, &said));
+    Ok(all)
 }
 
 /// Every session that is registered or has a lease.
-fn pulse_sessions(tx: &Tx<'_>) -> Result<Vec<SessionSeen>, StoreError> {
-    let mut sessions: Vec<SessionSeen> = registered(tx)?.into_iter().map(|(seen, _)| seen).collect();
+fn pulse_sessions(tx: &Tx<'_>) -> Result<Registered, StoreError> {
+    let mut all = registered(tx)?;
     let holders =
         tx.rows("SELECT DISTINCT session FROM leases WHERE ns = ?1", [tx.ns], |row| row.get::<_, String>(0))?;
     for holder in holders {
-        if !sessions.iter().any(|seen| *seen.session.0 == holder) {
+        if !all.sessions.iter().any(|seen| *seen.session.0 == holder) {
             let session = SessionId(Arc::from(holder));
-            sessions.push(SessionSeen::heard(session, 0, 0, ""));
+            all.sessions.push(SessionSeen::heard(session, 0, 0, ""));
         }
     }
-    Ok(sessions)
+    Ok(all)
 }
 
 /// The earliest due time in lanes of queues that are not paused.

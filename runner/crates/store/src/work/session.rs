@@ -225,7 +225,11 @@ impl Registered {
 impl SessionSeen {
     /// Parses a session from the JSON of its last heartbeat. `said` is empty for an unregistered session that only has leases.
     pub fn heard(session: SessionId, beat: u64, beat_ms: u64, said: &str) -> Self {
-        let heard: Option<Heard> = serde_json::from_str(said).ok();
+        let mut heard: Option<Heard> = serde_json::from_str(said).ok();
+        if let Some(Heard { info, .. }) = &mut heard {
+            // Runners of 0.3 list their databases among the modules. The name of a module has no slash.
+            info.broken.retain(|module| !module.kind.starts_with("database/"));
+        }
         let lease_ms = heard.as_ref().map_or(0, |heard| heard.lease_ms);
         Self { session, beat, beat_ms, info: heard.map(|heard| heard.info), lease_ms }
     }
@@ -257,5 +261,18 @@ mod tests {
         assert_eq!((seen.lease(), seen.info), (Some(LEASE_UNSAID), Some(info)));
         assert_eq!(heard("{").lease(), Some(LEASE_UNSAID), "who beats has a lease");
         assert_eq!(SessionSeen::heard(SessionId("s".into()), 0, 0, "").lease(), None);
+    }
+
+    #[test]
+    fn the_databases_of_a_runner_of_0_3_are_no_broken_modules() {
+        let said = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.3.0", "started_ms": 1,
+            "concurrency": 128, "running": 0, "held": 0, "kinds": ["a", "b"], "stopping": false, "broken": [
+            {"kind": "database", "error": "no export"}, {"kind": "database/shop/unavailable/a,b", "error": "down"},
+            {"kind": "database/shop/outbox", "error": "{}"}]}"#;
+        let info = SessionSeen::heard(SessionId("s".into()), 1, 0, said).info.expect("info");
+        assert_eq!(
+            info.broken,
+            [BrokenModule { kind: "database".to_owned(), error: "no export".to_owned() }]
+        );
     }
 }

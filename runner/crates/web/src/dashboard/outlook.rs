@@ -8,7 +8,6 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::store_view::Seen;
 use parking_lot::Mutex;
 
-use hourhand_admin::fleet::database_wait;
 use hourhand_admin::json::stats_out::{attention, serving};
 use hourhand_admin::observe::verdict::Verdict;
 
@@ -32,7 +31,7 @@ pub(super) struct Outlook {
 pub(super) fn broken_modules(seen: &Seen) -> BTreeMap<(&str, &str), Vec<&str>> {
     let mut broken: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for info in serving(&seen.sessions, seen.counts.now_ms) {
-        for module in database_wait::broken_modules(info) {
+        for module in &info.broken {
             broken.entry((&module.kind, &module.error)).or_default().push(&info.name);
         }
     }

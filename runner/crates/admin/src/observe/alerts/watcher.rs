@@ -20,6 +20,7 @@ use super::overdue::is_limited;
 use super::queues::Queues;
 use super::versions::Versions;
 use crate::fleet::outbox_report::outboxes;
+use crate::fleet::report::live;
 use crate::json::stats_out::serving;
 use crate::observe::status::{NotReady, READY_FOR, RunnerStatus};
 use crate::observe::verdict::words::span;
@@ -207,13 +208,12 @@ impl Watcher {
         let Some(store) = &self.store.name else { return };
         let (now, outlet) = (monotonic(), Outlet { board, context: &self.context, store });
         let Some(seen) = seen else {
-            let own = self.runner.iter().flat_map(|runner| runner.metrics.outboxes.samples());
-            let own = own.map(|(database, report, _)| (database, report)).collect();
+            let own = self.runner.iter().flat_map(|runner| runner.metrics.outboxes.reports()).collect();
             return self.store.outboxes.look(own, now, &outlet);
         };
-        let runners = || serving(&seen.sessions, seen.counts.now_ms);
-        self.store.outboxes.look(outboxes(runners()), now, &outlet);
-        if runners().next().is_some() {
+        let runners = live(&seen.sessions, &seen.reports, seen.counts.now_ms);
+        self.store.outboxes.look(outboxes(&runners), now, &outlet);
+        if !runners.is_empty() {
             self.store.outboxes.forget_unreported(now, &outlet);
         }
     }

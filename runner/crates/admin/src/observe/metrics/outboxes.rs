@@ -9,7 +9,6 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_store::BrokenModule;
 use parking_lot::Mutex;
 
 use crate::fleet::database_wait::MESSAGE_BYTES_MAX;
@@ -67,9 +66,9 @@ impl Outboxes {
         self.0.lock().iter().filter_map(sample).collect()
     }
 
-    /// The entries for a heartbeat.
-    pub fn entries(&self) -> Vec<BrokenModule> {
-        self.samples().iter().map(|(database, report, _)| report.entry(database)).collect()
+    /// The report of each table.
+    pub fn reports(&self) -> BTreeMap<Name, OutboxReport> {
+        self.samples().into_iter().map(|(database, report, _)| (database, report)).collect()
     }
 }
 

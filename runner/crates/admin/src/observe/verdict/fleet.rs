@@ -6,10 +6,9 @@ use hourhand_core::names::Name;
 
 use super::words::{NAMED_MAX, listed};
 use super::{Problem, State};
-use crate::fleet::database_wait::{DatabaseWait, broken_modules, database_waits};
 use crate::fleet::delay::Delay;
 use crate::fleet::differences::{Difference, What};
-use crate::fleet::outbox_report::{OutboxReport, STUCK_AFTER, outbox_reports, outboxes, refused_rows};
+use crate::fleet::outbox_report::{OutboxReport, STUCK_AFTER, outboxes, refused_rows};
 use crate::fleet::report::LiveRunner;
 
 /// A thing by its name, and its error on a runner.
@@ -20,14 +19,14 @@ fn fault(name: &str, error: &str) -> Fault {
 }
 
 pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Vec<Problem> {
-    let tables = outboxes(runners.iter().map(|runner| &runner.info));
+    let tables = outboxes(runners);
     let mut problems = of_outboxes(&tables);
     let broken = |cause, what: &str, name: &str| {
         Problem::new(State::Broken, cause, format!("{what} {name} doesn’t load"))
     };
     problems.extend(shared(
         runners,
-        |runner| broken_modules(&runner.info).map(|module| fault(&module.kind, &module.error)).collect(),
+        |runner| runner.info.broken.iter().map(|module| fault(&module.kind, &module.error)).collect(),
         |name| {
             broken(Delay::BrokenModule, "module", name)
                 .next("replace or remove its file; `hourhand handler list` has the whole error")
@@ -46,13 +45,13 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
     problems.extend(shared(
         runners,
         |runner| {
-            let unavailable = database_waits(&runner.info).filter(DatabaseWait::is_unavailable);
+            let unavailable = runner.database_waits().filter(|wait| wait.is_unavailable());
             // Another runner drains such a table.
-            let unread = outbox_reports(&runner.info).filter(|(database, own)| {
-                !own.is_readable && own.waited() >= STUCK_AFTER && tables[database].waited() < STUCK_AFTER
+            let unread = runner.outboxes().filter(|(database, own)| {
+                !own.is_readable && own.waited() >= STUCK_AFTER && tables[*database].waited() < STUCK_AFTER
             });
             let unread = unread.map(|(database, own)| fault(database.as_str(), &own.explanation()));
-            unavailable.map(|wait| fault(wait.database, wait.message)).chain(unread).collect()
+            unavailable.map(|wait| fault(wait.database.as_str(), &wait.message)).chain(unread).collect()
         },
         |name| {
             Problem::new(

@@ -11,15 +11,12 @@ use hourhand_store::{Backlog, HELD_KEYS_MAX, KeySeen, Lane, Pile, QueueCounts, S
 use super::failures::{LATELY, Runs};
 use super::words::{NAMED_MAX, jobs, listed, span};
 use super::{Problem, State};
-use crate::fleet::database_wait::{broken_modules, waits_for_database};
 use crate::fleet::delay::Delay;
-use crate::fleet::report::{LimitUse, LiveRunner};
-use crate::json::stats_out::{is_live, serves};
+use crate::fleet::report::LiveRunner;
+use crate::fleet::why_waiting::{Slots, Why, why_waiting};
+use crate::json::stats_out::is_live;
 
 pub(crate) const START_A_RUNNER: &str = "start a runner with `hourhand run`; if one is running, read its log";
-
-/// Runners that start less of a rate are not held back by the rate itself.
-const RATE_USED_PERCENT: u32 = 50;
 
 /// The jobs of one queue that have the same cause.
 #[derive(Default)]
@@ -44,8 +41,9 @@ pub(super) fn problems(
     let mut alike: BTreeMap<(Name, Delay), Alike<'_>> = BTreeMap::new();
     for (lane, backlog) in &seen.backlogs.0 {
         let runs = || runs.get(lane.kind.as_str()).copied().unwrap_or_default();
-        let overdue = (backlog.overdue.jobs > 0)
-            .then(|| (why_due(lane, backlog, is_paused(&lane.queue), runners, runs()), backlog.overdue));
+        let overdue = (backlog.overdue.jobs > 0).then(|| {
+            (cause_and_note(lane, backlog, is_paused(&lane.queue), runners, runs()), backlog.overdue)
+        });
         // Runners that can't write can't report that, and soon look lost.
         let overdue = overdue.map(|(why, pile)| match (no_claims, why.0) {
             (Some(error), Delay::NoRunner | Delay::TooSlow) => {
@@ -116,110 +114,50 @@ fn age(since_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(now_ms.saturating_sub(since_ms))
 }
 
-/// Why the overdue jobs of a lane have not started, with a note. The first cause that applies counts, in the order in
-/// which operators can do something about it.
-fn why_due(
+/// The cause of a lane's overdue jobs, with a note. Where the runners have free slots, the backlog and the runs tell more.
+fn cause_and_note(
     lane: &Lane,
-    backlog: &Backlog,
+    Backlog { overdue, blocked, .. }: &Backlog,
     is_paused: bool,
     live: &[LiveRunner],
-    runs: Runs,
+    Runs { completed, failed, .. }: Runs,
 ) -> (Delay, String) {
-    let (Lane { queue, kind }, plain) = (lane, |cause| (cause, String::new()));
-    let mut runners: Vec<&LiveRunner> =
-        live.iter().filter(|runner| serves(&runner.info, kind, queue)).collect();
-    if live.is_empty() {
-        return plain(Delay::NoRunner);
+    let (kind, why) = (&lane.kind, why_waiting(lane, overdue.since_ms, live));
+    if is_paused && !why.is_unserved() {
+        return (Delay::PausedQueue, String::new());
     }
-    if runners.is_empty() {
-        let is_broken =
-            live.iter().flat_map(|it| broken_modules(&it.info)).any(|it| it.kind == kind.as_str());
-        return (
-            Delay::NoHandler,
-            if is_broken { format!("; module {kind} does not load") } else { String::new() },
-        );
-    }
-    if is_paused {
-        return plain(Delay::PausedQueue);
-    }
-    if let Some((cause, text)) = waits_for_database(kind, runners.iter().map(|runner| &runner.info)) {
-        return (cause, format!("kind {kind} waits for {text}"));
-    }
-    if runners.iter().any(|runner| runner.info.share.is_none()) {
-        // Those with a limited share leave the jobs to the others.
-        runners.retain(|runner| runner.info.share.is_none());
-    }
-    let obstacles = || runners.iter().map(|runner| runner.report.as_ref().map(|report| &report.obstacles));
-    let errors: Option<Vec<&String>> = obstacles().map(|met| met?.claims.as_ref()).collect();
-    if let Some(error) = errors.iter().flatten().next() {
-        return (Delay::FailingClaims, format!("claims fail: {error}"));
-    }
-    if let Some(why) = at_its_limit(lane, backlog.overdue, live) {
-        return why;
-    }
-    let lacks_room = obstacles().flatten().any(|met| met.no_room.contains(kind));
-    // Runners of 0.1 and 0.2 report no limits.
-    let is_known = obstacles().all(|met| met.is_some());
-    let (running, slots) = runners.iter().fold((0, 0), |(running, slots), runner| {
-        (running + u64::from(runner.info.running), slots + u64::from(runner.info.concurrency))
-    });
-    let Runs { completed, failed, .. } = runs;
-    if running >= slots {
-        (Delay::FullRunners, format!("all {slots} slots of its runners are busy"))
-    } else if is_known && !lacks_room && backlog.blocked.jobs > 0 && backlog.overdue.jobs <= slots - running {
-        // The next job of a key has been due for long, and starts a moment after the end of the one before.
-        plain(Delay::Key)
-    } else if failed > completed {
-        (
-            Delay::Failing,
-            format!("{failed} attempts failed in the last {LATELY} min, and {} completed", jobs(completed)),
-        )
-    } else if lacks_room || !is_known && running * 2 < slots {
-        (Delay::Limit, format!("its runners use {running} of {slots} slots"))
-    } else {
-        (
-            Delay::TooSlow,
-            format!("its runners are too slow: {} completed in the last {LATELY} min", jobs(completed)),
-        )
-    }
-}
-
-/// Whether a limit over all runners is what holds back the overdue jobs of a lane.
-fn at_its_limit<'a>(
-    Lane { queue, kind }: &Lane,
-    overdue: Pile,
-    live: &'a [LiveRunner],
-) -> Option<(Delay, String)> {
-    let part_of = |runner: &'a LiveRunner| {
-        let met = &runner.report.as_ref()?.obstacles;
-        Some((serves(&runner.info, kind, queue), met, met.fleet.get(kind)?))
-    };
-    let parts: Vec<_> = live.iter().filter_map(part_of).collect();
-    let &LimitUse { places, interval_us, .. } = parts.first()?.2;
-    let sum = |of: fn(&LimitUse) -> u32| parts.iter().map(|(.., part)| of(part)).sum::<u32>();
-    let percent = sum(|part| part.percent).clamp(1, 100);
-    let is_met = parts.iter().filter(|(takes_these, ..)| *takes_these).any(|(_, met, part)| {
-        // A runner that lacks room meets a rate too, for a moment after each start.
-        let has_room = !met.was_full && !met.no_room.contains(kind);
-        // A claim that found nothing to start shows a limit only if these jobs were due by then.
-        part.met_ms >= overdue.since_ms && (has_room || interval_us.is_none() || percent >= RATE_USED_PERCENT)
-    });
-    match (places, interval_us) {
-        (Some(places), _) if is_met || sum(|part| part.running) >= places => {
-            Some((Delay::FleetLimit, String::new()))
-        }
-        (None, Some(interval_us)) if is_met => {
-            let (percent, pace) = match percent {
-                ..RATE_USED_PERCENT => {
-                    (percent, format!("its burst lets only {percent} % of that start, so"))
-                }
-                _ => (100, "at that rate,".to_owned()),
+    let cause = why.delay();
+    match why {
+        Why::NoRunner | Why::OtherQueues(_) | Why::NoHandler(_) | Why::FleetLimit => (cause, String::new()),
+        // The module has a problem of its own, with this cause.
+        Why::Broken(..) => (Delay::NoHandler, format!("; module {kind} does not load")),
+        Why::Database(_, text) => (cause, format!("kind {kind} waits for {text}")),
+        Why::Claims(error) => (cause, format!("claims fail: {error}")),
+        Why::Rate { interval_us, percent } => {
+            let pace = match percent {
+                100 => "at that rate,".to_owned(),
+                _ => format!("its burst lets only {percent} % of that start, so"),
             };
             let left =
                 Duration::from_micros(interval_us.saturating_mul(overdue.jobs * 100) / u64::from(percent));
-            Some((Delay::Rate, format!("; {pace} the jobs of {kind} take {}", span(left))))
+            (cause, format!("; {pace} the jobs of {kind} take {}", span(left)))
         }
-        _ => None,
+        Why::Full(Slots { all, .. }) => (cause, format!("all {all} slots of its runners are busy")),
+        // The next job of a key has been due for long, and starts a moment after the end of the one before.
+        Why::Turn(Slots { busy, all, are_limits_known: true, .. })
+            if blocked.jobs > 0 && overdue.jobs <= all - busy =>
+        {
+            (Delay::Key, String::new())
+        }
+        Why::Limit(_) | Why::Turn(_) if failed > completed => (
+            Delay::Failing,
+            format!("{failed} attempts failed in the last {LATELY} min, and {} completed", jobs(completed)),
+        ),
+        Why::Limit(Slots { busy, all, .. }) => (cause, format!("its runners use {busy} of {all} slots")),
+        Why::Turn(_) => (
+            Delay::TooSlow,
+            format!("its runners are too slow: {} completed in the last {LATELY} min", jobs(completed)),
+        ),
     }
 }
 

@@ -1,12 +1,14 @@
 //! The rules that real runners can't show in a few seconds. tests/e2e/web/situations.rs has the others.
 
+use hourhand_core::job::{JobView, State as JobState};
 use hourhand_store::{
     Backlog, Backlogs, Counts, KindMinute, Lane, Pile, QueueCounts, SessionId, SessionSeen,
 };
 
 use super::*;
 use crate::fleet::report::{LimitUse, Obstacles, Report, Serving};
-use crate::samples::{NOW, counts, name, session};
+use crate::fleet::waits_out::waits_for;
+use crate::samples::{NOW, counts, name, sample, session};
 
 /// A runner with 2 of 128 slots in use, and this backlog of its kind.
 fn known(backlog: Backlog, obstacles: Obstacles, runs: &[(u64, u64, u64)]) -> Known {
@@ -75,6 +77,30 @@ fn due_jobs_with_free_slots_have_the_cause_that_runners_report() {
     ] {
         let known = known(backlog, obstacles, runs);
         assert_eq!((words(&known).as_str(), judge(&known).late_ms(&name("q"))), (expected, late_ms));
+    }
+}
+
+#[test]
+fn a_late_job_waits_for_the_cause_of_its_problem() {
+    let mut job = JobView { state: JobState::Ready, due_ms: NOW - 9_000, ..sample() };
+    (job.job.queue, job.job.kind) = (name("q"), name("k"));
+    let using = |part| Obstacles { fleet: [(name("k"), part)].into(), ..Obstacles::default() };
+    let (none, same) = (Obstacles::default, (|_| ()) as fn(&mut SessionSeen));
+    let rate = LimitUse { interval_us: Some(1_000), percent: 100, met_ms: Some(NOW), ..LimitUse::default() };
+    for (obstacles, change, expected) in [
+        (using(rate), same, Delay::Rate),
+        (using(LimitUse { places: Some(2), running: 2, ..LimitUse::default() }), same, Delay::FleetLimit),
+        (Obstacles { no_room: vec![name("k")], ..none() }, same, Delay::Limit),
+        (Obstacles { claims: Some("NOPERM".to_owned()), ..none() }, same, Delay::FailingClaims),
+        (none(), |seen| seen.info.as_mut().expect("info").running = 128, Delay::FullRunners),
+        (none(), |seen| seen.info.as_mut().expect("info").queues = vec![name("vip")], Delay::NoHandler),
+        (none(), |seen| seen.info.as_mut().expect("info").stopping = true, Delay::NoRunner),
+        (none(), |seen| seen.beat_ms = 0, Delay::NoRunner),
+    ] {
+        let mut known = known(overdue(5, 9_000), obstacles, &[]);
+        change(&mut Arc::get_mut(&mut known.seen).expect("not shared").sessions[0]);
+        let waits = waits_for(&job, None, &live(&known.seen.sessions, &known.seen.reports, NOW), false);
+        assert_eq!([judge(&known).problems[0].cause, waits[0].reason], [expected; 2]);
     }
 }
 

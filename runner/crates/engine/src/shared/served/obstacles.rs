@@ -157,7 +157,7 @@ impl MetObstacles {
     }
 
     /// What a heartbeat reports now.
-    pub(super) fn at(&self, now: Monotonic) -> Obstacles {
+    pub(crate) fn at(&self, now: Monotonic) -> Obstacles {
         let Met { error, fleet, no_room, full } = &mut *self.met.lock();
         let is_recent = |at: Monotonic| now < at + LASTS;
         no_room.retain(|_, at| is_recent(*at));

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hourhand_core::clock::monotonic;
 use hourhand_core::names::{NAME_BYTES_MAX, Name};
 use hourhand_core::outcome::capped;
 use hourhand_handlers::versions::candidate::stable_stem;
@@ -11,13 +10,10 @@ use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{HandlerStatus, Snapshot, Status};
 use hourhand_store::BrokenModule;
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::Notify;
 
 use super::Served;
-use hourhand_admin::fleet::report::{
-    Obstacles, Progress, Refused, RejectedSchedule, ReleaseReport, Report, Serving,
-};
+use hourhand_admin::fleet::report::{Progress, Refused, RejectedSchedule, ReleaseReport, Report, Serving};
 use hourhand_admin::observe::status::NotReady;
 
 /// Most files of each list of those that don't load: all runners read the lists once a second.
@@ -34,16 +30,13 @@ const NOTE_BYTES_MAX: usize = 300;
 const RELEASE_ERROR_BYTES_MAX: usize = 1_000;
 
 /// The parts of a heartbeat that come from one snapshot.
-#[derive(Clone)]
 pub(crate) struct Said {
     /// The snapshot's generation, and the version of the canaries' record.
     of: (u64, u64),
-    obstacles: Obstacles,
-    /// The kinds that are served, in order.
-    pub(crate) kinds: Vec<Name>,
     /// The first modules that do not load, and whose kinds nothing else serves.
     pub(crate) broken: Vec<BrokenModule>,
-    pub(crate) report: Arc<RawValue>,
+    /// Without obstacles, databases and outbox tables, which change from one heartbeat to the next.
+    pub(crate) report: Report,
 }
 
 pub(super) struct Reporting {
@@ -55,7 +48,7 @@ struct State {
     release: Option<ReleaseReport>,
     /// The rejected schedules of the file, and those of the store.
     schedules: [Vec<RejectedSchedule>; 2],
-    said: Option<Said>,
+    said: Option<Arc<Said>>,
 }
 
 impl Reporting {
@@ -100,7 +93,7 @@ impl Served {
             return Err(NotReady::NoRelease);
         }
         let said = self.said();
-        let broken = said.broken.first().filter(|_| said.kinds.is_empty());
+        let broken = said.broken.first().filter(|_| said.report.versions.is_empty());
         broken.map_or(Ok(()), |module| Err(NotReady::Broken(module.kind.clone())))
     }
 
@@ -109,25 +102,20 @@ impl Served {
         self.reporting.release_changed.notified().await;
     }
 
-    /// What the next heartbeat reports. It is built again only when something in it has changed.
-    pub(crate) fn said(&self) -> Said {
+    /// What the next heartbeat reports about the handlers. It is built again only when something in it has changed.
+    pub(crate) fn said(&self) -> Arc<Said> {
         let mut state = self.reporting.state.lock();
         // The snapshot is read last, so it is at least as new as the release and the record that are reported with it.
         let follows = self.canaries.get().version;
         let snapshot = self.registry.snapshot();
-        let obstacles = self.obstacles.at(monotonic());
-        let known = state
-            .said
-            .take()
-            .filter(|said| said.of == (snapshot.generation, follows) && said.obstacles == obstacles);
-        let said = known.unwrap_or_else(|| self.say(&snapshot, &state, follows, obstacles));
-        state.said.insert(said).clone()
+        let known = state.said.take().filter(|said| said.of == (snapshot.generation, follows));
+        let said = known.unwrap_or_else(|| Arc::new(self.say(&snapshot, &state, follows)));
+        Arc::clone(state.said.insert(said))
     }
 
-    fn say(&self, snapshot: &Snapshot, state: &State, follows: u64, obstacles: Obstacles) -> Said {
+    fn say(&self, snapshot: &Snapshot, state: &State, follows: u64) -> Said {
         let (release, schedules) = (state.release.clone(), state.schedules.concat());
-        let mut report =
-            Report { release, schedules, follows, obstacles: obstacles.clone(), ..Report::default() };
+        let mut report = Report { release, schedules, follows, ..Report::default() };
         for (kind, handler) in snapshot.handlers.iter().filter(|(kind, _)| self.wants(kind)) {
             let serving = Serving { version: handler.version.full_name(), source: snapshot.sources[kind] };
             report.versions.insert(kind.clone(), serving);
@@ -166,8 +154,7 @@ impl Served {
         }
         broken.truncate(FILES_MAX);
         report.refused.truncate(FILES_MAX);
-        let (kinds, report) = report.write();
-        Said { of: (snapshot.generation, follows), obstacles, kinds, broken, report: report.into() }
+        Said { of: (snapshot.generation, follows), broken, report }
     }
 }
 
