@@ -1,6 +1,46 @@
 -- Requeues jobs. Attempts and crashes are reset, progress is removed, and the job gets a new place in the order. Its id,
 -- history and logs stay; later logs follow them.
 local sequence = nil
+-- The time of each requeued job's last completion goes into its metadata: see runner/crates/core/src/job/hidden.rs.
+local META_COMPLETED, completions = 'hourhand.completed_us', {}
+
+-- The options of a record with this pair in their metadata, and all pairs. Unreadable metadata counts as none.
+local function options_with(options, name, value)
+  local ok, old = pcall(cjson.decode, meta_in(options) or '[]')
+  local meta = {}
+  for _, pair in ipairs(ok and type(old) == 'table' and old or {}) do
+    meta[#meta + 1] = type(pair) == 'table' and pair[1] ~= name and pair or nil
+  end
+  meta[#meta + 1] = { name, value }
+  local all = options == '' and '' or '\30' .. options
+  local from, to = string.find(all, '\30m[^\30]*')
+  from = from or string.find(all, '\30s') or #all + 1
+  return string.sub(string.sub(all, 1, from - 1) .. '\30m' .. cjson.encode(meta) .. string.sub(all, to and to + 1 or from), 2), meta
+end
+
+-- Writes a changed record. It can't be staged, because `flush` takes a staged record for a new job, which joins its batch.
+local function record_rewrite(rid, record)
+  redis.call('HSET', JOBS, rid, record)
+  if #record > (tonumber(redis.call('HGET', META, 'record_max') or '0') or 0) then
+    redis.call('HSET', META, 'record_max', digits(#record))
+  end
+end
+
+-- The value of META_COMPLETED for a job that is being requeued; nil if the job has this value already.
+local function completion_of(job)
+  local stored, tail, last = tonumber(meta_value(meta_in(job.options), META_COMPLETED) or ''), job.past.tail, 0
+  local length, at = string.match(tail, '^(%d+):()')
+  while length do
+    local started, took = string.match(tail, '^R%d+\31(%d+)\31(%d+)\31%d+\31[^\31]*\31[^\31]*\31completed\31', at)
+    last = math.max(last, started and started + took or 0)
+    length, at = string.match(tail, '^(%d+):()', at + length + 1)
+  end
+  if last > (stored or 0) then
+    return digits(last)
+  end
+  -- A job can be completed here if edits have pushed the completion out of its history.
+  return job.letter == 'c' and NOW_US or not stored and '0' or nil
+end
 
 -- Stages the requeue of a finished or scheduled job.
 local function requeue(job, lane, message)
@@ -13,6 +53,7 @@ local function requeue(job, lane, message)
     zrem(listed[DONE[job.letter]], member)
     hincr(SIZES, listed.done .. ':' .. job.letter, -past.bytes)
   end
+  completions[job.rid] = completion_of(job)
   sequence = (sequence or sequence_read()) + 1
   past.state, past.attempt, past.crashes, past.result = 'w', 0, 0, ''
   past.due, past.order = digits(NOW_MS), string.format('%014.0f', sequence)
@@ -33,9 +74,18 @@ local function requeue(job, lane, message)
   wait_in(lane[part_of(job.priority, 0)], lane.name, past.due, member_long(past.order, job.rid, 0, 0))
 end
 
--- Call this in place of `flush`.
-local function flush_requeued()
+-- Call this in place of `flush`. `edited` is nil, or has the `rid` and the new `record` of an edited job.
+local function flush_requeued(edited)
   flush()
+  if edited then
+    record_rewrite(edited.rid, edited.record)
+  end
+  -- Each record is read again, because `flush` may have written the numbers of a batch into it.
+  for rid, completed_us in pairs(completions) do
+    local record = redis.call('HGET', JOBS, rid)
+    local head, options, at = string.match(record, '^(' .. string.rep('[^\31]*\31', 6) .. ')([^\31]*)()')
+    record_rewrite(rid, head .. options_with(options, META_COMPLETED, completed_us) .. string.sub(record, at))
+  end
   if sequence then
     redis.call('SET', SEQ, digits(sequence))
   end

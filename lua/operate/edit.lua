@@ -28,23 +28,18 @@ local message, requeues, payload, name, value = ARGV[at], ARGV[at + 1] ~= '', AR
 
 -- The options of a record with the pair in their metadata.
 local function with_pair(options)
-  local meta = meta_in(options)
-  if name == '' or meta_value(meta, name) == value then
+  if name == '' or meta_value(meta_in(options), name) == value then
     return options
   end
-  local kept, bytes = {}, #name + #value
-  for _, pair in ipairs(cjson.decode(meta or '[]')) do
-    if pair[1] ~= name then
-      kept[#kept + 1], bytes = pair, bytes + #pair[1] + #pair[2]
-    end
+  local new, meta = options_with(options, name, value)
+  local bytes = 0
+  for _, pair in ipairs(meta) do
+    bytes = bytes + #pair[1] + #pair[2]
   end
   if bytes > META_MAX then
     error({ err = 'HOURHAND_INVALID meta of ' .. bytes .. ' bytes: expected at most ' .. META_MAX })
   end
-  kept[#kept + 1] = { name, value }
-  local before, source = string.match(string.gsub('\30' .. options, '\30m[^\30]*', '', 1) .. '\30s', '^(.-)(\30s.*)$')
-  local all = (before == '\30' and '' or before) .. '\30m' .. cjson.encode(kept) .. string.sub(source, 1, -3)
-  return string.sub(all, 2)
+  return new
 end
 
 -- Stages the past of an edited job. Its member in its index depends on that.
@@ -85,13 +80,6 @@ local answers = each_job(at + 5, tonumber(ARGV[1]), lanes, function(job, lane)
   end
   return 'done'
 end)
-flush_requeued()
--- The record is not staged, because `flush` takes a staged record for a new job, which joins its batch.
-if edited then
-  redis.call('HSET', JOBS, edited.rid, edited.record)
-  if #edited.record > (tonumber(redis.call('HGET', META, 'record_max') or '0') or 0) then
-    redis.call('HSET', META, 'record_max', digits(#edited.record))
-  end
-end
+flush_requeued(edited)
 publish_recalls()
 return answers

@@ -1,7 +1,9 @@
 //! Handlers that are a manifest with `[webhook]`: their requests, what each response does to a job, and their versions.
 
 use std::fs::{self, File};
+use std::sync::Arc;
 use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -61,7 +63,7 @@ fn job_of(seen: &Seen) -> Value {
 #[test]
 fn the_request_is_signed_and_the_response_decides() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let wait = |status, value: &str| {
         let date = ("Date", "Sun, 06 Nov 1994 08:00:00 GMT".to_owned());
         Reply::Plain(status, vec![("Retry-After", value.to_owned()), date], Vec::new())
@@ -121,8 +123,8 @@ fn the_request_is_signed_and_the_response_decides() {
     let ids = retried.iter().map(String::as_str).chain(dead).chain(minutes.map(|(id, _)| id));
     let mut jobs: Vec<Value> =
         ids.chain(["large", "cut"]).map(|id| json!({"kind": "hook", "id": id})).collect();
-    jobs.push(json!({"kind": "hook", "id": "silent", "timeout": "500ms"}));
-    jobs.push(json!({"kind": "hook", "id": "stalls", "timeout": "5s"}));
+    // Long enough that the server has done its part before the timeout.
+    jobs.extend(["silent", "stalls"].map(|id| json!({"kind": "hook", "id": id, "timeout": "15s"})));
     jobs.extend((0..slow).map(|n| json!({"kind": "hook", "id": format!("slow{n}")})));
     jobs.push(json!({"kind": "hook", "id": "bytes", "payload_base64": "/wA="}));
     let (id, payload) = ("é. \"7\"", " {\"n\": 1.10,  \"big\": 12345678901234567890123, \"pin\": 987}\n");
@@ -197,10 +199,12 @@ fn the_request_is_signed_and_the_response_decides() {
 
 fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
-    let web = Web::start(|seen| match job_of(seen) {
+    let here = Hourhand::patient(&store.url(), &[]);
+    let is_down = Arc::new(AtomicBool::new(false));
+    let down = Arc::clone(&is_down);
+    let web = Web::start(move |seen| match job_of(seen) {
+        _ if down.load(Ordering::SeqCst) => Reply::status(503),
         job if job["payload"] == "bad" => Reply::status(422),
-        job if job["payload"] == "never" => Reply::status(503),
         job if job["payload"] == "long" => Reply::status(if job["attempt"] == 30 { 204 } else { 503 }),
         job => Reply::status(if job["attempt"] == 1 { 503 } else { 204 }),
     });
@@ -241,36 +245,34 @@ fn a_job_keeps_its_webhook_id_and_no_other_job_has_it(on: StoreKind) {
     ids.dedup();
     assert_eq!(ids.len(), all.len(), "{all:?}");
 
-    // During the second life, the history drops the completion of the first.
-    let [first, second] = [&again("\"long\"")[..], &retry].map(|args| {
+    // The one id of 30 attempts, in which the history drops the end of the life before.
+    let id_of_30 = |args: &[&str], state: &str| {
         let before = web.seen().len();
         here.ok(args);
-        eventually("completed", LONG, || {
-            (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == "completed").then_some(())
+        eventually(state, LONG, || {
+            (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == state).then_some(())
         });
-        let id = |seen: &Seen| seen.header("webhook-id").unwrap().to_owned();
-        web.seen()[before..].iter().map(id).collect::<Vec<_>>()
-    });
-    assert_eq!(first, vec![first[0].clone(); 30]);
-    assert_eq!(second[..20], vec![second[0].clone(); 20]);
-    assert!(second.len() == 30 && !second.contains(&first[0]), "{first:?} {second:?}");
-
-    // A dead letter keeps its id although its history is full.
-    let before = web.seen().len();
-    for args in [&again("\"never\"")[..], &retry] {
-        here.ok(args);
-        eventually("dead", LONG, || {
-            (here.json(&["job", "show", "j", "--queue", "hook"])["state"] == "dead").then_some(())
-        });
-    }
-    let seen = web.seen().split_off(before);
-    assert!(seen[..45].iter().all(|request| request.header("webhook-id") == seen[0].header("webhook-id")));
+        let seen = web.seen().split_off(before);
+        assert!(seen.iter().all(|seen| job_of(seen)["meta"] == json!({})), "the handler sees no facts");
+        let ids = Vec::from_iter(seen.iter().map(|seen| seen.header("webhook-id").unwrap().to_owned()));
+        assert_eq!(ids, vec![ids[0].clone(); 30]);
+        ids[0].clone()
+    };
+    let first = id_of_30(&again("\"long\""), "completed");
+    let second = id_of_30(&retry, "completed");
+    is_down.store(true, Ordering::SeqCst);
+    let third = id_of_30(&retry, "dead");
+    assert!(first != second && first != third && second != third, "{first} {second} {third}");
+    assert_eq!(id_of_30(&retry, "dead"), third, "a dead letter keeps the id of its last life");
+    let never_completed = id_of_30(&again("\"long\""), "dead");
+    assert_eq!(id_of_30(&retry, "dead"), never_completed);
+    assert_eq!(here.json(&["job", "show", "j", "--queue", "hook"])["meta"], json!({}));
 }
 
 #[test]
 fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let web = Web::start(|seen| Reply::text(&seen.target[1..]));
     let deploy = |name: &str, version: &str| put(&here, name, table(&web.url(&format!("/{version}"))));
     settings(&here, "");

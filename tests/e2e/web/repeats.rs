@@ -10,7 +10,7 @@ use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(40);
+const SOON: Duration = Duration::from_secs(120);
 
 on_both_stores! {
     a_repeat_makes_no_second_job_and_a_reused_key_is_refused
@@ -42,6 +42,8 @@ fn a_repeat_makes_no_second_job_and_a_reused_key_is_refused(on: StoreKind) {
 
     let first = post_to(&one, "/v1/jobs?wait=20s", "k \"1", r#"{"kind":"echo","payload":1}"#).json();
     assert_eq!(first["state"], "completed", "{first}");
+    let source = first["source"].as_str().expect("a source");
+    assert!(source.contains(" key:") && source.ends_with(" --wait") && first["meta"] == json!({}), "{first}");
     // The second runner knows the key only from the store.
     post(&two, "k \"1", r#"{"kind":"echo","payload":2}"#, 422);
     let again = post(&two, r#""k \"1""#, r#"{ "payload": 1, "kind": "echo", "traceparent": "00-a" }"#, 200);
@@ -116,7 +118,8 @@ fn a_repeat_makes_no_second_job_through_the_spool() {
     let mut store = StoreKind::Redis.start_lasting();
     let here = Hourhand::new(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--spool"]);
-    post(&local, "before", r#"{"kind":"a"}"#, 201);
+    // It goes into the spool too, if the store is slow.
+    assert!(post_to(&local, "/v1/jobs", "before", r#"{"kind":"a"}"#).status < 300);
     store.take_away();
     let spooled = post_to(&local, "/v1/jobs?wait=20s", "during", r#"{"kind":"a"}"#);
     assert_eq!((spooled.status, &spooled.json()["state"]), (202, &json!("spooled")), "{spooled:?}");

@@ -258,6 +258,11 @@ macro_rules! conformance {
                 an_edit_against_the_rules_changes_nothing
                 an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_one
                 the_marks_of_a_job_outlast_its_history_and_go_with_a_replace;
+            operate::hidden:
+                a_requeue_stores_the_last_completion_however_long_the_history
+                a_requeue_changes_nothing_else_in_a_record
+                a_completion_stores_that_its_result_was_not_kept
+                a_copy_keeps_the_facts_of_a_job;
             operate::batches:
                 a_batch_shows_its_state_its_numbers_and_its_last_jobs
                 a_batch_is_deleted_only_without_open_members_and_last_jobs

@@ -3,6 +3,7 @@
 pub(crate) mod batches;
 pub(crate) mod change;
 pub(crate) mod edit;
+pub(crate) mod hidden;
 pub(crate) mod id_until;
 pub(crate) mod ids;
 pub(crate) mod keys;

@@ -14,6 +14,8 @@ use crate::operate::change::CANCELLING;
 
 /// Separates the parts of an event.
 const UNIT: char = '\u{1f}';
+/// The reason of a completion whose result was not kept. Earlier versions ignore the word, and so show no failure.
+const UNKEPT: &str = "unkept";
 /// The most events in a history: the first and the last ones.
 const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
 
@@ -138,7 +140,13 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
             runner: runner.to_owned(),
             handler: handler.to_owned(),
             outcome: outcome.to_owned(),
-            reason: reason.parse().ok(),
+            reason: match outcome {
+                // Version 0.3 writes no reason, only the note.
+                "completed" if reason == UNKEPT || message.starts_with("its result of ") => {
+                    Some(Reason::Output)
+                }
+                _ => reason.parse().ok(),
+            },
             message: some(message),
         });
     }
@@ -366,7 +374,10 @@ pub fn event_text(run: Option<&RunFacts>, outcome: &Outcome) -> String {
         | Outcome::Dead { reason, message }
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
-        Outcome::Completed { .. } => ("", run.and_then(|run| run.note.as_deref()).unwrap_or_default()),
+        Outcome::Completed { result } => match run.and_then(|run| run.note.as_deref()) {
+            Some(note) => (if result.is_none() { UNKEPT } else { "" }, note),
+            None => ("", ""),
+        },
         _ => ("", ""),
     };
     let silent = matches!(outcome, Outcome::Released { message: None });

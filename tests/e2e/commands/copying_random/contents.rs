@@ -101,7 +101,8 @@ impl Job {
             false => own.state == its.state,
         };
         is_as_far
-            && (self.id(), self.payload(), &own.job.meta) == (other.id(), other.payload(), &its.job.meta)
+            && (self.id(), self.payload()) == (other.id(), other.payload())
+            && own.job.shown_meta().eq(its.job.shown_meta())
             && (&own.job.queue, own.job.priority) == (&its.job.queue, its.job.priority)
     }
 }

@@ -171,7 +171,12 @@ impl Model {
     ) -> Result<()> {
         let job = self.jobs.get(&self.key_of(got)).context("there is no such job")?;
         ensure!(job.waits(), "it does not wait: {:?}", job.spot);
-        ensure!(job.handed_out() == got.job, "{:?}, expected {:?}", got.job, job.handed_out());
+        ensure!(
+            super::job::is_shown_alike(&job.handed_out(), &got.job),
+            "{:?}, expected {:?}",
+            got.job,
+            job.handed_out()
+        );
         let lane = asking_for(open, job).context("its lane is closed")?;
         ensure!(got.lane == job.stored_lane(), "it came from {:?}", got.lane);
         ensure!(got.lease.session == request.session, "another session's lease");

@@ -349,7 +349,7 @@ impl ModelJob {
         deadline
             .pin("the deadline", seen.enqueued_ms + expires_in(&seen.meta).context("it does not expire")?)?;
         let others =
-            |job: &Job| job.meta.iter().filter(|pair| pair.0 != META_EXPIRES).cloned().collect::<Vec<_>>();
+            |job: &Job| job.shown_meta().filter(|pair| pair.0 != META_EXPIRES).cloned().collect::<Vec<_>>();
         if others(&self.job) == others(seen) {
             self.job.meta = seen.meta.clone();
         }
@@ -366,7 +366,7 @@ impl ModelJob {
             // The numbers count only from the end of the batch on.
             self.job.payload = seen.job.payload.clone();
         }
-        ensure!(self.job == seen.job, "the job is {:?}, expected {:?}", seen.job, self.job);
+        ensure!(is_shown_alike(&self.job, &seen.job), "the job is {:?}, expected {:?}", seen.job, self.job);
         self.due.pin("the due time", seen.due_ms)?;
         let states = self.states(now);
         ensure!(states.contains(&seen.state), "the state is {}, expected {states:?}", seen.state);
@@ -402,4 +402,10 @@ impl ModelJob {
 /// The `expires_in` of some metadata, in milliseconds.
 pub(super) fn expires_in(meta: &[(String, String)]) -> Option<u64> {
     value(meta, META_EXPIRES)?.parse().ok()
+}
+
+/// Whether two jobs are equal apart from their hidden metadata, which operate/hidden.rs tests.
+pub(super) fn is_shown_alike(one: &Job, other: &Job) -> bool {
+    let shown = |job: &Job| Job { meta: job.shown_meta().cloned().collect(), ..job.clone() };
+    shown(one) == shown(other)
 }

@@ -98,6 +98,29 @@ async fn the_marks_of_a_job_are_read_from_the_events_of_an_earlier_version_howev
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_facts_of_a_job_of_version_0_3_are_read_from_its_events() {
+    let fixture = RedisFixture::start().await;
+    let store = fixture.store();
+    let id = enqueue_one(store, &job_with_id("a", "one")).await;
+    let mut hand = Hand::new(store, "s");
+    let job = hand.claim_one("a").await;
+    hand.settle(&job, dead()).await;
+    // That version has completed the job, and retried it.
+    let note = "its result of 5000 bytes was not kept";
+    let event = format!("R1\x1f1000\x1f500\x1f1\x1fr\x1fh\x1fcompleted\x1f\x1f{note}; not enqueued: a/b");
+    let (mut client, rid) = (fixture.client(), format!("{:014}", job.lease.record));
+    let past: String = redis::cmd("HGET").arg(key("past")).arg(&rid).query(&mut client).expect("read");
+    let past = past.replacen("1\n0:,", &format!("2\n0:,{}:{event},", event.len()), 1);
+    redis::cmd("HSET").arg(key("past")).arg(&rid).arg(past).exec(&mut client).expect("set");
+
+    let seen = view(store, &id).await;
+    assert_eq!(seen.history[2].unkept_result(), Some(note));
+    assert_eq!(seen.job.completed_us(&seen.history, u64::MAX), 1_500);
+    store.requeue(&[job_ref("a", "one")]).await.expect("requeued");
+    assert_eq!(hand.claim_one("a").await.job.completed_us(&[], 0), 1_500);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_last_job_starts_after_an_earlier_version_has_added_a_member() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, id_until};
+use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, hidden, id_until};
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
 use hourhand_store::{Disposition, Enqueued, FindJobs, JobRef, ListQuery, StoreError};
 
@@ -16,6 +16,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_m
 /// Prepares a job whose caller waits for its end.
 pub fn make_awaited(job: &mut NewJob) -> Result<(), StoreError> {
     job.source = awaited(&job.source);
+    hidden::set_awaited(job);
     if job.id.is_none() {
         // The store remembers the final state of a job with a chosen id, even after its record is removed.
         job.id = Some(unique_id("wait-")?);

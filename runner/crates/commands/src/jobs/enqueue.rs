@@ -175,7 +175,7 @@ pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, 
         last
     });
     let jobs: Vec<NewJob> = std::iter::once(job.clone()).chain(last).collect();
-    let answers = client.enqueue(&jobs).await.map_err(|error| unsure(error, &job))?;
+    let answers = client.enqueue_checked(&jobs).await.map_err(|error| unsure(error, &job))?;
     let then = answers.get(1).inspect(|last| note(&last_job_text(last))).map(EnqueuedOut::from);
     let answer = match &answers[..] {
         [Accepted::Stored(answer), ..] => answer,

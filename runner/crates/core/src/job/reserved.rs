@@ -1,4 +1,5 @@
-//! The metadata that Hourhand reads itself: each key, its values, and who may set it.
+//! The metadata that Hourhand reads itself: each key, its values, and who may set it. The keys that no
+//! user sees are in [`hidden`](super::hidden).
 
 use super::{DELAY_MS_MAX, id_until, key};
 use crate::names::shortened;

@@ -22,7 +22,7 @@ pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
     let draw = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str()) as f64 / u64::MAX as f64;
     let facts =
         traceparent.into_iter().chain([backoff_fact(&handler.backoff, claimed.attempt, draw)]).collect();
-    let (mut meta, mut payload) = (job.meta.clone(), job.payload.clone());
+    let (mut meta, mut payload) = (job.shown_meta().cloned().collect::<Vec<_>>(), job.payload.clone());
     if let Some(scope) = BatchScope::of(&meta) {
         scope.remove_from(&mut meta, &mut payload);
     }

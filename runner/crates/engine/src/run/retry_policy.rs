@@ -5,8 +5,6 @@ use hourhand_core::backoff::Backoff;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, RunEnd, capped};
 use hourhand_sandbox::GuestJob;
 
-use hourhand_admin::json::job_out::UNKEPT;
-
 /// Shortest snooze, in milliseconds: a handler that asks for less would spin through the store.
 const SNOOZE_MS_MIN: u64 = 1_000;
 
@@ -84,7 +82,7 @@ pub(crate) fn unkept(end: &RunEnd, attempt: Attempt) -> Option<String> {
     let RunEnd::Completed(result) = end else { return None };
     (!fits(result, attempt.keep_results)).then(|| {
         format!(
-            "{UNKEPT}{} bytes was not kept: `results = true` under [retention] in the handler's manifest keeps \
+            "its result of {} bytes was not kept: `results = true` under [retention] in the handler's manifest keeps \
              results over {RESULT_KEPT_BYTES} bytes",
             result.len()
         )

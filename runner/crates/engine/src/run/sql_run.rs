@@ -228,7 +228,8 @@ impl hourhand_sql::Job for SqlJob {
     async fn has_completed_with(&self, outcome: &[u8]) -> Result<bool, String> {
         let Some(written) = Written::read(outcome) else { return Ok(false) };
         let views = views_of(&self.executor, &self.job).await?;
-        Ok(views.iter().any(|view| written.is_of_an_earlier_life(view, self.job.taken_ms)))
+        let completed_us = |view: &JobView| self.job.job.completed_us(&view.history, self.job.taken_ms);
+        Ok(views.iter().any(|view| written.is_of_an_earlier_life(completed_us(view))))
     }
 }
 

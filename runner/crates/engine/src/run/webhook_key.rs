@@ -1,6 +1,8 @@
 //! The key from which a webhook handler makes its `Webhook-Id`.
 
 use hourhand_core::job::State;
+use hourhand_core::job::hidden::META_COMPLETED;
+use hourhand_core::job::reserved::value;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
 use hourhand_store::JobRef;
@@ -18,7 +20,7 @@ use crate::shared::active_job::ActiveJob;
 pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
     // An operator's retry moves the due time to the present, so a job that is due since its enqueue has had none.
     let life = match job.due_ms <= job.job.enqueued_ms {
-        true => 0,
+        true => job.job.completed_us(&[], job.taken_ms),
         false => life_of(executor, job).await?,
     };
     let key = key_of(&executor.served.namespace, &job.job);
@@ -27,30 +29,20 @@ pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
 
 /// A number that the job has not had before its last completion: the time of that completion, or 0 if there is none.
 ///
-/// The full history of a retried job may have dropped the completion. Then it is the time of this claim, because an earlier
-/// key would make the application skip the work.
+/// A retry by version 0.3 doesn't store that time, and a full history may have dropped it. Then the number is the time of
+/// this claim, because an earlier key would make the application skip the work.
 async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let views = tokio::select! {
         views = views_of(executor, job) => views.ok()?,
         _ = job.stop.stopped() => return None,
     };
     let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
-    let is_full = history.len() >= HISTORY_FIRST + HISTORY_LAST;
-    // After `dead retry`, the id must stay.
-    let has_died = || history[HISTORY_FIRST..].iter().any(|event| event.event == State::Dead.as_str());
-    let (events, otherwise) = match is_full && !has_died() && was_requeued(executor, job).await? {
-        true => (&history[HISTORY_FIRST..], job.taken_ms),
-        false => (history, 0),
-    };
-    let completed = events.iter().filter(|event| event.event == State::Completed.as_str());
-    // A later completion is that of an attempt that has overtaken this one.
-    Some(
-        completed
-            .map(|event| event.at_us)
-            .filter(|at_us| at_us / 1_000 < job.taken_ms)
-            .max()
-            .unwrap_or(otherwise),
-    )
+    let is_end = |event: &HistoryEvent| matches!(event.event.parse(), Ok(State::Completed | State::Dead));
+    let is_unknown = value(&job.job.meta, META_COMPLETED).is_none()
+        && history.len() >= HISTORY_FIRST + HISTORY_LAST
+        && !history[HISTORY_FIRST..].iter().any(is_end)
+        && was_requeued(executor, job).await?;
+    Some(if is_unknown { job.taken_ms } else { job.job.completed_us(history, job.taken_ms) })
 }
 
 async fn was_requeued(executor: &Executor, job: &ActiveJob) -> Option<bool> {

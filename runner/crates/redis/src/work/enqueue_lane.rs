@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use hourhand_core::job::hidden::is_hidden;
 use hourhand_core::job::reserved::{META_BATCHES, PREFIX};
 use hourhand_core::job::{Due, NewJob, OnConflict, State};
 use hourhand_core::names::JobId;
@@ -55,7 +56,10 @@ fn are_usual(jobs: &[NewJob], first: &NewJob) -> bool {
         (&job.queue, &job.kind, job.priority) == (&first.queue, &first.kind, first.priority)
             && job.age_ms == 0
             && matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject)
-            && !job.meta.iter().any(|(key, _)| key.starts_with(PREFIX) && key != META_BATCHES)
+            && !job
+                .meta
+                .iter()
+                .any(|(key, _)| key.starts_with(PREFIX) && key != META_BATCHES && !is_hidden(key))
             && job.id.as_ref().is_none_or(|id| names_no_record(id) && ids.insert(id))
     })
 }

@@ -220,6 +220,7 @@ impl<'a> Acting<'a> {
             None if job.due_ms() <= tx.now_ms => return Ok(Verdict::Conflict(State::Ready)),
             None => job.waiting().delete(tx)?,
         }
+        edit::store_completion(tx, job.record, &past)?;
         past.state = "w".to_owned();
         (past.attempt, past.crashes, past.result) = (0, 0, None);
         (past.due_ms, past.place) = (tx.now_ms, tx.next_number()?);

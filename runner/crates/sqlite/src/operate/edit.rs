@@ -1,13 +1,15 @@
-//! Writes the edit of a job. The job's rows in lanes, lines and gates stay as they are.
+//! Rewrites the record of a job, for an edit or a requeue. The job's rows in lanes, lines and gates stay as they are.
 
+use hourhand_core::job::hidden::META_COMPLETED;
 use hourhand_core::job::reserved::{META_AFTER_BATCH, value};
-use hourhand_core::job::{Job, META_BYTES_MAX};
+use hourhand_core::job::{Job, META_BYTES_MAX, State};
+use hourhand_store::history::letter_of;
 use hourhand_store::operate::edit::EDITED;
 use hourhand_store::{Edit, StoreError};
 
 use crate::file::tx::Tx;
 use crate::tables::finish::count_again;
-use crate::tables::rows::JobRow;
+use crate::tables::rows::{JobRow, PastRow};
 
 /// Refuses the last job of a batch.
 pub(super) fn check_editable(job: &Job) -> Result<(), StoreError> {
@@ -47,6 +49,26 @@ pub(super) fn write(
     }
     row.past = Some(past);
     Ok(row)
+}
+
+/// Stores the last completion of a job that is being requeued. `past` is still that from before the requeue.
+pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Result<(), StoreError> {
+    let text: Option<String> =
+        tx.row("SELECT meta FROM jobs WHERE record = ?1", [record], |row| row.get(0))?.flatten();
+    let mut meta: Vec<(String, String)> =
+        text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+    let stored = value(&meta, META_COMPLETED).and_then(|us| us.parse::<u64>().ok());
+    let completed_us = match past.last_completion_us() {
+        at_us if at_us > stored.unwrap_or(0) => at_us,
+        // Edits have pushed the completion out of the history.
+        _ if past.state == letter_of(State::Completed) => tx.now_us,
+        _ if stored.is_some() => return Ok(()),
+        _ => 0,
+    };
+    meta.retain(|(name, _)| name != META_COMPLETED);
+    meta.push((META_COMPLETED.to_owned(), completed_us.to_string()));
+    let text = serde_json::to_string(&meta).map_err(|error| StoreError::Invalid(error.to_string()))?;
+    tx.exec("UPDATE jobs SET meta = ?2 WHERE record = ?1", (record, text)).map(drop)
 }
 
 /// The stored text of the job's metadata after the edit; `None` if the edit leaves it as it is.

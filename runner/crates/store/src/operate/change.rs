@@ -20,6 +20,8 @@ pub enum Change {
     Reschedule(Due),
     /// Restarts a finished job: due now, with attempts and crashes at 0, and a new position in the order. A scheduled
     /// retry becomes due now. Running and ready jobs are in conflict.
+    ///
+    /// The store writes the time of the job's last completion into its metadata: see [`Job::completed_us`](hourhand_core::job::Job::completed_us).
     Requeue,
     /// Like `Requeue`, but only for a dead letter. A job that is not dead, or died after this time (in milliseconds
     /// since 1970), is in conflict. So a job that was listed as dead, and was requeued since, is left alone, even if it

@@ -48,7 +48,8 @@ pub struct RunFacts {
     pub runner: String,
     /// First 12 hex digits of the sha256 of the module.
     pub handler: String,
-    /// An optional human-readable note for the history event of a completion.
+    /// An optional human-readable note for the history event of a completion. With a completion that has no result, a note
+    /// means that the handler's result was not kept, and explains why.
     pub note: Option<String>,
 }
 

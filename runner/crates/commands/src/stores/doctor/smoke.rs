@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{Due, JobView, NewJob, State};
+use hourhand_core::job::{Due, JobView, NewJob, State, hidden};
 use hourhand_core::names::Name;
 use hourhand_store::checks::unique_id;
 use hourhand_store::{
@@ -129,7 +129,7 @@ async fn smoke(
     // The id is chosen before the enqueue, so that the job can be removed even if the reply is lost.
     let id = unique_id("smoke-")?;
     let place = JobRef { queue: kind.clone(), id };
-    let job = NewJob {
+    let mut job = NewJob {
         id: Some(place.id.clone()),
         due: Due::In(DUE_IN.as_millis() as u64),
         payload: Bytes::from_static(b"null"),
@@ -137,6 +137,7 @@ async fn smoke(
         source: format!("{} doctor --smoke", context.machine.source()),
         ..NewJob::new(kind.clone())
     };
+    hidden::set_awaited(&mut job);
     let began = monotonic();
     if let Err(error) = store.enqueue(std::slice::from_ref(&job)).await {
         return Err(not_enqueued(store, &place, error, TAKE_BACK_MAX).await);

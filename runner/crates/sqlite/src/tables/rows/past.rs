@@ -159,6 +159,19 @@ impl PastRow {
         self.history = history;
     }
 
+    /// The time of the last completion in the history, in microseconds since 1970; 0 if it has none.
+    pub(crate) fn last_completion_us(&self) -> u64 {
+        let mut rest = &self.history[..];
+        let events = std::iter::from_fn(|| netstring(&mut rest)).filter_map(read_event);
+        let completions = events.filter_map(|event| match event {
+            Event::Run { outcome, started_us, duration_us, .. } if outcome == "completed" => {
+                Some(started_us.saturating_add(duration_us))
+            }
+            _ => None,
+        });
+        completions.max().unwrap_or(0)
+    }
+
     fn mark(&mut self, word: &str) {
         self.started |= word == "reclaimed";
         self.requeued |= word == "requeued";

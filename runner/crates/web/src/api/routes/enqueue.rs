@@ -104,7 +104,7 @@ pub(crate) async fn store(
     mut jobs: Vec<NewJob>,
     is_awaited: bool,
 ) -> Result<(Vec<NewJob>, Vec<Accepted>), Problem> {
-    let keyed = Keyed::mark(headers, caller, &mut jobs)?;
+    let keyed = Keyed::give_ids(headers, caller, &mut jobs)?;
     let scope = caller.batches();
     let trace = headers.get(TraceContext::NAME).and_then(|value| TraceContext::parse(value.to_str().ok()?));
     for job in &mut jobs {
@@ -115,6 +115,9 @@ pub(crate) async fn store(
         }
         caller.check(&job.queue, &job.kind)?;
         scope.as_ref().map_or(Ok(()), |scope| scope.add_to(job)).map_err(Problem::wrong)?;
+        if let Some(keyed) = &keyed {
+            keyed.mark(job);
+        }
         if is_awaited {
             make_awaited(job)?;
         }

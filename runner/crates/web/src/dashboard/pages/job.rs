@@ -244,9 +244,9 @@ fn facts(view: &JobView, now_ms: u64) -> Markup {
                 dt { "Due" } dd { (full_time(view.due_ms)) " " span.dim { (from_now(view.due_ms, now_ms)) } }
                 dt { "Enqueued" } dd { (full_time(job.enqueued_ms)) }
                 @if !job.source.is_empty() { dt { "Enqueued by" } dd { code { (job.source) } } }
-                @if !job.meta.is_empty() {
+                @if job.shown_meta().next().is_some() {
                     dt { "Metadata" }
-                    dd { ul { @for (key, value) in &job.meta { li { (key) ": " a href=(related::meta_link(job, key, value)) { (value) } } } } }
+                    dd { ul { @for (key, value) in job.shown_meta() { li { (key) ": " a href=(related::meta_link(job, key, value)) { (value) } } } } }
                 }
                 @if let Some(trace) = &job.traceparent { dt { "Trace" } dd { code { (trace) } } }
                 @for event in others {

@@ -1,0 +1,160 @@
+//! The facts that Hourhand stores with a job for its own use, each under a key of the job's metadata.
+//!
+//! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions keep it too. Handlers, the
+//! commands and the API don't show these keys, and reject them in a new job. Version 0.3 writes none of them, so each
+//! reader also knows where that version has the fact.
+
+use super::reserved::value;
+use super::{Job, META_BYTES_MAX, NewJob, SOURCE_BYTES_MAX, State};
+use crate::outcome::{HistoryEvent, capped};
+
+/// Set if a command waits for the job's end.
+const META_AWAITED: &str = "hourhand.awaited";
+/// The hashes of the request with an `Idempotency-Key` that enqueued the job.
+const META_REQUEST: &str = "hourhand.request";
+/// The job's last completion before its last requeue, in microseconds since 1970; 0 if it had none. The stores write it at
+/// each requeue, even beyond [`META_BYTES_MAX`]. Keep in sync with lua/includes/requeue.lua.
+pub const META_COMPLETED: &str = "hourhand.completed_us";
+
+/// The marks in `source` of `enqueue --wait` and of the doctor's smoke job.
+const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
+/// The start of a request's mark in `source`.
+const REQUEST_MARK: &str = " key:";
+
+/// Whether a key of the metadata is one of these facts.
+pub fn is_hidden(key: &str) -> bool {
+    [META_AWAITED, META_REQUEST, META_COMPLETED].contains(&key)
+}
+
+/// Marks `source` as that of a job for which a command waits. The job's record is kept briefly after its end, regardless of retention.
+pub fn awaited(source: &str) -> String {
+    capped(source.to_owned(), SOURCE_BYTES_MAX - AWAITED_MARKS[0].len()) + AWAITED_MARKS[0]
+}
+
+/// Stores that a command waits for the end of a new job.
+pub fn set_awaited(job: &mut NewJob) {
+    add(job, META_AWAITED, "1");
+}
+
+/// Stores the request that enqueues a new job, and marks the job's `source`. `hashes` has no space.
+pub fn set_request(job: &mut NewJob, hashes: &str) {
+    job.source.extend([REQUEST_MARK, hashes]);
+    add(job, META_REQUEST, hashes);
+}
+
+/// Adds a pair if the producer's metadata leaves room. Otherwise the job has only the mark in its `source`.
+fn add(job: &mut NewJob, key: &str, value: &str) {
+    let used: usize = job.meta.iter().map(|(key, value)| key.len() + value.len()).sum();
+    if used + key.len() + value.len() <= META_BYTES_MAX {
+        job.meta.push((key.to_owned(), value.to_owned()));
+    }
+}
+
+impl Job {
+    /// Its metadata for handlers and people.
+    pub fn shown_meta(&self) -> impl Iterator<Item = &(String, String)> {
+        self.meta.iter().filter(|(key, _)| !is_hidden(key))
+    }
+
+    /// Whether a command waits for its end.
+    pub fn is_awaited(&self) -> bool {
+        value(&self.meta, META_AWAITED).is_some()
+            || AWAITED_MARKS.iter().any(|end| self.source.ends_with(end))
+    }
+
+    /// The hashes that [`set_request`] got, if a request with an `Idempotency-Key` enqueued the job.
+    pub fn request(&self) -> Option<&str> {
+        value(&self.meta, META_REQUEST).or_else(|| self.source.rsplit_once(REQUEST_MARK)?.1.split(' ').next())
+    }
+
+    /// When a claimed job last completed before its claim at `taken_ms`, in microseconds since 1970; 0 if it never has.
+    ///
+    /// `history` counts only after a requeue by version 0.3. A completion after the claim is that of an attempt that has
+    /// overtaken this one.
+    pub fn completed_us(&self, history: &[HistoryEvent], taken_ms: u64) -> u64 {
+        let stored = value(&self.meta, META_COMPLETED).and_then(|us| us.parse().ok());
+        let completions = history.iter().filter(|event| event.event == State::Completed.as_str());
+        let earlier = completions.map(|event| event.at_us).filter(|at_us| at_us / 1_000 < taken_ms);
+        earlier.chain(stored).max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::{JobId, Name};
+
+    fn new_job() -> NewJob {
+        NewJob::new(Name::new("k").unwrap())
+    }
+
+    fn stored(NewJob { kind, queue, priority, meta, source, payload, .. }: NewJob) -> Job {
+        let (id, max_attempts, timeout_ms, traceparent) = (JobId::new("1").unwrap(), None, None, None);
+        Job {
+            id,
+            kind,
+            queue,
+            priority,
+            enqueued_ms: 1,
+            max_attempts,
+            timeout_ms,
+            meta,
+            traceparent,
+            source,
+            payload,
+        }
+    }
+
+    fn facts(job: &Job) -> (bool, Option<&str>) {
+        (job.is_awaited(), job.request())
+    }
+
+    #[test]
+    fn the_facts_need_no_source_and_are_not_shown() {
+        let own = ("a".to_owned(), "b".to_owned());
+        let mut job = NewJob { meta: vec![own.clone()], ..new_job() };
+        assert_eq!(facts(&stored(job.clone())), (false, None));
+        set_request(&mut job, "1f.2e");
+        set_awaited(&mut job);
+        let job = stored(NewJob { source: String::new(), ..job });
+        assert_eq!(facts(&job), (true, Some("1f.2e")));
+        assert_eq!(Vec::from_iter(job.shown_meta()), [&own]);
+    }
+
+    #[test]
+    fn a_job_of_version_0_3_has_its_facts_in_its_source() {
+        for (source, expected) in [
+            ("http:shop key:1f.2e --wait", (true, Some("1f.2e"))),
+            ("http:shop key:1f.2e spool:abc", (false, Some("1f.2e"))),
+            ("cli:ada@web-1 doctor --smoke", (true, None)),
+        ] {
+            assert_eq!(facts(&stored(NewJob { source: source.to_owned(), ..new_job() })), expected);
+        }
+    }
+
+    #[test]
+    fn a_job_with_full_metadata_stays_valid() {
+        let mut job = NewJob { meta: vec![("a".to_owned(), "b".repeat(META_BYTES_MAX - 1))], ..new_job() };
+        set_request(&mut job, "1f.2e");
+        job.source = awaited(&job.source);
+        set_awaited(&mut job);
+        assert_eq!(job.validate(), Ok(()));
+        assert_eq!(facts(&stored(job)), (true, Some("1f.2e")));
+    }
+
+    #[test]
+    fn a_completion_in_the_history_counts_if_it_is_later_than_the_stored_one_and_before_the_claim() {
+        let job = stored(NewJob { meta: vec![(META_COMPLETED.to_owned(), "5000".to_owned())], ..new_job() });
+        let history = [2_000, 7_000, 9_000].map(|at_us| HistoryEvent {
+            at_us,
+            event: "completed".to_owned(),
+            attempt: 1,
+            runner: None,
+            handler: None,
+            reason: None,
+            message: None,
+        });
+        assert_eq!([6, 9].map(|taken_ms| job.completed_us(&history, taken_ms)), [5_000, 7_000]);
+        assert_eq!([2, 6].map(|taken_ms| stored(new_job()).completed_us(&history, taken_ms)), [0, 2_000]);
+    }
+}
