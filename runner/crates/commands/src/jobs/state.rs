@@ -9,7 +9,7 @@ use clap::Subcommand;
 use hourhand_core::effects::{BucketSeen, RESERVED_PREFIX, StateEntry, StateValue, is_reserved};
 use hourhand_core::names::Name;
 use hourhand_store::records::own::Bucket;
-use hourhand_store::{HandlerState, Page, StoreError};
+use hourhand_store::{HandlerState, Page};
 use serde::Serialize;
 use serde_json::json;
 
@@ -140,21 +140,6 @@ fn missing(bucket: &Name, key: &str) -> CliError {
     CliError::not_found(format!("there is no {}", entry_named(bucket, key)))
 }
 
-/// Reads all pages.
-async fn all<T>(
-    mut page: impl AsyncFnMut(Option<String>) -> Result<Page<T>, StoreError>,
-) -> Result<Vec<T>, StoreError> {
-    let (mut items, mut cursor) = (Vec::new(), None);
-    loop {
-        let next = page(cursor).await?;
-        items.extend(next.items);
-        if next.cursor.is_none() {
-            return Ok(items);
-        }
-        cursor = next.cursor;
-    }
-}
-
 async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result<(), CliError> {
     #[derive(Serialize)]
     struct BucketOut {
@@ -162,7 +147,7 @@ async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result
         entries: u64,
         bytes: u64,
     }
-    let mut buckets = all(async |cursor| store.buckets(cursor).await).await?;
+    let mut buckets = Page::all(|cursor| store.buckets(cursor)).await?;
     buckets.retain(|seen| !is_reserved(&seen.bucket));
     if context.out.json() {
         let out = |BucketSeen { bucket, entries, bytes }| BucketOut { bucket, entries, bytes };
@@ -183,7 +168,7 @@ async fn list_entries(
     bucket: &Name,
 ) -> Result<(), CliError> {
     // Two pages may have the same entry.
-    let entries = all(async |cursor| store.state_page(bucket, cursor).await).await?;
+    let entries = Page::all(|cursor| store.state_page(bucket, cursor)).await?;
     let entries: BTreeMap<String, StateValue> =
         entries.into_iter().map(|StateEntry { key, found }| (key, found)).collect();
     if entries.is_empty() {
