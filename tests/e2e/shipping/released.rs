@@ -2,15 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use self::fixtures::{FIRST, SECOND, SOON};
+use self::fixtures::{FIRST, SECOND, SOON, THIRD};
+use crate::commands::cli::text;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::RedisServer;
 
 mod first;
 pub(super) mod fixtures;
+#[macro_use]
 #[path = "../../released/6014989/library/mod.rs"]
 mod library;
+#[path = "../../released/4b33cb5b/library.rs"]
+mod library_of_third;
 mod second;
+mod third;
 
 /// Enqueues one job of the kind `echo` with a copy of `enqueue.lua`, as docs/reference/protocol.md describes it. `key` needs protocol 2.
 fn enqueue_by_script(store: &RedisServer, script: &str, id: &str, key: Option<&str>) {
@@ -39,12 +44,19 @@ fn enqueue_by_script(store: &RedisServer, script: &str, id: &str, key: Option<&s
 fn programs_with_the_released_scripts_enqueue() {
     let store = RedisServer::start();
     let here = FIRST.deployment(&store.url());
-    let jobs = [(FIRST, "a", None), (SECOND, "b", None), (SECOND, "c", Some("k")), (SECOND, "d", Some("k"))];
+    let jobs = [
+        (FIRST, "a", None),
+        (SECOND, "b", None),
+        (SECOND, "c", Some("k")),
+        (SECOND, "d", Some("k")),
+        (THIRD, "e", None),
+        (THIRD, "f", Some("k")),
+    ];
     for (release, id, key) in jobs {
         enqueue_by_script(&store, &release.text("enqueue.lua"), id, key);
     }
     let states = jobs.map(|(_, id, _)| here.job(id)["state"].clone());
-    assert_eq!(states, ["ready", "ready", "ready", "blocked"]);
+    assert_eq!(states, ["ready", "ready", "ready", "blocked", "ready", "blocked"]);
     let _runner = here.runner(&[]);
     for (_, id, _) in jobs {
         assert_eq!(here.job_in(id, "completed", SOON)["result"], r#"{"from":"outside"}"#);
@@ -54,7 +66,7 @@ fn programs_with_the_released_scripts_enqueue() {
 #[test]
 fn every_command_has_the_flags_that_it_had() {
     let here = Hourhand::new("", &[]);
-    let lines = [FIRST, SECOND].map(|release| release.text("flags.txt")).concat();
+    let lines = [FIRST, SECOND, THIRD].map(|release| release.text("flags.txt")).concat();
     let mut commands: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for line in lines.lines() {
         let (command, flag) = line.rsplit_once(' ').expect("a command and a flag");
@@ -66,6 +78,20 @@ fn every_command_has_the_flags_that_it_had() {
         let known: Vec<&str> = help.split(|c: char| !(c.is_ascii_alphanumeric() || c == '-')).collect();
         for flag in flags {
             assert!(known.contains(&flag), "{command} does not know {flag}");
+        }
+    }
+}
+
+#[test]
+fn every_variable_is_still_read() {
+    let here = Hourhand::new("", &[]);
+    // The error of one line would hide those of the next.
+    for line in [SECOND, THIRD].map(|release| release.text("variables.txt")).concat().lines() {
+        let wrong = line.split(' ').map(|name| (name, "=\u{1}="));
+        let output = here.command(&["run", "--until-idle"]).envs(wrong).output().expect("run the binary");
+        let error = text(&output.stderr);
+        for name in line.split(' ') {
+            assert!(error.contains(&format!("{name}:")), "a wrong {name} is accepted: {error}");
         }
     }
 }

@@ -10,15 +10,22 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::commands::cli::text;
+use crate::harness::api::Api;
 use crate::harness::backing::{Backing, SqliteFile, StoreKind};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::waiting::poll;
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
 
 /// The variables that the recorded settings and manifests read.
-pub(super) const VARIABLES: [(&str, &str); 3] =
-    [("SIGNING_KEY", "a signing key"), ("API_KEY", "a key of an API"), ("TZ", "UTC")];
+pub(super) const VARIABLES: [(&str, &str); 5] = [
+    ("SIGNING_KEY", "a signing key"),
+    ("API_KEY", "a key of an API"),
+    ("OLD_SECRET", "whsec_dGhlIG9sZCBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM="),
+    ("NEW_SECRET", "whsec_dGhlIG5ldyBtYWRlLXVwIGtleSBvZiB0aGUgdGVzdHM="),
+    ("TZ", "UTC"),
+];
 
 /// In a recorded answer, this stands for text for people, or for a value that changes by itself. Only its key must stay.
 const ANY: &str = "(any)";
@@ -29,6 +36,9 @@ pub(crate) struct Release(&'static str);
 
 pub(crate) const FIRST: Release = Release("2dd5fd4");
 pub(crate) const SECOND: Release = Release("6014989");
+pub(super) const THIRD: Release = Release("4b33cb5b");
+/// Its stores for runners with `handlers_from = "store"`.
+pub(super) const THIRD_RELEASES: Release = Release("4b33cb5b/releases");
 
 /// A copy of a store that a release has written.
 pub(super) struct Stored {
@@ -54,8 +64,12 @@ impl Release {
         fs::read_to_string(self.path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
+    pub(super) fn json(self, name: &str) -> Value {
+        serde_json::from_str(&self.text(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
+    }
+
     /// The lines of a file of answers.
-    pub(super) fn answers(self, name: &str) -> Vec<Value> {
+    fn answers(self, name: &str) -> Vec<Value> {
         let lines = self.text(&format!("{name}.answers"));
         lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
     }
@@ -112,6 +126,62 @@ impl Release {
             assert_answer(ask, &recorded, &stdout);
         }
     }
+
+    /// The same API with the stored token of this name, or without a token.
+    pub(super) fn with_token(self, api: &Api, on: StoreKind, name: Option<&str>) -> Api {
+        let tokens = self.json("tokens.json");
+        let token = name.map(|name| tokens[name_of(on)][name].as_str().expect("a token").to_owned());
+        Api { token, ..api.clone() }
+    }
+
+    /// Sends the requests of api.answers. Fails unless each has the status and the answer that it had.
+    pub(super) fn assert_requests(self, api: &Api, on: StoreKind) {
+        for recorded in self.answers("api") {
+            let [method, path] = ["method", "path"].map(|key| recorded[key].as_str().expect("a text"));
+            let body = Some(&recorded["body"]).filter(|body| !body.is_null()).map(Value::to_string);
+            let headers = [("Content-Type", "application/json")];
+            let api = self.with_token(api, on, recorded["token"].as_str());
+            let answer = api.send(method, path, &headers, body.as_deref());
+            let ask = format!("{method} {path} with the token {}", recorded["token"]);
+            assert_eq!(recorded["code"], answer.status, "{ask}: {}", answer.text);
+            assert_answer(&ask, &recorded, &answer.text);
+        }
+    }
+
+    /// Waits until `/metrics` has each line of metrics.txt.
+    pub(super) fn assert_metrics(self, api: &Api) {
+        let before = self.text("metrics.txt");
+        let mut missing = Vec::new();
+        poll(SOON, || {
+            let now = metrics_of(&api.get("/metrics").text);
+            missing = before.lines().filter(|line| !now.contains(*line)).collect();
+            missing.is_empty().then_some(())
+        });
+        assert!(missing.is_empty(), "these metrics are gone: {missing:#?}");
+    }
+}
+
+/// The lines of metrics.txt for a page of metrics: each metric with its type, and with each label. Fixed words of labels count too.
+fn metrics_of(page: &str) -> BTreeSet<String> {
+    let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
+    let mut found: BTreeSet<String> = types.map(str::to_owned).collect();
+    for line in page.lines() {
+        let Some((name, labels)) = line.split_once('}').and_then(|(head, _)| head.split_once('{')) else {
+            continue;
+        };
+        for (label, value) in labels.split(',').filter_map(|pair| pair.split_once('=')) {
+            found.extend([format!("{name} {label}"), format!("{name} {label}={}", value.trim_matches('"'))]);
+        }
+    }
+    found
+}
+
+/// Fails unless each of these jobs completes before the next one starts.
+pub(super) fn assert_in_order(here: &Hourhand, ids: &[&str]) {
+    let jobs: Vec<Value> = ids.iter().map(|id| here.job_in(id, "completed", SOON)).collect();
+    for pair in jobs.windows(2) {
+        assert!(pair[0]["finished_at"].as_str() <= pair[1]["started_at"].as_str(), "{pair:#?}");
+    }
 }
 
 /// Runs a command with [`VARIABLES`].
@@ -149,7 +219,7 @@ fn keys_of(at: &str, value: &Value) -> BTreeSet<String> {
 
 /// Fails unless everything that was answered is there, and is what it was. There may be more, and queues in another order: those that need
 /// attention come first.
-fn assert_holds(at: &str, before: &Value, now: &Value) {
+pub(super) fn assert_holds(at: &str, before: &Value, now: &Value) {
     match (before, now) {
         (Value::String(before), _) if before == ANY => {}
         (Value::Object(before), Value::Object(now)) => {

@@ -5,14 +5,13 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::fixtures::{SECOND, SOON, VARIABLES, assert_answer, name_of};
-use crate::commands::cli::text;
-use crate::harness::api::{Api, api_of};
+use super::fixtures::{SECOND, SOON, VARIABLES, assert_in_order, name_of};
+use crate::harness::api::api_of;
 use crate::harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::{eventually, poll};
+use crate::harness::waiting::eventually;
 use crate::stores::tls::certificates;
 
 on_both_stores! {
@@ -30,14 +29,6 @@ fn deployment(store: &str) -> Hourhand {
     fs::write(here.handlers().join("echo.next.wasm"), [&stable[..], b"\0\x05\x04next"].concat())
         .expect("a file");
     here
-}
-
-/// Fails unless each of these jobs completes before the next one starts.
-fn assert_in_order(here: &Hourhand, ids: &[&str]) {
-    let jobs: Vec<Value> = ids.iter().map(|id| here.job_in(id, "completed", SOON)).collect();
-    for pair in jobs.windows(2) {
-        assert!(pair[0]["finished_at"].as_str() <= pair[1]["started_at"].as_str(), "{pair:#?}");
-    }
 }
 
 /// Waits until a runner has both versions of `echo`.
@@ -96,21 +87,6 @@ fn a_stored_journal_replays_the_same(on: StoreKind) {
     SECOND.assert_answers(&here, "replay");
 }
 
-/// The lines of metrics.txt for a page of metrics: each metric with its type, and with each label. Fixed words of labels count too.
-fn metrics_of(page: &str) -> BTreeSet<String> {
-    let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
-    let mut found: BTreeSet<String> = types.map(str::to_owned).collect();
-    for line in page.lines() {
-        let Some((name, labels)) = line.split_once('}').and_then(|(head, _)| head.split_once('{')) else {
-            continue;
-        };
-        for (label, value) in labels.split(',').filter_map(|pair| pair.split_once('=')) {
-            found.extend([format!("{name} {label}"), format!("{name} {label}={}", value.trim_matches('"'))]);
-        }
-    }
-    found
-}
-
 fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
     let stored = SECOND.store(on);
     let here = deployment(&stored.store.url());
@@ -120,13 +96,7 @@ fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
     here.install("fetch", "fetch");
     here.install("promised", "promised");
     let runner = here.runner_with(&["--http", "127.0.0.1:0"], &VARIABLES);
-    let tokens: Value = serde_json::from_str(&SECOND.text("tokens.json")).expect("JSON");
-    let address = api_of(&runner, &here).address;
-    let api = |name: Option<&str>| {
-        let token = name.map(|name| tokens[name_of(on)][name].as_str().expect("a token").to_owned());
-        Api { address: address.clone(), token }
-    };
-    let admin = api(Some("admin"));
+    let admin = SECOND.with_token(&api_of(&runner, &here), on, Some("admin"));
 
     wait_for_the_candidate(&here);
     eventually("all modules are loaded, and a job of a schedule has ended", SOON, || {
@@ -134,24 +104,8 @@ fn stored_tokens_get_the_answers_and_the_metrics_that_they_got(on: StoreKind) {
         let last = admin.get("/v1/schedules/steady").json()["last"].clone();
         (kinds.as_array()?.len() == 5 && last.is_object() && admin.get("/readyz").status == 200).then_some(())
     });
-    for recorded in SECOND.answers("api") {
-        let [method, path] = ["method", "path"].map(|key| recorded[key].as_str().expect("a text"));
-        let body = Some(&recorded["body"]).filter(|body| !body.is_null()).map(Value::to_string);
-        let headers = [("Content-Type", "application/json")];
-        let answer = api(recorded["token"].as_str()).send(method, path, &headers, body.as_deref());
-        let ask = format!("{method} {path} with the token {}", recorded["token"]);
-        assert_eq!(recorded["code"], answer.status, "{ask}: {}", answer.text);
-        assert_answer(&ask, &recorded, &answer.text);
-    }
-
-    let before = SECOND.text("metrics.txt");
-    let mut missing = Vec::new();
-    poll(SOON, || {
-        let now = metrics_of(&admin.get("/metrics").text);
-        missing = before.lines().filter(|line| !now.contains(*line)).collect();
-        missing.is_empty().then_some(())
-    });
-    assert!(missing.is_empty(), "these metrics are gone: {missing:#?}");
+    SECOND.assert_requests(&admin, on);
+    SECOND.assert_metrics(&admin);
 }
 
 #[test]
@@ -197,18 +151,4 @@ fn settings_manifests_schedules_and_cases_with_every_key_mean_the_same() {
     });
     runner.stop();
     SECOND.assert_answers(&here, "files");
-}
-
-#[test]
-fn every_variable_is_still_read() {
-    let here = Hourhand::new("", &[]);
-    // The error of one line would hide those of the next.
-    for line in SECOND.text("variables.txt").lines() {
-        let wrong = line.split(' ').map(|name| (name, "=\u{1}="));
-        let output = here.command(&["run", "--until-idle"]).envs(wrong).output().expect("run the binary");
-        let error = text(&output.stderr);
-        for name in line.split(' ') {
-            assert!(error.contains(&format!("{name}:")), "a wrong {name} is accepted: {error}");
-        }
-    }
 }
