@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A version that may be chosen.
@@ -57,8 +58,9 @@ impl<'a> Candidates<'a> {
 }
 
 /// Where the version that serves comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum Source {
     /// A pin names it.
     Pin,

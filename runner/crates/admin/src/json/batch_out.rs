@@ -1,27 +1,44 @@
 //! The JSON of batches in answers.
 
-use hourhand_store::BatchSeen;
+use hourhand_store::{BatchSeen, BatchState};
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::Serialize;
 
-/// A batch.
-#[derive(Debug, Serialize)]
+use super::schema;
+
+/// The counts of a batch. Its last jobs are those that wait for its end.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Batch")]
 pub struct BatchOut<'a> {
+    #[schemars(with = "schema::BatchName")]
     name: &'a str,
+    /// A batch has `ended` once a last job has started. It is `given_up` if its only waiting last job was cancelled or deleted.
+    #[schemars(extend("enum" = BatchState::ALL.map(BatchState::as_str)))]
     state: &'static str,
+    /// All jobs of the batch.
     pub jobs: u64,
     /// Jobs that wait or run.
     open: u64,
+    /// Jobs that have ended in this state.
     completed: u64,
+    /// Jobs that have ended in this state.
     dead: u64,
+    /// Jobs that have ended in this state.
     cancelled: u64,
+    /// The first 20 jobs that wait for the end of the batch.
     last_jobs: Vec<LastJobOut<'a>>,
+    /// `null` for a batch that an earlier version of Hourhand wrote.
+    #[schemars(with = "Option<schema::Time>")]
     pub changed_at: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct LastJobOut<'a> {
+    #[schemars(with = "schema::JobId")]
     id: &'a str,
+    #[schemars(with = "schema::Name")]
     queue: &'a str,
 }
 
@@ -46,9 +63,12 @@ impl<'a> From<&'a BatchSeen> for BatchOut<'a> {
 }
 
 /// The answer to deleting a batch.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "BatchDeleted")]
 pub struct DeletedOut<'a> {
+    #[schemars(with = "schema::BatchName")]
     name: &'a str,
+    #[schemars(extend("enum" = ["deleted"]))]
     result: &'static str,
 }
 

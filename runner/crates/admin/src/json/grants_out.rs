@@ -8,41 +8,46 @@ use hourhand_sandbox::grants::{
     CertificateGrant, DirGrant, EnqueueGrant, Grants, HttpGrant, SecretGrant, StateGrant,
 };
 use hourhand_store::{self as queue, FleetLimits};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// The limits of a handler.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct LimitsOut {
     pub timeout_ms: u64,
     pub memory_bytes: u64,
     output_bytes: usize,
     log_bytes: usize,
-    /// Most jobs of the kind that one runner runs at once; `null` without a limit.
+    /// Jobs of the kind that one runner runs at once; `null` without a limit of its own.
     concurrency: Option<u32>,
     weight: u32,
-    /// Limits over all runners; `null` without any.
+    /// Limits across all runners; `null` without any.
     pub fleet: Option<FleetOut>,
 }
 
 /// The limits of a kind over all runners.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct FleetOut {
     #[serde(flatten)]
     kind: RunsOut,
+    #[schemars(extend("enum" = ["continue", "hold"]))]
     on_dead: &'static str,
-    /// Those of each key.
+    /// The limits of each limit key.
     key: KeyOut,
 }
 
 /// How many jobs run at once, and how fast they start.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct RunsOut {
     concurrency: Option<u32>,
     starts_per_second: Option<f64>,
     burst: Option<u32>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct KeyOut {
     /// Where the payload has the key, as a JSON pointer.
     from: Option<String>,
@@ -118,12 +123,14 @@ impl RunsOut {
 }
 
 /// The grants of a handler.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct GrantsOut<'a> {
     http: Option<&'a HttpGrant>,
     /// Names of environment variables.
     env: Vec<&'a str>,
     secrets: Vec<SecretOut<'a>>,
+    /// Client certificates.
     certificates: Vec<CertificateOut<'a>>,
     state: Option<&'a StateGrant>,
     enqueue: Option<&'a EnqueueGrant>,
@@ -131,32 +138,39 @@ pub struct GrantsOut<'a> {
     dirs: Vec<DirOut<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct SqlOut<'a> {
     database: &'a str,
+    #[schemars(extend("enum" = hourhand_sql::Access::ALL))]
     access: &'static str,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct SecretOut<'a> {
     name: &'a str,
     readable: bool,
     injected: Vec<InjectionOut<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct InjectionOut<'a> {
     to: String,
     header: &'a str,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct CertificateOut<'a> {
     secret: &'a str,
+    /// The targets that get the certificate.
     to: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct DirOut<'a> {
     host: String,
     guest: &'a str,

@@ -1,39 +1,55 @@
 //! The JSON of a handler in lists.
 
-use hourhand_handlers::HandlerStatus;
 use hourhand_handlers::which_serves::Source;
+use hourhand_handlers::{HandlerStatus, Status};
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::grants_out::{GrantsOut, LimitsOut};
+use super::schema;
 
-/// A handler.
-#[derive(Debug, Serialize)]
+/// One version of the handler of a kind.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Handler")]
 pub struct HandlerOut<'a> {
     kind: &'a str,
     file: String,
+    /// The hash of the module.
     sha256: Option<&'a str>,
+    /// The hash of the manifest.
     manifest_sha256: Option<&'a str>,
-    /// Where the version comes from; `null` if it did not load.
+    /// Where the version comes from. `last` means that it stays in service because the intended version can't serve.
     source: Option<Source>,
+    /// A `candidate` is a new version beside the active one. `draining` is an old version whose jobs still run, and appears
+    /// over HTTP alone.
+    #[schemars(extend("enum" = Status::ALL.map(Status::as_str)))]
     status: &'static str,
+    #[schemars(with = "schema::Time")]
     since: String,
+    /// Why the module doesn't load.
     error: Option<&'a str>,
+    /// The limits that apply.
     limits: LimitsOut,
+    /// What the handler may reach. It never includes the value of a secret.
     grants: GrantsOut<'a>,
-    /// Where its module, its manifest and the operator limits disagree.
+    /// What the module or its manifest asks for and doesn't get.
     notes: &'a [String],
-    /// Time to compile it; `null` if it came from the cache, or did not load.
+    /// The time to compile the module; `null` if it came from the cache, or doesn't load.
     compile_ms: Option<u64>,
-    /// Whether it came from the cache; `null` if it did not load.
+    /// Whether the compiled module came from the cache; `null` if it doesn't load.
     from_cache: Option<bool>,
     pin: Option<PinOut<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct PinOut<'a> {
+    /// The pinned version.
     sha256: &'a str,
+    #[schemars(with = "schema::Time")]
     since: String,
+    /// The version in the directory. With `handlers_from = "store"`, the version that would serve without the pin.
     folder_sha256: Option<&'a str>,
 }
 

@@ -13,38 +13,15 @@ use hourhand_util::units;
 use self::values::{label, meta, parsed, payload, string};
 use super::fields::{fields, shown};
 
+pub mod keys;
 mod values;
-
-/// All keys, in the order of messages.
-pub const KEYS: [&str; 20] = [
-    "kind",
-    "payload",
-    "payload_base64",
-    "delay",
-    "at",
-    "id",
-    "on_conflict",
-    "queue",
-    "priority",
-    "max_attempts",
-    "timeout",
-    "meta",
-    "traceparent",
-    "expires_in",
-    "ordering_key",
-    "limit_key",
-    "id_until",
-    "at_latest",
-    "batch",
-    "after_batch",
-];
 
 /// Parses a job. `now_ms` is the current time since 1970, and `source` says who enqueues.
 ///
 /// # Errors
 /// When the job is wrong. The message names the key.
 pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
-    let fields = fields(text, &KEYS)?;
+    let fields = fields(text, keys::JOB)?;
     let field = |key: &str| fields.iter().find(|(name, _)| *name == key).map(|(_, raw)| raw.get());
     let given = |key: &str| field(key).filter(|raw| *raw != "null");
 
@@ -134,7 +111,7 @@ pub struct Target {
 /// # Errors
 /// When the target is wrong. The message names the key.
 pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
-    let fields = fields(text, &KEYS)?;
+    let fields = fields(text, keys::JOB)?;
     let given = |key: &str| {
         fields.iter().find(|(name, raw)| *name == key && raw.get() != "null").map(|(_, raw)| raw.get())
     };
@@ -156,7 +133,7 @@ pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
 /// # Errors
 /// When the edit is wrong. The message names the key.
 pub fn parse_edit(text: &[u8]) -> Result<(Bytes, bool), String> {
-    let fields = fields(text, &["payload", "payload_base64", "retry"])?;
+    let fields = fields(text, keys::EDIT)?;
     let field = |key: &str| fields.iter().find(|(name, _)| *name == key).map(|(_, raw)| raw.get());
     let retry = match field("retry") {
         None | Some("null" | "false") => false,

@@ -5,90 +5,117 @@ use hourhand_handlers::schedule::{LastRun, Missed, Origin, Overlap, Record, SCHE
 use hourhand_util::document::units_of_ms;
 use hourhand_util::problems::cut_short;
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::fields::cause;
+use super::schema;
 use crate::fleet::differences::runners;
 
 /// How many of its next times an answer about one schedule has.
 const NEXT: usize = 5;
 
-/// A schedule. Unknown values are `null`, never left out.
-#[derive(Debug, Clone, Serialize)]
+/// A schedule.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "ScheduleListed")]
 pub struct ScheduleOut {
+    #[schemars(with = "schema::Name")]
     name: Name,
+    /// The cron expression.
     cron: String,
+    /// The time zone of the expression.
     tz: String,
     /// The expression in words.
     words: String,
+    #[schemars(with = "schema::Name")]
     kind: Name,
+    #[schemars(with = "schema::Name")]
     queue: Name,
-    /// `None` where it is empty, or may not be read.
+    /// The payload as text; `null` if it is empty, or if the token may not read payloads.
     pub payload: Option<String>,
+    /// What happens to times that passed while no runner was live.
+    #[schemars(with = "String", extend("enum" = Missed::ALL))]
     missed: Missed,
+    /// Whether a job runs while the previous one has not ended.
+    #[schemars(with = "String", extend("enum" = Overlap::ALL))]
     overlap: Overlap,
     jitter_ms: u64,
+    /// The latest time at which the schedule fires.
+    #[schemars(with = "Option<schema::Time>")]
     until: Option<String>,
     paused: bool,
+    /// `null` while the schedule is paused, and after its last time.
+    #[schemars(with = "Option<schema::Time>")]
     next_at: Option<String>,
-    /// The same as clocks show it in its zone, with the offset.
+    /// `next_at` in the schedule's time zone.
     next_local: Option<String>,
+    /// The latest time whose job has ended. Triggered jobs don't count.
     last: Option<LastOut>,
-    /// How many times `overlap = "skip"` has left out since the last job started.
+    /// How many times were skipped because of `overlap` since the last job started, up to 100.
     left_out: usize,
-    /// Who has added it, or the file that it is in.
+    /// Who added the schedule, or the file that defines it.
     source: String,
-    /// The runner whose file it is in.
+    /// The runner whose file defines the schedule.
     runner: Option<String>,
 }
 
 /// The last slot whose job has ended.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct LastOut {
+    #[schemars(with = "schema::Time")]
     scheduled_for: String,
+    #[schemars(with = "schema::Time")]
     ended_at: String,
+    #[schemars(extend("enum" = ["completed", "cancelled", "dead"]))]
     state: String,
 }
 
 /// A time at which a schedule fires.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Slot")]
 pub struct SlotOut {
-    /// In UTC.
+    #[schemars(with = "schema::Time")]
     pub at: String,
-    /// As clocks show it in its zone, with the offset.
+    /// `at` in the schedule's time zone.
     pub local: String,
 }
 
-/// One schedule, with its next times.
-#[derive(Debug, Clone, Serialize)]
+/// A schedule with its next times.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "Schedule")]
 pub struct ScheduleDetails {
     #[serde(flatten)]
     schedule: ScheduleOut,
     pub next: Vec<SlotOut>,
+    /// The errors that concern this schedule.
     pub broken: Vec<BrokenSchedule>,
 }
 
 /// A page of schedules.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Schedules")]
 pub struct SchedulesOut {
     pub items: Vec<ScheduleOut>,
+    /// Pass it to get the next page, even if this one is empty; `null` on the last page.
     pub cursor: Option<String>,
+    /// All broken schedules.
     pub broken: Vec<BrokenSchedule>,
 }
 
 /// A table or file that a runner rejects, or a schedule in the store that can't fire.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct BrokenSchedule {
-    /// The name of the schedule, or of the file.
+    /// The name of the schedule, or `schedules.toml` for the whole file.
     pub name: String,
     pub error: String,
-    /// A runner that rejects it; `None` if this program does.
+    /// A runner that rejects the schedule; `null` if the answering program can't use the stored schedule.
     pub runner: Option<String>,
     /// All runners that reject it with this error.
     #[serde(skip)]
     pub runners: Vec<String>,
-    /// Whether the store has an earlier version that fires.
+    /// Whether an earlier version of the schedule still fires.
     pub fires: bool,
 }
 
@@ -240,22 +267,38 @@ pub fn slots(
     std::iter::from_fn(next).take(count).collect()
 }
 
-/// A schedule in a request.
-#[derive(Debug, Deserialize)]
+/// A schedule to add or change. The API also accepts unambiguous values of other types, such as 0 as `jitter`.
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ScheduleIn {
+#[schemars(rename = "NewSchedule")]
+pub struct ScheduleIn {
+    #[schemars(with = "schema::Name")]
     name: String,
+    /// When the schedule fires, such as `0 2 * * *`, `@daily`, `@every 30s`, or a time.
+    #[schemars(required)]
     cron: Option<String>,
+    /// The time zone of `cron`, such as `Europe/Berlin`. The default is UTC.
     tz: Option<String>,
+    /// The kind of its jobs. The default is `name`.
     kind: Option<String>,
+    /// The queue of its jobs. The default is the name of their kind.
     queue: Option<String>,
-    /// `null` is a value, as for jobs.
+    /// The handler gets the text of this JSON, byte for byte.
+    // `null` is a value, as for jobs.
     #[serde(default, deserialize_with = "any_value")]
     payload: Option<Box<RawValue>>,
+    /// In place of `payload`: the payload as text, as answers have it.
     payload_text: Option<String>,
+    /// What to do about times that passed while no runner was live. The default is `once`.
+    #[schemars(extend("enum" = Missed::ALL))]
     missed: Option<String>,
+    /// Whether to run a job while the previous one has not ended. The default is `allow`.
+    #[schemars(extend("enum" = Overlap::ALL))]
     overlap: Option<String>,
+    /// Each job starts up to this much later.
+    #[schemars(with = "Option<schema::Duration>")]
     jitter: Option<String>,
+    /// The latest time at which the schedule fires.
     until: Option<String>,
 }
 

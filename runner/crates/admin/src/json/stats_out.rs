@@ -32,7 +32,7 @@ pub struct StatsOut<'a> {
     pub quarantined: u64,
     /// All known runners.
     pub runners: Vec<RunnerOut<'a>>,
-    /// Where the live ones differ.
+    /// Where the live runners differ.
     pub differences: Vec<Difference>,
 }
 
@@ -44,7 +44,7 @@ pub struct RunnersOut<'a> {
     pub items: Vec<RunnerOut<'a>>,
     /// Always `null`, because the list is complete.
     pub cursor: Option<String>,
-    /// Where the live ones differ.
+    /// Where the live runners differ.
     pub differences: Vec<Difference>,
 }
 

@@ -10,11 +10,13 @@ use hourhand_core::job::{JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{BATCH_MAX, Change, ChangeJobs, Edit, JobIds, JobRef, Operate, StoreError, Verdict};
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::exit::{CliError, ExitCode};
 use super::find::{locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded};
 use super::follow::find_same;
+use crate::json::schema;
 
 mod reschedule;
 
@@ -27,18 +29,27 @@ const STOP_MAX: Duration = Duration::from_secs(2);
 /// The pause between two reads.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The answer for one job.
-#[derive(Debug, Serialize)]
+/// The outcome of changing one job.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Changed")]
 pub struct Answer<'a> {
+    #[schemars(with = "schema::JobId")]
     id: &'a str,
+    #[schemars(with = "Option<String>")]
     queue: Option<Name>,
+    /// `asked` means that the job's runner was asked to stop it, and has not answered. `freed` means that the id of a removed
+    /// job is free again.
+    #[schemars(extend("enum" = ["cancelled", "requeued", "edited", "deleted", "freed", "asked"]))]
     result: &'static str,
-    /// The state of the job now. `null` if there is no such job, or its state is unknown.
+    /// The state after the change. A retried job is `ready` here, even if it is blocked.
+    #[schemars(extend("enum" = schema::STATES))]
     pub state: Option<&'static str>,
-    /// How long the id stays taken after the record was removed.
+    /// Until when the id of a deleted job stays taken.
+    #[schemars(with = "Option<schema::Time>")]
     id_taken_until: Option<String>,
-    /// What the caller may not expect of a change that was made.
+    /// Only if a newer job has taken the id of the retried job.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
     pub warning: Option<String>,
     #[serde(skip)]
     pub code: ExitCode,

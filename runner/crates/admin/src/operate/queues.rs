@@ -2,23 +2,31 @@
 
 use hourhand_core::names::Name;
 use hourhand_store::{CountJobs, Counted, Counts, Operate, QueueCounts, Registered, SessionSeen};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::exit::CliError;
+use crate::json::schema;
 use crate::json::stats_out::{QueueOut, by_attention};
 
-/// A queue in lists of queues: as in `stats`, with more keys.
-#[derive(Debug, Serialize)]
+/// The counts of a queue.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Queue")]
 pub struct QueueDetails<'a> {
     #[serde(flatten)]
     pub counts: QueueOut<'a>,
+    /// Cancelled jobs that are still kept.
     pub cancelled: u64,
+    /// The kinds that the queue has had.
+    #[schemars(with = "Vec<schema::Name>")]
     pub kinds: &'a [Name],
 }
 
 /// The answer to pausing or resuming a queue.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Paused")]
 pub struct PausedOut<'a> {
+    #[schemars(with = "schema::Name")]
     pub queue: &'a str,
     pub paused: bool,
 }

@@ -11,6 +11,7 @@ use hourhand_handlers::release::{
 };
 use hourhand_store::{Counted, Store, StoreError};
 use hourhand_util::document::units_of_bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::advance::{MissingFile, Progress, RunnerProgress, RunnerState, Stage, advance};
@@ -33,40 +34,49 @@ const BY_CHARS_MAX: usize = 200;
 /// Most tries of a write that conflicts with other writers of the record.
 const TRIES: usize = 20;
 
-/// The request of [`begin`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// A random number that the client chooses for one deploy.
+#[derive(JsonSchema)]
+pub struct DeployId(#[schemars(range(min = IDS.start, max = IDS.end - 1))] pub u64);
+
+/// The deploy or rollback to begin.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "NewDeploy")]
 pub struct Begin {
-    /// From [`new_id`]. All steps of one change have the same.
+    /// All steps of one deploy have the same id.
+    #[schemars(with = "DeployId")]
     pub id: u64,
     pub change: Change,
-    /// Deploy although runners with a directory serve kinds of the set on other versions.
+    /// Deploy although runners with a handlers directory serve other versions.
     #[serde(default)]
     pub beside_directories: bool,
-    /// The holder of the last [`Begun::Busy`].
+    /// The value of `busy` in the last answer.
     #[serde(default)]
     pub waited_for: Option<Holder>,
 }
 
-/// The answer of [`begin`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The answer to beginning a deploy. It has one of these two keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "DeployBegun")]
 pub enum Begun {
-    /// The change has the slot, and will change this.
+    /// Only if the deploy has begun: what it changes.
     Taken(Changes),
-    /// Another command has the slot. Ask again with `waited_for`: the answer is a conflict once that command shows that it
-    /// lives, and `Taken` once its lease has ended.
+    /// Only if another deploy is in progress. Begin again with this value as `waited_for`. The answer is 409 once the other
+    /// deploy advances.
     Busy(Holder),
 }
 
-/// The command that has the slot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A deploy or rollback in progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DeployUnderWay")]
 pub struct Holder {
+    #[schemars(with = "DeployId")]
     pub id: u64,
     pub by: String,
     /// Such as `deploy` or `pin of shop`.
     pub what: String,
-    /// The end of its lease by the store's clock, in milliseconds since 1970.
+    /// The end of its lease, in milliseconds since 1970. Unless it advances, another deploy may then replace it.
     pub until_ms: u64,
 }
 

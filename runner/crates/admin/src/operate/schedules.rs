@@ -12,10 +12,12 @@ use hourhand_store::{
     Counted, Enqueued, Lane, ListQuery, Records, ScheduleChange, ScheduleChanged, SessionSeen, Store,
     StoreError, StoredSchedule,
 };
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::slot_jobs::{follow, jobs_of};
 use super::exit::CliError;
+use crate::json::schema;
 
 pub mod listed;
 pub mod slot_jobs;
@@ -33,12 +35,15 @@ pub(crate) type Guard<'a> = &'a (dyn Fn(&Record) -> Result<(), CliError> + Sync)
 /// The guard that allows every change.
 pub const ANY: Guard<'static> = &|_| Ok(());
 
-/// The answer to a change.
-#[derive(Debug, Serialize)]
+/// The outcome of changing a schedule.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ScheduleChanged")]
 pub struct ScheduleAnswer<'a> {
+    #[schemars(with = "schema::Name")]
     pub name: &'a str,
+    #[schemars(extend("enum" = ["added", "changed", "unchanged", "removed", "paused", "resumed"]))]
     pub result: &'static str,
-    /// What may surprise about a schedule that was added.
+    /// Ways in which the schedule may not do what you expect.
     pub warnings: Vec<String>,
 }
 

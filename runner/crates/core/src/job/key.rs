@@ -9,7 +9,7 @@ const NAMES: [&str; 3] = [META_ORDERING_KEY, META_LIMIT_KEY, META_AFTER_BATCH];
 /// Longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 200;
 /// Longest name of a batch, in bytes.
-pub(super) const BATCH_BYTES_MAX: usize = 194;
+pub const BATCH_BYTES_MAX: usize = 194;
 /// Longest kind of a job with a key, in bytes: its lane has a longer name.
 const KIND_BYTES_MAX: usize = NAME_BYTES_MAX - 2;
 

@@ -4,14 +4,16 @@ use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::records::journals::JOURNAL_MS_MAX;
 use hourhand_store::{FindJobs, StoreError};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A job that the candidate did differently.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Example {
-    /// Its queue and id.
+    /// `QUEUE/ID`.
     pub job: String,
-    /// When it was enqueued, in milliseconds since 1970: a later job may have the same id. Version 0.2 doesn't write it.
+    /// When the job was enqueued, in milliseconds since 1970: a later job may have the same id. 0 if version 0.2 wrote it.
     #[serde(default)]
     pub enqueued_ms: u64,
     /// What differed first: what the stable version did, then the candidate.

@@ -1,5 +1,6 @@
 //! How the runs of a shadow compare with those of the stable version.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Example;
@@ -8,19 +9,20 @@ use super::Example;
 const EXAMPLES_MAX: usize = 10;
 
 /// The runs of a shadow.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Shadow {
     /// Jobs that ran again on the candidate.
     pub compared: u64,
-    /// Those of them that the candidate did differently.
+    /// Jobs for which the candidate did something else.
     pub different: u64,
     /// Jobs that were skipped for lack of time, memory or a journal.
     pub left_out: u64,
-    /// Time of all compared runs, in microseconds: of the stable version, and of the candidate.
+    /// The total time of the compared runs: first of the stable version, then of the candidate.
     pub duration_us: [u64; 2],
-    /// Peak memory of the compared runs, in bytes: of the stable version, and of the candidate.
+    /// The peak memory of the compared runs: first of the stable version, then of the candidate.
     pub memory_bytes: [u64; 2],
-    /// The latest differences, oldest first.
+    /// The latest differences, as long as they are kept. The list is always empty over HTTP.
     pub examples: Vec<Example>,
 }
 

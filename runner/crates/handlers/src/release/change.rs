@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_sandbox::Format;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::record::{Candidate, NamedFiles, Place, RELEASES_KEPT, Release, Releases, What};
@@ -11,20 +12,36 @@ use super::signature::Signature;
 use crate::canary::{Canaries, Canary, Versions};
 
 /// What a command asks for.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "what", rename_all = "snake_case", deny_unknown_fields)]
+#[schemars(inline)]
 pub enum Change {
     /// Serve this set. Promotions and candidates end, and pins stay.
-    Deploy { index: String, signature: Option<Signature> },
+    Deploy {
+        /// For `deploy` and `candidate`: the index of the set, as `hourhand deploy` writes it.
+        index: String,
+        /// For `deploy` and `candidate`: the signature of the set, followed by the 32 bytes of its public key, in base64.
+        signature: Option<Signature>,
+    },
     /// Try the modules of this set that differ from those that serve.
     Candidate { index: String, signature: Option<Signature> },
-    /// Serve what the release `to` served, without its candidates. Pins stay. Without `to`: end the candidates if there are
-    /// any, and else go to the last release with other versions.
-    Rollback { to: Option<u64> },
+    /// Serve what an earlier release served, without its candidates. Pins stay.
+    Rollback {
+        /// For `rollback`: the number of a release. By default, a rollback ends the candidates. If there are none, it returns
+        /// to the last release with other versions.
+        to: Option<u64>,
+    },
     /// Pin a module to its last other version.
-    ModuleRollback { module: String },
+    ModuleRollback {
+        /// For `module_rollback`, `pin` and `unpin`: the name of the module.
+        module: String,
+    },
     /// Pin a module to the version that served in the release with this number.
-    Pin { module: String, release: u64 },
+    Pin {
+        module: String,
+        /// For `pin`: the number of a release in which the version served.
+        release: u64,
+    },
     /// End the pin of a module.
     Unpin { module: String },
 }

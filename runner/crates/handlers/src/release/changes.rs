@@ -2,35 +2,37 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::record::{Place, Release};
 use super::set::Sets;
 
-/// What a release changes. The lists have names of modules, unless they say otherwise.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// How a release differs from the previous one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ReleaseChanges")]
 pub struct Changes {
-    /// They begin to serve.
+    /// Modules that begin to serve.
     pub added: Vec<String>,
-    /// Another version serves.
+    /// Modules whose version changes.
     pub changed: Vec<String>,
-    /// They no longer serve.
+    /// Modules that no longer serve.
     pub removed: Vec<String>,
-    /// Their pins keep another version serving than the one that is deployed.
+    /// Modules that stay on a pinned version instead of the deployed one.
     pub pinned: Vec<String>,
-    /// They get a new candidate.
+    /// Modules that get a new candidate.
     pub candidates: Vec<String>,
-    /// They lose their candidate.
+    /// Modules that lose their candidate.
     pub candidates_ended: Vec<String>,
-    /// They go on serving, but no longer have a manifest.
+    /// Modules that still serve, but lose their manifest.
     pub manifests_removed: Vec<String>,
     /// Whether `schedules.toml` differs.
     pub schedules: bool,
-    /// The schedules that it gains.
+    /// Schedules that `schedules.toml` gains.
     pub schedules_added: Vec<String>,
-    /// The schedules that it loses.
+    /// Schedules that `schedules.toml` loses.
     pub schedules_removed: Vec<String>,
-    /// Whether the two are the same in all, so that no new release is made.
+    /// Whether nothing differs, so that no release is made.
     pub unchanged: bool,
 }
 

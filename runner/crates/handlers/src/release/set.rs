@@ -8,6 +8,7 @@ use std::fmt;
 use hourhand_core::names::Name;
 use hourhand_sandbox::Format;
 use hourhand_util::problems::cut_short;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::file_check::refused_unread;
@@ -24,8 +25,9 @@ pub const INDEX_BYTES_MAX: usize = 256 << 10;
 const FORMAT: u32 = 1;
 
 /// The SHA-256 hash of a file: 64 lowercase hex digits. It is safe as a file name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
+#[schemars(extend("pattern" = "^[0-9a-f]{64}$"))]
 pub struct FileHash(String);
 
 impl FileHash {

@@ -1,26 +1,21 @@
-//! The OpenAPI document, made from the routes.
+//! The OpenAPI document, made from the routes and their types.
 
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 
+use self::schemas::{Schemas, of, reference};
 use super::access::tokens::Role;
 use super::call::{Answer, Call};
+use super::problem::ProblemOut;
 use super::routes::{Needs, ROUTES, Route};
 use super::{Problem, idempotency};
 
-/// Descriptions of routes and their statuses, parameters, and schemas of bodies and answers. The description of a key that
-/// answers can lack begins with "Only". After a change, `make reference` writes docs/reference/routes.md.
+pub(super) mod choices;
+pub(super) mod schemas;
+
+/// The descriptions of routes and their statuses, and the parameters. After a change, `make reference` writes
+/// docs/reference/routes.md.
 const PARTS: &str = include_str!("openapi.json");
-/// Answers that are pages of these schemas.
-const LISTS: [(&str, &str); 7] = [
-    ("Batches", "Batch"),
-    ("Canaries", "Canary"),
-    ("Jobs", "Job"),
-    ("Logs", "Log"),
-    ("Queues", "Queue"),
-    ("Schedules", "ScheduleListed"),
-    ("Handlers", "Handler"),
-];
 
 pub(super) async fn show(_: Call) -> Result<Answer, Problem> {
     Answer::json(StatusCode::OK, &document())
@@ -30,36 +25,12 @@ fn document() -> Value {
     let mut parts: Value =
         serde_json::from_str(PARTS).expect("it is part of this program, and a test reads it");
     join_descriptions(&mut parts["routes"]);
-    join_descriptions(&mut parts["schemas"]);
+    let mut schemas = Schemas::new();
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
         path[route.method.as_str().to_lowercase()] =
-            operation(route, &parts["routes"][route.id], &parts["parameters"]);
-    }
-    let schemas = &mut parts["schemas"];
-    // Not `allOf`, which many generators of clients turn into clumsy types.
-    let mut schedule = schemas["ScheduleListed"].clone();
-    schedule["description"] = json!("A schedule with its next times");
-    schedule["properties"]["next"] = json!({"type": "array", "items": reference("Slot")});
-    schedule["required"].as_array_mut().into_iter().for_each(|keys| keys.push(json!("next")));
-    schemas["Schedule"] = schedule;
-    for (list, item) in LISTS {
-        schemas[list] = json!({
-            "type": "object",
-            "required": ["items", "cursor"],
-            "properties": {
-                "items": {"type": "array", "items": reference(item)},
-                "cursor": {"type": ["string", "null"], "description": "Pass it to get the next page, even if this one is empty; `null` on the last page"},
-            },
-        });
-    }
-    for (name, which) in
-        [("Schedule", "The errors that concern this schedule"), ("Schedules", "All broken schedules")]
-    {
-        schemas[name]["properties"]["broken"] =
-            json!({"type": "array", "items": reference("BrokenSchedule"), "description": which});
-        schemas[name]["required"].as_array_mut().into_iter().for_each(|keys| keys.push(json!("broken")));
+            operation(route, &parts["routes"][route.id], &parts["parameters"], &mut schemas);
     }
     json!({
         "openapi": "3.1.0",
@@ -70,7 +41,7 @@ fn document() -> Value {
         },
         "paths": paths,
         "components": {
-            "schemas": schemas,
+            "schemas": schemas.named(),
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     })
@@ -85,7 +56,7 @@ fn join_descriptions(named: &mut Value) {
     }
 }
 
-fn operation(route: &Route, texts: &Value, parameters: &Value) -> Value {
+fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Schemas) -> Value {
     let in_path = route.path.split(['{', '}']).nth(1).map(|name| {
         let schema = match name {
             "id" => "JobId",
@@ -103,27 +74,28 @@ fn operation(route: &Route, texts: &Value, parameters: &Value) -> Value {
     };
     let in_query = route.query.iter().map(|name| named(name, "query"));
     let in_head = (route.needs == Needs::Role(Role::Enqueue)).then(|| named(idempotency::HEADER, "header"));
+    let problem = schemas.answer(of::<ProblemOut>);
     let mut operation = json!({
         "operationId": route.id,
         "summary": route.summary,
         "parameters": in_path.into_iter().chain(in_query).chain(in_head).collect::<Vec<_>>(),
-        "responses": {"default": answer("An error. After a 503, the change may still have been made", "application/problem+json", reference("Problem"))},
+        "responses": {"default": answer("An error. After a 503, the change may still have been made", "application/problem+json", problem)},
     });
     if let Some(description) = texts.get("description") {
         operation["description"] = description.clone();
     }
     for (status, schema) in route.answers {
         let meaning = texts[status.to_string()].as_str().unwrap_or("Success");
-        operation["responses"][status.to_string()] = match *schema {
-            "text" => answer(meaning, "text/plain", json!({"type": "string"})),
-            schema => answer(meaning, "application/json", reference(schema)),
-        };
+        let schema = schemas.answer(*schema);
+        let content_type = if schema["type"] == "string" { "text/plain" } else { "application/json" };
+        operation["responses"][status.to_string()] = answer(meaning, content_type, schema);
     }
     if route.path.ends_with('z') {
-        operation["responses"]["503"] = answer("The check fails", "application/json", reference("Health"));
+        operation["responses"]["503"] =
+            answer("The check fails", "application/json", reference("Health").into());
     }
     if let Some(schema) = route.body {
-        let content = json!({"application/json": {"schema": reference(schema)}});
+        let content = json!({"application/json": {"schema": schemas.request(schema)}});
         operation["requestBody"] = json!({"required": true, "content": content});
     }
     let role = match route.needs {
@@ -147,10 +119,6 @@ fn answer(description: &str, content_type: &str, schema: Value) -> Value {
     json!({"description": description, "content": {content_type: {"schema": schema}}})
 }
 
-fn reference(schema: &str) -> Value {
-    json!({"$ref": format!("#/components/schemas/{schema}")})
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,6 +135,26 @@ mod tests {
         }
         assert!(references > 50);
         assert!(!text.contains("null,\"parameters\"") && !text.contains("[null"), "an unknown parameter");
+    }
+
+    #[test]
+    fn no_description_has_a_link_of_rustdoc() {
+        let text = document().to_string();
+        assert_eq!(text.find("[`").and_then(|start| text[start..].split(']').next()), None);
+    }
+
+    /// Generated clients name their types after the schemas. An object within another one is `#[schemars(inline)]`.
+    #[test]
+    fn the_schemas_keep_their_names() {
+        let document = document();
+        let names = document["components"]["schemas"].as_object().expect("schemas").keys();
+        let expected = "Advance Batch BatchDeleted BatchName Batches BrokenSchedule Bulk Canaries Canary CanaryDecided \
+            CanarySeen Changed DeployBegun DeployGivenUp DeployId DeployProgress DeployUnderWay Difference \
+            Document Duration Edit EnqueueAnswer Enqueued FileHash Handler Handlers Health Job JobId Jobs \
+            Log Logs Name NewDeploy NewJob NewJobs NewSchedule Part PartWritten Paused Priority Problem \
+            Queue Queues Release ReleaseChanges Releases Runner Runners Schedule ScheduleChanged \
+            ScheduleListed Schedules SignInLink Slot State Time Unfinished WaitReason";
+        assert_eq!(Vec::from_iter(names), Vec::from_iter(expected.split(' ')));
     }
 
     #[test]

@@ -4,8 +4,10 @@ use axum::body::Body;
 use hourhand_store::StoreError;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Response, StatusCode};
+use schemars::JsonSchema;
 use serde::Serialize;
 
+use hourhand_admin::json::schema;
 use hourhand_admin::operate::exit::{CliError, ExitCode, Refusal};
 use hourhand_client::EnqueueError;
 
@@ -25,15 +27,24 @@ pub struct Problem {
     state: Option<&'static str>,
 }
 
-#[derive(Serialize)]
-struct ProblemOut<'a> {
+/// An error, with the content type `application/problem+json`.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Problem")]
+pub(super) struct ProblemOut<'a> {
     r#type: &'static str,
     title: &'static str,
     status: u16,
+    /// For people: what was expected, and what to do.
     detail: &'a str,
+    /// Only in some errors: the cause, for programs. `not_found`: the route exists, but the item doesn't. `conflict`: the job's
+    /// state forbids the change. `ambiguous`: several queues have the id. `asked`: the job's runner did not release it.
+    /// `rescheduled`: the job was rescheduled, and has ended since.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String", extend("enum" = ["not_found", "conflict", "ambiguous", "asked", "rescheduled"]))]
     result: Option<&'static str>,
+    /// Only in some errors about a job: its state. With `not_found`, it means that the job has ended and its record is gone.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "schema::State")]
     state: Option<&'static str>,
 }
 

@@ -13,7 +13,22 @@ use http::{Method, StatusCode};
 use super::access::sign_in;
 use super::access::tokens::Role;
 use super::call::{Answer, Call, answer};
+use super::openapi::choices::{Document, EnqueueAnswer, NewJobs, Unfinished};
+use super::openapi::schemas::{SchemaOf, of, page_of};
 use super::{Api, Problem, openapi};
+use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
+use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
+use hourhand_admin::json::handler_out::HandlerOut;
+use hourhand_admin::json::job_in::keys::Edit;
+use hourhand_admin::json::job_out::{EnqueuedOut, JobOut, LogOut};
+use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleIn, SchedulesOut};
+use hourhand_admin::json::stats_out::RunnersOut;
+use hourhand_admin::operate::act;
+use hourhand_admin::operate::canaries::CanaryOut;
+use hourhand_admin::operate::queues::{PausedOut, QueueDetails};
+use hourhand_admin::operate::releases::list::Listing;
+use hourhand_admin::operate::releases::{Begin, Begun, Progress};
+use hourhand_admin::operate::schedules::ScheduleAnswer;
 
 pub(crate) mod batches;
 pub(crate) mod bulk;
@@ -60,9 +75,9 @@ pub(super) struct Route {
     /// Its parameters, by name.
     pub(super) query: &'static [&'static str],
     /// The schema of its body.
-    pub(super) body: Option<&'static str>,
-    /// Good answers: status and schema.
-    pub(super) answers: &'static [(u16, &'static str)],
+    pub(super) body: Option<SchemaOf>,
+    /// Good answers: status and schema. A `String` is plain text.
+    pub(super) answers: &'static [(u16, SchemaOf)],
     pub(super) run: fn(Call) -> Running,
 }
 
@@ -93,70 +108,71 @@ macro_rules! routes {
 
 routes! {
     enqueueJobs: POST "/v1/jobs" Needs::Role(Role::Enqueue), "Enqueue a job, or several: all or none",
-        &["wait"], Some("NewJobs"), &[(200, "EnqueueAnswer"), (201, "Enqueued"), (202, "Unfinished")], enqueue::enqueue;
-    listJobs: GET "/v1/jobs" READ, "List jobs", LIST, None, &[(200, "Jobs")], jobs::list;
-    getJob: GET "/v1/jobs/{id}" READ, "Show a job, with what it waits for", JOB, None, &[(200, "Job")], jobs::show;
-    deleteJob: DELETE "/v1/jobs/{id}" ADMIN, "Delete a job that is not running", JOB, None, &[(200, "Changed")], jobs::delete;
-    getJobLogs: GET "/v1/jobs/{id}/logs" READ, "Get the logs of a job's attempts", JOB, None, &[(200, "Logs")], jobs::logs;
+        &["wait"], Some(of::<NewJobs>), &[(200, of::<EnqueueAnswer>), (201, of::<EnqueuedOut>), (202, of::<Unfinished>)], enqueue::enqueue;
+    listJobs: GET "/v1/jobs" READ, "List jobs", LIST, None, &[(200, page_of::<JobOut>)], jobs::list;
+    getJob: GET "/v1/jobs/{id}" READ, "Show a job, with what it waits for", JOB, None, &[(200, of::<JobOut>)], jobs::show;
+    deleteJob: DELETE "/v1/jobs/{id}" ADMIN, "Delete a job that is not running", JOB, None, &[(200, of::<act::Answer>)], jobs::delete;
+    getJobLogs: GET "/v1/jobs/{id}/logs" READ, "Get the logs of a job's attempts", JOB, None, &[(200, page_of::<LogOut>)], jobs::logs;
     getJobResult: GET "/v1/jobs/{id}/result" Needs::Role(Role::Result), "Wait for the end of a job, and show it with its result or error",
-        &["queue", "job", "wait"], None, &[(200, "Job"), (202, "Job")], result::show;
-    cancelJob: POST "/v1/jobs/{id}/cancel" CANCEL, "Cancel a waiting or running job", JOB, None, &[(200, "Changed")], jobs::cancel;
+        &["queue", "job", "wait"], None, &[(200, of::<JobOut>), (202, of::<JobOut>)], result::show;
+    cancelJob: POST "/v1/jobs/{id}/cancel" CANCEL, "Cancel a waiting or running job", JOB, None, &[(200, of::<act::Answer>)], jobs::cancel;
     retryJob: POST "/v1/jobs/{id}/retry" ADMIN, "Run a finished job again as new, or a scheduled one now",
-        JOB, None, &[(200, "Changed")], jobs::retry;
+        JOB, None, &[(200, of::<act::Answer>)], jobs::retry;
     rescheduleJob: POST "/v1/jobs/{id}/reschedule" CANCEL, "Change the due time of a waiting job",
-        &["queue", "job", "delay", "at"], None, &[(200, "Job")], jobs::reschedule;
+        &["queue", "job", "delay", "at"], None, &[(200, of::<JobOut>)], jobs::reschedule;
     editJob: POST "/v1/jobs/{id}/edit" ADMIN, "Change the payload of a job that is not running: it keeps its id, its key and its place",
-        JOB, Some("Edit"), &[(200, "Changed")], jobs::edit;
+        JOB, Some(of::<Edit>), &[(200, of::<act::Answer>)], jobs::edit;
     changeJobs: POST "/v1/bulk" CANCEL, "Retry, run now, cancel or delete all jobs that match a filter. The roles depend on the action",
-        &["action", "kind", "queue", "state", "retrying", "error", "since", "until", "wait"], None, &[(200, "Bulk"), (202, "Bulk")], bulk::change;
-    listBatches: GET "/v1/batches" READ, "List batches", &["limit", "cursor"], None, &[(200, "Batches")], batches::list;
-    getBatch: GET "/v1/batches/{batch}" READ, "Show a batch", &[], None, &[(200, "Batch")], batches::show;
+        &["action", "kind", "queue", "state", "retrying", "error", "since", "until", "wait"],
+        None, &[(200, of::<bulk::BulkOut>), (202, of::<bulk::BulkOut>)], bulk::change;
+    listBatches: GET "/v1/batches" READ, "List batches", &["limit", "cursor"], None, &[(200, page_of::<BatchOut>)], batches::list;
+    getBatch: GET "/v1/batches/{batch}" READ, "Show a batch", &[], None, &[(200, of::<BatchOut>)], batches::show;
     deleteBatch: DELETE "/v1/batches/{batch}" ADMIN, "Delete the job counts of a batch whose jobs have all ended",
-        &[], None, &[(200, "BatchDeleted")], batches::delete;
-    listDeadLetters: GET "/v1/dead" READ, "List dead letters", DEAD, None, &[(200, "Jobs")], dead::list;
-    listQueues: GET "/v1/queues" READ, "Count the jobs of the queues that are in use", &["limit", "cursor"], None, &[(200, "Queues")], queues::list;
-    getQueue: GET "/v1/queues/{queue}" READ, "Count the jobs of a queue", &[], None, &[(200, "Queue")], queues::show;
+        &[], None, &[(200, of::<DeletedOut>)], batches::delete;
+    listDeadLetters: GET "/v1/dead" READ, "List dead letters", DEAD, None, &[(200, page_of::<JobOut>)], dead::list;
+    listQueues: GET "/v1/queues" READ, "Count the jobs of the queues that are in use", &["limit", "cursor"], None, &[(200, page_of::<QueueDetails>)], queues::list;
+    getQueue: GET "/v1/queues/{queue}" READ, "Count the jobs of a queue", &[], None, &[(200, of::<QueueDetails>)], queues::show;
     pauseQueue: POST "/v1/queues/{queue}/pause" ADMIN, "Pause a queue: runners take no jobs from it",
-        &[], None, &[(200, "Paused")], queues::pause;
-    resumeQueue: POST "/v1/queues/{queue}/resume" ADMIN, "Resume a paused queue", &[], None, &[(200, "Paused")], queues::resume;
-    listSchedules: GET "/v1/schedules" READ, "List schedules", &["limit", "cursor"], None, &[(200, "Schedules")], schedules::list;
+        &[], None, &[(200, of::<PausedOut>)], queues::pause;
+    resumeQueue: POST "/v1/queues/{queue}/resume" ADMIN, "Resume a paused queue", &[], None, &[(200, of::<PausedOut>)], queues::resume;
+    listSchedules: GET "/v1/schedules" READ, "List schedules", &["limit", "cursor"], None, &[(200, of::<SchedulesOut>)], schedules::list;
     setSchedule: POST "/v1/schedules" ADMIN, "Add a schedule, or change the one with this name",
-        &[], Some("NewSchedule"), &[(200, "ScheduleChanged")], schedules::add;
-    getSchedule: GET "/v1/schedules/{name}" READ, "Show a schedule, with its next times", &[], None, &[(200, "Schedule")], schedules::show;
+        &[], Some(of::<ScheduleIn>), &[(200, of::<ScheduleAnswer>)], schedules::add;
+    getSchedule: GET "/v1/schedules/{name}" READ, "Show a schedule, with its next times", &[], None, &[(200, of::<ScheduleDetails>)], schedules::show;
     deleteSchedule: DELETE "/v1/schedules/{name}" ADMIN, "Remove a schedule, with its jobs that have not started",
-        &[], None, &[(200, "ScheduleChanged")], schedules::remove;
+        &[], None, &[(200, of::<ScheduleAnswer>)], schedules::remove;
     pauseSchedule: POST "/v1/schedules/{name}/pause" ADMIN, "Pause a schedule: its times are skipped until you resume it",
-        &[], None, &[(200, "ScheduleChanged")], schedules::pause;
+        &[], None, &[(200, of::<ScheduleAnswer>)], schedules::pause;
     resumeSchedule: POST "/v1/schedules/{name}/resume" ADMIN, "Resume a paused schedule",
-        &[], None, &[(200, "ScheduleChanged")], schedules::resume;
+        &[], None, &[(200, of::<ScheduleAnswer>)], schedules::resume;
     triggerSchedule: POST "/v1/schedules/{name}/trigger" ADMIN, "Enqueue an extra job of a schedule now",
-        &[], None, &[(200, "Enqueued")], schedules::trigger;
-    listHandlers: GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, "Handlers")], runner::handlers;
-    listRunners: GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, "Runners")], runner::runners;
+        &[], None, &[(200, of::<EnqueuedOut>)], schedules::trigger;
+    listHandlers: GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, page_of::<HandlerOut>)], runner::handlers;
+    listRunners: GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, of::<RunnersOut>)], runner::runners;
     listReleases: GET "/v1/releases" Needs::AllQueuesOrDeploy, "List the releases, the current one first",
-        &[], None, &[(200, "Releases")], releases::list;
+        &[], None, &[(200, of::<Listing>)], releases::list;
     beginDeploy: POST "/v1/deploys" DEPLOY, "Begin a deploy or a rollback. Only one can be under way, and you must advance it at least every 10 s",
-        &[], Some("NewDeploy"), &[(200, "DeployBegun")], releases::begin;
+        &[], Some(of::<Begin>), &[(200, of::<Begun>)], releases::begin;
     advanceDeploy: POST "/v1/deploys/{deploy}/advance" DEPLOY, "Advance a deploy by one step, and show its progress",
-        &[], Some("Advance"), &[(200, "DeployProgress")], releases::advance;
+        &[], Some(of::<Advance>), &[(200, of::<Progress>)], releases::advance;
     putDeployPart: POST "/v1/deploys/{deploy}/parts" DEPLOY, "Upload a part of a file that the deploy lacks",
-        &[], Some("Part"), &[(200, "PartWritten")], releases::put;
+        &[], Some(of::<Part>), &[(200, of::<PartWritten>)], releases::put;
     giveUpDeploy: DELETE "/v1/deploys/{deploy}" DEPLOY, "Abandon a deploy, unless its release is already current",
-        &[], None, &[(200, "DeployGivenUp")], releases::give_up;
+        &[], None, &[(200, of::<GivenUp>)], releases::give_up;
     listCanaries: GET "/v1/canaries" Needs::AllQueuesOrDeploy, "List the latest canary of each module",
-        &[], None, &[(200, "Canaries")], canaries::list;
+        &[], None, &[(200, page_of::<CanaryOut>)], canaries::list;
     promoteCanary: POST "/v1/canaries/{kind}/promote" DEPLOY, "Make a candidate the stable version",
-        &[], Some("CanarySeen"), &[(200, "CanaryDecided")], canaries::promote;
+        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)], canaries::promote;
     abortCanary: POST "/v1/canaries/{kind}/abort" Needs::AdminOrDeploy, "Give a candidate no more jobs. Undoing a promotion needs the role deploy",
-        &[], Some("CanarySeen"), &[(200, "CanaryDecided")], canaries::abort;
+        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)], canaries::abort;
     restartCanary: POST "/v1/canaries/{kind}/restart" DEPLOY, "Discard the decisions about a candidate, so its ramp begins again",
-        &[], Some("CanarySeen"), &[(200, "CanaryDecided")], canaries::restart;
+        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)], canaries::restart;
     createSignInLink: POST "/v1/sign-in" READ, "Make a link to the dashboard, which signs one browser in with the rights of this token",
-        &[], None, &[(200, "SignInLink")], sign_in::link;
-    getMetrics: GET "/metrics" Needs::AllQueues, "Get the metrics for Prometheus", &[], None, &[(200, "text")], runner::metrics;
-    getOpenApi: GET "/openapi.json" Needs::ReadOrDeploy, "Get the OpenAPI document of this API", &[], None, &[(200, "Document")], openapi::show;
-    getLiveness: GET "/healthz" Needs::Nothing, "Check that the process responds", &[], None, &[(200, "Health")], health::live;
-    getReadiness: GET "/readyz" Needs::Nothing, "Check that the runner would start a due job now", &[], None, &[(200, "Health")], health::ready;
+        &[], None, &[(200, of::<sign_in::LinkOut>)], sign_in::link;
+    getMetrics: GET "/metrics" Needs::AllQueues, "Get the metrics for Prometheus", &[], None, &[(200, of::<String>)], runner::metrics;
+    getOpenApi: GET "/openapi.json" Needs::ReadOrDeploy, "Get the OpenAPI document of this API", &[], None, &[(200, of::<Document>)], openapi::show;
+    getLiveness: GET "/healthz" Needs::Nothing, "Check that the process responds", &[], None, &[(200, of::<health::HealthOut>)], health::live;
+    getReadiness: GET "/readyz" Needs::Nothing, "Check that the runner would start a due job now", &[], None, &[(200, of::<health::HealthOut>)], health::ready;
 }
 
 type PathParts = Result<Option<Path<Vec<(String, String)>>>, PathRejection>;

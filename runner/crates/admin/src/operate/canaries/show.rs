@@ -5,69 +5,95 @@ use hourhand_handlers::Trial;
 use hourhand_handlers::canary::{Canaries, Canary, Example, Ground, Shadow, State, Versions};
 use hourhand_store::{Counted, KindMinute, Store, StoreError};
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{can_withdraw, known, mark_of};
 use crate::fleet::report::LiveRunner;
+use crate::json::schema;
 use crate::operate::exit::CliError;
 use crate::operate::fleet;
 
-/// The canary of a module.
-#[derive(Debug, Serialize)]
+/// The trial of a candidate beside the stable version.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Canary")]
 pub struct CanaryOut {
+    #[schemars(with = "schema::Name")]
     pub kind: Name,
-    /// The module's name; `null` if Hourhand 0.2 has written the canary.
+    /// `null` for a canary that version 0.2 started.
     module: Option<String>,
+    /// The kinds that both versions have.
+    #[schemars(with = "Vec<schema::Name>")]
     kinds: Vec<Name>,
+    /// The first 12 digits of this module's SHA-256.
     pub candidate: String,
+    /// The first 12 digits of this module's SHA-256.
     stable: String,
-    /// The candidate's own manifest, and that of the stable version if only the manifests differ.
+    /// The short hash of the candidate's own manifest, or `none` if that is empty; `null` if it shares the stable version's
+    /// manifest.
     candidate_manifest: Option<String>,
+    /// The short hash of the stable version's manifest, if both versions have the same module.
     stable_manifest: Option<String>,
     #[serde(skip)]
     pub versions: Versions,
+    #[schemars(with = "String", extend("enum" = State::ALL))]
     pub state: State,
-    /// Names its state and versions, for a decision over HTTP.
+    /// Identifies the state, its start and both versions. Send it with a decision.
     pub mark: String,
+    /// The share of the jobs that the candidate runs.
     pub percent: u8,
-    /// The step of the ramp, from 1, and how many there are.
+    /// The step of the ramp, from 1.
     pub step: usize,
+    /// The number of steps in the ramp.
     pub steps: usize,
+    /// The start of this state or step.
+    #[schemars(with = "schema::Time")]
     since: String,
     #[serde(skip)]
     pub since_ms: u64,
-    /// Runs that count in this step, and those that speak against each version.
+    /// The counts of both versions in this step, the candidate first.
     pub runs: Vec<RunsOut>,
-    /// Live runners that have both versions or serve the promoted one, and all that serve the module.
+    /// Live runners that have both versions, or serve the promoted one.
     pub runners_with_it: usize,
+    /// Live runners that serve the module.
     pub runners: usize,
     /// Whether an abort would undo a promotion.
     #[serde(skip)]
     pub can_withdraw: bool,
     /// How the candidate compares as a shadow; `null` before the first comparison.
     shadow: Option<Shadow>,
+    /// The latest decisions.
     pub events: Vec<EventOut>,
 }
 
-/// How one version compares.
-#[derive(Debug, Serialize)]
+/// The counts of one version.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct RunsOut {
     pub version: String,
     pub is_candidate: bool,
+    /// First attempts that completed or failed.
     pub runs: u64,
     pub failed: u64,
     pub snoozed: u64,
+    /// Attempts that still run, were released, or were lost with their runner.
     pub unfinished: u64,
+    /// Completed attempts that took much longer than is usual on the stable version.
     pub slow: u64,
+    /// Completed attempts that used much more memory than is usual on the stable version.
     pub fat: u64,
 }
 
-/// Something that has happened.
-#[derive(Debug, Serialize)]
+/// A decision about a canary.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct EventOut {
+    #[schemars(with = "schema::Time")]
     pub at: String,
     #[serde(skip)]
     pub at_ms: u64,
+    /// `started`, `shadowed`, `raised`, `waiting`, `aborted`, `promoted` or `ended`. `ended` means that a shadow has ended, or
+    /// that the candidate is gone.
     pub event: &'static str,
     candidate: String,
     candidate_manifest: Option<String>,

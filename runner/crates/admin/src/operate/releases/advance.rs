@@ -2,6 +2,7 @@
 
 use hourhand_handlers::release::{FileHash, Release, What, files};
 use hourhand_store::{Counted, Store};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Record, renew, slot, update, verify};
@@ -9,11 +10,14 @@ use crate::fleet::report::{self, ReleaseReport};
 use crate::json::stats_out::FRESH_MS;
 use crate::operate::exit::CliError;
 
-/// The answer of [`advance`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// How far a deploy has come.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DeployProgress")]
 pub struct Progress {
+    /// At `uploading`, upload the missing files. At `no_runner`, advance with `checked`. At `failed`, end the deploy.
+    /// Otherwise, advance again until `done`.
     pub stage: Stage,
-    /// The number of the release, from the switch on.
+    /// The number of the release, once it has become current.
     pub release: Option<u64>,
     /// The files to upload.
     pub missing: Vec<MissingFile>,
@@ -22,8 +26,9 @@ pub struct Progress {
 }
 
 /// How far a change is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 pub enum Stage {
     /// Files are being removed or checked. Advance again at once.
     Verifying,
@@ -42,7 +47,8 @@ pub enum Stage {
 }
 
 /// A file that the store lacks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct MissingFile {
     /// Its name, for people.
     pub name: String,
@@ -51,7 +57,8 @@ pub struct MissingFile {
 }
 
 /// How far one runner is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct RunnerProgress {
     pub name: String,
     pub state: RunnerState,
@@ -64,8 +71,9 @@ pub struct RunnerProgress {
 }
 
 /// What a runner does with a release.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(inline)]
 pub enum RunnerState {
     Loading,
     Ready,

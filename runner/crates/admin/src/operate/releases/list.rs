@@ -5,20 +5,22 @@ use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{Change, Changes, Module, Release, Sets, What, bytes_of, files};
 use hourhand_store::Store;
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Holder, Record};
+use crate::json::schema;
 use crate::operate::exit::CliError;
 
-/// All releases of a namespace.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// All releases, the current one first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Releases")]
 pub struct Listing {
-    /// The current one first.
     #[serde(rename = "items")]
     pub releases: Vec<ReleaseOut>,
-    /// Always `null`, as this list is complete.
+    /// Always `null`, because the list is complete.
     pub cursor: Option<String>,
-    /// The change that is under way.
+    /// The deploy or rollback in progress.
     pub pending: Option<Holder>,
     /// The number of the release that a rollback goes to.
     pub rollback_to: Option<u64>,
@@ -26,36 +28,42 @@ pub struct Listing {
     pub bytes: u64,
 }
 
-/// One release.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A release of handlers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Release")]
 pub struct ReleaseOut {
     pub number: u64,
+    /// The time of the switch to this release.
+    #[schemars(with = "schema::Time")]
     pub at: String,
+    /// `cli:USER@HOST`, `http:TOKEN`, or `canary` for a promotion.
     pub by: String,
-    /// Such as `deploy` or `pin of shop`.
+    /// How the release was made, such as `deploy` or `pin of shop`.
     pub what: String,
-    /// The first 12 digits of the id of its set.
+    /// The first 12 digits of the hash of its set of files.
     pub set: String,
-    /// Whether one key has signed all its sets. Runners check whose it is.
+    /// Whether one key has signed all its sets. Runners check whose key it is.
     pub signed: bool,
-    /// Whether a rollback has left it.
+    /// Whether a rollback has left or skipped this release.
     pub left: bool,
-    /// From the kept release before it. Empty if all earlier ones were dropped.
+    /// Relative to the previous release in the list. Empty if all earlier releases were dropped.
     pub changes: Changes,
     pub modules: Vec<ModuleOut>,
 }
 
 /// A module of a release.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct ModuleOut {
     pub name: String,
+    #[schemars(with = "Vec<schema::Name>")]
     pub kinds: Vec<Name>,
     /// `MODULE+MANIFEST` in short hashes.
     pub version: String,
     pub pinned: bool,
     /// The version of its candidate.
     pub candidate: Option<String>,
-    /// The state of that candidate's canary, if it has one now.
+    /// The state of that candidate's canary.
     pub canary: Option<String>,
 }
 

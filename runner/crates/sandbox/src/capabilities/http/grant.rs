@@ -3,6 +3,7 @@
 
 use hourhand_util::document::{Item, Keys, units_of_bytes, units_of_ms};
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
 use super::origin::Origin;
@@ -14,18 +15,22 @@ const CONNECTIONS_MAX: u32 = 64;
 const BODY_BYTES_MAX: u64 = 1 << 30;
 const WAIT_MS_MAX: u64 = 3_600_000;
 
-/// Targets and limits of HTTP requests. Its fields are keys of `handler list --json`.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+/// Targets and limits of HTTP requests.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct HttpGrant {
     /// Allowed targets.
     #[serde(serialize_with = "as_texts")]
+    #[schemars(with = "Vec<String>")]
     pub allow: Vec<Origin>,
     /// The entries of `allow` that reach no private network: `https://*`, and targets that the manifest, the operator or
     /// the module allows only through such an entry.
     #[serde(serialize_with = "as_texts")]
+    #[schemars(with = "Vec<String>")]
     pub public_only: Vec<Origin>,
     /// Private networks that may be reached. Only the operator can list them.
     #[serde(serialize_with = "as_texts")]
+    #[schemars(with = "Vec<String>")]
     pub private: Vec<IpNet>,
     /// The maximum number of requests per attempt.
     pub requests_max: u32,

@@ -3,6 +3,7 @@
 use hourhand_core::effects::CHILDREN_MAX;
 use hourhand_core::names::Name;
 use hourhand_util::document::{Item, Keys};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::grants::Narrowing;
@@ -13,8 +14,9 @@ const DEPTH_DEFAULT: u32 = 10;
 /// The longest chain that a manifest or the operator may set.
 const DEPTH_MAX: u32 = 10_000;
 
-/// Jobs that a handler may enqueue. Its fields are keys of `handler list --json`.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+/// Jobs that a handler may enqueue.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct EnqueueGrant {
     /// The allowed kinds: exact names, or `prefix*`.
     pub kinds: Vec<String>,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hourhand_util::units::{instant_ms, rfc3339};
 use http::StatusCode;
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::sleep_until;
 
@@ -12,19 +13,31 @@ use super::result;
 use crate::api::Problem;
 use crate::api::bulks::Order;
 use crate::api::call::{Answer, Call};
+use hourhand_admin::json::schema;
 use hourhand_admin::operate::bulk::{cutoff_ms, superseded_text};
 
 /// How long a request waits for the end, unless it has `wait`.
 const WAIT: Duration = Duration::from_secs(20);
 
-#[derive(Serialize)]
-struct BulkOut {
+/// The progress of a change to many jobs.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Bulk")]
+pub(crate) struct BulkOut {
+    /// `stopped` means that an operator has stopped the change in the dashboard.
+    #[schemars(extend("enum" = ["running", "done", "stopped"]))]
     state: &'static str,
+    /// Jobs that were changed so far.
     done: u64,
+    /// Jobs whose runner was asked to stop them.
     asked: u64,
+    /// Jobs that changed just before their turn.
     skipped: u64,
+    /// Jobs that were enqueued or changed after this time stay as they are.
+    #[schemars(with = "schema::Time")]
     until: String,
+    /// Only if newer jobs have taken the ids of retried jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
     warning: Option<String>,
 }
 

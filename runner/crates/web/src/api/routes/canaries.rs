@@ -3,24 +3,41 @@
 use hourhand_core::names::Name;
 use hourhand_store::Store;
 use http::StatusCode;
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::releases::body;
 use crate::api::Problem;
 use crate::api::access::tokens::{Caller, Role};
 use crate::api::call::{Answer, Call};
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::json::schema;
 use hourhand_admin::operate::canaries::{self, Decision};
 
-#[derive(Deserialize)]
+/// Identifies the canary that a decision is about.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Seen {
+#[schemars(rename = "CanarySeen")]
+pub(crate) struct Seen {
+    /// The canary's `mark` from the list. If the mark has changed since, the answer is 409.
     mark: String,
+}
+
+/// The outcome of a decision about a canary.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "CanaryDecided")]
+pub(crate) struct Decided {
+    #[schemars(with = "schema::Name")]
+    kind: Name,
+    /// Runners that don't follow the decision after 15 s, or that it can't reach.
+    notes: Vec<String>,
 }
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     let items = canaries::all(&*call.store()?.store).await?;
-    Answer::json(StatusCode::OK, &json!({"items": items, "cursor": null}))
+    // `json!` sorts the keys, which is the released order of this answer.
+    Answer::json(StatusCode::OK, &json!(List { items, cursor: None }))
 }
 
 pub(crate) async fn promote(call: Call) -> Result<Answer, Problem> {
@@ -38,7 +55,7 @@ pub(crate) async fn restart(call: Call) -> Result<Answer, Problem> {
 async fn answer(call: Call, decision: Decision) -> Result<Answer, Problem> {
     let (kind, Seen { mark }) = (call.named::<Name>()?, body(&call)?);
     let notes = decide(&*call.store()?.store, call.caller()?, &kind, &decision, &mark).await?;
-    Answer::json(StatusCode::OK, &json!({"kind": kind, "notes": notes}))
+    Answer::json(StatusCode::OK, &Decided { kind, notes })
 }
 
 /// Whether a caller may make a decision about the canary with this mark. Choosing the code that serves is deploying. An

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -12,11 +13,14 @@ use crate::api::call::{Answer, Call};
 /// How long a thread of the runner may take to turn to a new task.
 const TURN_WITHIN: Duration = Duration::from_secs(5);
 
-#[derive(Serialize)]
-struct HealthOut<'a> {
+/// The outcome of a health check.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Health")]
+pub(crate) struct HealthOut<'a> {
     ok: bool,
-    /// Why not, for callers with a token.
+    /// Only for callers with a token: why the check fails.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
     reason: Option<&'a str>,
 }
 

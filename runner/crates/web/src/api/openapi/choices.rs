@@ -1,0 +1,38 @@
+//! The schemas of bodies and answers that have one of several types, or none.
+
+#![expect(dead_code, reason = "only their schemas are used")]
+
+use hourhand_admin::json::job_in::keys::NewJob;
+use hourhand_admin::json::job_out::{EnqueuedOut, JobOut};
+use hourhand_store::BATCH_MAX;
+use schemars::JsonSchema;
+
+/// One job, or several.
+#[derive(JsonSchema)]
+#[schemars(untagged)]
+pub(crate) enum NewJobs {
+    One(Box<NewJob>),
+    Several(#[schemars(length(min = 1, max = BATCH_MAX))] Vec<NewJob>),
+}
+
+/// The outcome of the enqueue. With `wait`, it is the job that has ended. For an array of jobs, it is an object with `items`.
+#[derive(JsonSchema)]
+#[schemars(untagged)]
+pub(crate) enum EnqueueAnswer<'a> {
+    Enqueued(EnqueuedOut<'a>),
+    Job(Box<JobOut<'a>>),
+    Several { items: Vec<EnqueuedOut<'a>>, cursor: () },
+}
+
+/// With `wait`, the job. Without `wait`, or if the store is unavailable, the outcome of the enqueue.
+#[derive(JsonSchema)]
+#[schemars(untagged)]
+pub(crate) enum Unfinished<'a> {
+    Enqueued(EnqueuedOut<'a>),
+    Job(Box<JobOut<'a>>),
+}
+
+/// An OpenAPI 3.1 document.
+#[derive(JsonSchema)]
+#[schemars(extend("required" = ["openapi", "paths"], "additionalProperties" = true))]
+pub(crate) struct Document {}
