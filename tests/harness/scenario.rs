@@ -8,4 +8,3 @@ pub mod faults;
 pub mod fleet;
 pub mod ledger;
 pub mod site;
-pub mod stalls;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand::clock::wall_us;
+
 use super::scene::PATIENCE;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::machine::fake_clock::FakeClock;
@@ -10,6 +12,7 @@ use crate::harness::scenario::clerks::{Clerks, Work};
 use crate::harness::scenario::dice::Dice;
 use crate::harness::scenario::faults::{Plan, sized};
 use crate::harness::scenario::fleet::Fleet;
+use crate::harness::scenario::ledger::{Answer, Order};
 use crate::harness::scenario::site::Site;
 use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::waiting::eventually;
@@ -18,30 +21,32 @@ on_both_stores! {
     the_wall_clocks_of_runners_and_command_lines_do_not_matter
 }
 
-/// What the new clock calls due starts within this.
-const STARTS_WITHIN_MS: u64 = 6_000;
-
 /// Steps the clock of a Redis while jobs run and wait, and sets one that was behind right again.
 fn step_of_the_store(offset_s: i64) {
     let Some(clock) = FakeClock::new() else { return };
     let redis = RedisServer::start_among(clock.variables_without_allocator());
     let mut site = Site::new(&redis.url());
-    site.starts_within_ms = STARTS_WITHIN_MS;
-    let mut work = Work { pause_ms: 50..=250, ..Work::default() };
+
+    let mut work = Work { pause_ms: sized(200..=600, 50..=250), ..Work::default() };
     // Some are due before the step, and some only after it.
     (work.mix.delay_ms_max, work.mix.ms_max) = (sized(3_500, 6_000), sized(700, 1_500));
     let (dice, spans) =
         (site.dice.apart(), [site.dice.of(1_500..=3_000), site.dice.of(sized(4_500..=5_500, 6_500..=8_000))]);
     println!("a step of {offset_s} s after {} ms, and the next after {} ms more", spans[0], spans[1]);
     let mut fleet = site.fleet(2, &["--concurrency", "64"]);
+    if offset_s > 0 {
+        // The scenario ends only if the runners start what the new clock calls due.
+        let mut far = Order::draw(&mut dice.clone(), "far".to_owned(), work.mix);
+        (far.delay_ms, far.asked_us) = (offset_s as u64 * 1_000, wall_us());
+        site.here.ok(&far.arguments().iter().map(String::as_str).collect::<Vec<_>>());
+        site.ledger.enter([Order { answered_us: wall_us(), answer: Answer::Taken, ..far }]);
+    }
     let clerks = site.clerks(work);
     clerks.during(vec![(dice, site.here.store.clone())], || {
         // One that was set ahead stays so: what was enqueued since would wait for an hour.
         for (span, offset_s) in spans.into_iter().zip([offset_s, offset_s.max(0)]) {
             std::thread::sleep(Duration::from_millis(span));
-            // Noted first: a job may start by the new time at once.
-            site.ledger.stepped(offset_s * 1_000_000);
-            clock.set(offset_s);
+            site.ledger.step(offset_s * 1_000_000, || clock.set(offset_s));
         }
         std::thread::sleep(Duration::from_secs(1));
     });
@@ -75,8 +80,8 @@ fn the_wall_clocks_of_runners_and_command_lines_do_not_matter(on: StoreKind) {
     let store = on.start();
     store.make();
     let mut site = Site::new(&store.url());
-    (site.ledger.by_files, site.starts_within_ms) = (true, STARTS_WITHIN_MS);
-    let mut work = Work { pause_ms: 50..=250, ..Work::default() };
+    site.ledger.by_files = true;
+    let mut work = Work { pause_ms: sized(200..=600, 50..=250), ..Work::default() };
     (work.mix.delay_ms_max, work.mix.ms_max) = (sized(2_500, 4_000), sized(700, 1_500));
     // Within the minute for which an embedded store disbelieves a wall clock.
     let steps = Plan::draw(&mut site.dice, sized(8, 40), 500..=1_200, |dice| {

@@ -33,7 +33,7 @@ fn under_load(what: &str, steps: &[Step]) -> Balance {
     });
     let hands = [(); 2].map(|()| (site.dice.apart(), cluster.url())).to_vec();
     let mut fleet = site.fleet(RUNNERS, &["--concurrency", "16"]);
-    site.clerks(Work { pause_ms: 30..=200, ..Work::default() }).during(hands, || {
+    site.clerks(Work { pause_ms: sized(200..=600, 30..=200), ..Work::default() }).during(hands, || {
         plan.run(|step| match step {
             Step::MoveSlot(to) => cluster.move_slot(to),
             Step::ReplaceRunner(number) => fleet.replace(number),
@@ -43,12 +43,12 @@ fn under_load(what: &str, steps: &[Step]) -> Balance {
                 QUEUES[1..].iter().for_each(|queue| _ = site.here.ok(&["shards", "buckets", queue, number]));
             }
             Step::KillPrimary => {
+                site.note_ended();
                 // The replica has all that was written before this moment. Later writes may be lost.
                 let replicated = wall_us();
                 cluster.kill_primary();
                 site.ledger.cut(replicated, wall_us());
                 cluster.wait_for_promotion();
-                site.ledger.excuse_until(None, replicated, wall_us() + 2_000_000);
             }
             Step::Nothing => {}
         });

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::scene::Scene;
+use super::scene::{PATIENCE, Scene, USUAL_LEASE};
 use crate::harness::scenario::clerks::Work;
 use crate::harness::scenario::dice::Dice;
-use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::scenario::faults::{Plan, full, sized};
 use crate::harness::servers::proxy::Proxy;
 use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::waiting::eventually;
@@ -16,7 +16,7 @@ fn scene() -> Scene {
 
 /// As many jobs as are asked for while the faults go on.
 fn work() -> Work {
-    Work { pause_ms: 50..=300, ..Work::default() }
+    Work { pause_ms: sized(200..=600, 50..=300), ..Work::default() }
 }
 
 /// For faults that need much traffic.
@@ -47,11 +47,9 @@ fn connections_that_are_reset_every_second_cost_nothing() {
 fn every_tenth_reply_that_is_lost_costs_nothing() {
     let balance = scene().under_load("lost replies", much_work(), |_, links, _, _| {
         links.each(|link| link.lose_every(10));
-        std::thread::sleep(seconds(5, 40));
+        std::thread::sleep(seconds(2, 40));
         let lost = || (0..4).map(|number| links.link(number).lost()).sum::<usize>();
-        let lost = eventually("more than 20 replies are lost", Duration::from_secs(90), || {
-            Some(lost()).filter(|n| *n > 20)
-        });
+        let lost = eventually("more than 20 replies are lost", PATIENCE, || Some(lost()).filter(|n| *n > 20));
         links.each(|link| link.lose_every(0));
         println!("{lost} replies lost");
     });
@@ -62,7 +60,7 @@ fn every_tenth_reply_that_is_lost_costs_nothing() {
 fn a_slow_network_is_only_slow() {
     let balance = scene().under_load("delays", work(), |_, links, _, _| {
         links.each(|link| link.delay(Duration::from_millis(50), Duration::from_millis(300)));
-        std::thread::sleep(seconds(6, 40));
+        std::thread::sleep(seconds(4, 40));
         links.each(|link| link.delay(Duration::ZERO, Duration::ZERO));
     });
     assert_eq!(balance.again, 0);
@@ -72,14 +70,14 @@ fn a_slow_network_is_only_slow() {
 fn a_narrow_network_is_only_slow() {
     let balance = scene().under_load("a narrow network", much_work(), |_, links, _, _| {
         links.each(|link| link.rate(48 << 10));
-        std::thread::sleep(seconds(6, 40));
+        std::thread::sleep(seconds(4, 40));
         links.each(|link| link.rate(0));
     });
     assert_eq!(balance.again, 0);
 }
 
 #[test]
-fn connections_that_say_nothing_any_more_are_left_within_fifteen_seconds() {
+fn connections_that_say_nothing_any_more_are_left() {
     let mut scene = scene();
     // One job at a time, and somebody who waits for each: so the next one shows whether its runner is back.
     scene.under_load("half-open connections", work(), |scene, links, _, _| {
@@ -96,7 +94,8 @@ fn connections_that_say_nothing_any_more_are_left_within_fifteen_seconds() {
             // Whoever runs it has left its dead connection.
             here.ok(&["enqueue", "echo", "null", "--id", &id]);
             here.install("echo", "echo");
-            here.job_in(&id, "completed", Duration::from_secs(15));
+            here.job_in(&id, "completed", PATIENCE);
+            assert!(!full() || frozen.elapsed() < Duration::from_secs(15));
             println!("noticed after {} ms", frozen.elapsed().as_millis());
         }
     });
@@ -105,6 +104,7 @@ fn connections_that_say_nothing_any_more_are_left_within_fifteen_seconds() {
 #[test]
 fn a_runner_behind_a_frozen_link_loses_its_jobs_to_the_other_and_comes_back() {
     let mut scene = scene();
+    scene.arguments = USUAL_LEASE;
     let mut work = work();
     work.mix.ms_max = 1_000;
     scene.under_load("a frozen link", work, |scene, links, fleet, _| {
@@ -112,12 +112,11 @@ fn a_runner_behind_a_frozen_link_loses_its_jobs_to_the_other_and_comes_back() {
         let before = hourhand::clock::wall_us();
         links.link(0).freeze();
         std::thread::sleep(seconds(7, 20));
+        fleet.runner(0).logs("store unavailable");
         links.link(0).thaw_for_new_connections();
-        crate::harness::waiting::eventually("it is back", Duration::from_secs(15), || {
-            fleet.runner(0).log().contains("store available again").then_some(())
-        });
+        fleet.runner(0).logs("store available again");
         // What it had in hand at that time may have been run by the other.
-        scene.site.ledger.excuse(Some(fleet.name(0)), before);
+        scene.site.ledger.excuse(fleet.name(0), before, hourhand::clock::wall_us());
     });
 }
 

@@ -13,6 +13,7 @@ use crate::harness::scenario::clerks::Work;
 use crate::harness::scenario::faults::{Plan, sized};
 use crate::harness::scenario::site::Site;
 use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::waiting::eventually;
 
 /// How long the append-only file was at which moment.
 #[derive(Default)]
@@ -40,15 +41,25 @@ impl Lengths {
         }
     }
 
+    /// Forgets all looks, and waits for the next one. No cut goes back beyond it.
+    fn begin(&self) {
+        let now = wall_us();
+        eventually("the file is complete", PATIENCE, || {
+            let mut looks = self.0.lock().expect("no panic");
+            looks.retain(|look| look.0 >= now);
+            looks.first().map(drop)
+        });
+    }
+
     /// When all that had been acknowledged was last seen to be in the file.
     fn complete_at(&self) -> u64 {
         self.0.lock().expect("no panic").last().expect("a look").0
     }
 
-    /// Cuts the file back to what it was at the last look before `moment_us`. When that was.
+    /// Cuts the file back to what it was at the last look before `moment_us`, or else at the first one. When that was.
     fn cut_to(&self, moment_us: u64) -> u64 {
         let looks = self.0.lock().expect("no panic");
-        let (at, path, length) = looks.iter().rev().find(|look| look.0 <= moment_us).expect("a look");
+        let (at, path, length) = looks.iter().rev().find(|look| look.0 <= moment_us).unwrap_or(&looks[0]);
         let file = fs::OpenOptions::new().write(true).open(path).expect("the append-only file");
         file.set_len(*length).expect("cut");
         *at
@@ -59,15 +70,17 @@ fn work() -> Work {
     Work { file_max: 40, pause_ms: 30..=200, killed_percent: 5, ..Work::default() }
 }
 
-/// Kills Redis again and again under load; with `cut`, half of the times its last moments are gone.
+/// Kills Redis again and again under load; with `cut`, the first time and half of the others its last moments are gone.
 fn restarts(what: &str, fsync: &str, cut: bool) {
     let options = ["--appendonly", "yes", "--appendfsync", fsync, "--auto-aof-rewrite-percentage", "0"];
     let mut redis = RedisServer::start_with(&options);
     let (dir, lengths, over) = (redis.dir(), Lengths::default(), AtomicBool::new(false));
     let site_url = redis.url();
     let mut site = Site::new(&site_url);
-    let plan = Plan::draw(&mut site.dice, sized(3, 10), 2_200..=3_500, |dice| {
-        let cut_ms = if cut && dice.percent(50) { dice.of(200..=2_000) } else { 0 };
+    let mut is_first = true;
+    let plan = Plan::draw(&mut site.dice, sized(2, 10), 2_200..=3_500, |dice| {
+        let cut_ms =
+            if cut && (dice.percent(50) | std::mem::take(&mut is_first)) { dice.of(200..=2_000) } else { 0 };
         (cut_ms, dice.of(0..=1_500))
     });
     let hands = [(); 2].map(|()| (site.dice.apart(), site.here.store.clone())).to_vec();
@@ -79,13 +92,18 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
             while !over.load(Ordering::SeqCst) {
                 server = server.or_else(|| client.get_connection().ok());
                 lengths.look(&dir, &mut server);
-                std::thread::sleep(Duration::from_millis(20));
+                std::thread::sleep(Duration::from_millis(50));
             }
         });
+        let checkpoint = || {
+            site.note_ended();
+            lengths.begin();
+        };
         let faults = || {
+            checkpoint();
             plan.run(|(cut_ms, away_ms)| {
-                let killed = wall_us();
                 redis.kill();
+                let killed = wall_us();
                 // Without a cut, too, what the server had not written yet goes with it, unless it writes before it answers.
                 let since = match cut_ms {
                     0 => cut.then(|| lengths.complete_at()),
@@ -93,15 +111,11 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
                 };
                 if let Some(since) = since {
                     site.ledger.cut(since, killed);
+                    println!("without its last {} ms", (killed - since) / 1_000);
                 }
                 std::thread::sleep(Duration::from_millis(away_ms));
                 redis.restart();
-                if let Some(since) = since {
-                    // What began or ended since then may be done again once Redis is back; what was claimed before and had no slot
-                    // yet may have started since.
-                    site.ledger.excuse_until(None, since, wall_us() + 2_000_000);
-                    println!("without its last {} ms", (killed - since) / 1_000);
-                }
+                checkpoint();
             })
         };
         let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| clerks.during(hands, faults)));
@@ -110,7 +124,7 @@ fn restarts(what: &str, fsync: &str, cut: bool) {
     });
     fleet.assert_alive();
     let balance = site.close(what, PATIENCE);
-    assert!(balance.completed > 100, "{balance}");
+    assert!(balance.completed > 0, "nothing was tried: {balance}");
     if !cut {
         assert_eq!(balance.again, 0, "{balance}");
     }

@@ -11,7 +11,9 @@ use crate::harness::servers::links::Links;
 use crate::harness::servers::redis_server::RedisServer;
 
 /// How long the rest of the work may take once the last fault is over.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const PATIENCE: Duration = Duration::from_secs(180);
+/// For the scenarios that are about the lease.
+pub const USUAL_LEASE: &[&str] = &["--lease", "5s"];
 const RUNNERS: usize = 2;
 const CLERKS: usize = 2;
 
@@ -19,12 +21,14 @@ const CLERKS: usize = 2;
 pub struct Scene {
     pub site: Site,
     pub redis: RedisServer,
+    /// Further arguments of the runners.
+    pub arguments: &'static [&'static str],
 }
 
 impl Scene {
     /// On a server of its own.
     pub fn on(redis: RedisServer) -> Self {
-        Self { site: Site::new(&redis.url()), redis }
+        Self { site: Site::new(&redis.url()), redis, arguments: &[] }
     }
 
     /// Lets two runners and two clerks work through links of their own (0 and 1, 2 and 3) while `faults` does what it does, and
@@ -40,10 +44,10 @@ impl Scene {
         let links = Links::to(self.redis.port(), RUNNERS + CLERKS);
         let hands = (RUNNERS..RUNNERS + CLERKS).map(|number| (dice.apart(), links.url(number))).collect();
         let site = &self.site;
-        let mut fleet =
-            Fleet::start(&site.here, &site.ledger, RUNNERS, &["--concurrency", "64"], |number, command| {
-                command.env("HOURHAND_STORE", links.url(number));
-            });
+        let arguments = [&["--concurrency", "64"], self.arguments].concat();
+        let mut fleet = Fleet::start(&site.here, &site.ledger, RUNNERS, &arguments, |number, command| {
+            command.env("HOURHAND_STORE", links.url(number));
+        });
         let clerks = site.clerks(work);
         clerks.during(hands, || faults(self, &links, &mut fleet, &mut dice));
         fleet.assert_alive();

@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use hourhand::clock::monotonic;
 
-use super::scene::Scene;
+use super::scene::{PATIENCE, Scene, USUAL_LEASE};
 use crate::harness::scenario::clerks::Work;
-use crate::harness::scenario::faults::{Plan, sized};
+use crate::harness::scenario::faults::{Plan, full, sized};
 use crate::harness::servers::at_redis;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
+use crate::harness::waiting::eventually;
 
 fn scene() -> Scene {
     Scene::on(RedisServer::start())
 }
 
 fn work() -> Work {
-    Work { pause_ms: 50..=300, ..Work::default() }
+    Work { pause_ms: sized(200..=600, 50..=300), ..Work::default() }
 }
 
 #[test]
@@ -46,8 +47,8 @@ fn a_script_that_keeps_the_server_busy_takes_nobody_s_jobs_away() {
     let mut work = work();
     work.mix.ms_max = 3_000;
     let mut scene = scene();
-    // It is busy for 8 s, and everything goes on within 3 s of its end.
-    scene.site.starts_within_ms = 11_000;
+    // It is busy for longer than a lease.
+    scene.arguments = USUAL_LEASE;
     let balance = scene.under_load("busy", work, |scene, _, _, dice| {
         Plan::draw(dice, sized(1, 3), sized(1_000..=2_000, 3_500..=5_000), |_| ()).run(|()| {
             at_redis::block(&scene.redis, Duration::from_secs(8));
@@ -59,15 +60,15 @@ fn a_script_that_keeps_the_server_busy_takes_nobody_s_jobs_away() {
 #[test]
 fn a_server_without_memory_refuses_enqueues_and_loses_nothing() {
     let mut work = Work { file_max: 40, ..work() };
-    (work.mix.pad, work.mix.ms_max, work.pause_ms) = (400, 500, 0..=50);
+    (work.mix.pad, work.mix.ms_max, work.pause_ms) = (400, 500, sized(50..=200, 0..=50));
     let balance = scene().under_load("no memory", work, |scene, _, _, _| {
         std::thread::sleep(Duration::from_millis(500));
         let info = at_redis::command(&scene.redis, &["INFO", "memory"]);
         let info: String = redis::from_redis_value(info).expect("a text");
         let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).expect("used memory");
         let limit = used.trim().parse::<u64>().expect("a number") + (256 << 10);
-        scene.command(&["CONFIG", "SET", "maxmemory", &limit.to_string()]);
-        std::thread::sleep(Duration::from_secs(sized(5, 20)));
+        scene.site.until_refused(|| _ = scene.command(&["CONFIG", "SET", "maxmemory", &limit.to_string()]));
+        std::thread::sleep(Duration::from_secs(sized(2, 20)));
         scene.command(&["CONFIG", "SET", "maxmemory", "0"]);
         std::thread::sleep(Duration::from_millis(500));
     });
@@ -78,9 +79,11 @@ fn a_server_without_memory_refuses_enqueues_and_loses_nothing() {
 #[test]
 fn a_primary_that_is_a_read_only_replica_for_a_while_is_waited_for() {
     let balance = scene().under_load("read-only", work(), |scene, _, _, dice| {
-        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| dice.of(2_000..=6_000)).run(|ms| {
+        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| dice.of(2_000..=sized(2_500, 6_000))).run(|ms| {
             // Of a primary that is not there, so that it keeps what it has.
-            scene.command(&["REPLICAOF", "127.0.0.1", &free_port().to_string()]);
+            scene
+                .site
+                .until_refused(|| _ = scene.command(&["REPLICAOF", "127.0.0.1", &free_port().to_string()]));
             std::thread::sleep(Duration::from_millis(ms));
             scene.command(&["REPLICAOF", "NO", "ONE"]);
         });
@@ -96,13 +99,13 @@ fn a_server_that_cannot_save_and_takes_no_writes_is_waited_for() {
     let lost = scene.redis.dir().join("lost");
     let balance = scene.under_load("misconf", work(), |scene, _, _, dice| {
         let kept = scene.redis.dir().display().to_string();
-        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| dice.of(2_000..=6_000)).run(|ms| {
+        Plan::draw(dice, sized(1, 5), 500..=1_500, |dice| dice.of(2_000..=sized(2_500, 6_000))).run(|ms| {
             // It saves into a directory that goes away, and then may not be written to.
             std::fs::create_dir(&lost).expect("a folder");
             scene.command(&["CONFIG", "SET", "dir", &lost.display().to_string()]);
             std::fs::remove_dir(&lost).expect("removed");
             scene.command(&["CONFIG", "SET", "save", "3600 1000000"]);
-            scene.command(&["BGSAVE"]);
+            scene.site.until_refused(|| _ = scene.command(&["BGSAVE"]));
             std::thread::sleep(Duration::from_millis(ms));
             scene.command(&["CONFIG", "SET", "save", ""]);
             scene.command(&["CONFIG", "SET", "dir", &kept]);
@@ -137,7 +140,11 @@ fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_l
         let mut keys: Vec<String> = keys.into_iter().filter(|key| !key.contains("wake")).collect();
         keys.sort();
         println!("{} keys: {}", keys.len(), keys.join(" "));
-        let count = sized(6, 60);
+        // Every enqueue needs this key.
+        scene.command(&["EVAL", FOREIGN, "1", "hourhand:{0}:meta", "there"]);
+        eventually("a command meets it", PATIENCE, || scene.site.ledger.words().first().map(drop));
+        scene.command(&["EVAL", FOREIGN, "1", "hourhand:{0}:meta", "back"]);
+        let count = sized(4, 60);
         Plan::draw(dice, count, 50..=300, |dice| {
             (dice.below(keys.len() as u64) as usize, dice.of(200..=1_200))
         })
@@ -157,8 +164,9 @@ fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_l
     println!("{}", words.iter().cloned().collect::<Vec<_>>().join("\n"));
     let clear = |said: &String| said.contains("not ours") || said.contains("foreign data");
     assert!(!words.is_empty() && words.iter().all(clear), "{words:?}");
-    for log in logs {
-        let lines = log.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")).count() as u64;
-        assert!(lines < 10 + 2 * sized(6, 60), "{lines} lines:\n{log}");
+    // Lines are limited by time, so their number counts only on a quiet machine.
+    for log in logs.iter().filter(|_| full()) {
+        let lines = log.lines().filter(|line| line.contains("WARN") || line.contains("ERROR")).count();
+        assert!(lines < 130, "{lines} lines:\n{log}");
     }
 }

@@ -13,9 +13,10 @@ use super::dice::Dice;
 use super::faults::sized;
 use super::ledger::{Answer, Ledger, Mix, Order};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-/// A command that has not ended by then hangs: each call of a store has 10 s at most, and a file is a few calls.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// So many jobs are taken before the first fault, so that the faults meet work.
+const AT_FIRST: usize = 10;
 
 /// Jobs for as long as there are faults.
 pub const ENDLESS: u64 = u64::MAX;
@@ -89,6 +90,8 @@ impl<'a> Clerks<'a> {
             for (dice, url) in hands {
                 scope.spawn(move || self.work(dice, &url));
             }
+            let is_at_work = || self.ledger.answered(Answer::Taken) >= AT_FIRST;
+            eventually("jobs are taken", PATIENCE, || is_at_work().then_some(()));
             faults();
         });
     }
@@ -204,7 +207,7 @@ impl<'a> Clerks<'a> {
                 let _ = child.kill();
                 break;
             }
-            std::thread::sleep(Duration::from_millis(3));
+            std::thread::sleep(Duration::from_millis(10));
         }
         let output = child.wait_with_output().expect("its answer");
         Said {

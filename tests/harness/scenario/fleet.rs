@@ -5,17 +5,15 @@ use std::time::Duration;
 
 use hourhand::clock::wall_us;
 
+use super::faults::sized;
 use super::ledger::Ledger;
 use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::waiting::eventually;
 
 /// How a runner's process is made, by its number: its store, its clock.
 type Make<'a> = Box<dyn Fn(usize, &mut Command) + Send + Sync + 'a>;
 
-/// What a lease and the heartbeats before it leave: who was stopped for less has lost nothing.
+/// What the usual lease and the heartbeats before it leave: who was stopped for less has lost nothing.
 const SURELY_KEPT: Duration = Duration::from_millis(3_800);
-/// Who goes on after a stop needs a moment to see that its jobs are gone.
-const WAKES_WITHIN_US: u64 = 1_000_000;
 
 /// The runners of a scenario. Each keeps its state directory, so that one that was killed comes back as itself.
 pub struct Fleet<'a> {
@@ -36,9 +34,7 @@ struct Member {
 
 impl Member {
     fn wait_until_it_serves(&self) {
-        eventually("a runner serves", Duration::from_secs(120), || {
-            self.runner.log().contains("the runner serves").then_some(())
-        });
+        self.runner.logs("the runner serves");
     }
 }
 
@@ -75,7 +71,8 @@ impl<'a> Fleet<'a> {
         ];
         arguments.extend(self.arguments.iter().map(String::as_str));
         let runner = self.here.runner_made(&arguments, |command| {
-            command.env("LEDGER_RUNNER", &name);
+            // Beside other tests, only a scenario that is about the lease has the usual one.
+            command.env("LEDGER_RUNNER", &name).env("HOURHAND_LEASE", sized("1m", "5s"));
             (self.make)(number, command);
         });
         Member { runner, name, started }
@@ -96,7 +93,7 @@ impl<'a> Fleet<'a> {
         let member = &mut self.members[number];
         let before = wall_us();
         member.runner.kill();
-        self.ledger.excuse(Some(&member.name), before);
+        self.ledger.excuse(&member.name, before, wall_us());
         let started = member.started + 1;
         self.members[number] = self.member(number, started);
         self.kills += 1;
@@ -118,10 +115,9 @@ impl<'a> Fleet<'a> {
         member.runner.signal(libc::SIGSTOP);
         std::thread::sleep(span);
         member.runner.signal(libc::SIGCONT);
-        if span > SURELY_KEPT {
-            // What it had claimed and not begun yet, it begins as it wakes.
-            self.ledger.excuse_until(Some(&member.name), before, wall_us() + WAKES_WITHIN_US);
-        }
+        // A shorter stop excuses only the attempts that the store shows as reclaimed: a busy machine can add to it.
+        let is_long = Duration::from_micros(wall_us() - before) > SURELY_KEPT;
+        self.ledger.excuse(&member.name, before, if is_long { wall_us() } else { 0 });
     }
 
     /// The name that a runner's guests write down.

@@ -1,7 +1,7 @@
 //! The ledger of a scenario: what was acknowledged, by the command line's exit codes; what ran, by the files that the example
 //! `ledger` writes, where no store has a hand in it; and which faults excuse that a job ran again. `balance` compares.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
@@ -135,10 +135,11 @@ impl Order {
     }
 }
 
-/// A span in which jobs may have been run again, of one runner or of all.
+/// A fault of one runner. It excuses a second run of the jobs that the runner had in this span, and of those that the store took
+/// back from the runner.
 #[derive(Debug, Clone)]
 pub struct Excuse {
-    pub runner: Option<String>,
+    pub runner: String,
     pub from_us: u64,
     pub to_us: u64,
 }
@@ -156,10 +157,11 @@ pub struct Run {
     pub end: Option<(u64, String)>,
 }
 
-/// From when on the store's clock is so far from this process's.
+/// Between two moments, the store's clock was set so far from this process's.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
     pub from_us: u64,
+    pub to_us: u64,
     pub offset_us: i64,
 }
 
@@ -171,6 +173,8 @@ pub struct Ledger {
     excuses: Mutex<Vec<Excuse>>,
     steps: Mutex<Vec<Step>>,
     cuts: Mutex<Vec<(u64, u64)>>,
+    /// When the store was first seen to have the end of a job, by its id.
+    seen_ended: Mutex<HashMap<String, u64>>,
     /// What went wrong before the books were closed.
     complaints: Mutex<Vec<String>>,
     /// What commands have said when they failed, each once.
@@ -204,19 +208,21 @@ impl Ledger {
         lock(&self.complaints).push(what);
     }
 
-    /// From `from_us` until now jobs of this runner, or of all, may have been run again.
-    pub fn excuse(&self, runner: Option<&str>, from_us: u64) {
-        self.excuse_until(runner, from_us, wall_us());
+    /// A fault has hit this runner.
+    pub fn excuse(&self, runner: &str, from_us: u64, to_us: u64) {
+        lock(&self.excuses).push(Excuse { runner: runner.to_owned(), from_us, to_us });
     }
 
-    /// The same with another end.
-    pub fn excuse_until(&self, runner: Option<&str>, from_us: u64, to_us: u64) {
-        lock(&self.excuses).push(Excuse { runner: runner.map(str::to_owned), from_us, to_us });
+    /// Lets `set` put the store's clock so far from this process's.
+    pub fn step(&self, offset_us: i64, set: impl FnOnce()) {
+        let from_us = wall_us();
+        set();
+        lock(&self.steps).push(Step { from_us, to_us: wall_us(), offset_us });
     }
 
-    /// From now on the store's clock is so far from this process's.
-    pub fn stepped(&self, offset_us: i64) {
-        lock(&self.steps).push(Step { from_us: wall_us(), offset_us });
+    /// The store had the end of this job at this moment.
+    pub fn saw_ended(&self, id: &str, at_us: u64) {
+        lock(&self.seen_ended).entry(id.to_owned()).or_insert(at_us);
     }
 
     /// The store was killed, and what it was told since `since_us` is gone.
@@ -234,6 +240,18 @@ impl Ledger {
         lock(&self.cuts)
             .iter()
             .any(|(since, killed)| order.answered_us >= *since && order.asked_us <= *killed)
+    }
+
+    /// Whether the store may have lost the end of a job, which is this order or its child: the order is older than a cut, and the
+    /// job was not seen to have ended in the part that this cut has left.
+    pub fn may_have_lost_end(&self, order: &Order, id: &str) -> bool {
+        let seen_us = lock(&self.seen_ended).get(id).copied().unwrap_or(u64::MAX);
+        lock(&self.cuts).iter().any(|(since, killed)| order.asked_us <= *killed && seen_us > *since)
+    }
+
+    /// How many orders have this answer so far.
+    pub fn answered(&self, answer: Answer) -> usize {
+        lock(&self.orders).iter().filter(|order| order.answer == answer).count()
     }
 
     /// What a command that failed has said.

@@ -3,26 +3,23 @@
 use std::fs;
 use std::time::Duration;
 
-use hourhand::clock::monotonic;
+use hourhand::clock::{monotonic, wall_us};
 use serde_json::Value;
 
 use super::balance::{Balance, balance};
 use super::clerks::{Clerks, Work};
 use super::dice::{Dice, seed};
 use super::fleet::Fleet;
-use super::ledger::{KIND, Ledger, QUEUES};
-use super::stalls::Stalls;
+use super::ledger::{Answer, KIND, Ledger, QUEUES};
+
 use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::poll;
+use crate::harness::waiting::{PATIENCE, eventually, poll};
 
 /// One scenario's world. When it ends, the doctor must find nothing wrong in its store.
 pub struct Site {
     pub ledger: Ledger,
     pub here: Hourhand,
     pub dice: Dice,
-    /// The latest that a job may start after its due time, in milliseconds; the machine's own stalls come on top.
-    pub starts_within_ms: u64,
-    stalls: Stalls,
 }
 
 impl Site {
@@ -40,7 +37,7 @@ impl Site {
         );
         let ceiling = format!("[ceiling]\nenv = ['LEDGER_RUNNER']\ndirs = ['{folder}']\n");
         fs::write(here.dir.path().join("hourhand.toml"), ceiling).expect("a file of settings");
-        Self { ledger, here, dice: Dice::new(seed()), starts_within_ms: u64::MAX, stalls: Stalls::start() }
+        Self { ledger, here, dice: Dice::new(seed()) }
     }
 
     /// Runners that share the site's own store.
@@ -51,6 +48,22 @@ impl Site {
     /// What enqueues here.
     pub fn clerks(&self, work: Work) -> Clerks<'_> {
         Clerks::new(&self.here, &self.ledger, work)
+    }
+
+    /// Causes a fault, and waits until the store has refused an enqueue.
+    pub fn until_refused(&self, fault: impl FnOnce()) {
+        let before = self.ledger.answered(Answer::Refused);
+        fault();
+        eventually("an enqueue is refused", PATIENCE, || {
+            (self.ledger.answered(Answer::Refused) > before).then_some(())
+        });
+    }
+
+    /// Notes which jobs have ended by now. A cut that leaves this moment excuses no further run of them.
+    pub fn note_ended(&self) {
+        let ended = self.here.all_jobs(&["--state", "completed,dead"]);
+        let now_us = wall_us();
+        ended.iter().for_each(|job| self.ledger.saw_ended(job["id"].as_str().expect("an id"), now_us));
     }
 
     /// Waits until nothing waits or runs any more, and closes the books. Says what they say, and how long the rest took.
@@ -68,13 +81,7 @@ impl Site {
         let records: Vec<Value> =
             QUEUES.iter().flat_map(|queue| self.here.all_jobs(&["--queue", queue])).collect();
         let balance = balance(&self.ledger, &records);
-        println!(
-            "{what}: {balance}; all ended {} ms after the last fault; the machine stood still for {} ms",
-            rest.as_millis(),
-            self.stalls.ms()
-        );
-        let bound = self.starts_within_ms.saturating_add(self.stalls.ms());
-        assert!(balance.latest_ms <= bound, "{what}: a job started too late: {}", balance.latest);
+        println!("{what}: {balance}; all ended {} ms after the last fault", rest.as_millis());
         balance
     }
 

@@ -1,20 +1,17 @@
 //! A Redis Cluster of a test's own: three primaries, and a replica of the one that has our slot.
 
-use std::time::Duration;
-
 use super::redis_server::RedisServer;
-use super::waiting::eventually;
+use super::waiting::{PATIENCE, eventually};
 
 /// The slot of all keys with the hash tag `{0}`.
 const SLOT: &str = "13907";
 /// The slots of each primary; the last has ours.
 const SLOTS: [[&str; 2]; 3] = [["0", "5460"], ["5461", "10922"], ["10923", "16383"]];
-/// A node that is silent for longer is replaced.
-const NODE_TIMEOUT_MS: &str = "1000";
+/// A node that is silent for longer is replaced. The short time applies only while nodes meet, and during a failover.
+const SHORT_MS: &str = "1000";
+const LONG_MS: &str = "600000";
 /// Keys in one step of a move.
 const KEYS: &str = "10";
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running cluster.
 pub struct Cluster {
@@ -29,7 +26,7 @@ impl Cluster {
                 "--cluster-enabled",
                 "yes",
                 "--cluster-node-timeout",
-                NODE_TIMEOUT_MS,
+                SHORT_MS,
                 "--repl-diskless-sync-delay",
                 "0",
                 "--cluster-port",
@@ -64,7 +61,15 @@ impl Cluster {
             let know = |node: &&RedisServer| text(node, &["CLUSTER", "NODES"]).contains("slave");
             cluster.nodes.iter().all(|node| know(&node)).then_some(())
         });
+        cluster.set_node_timeout(LONG_MS);
+        cluster.nodes.iter().for_each(RedisServer::wait_for_slots);
         cluster
+    }
+
+    fn set_node_timeout(&self, ms: &str) {
+        for node in self.nodes.iter().filter(|node| node.pid() != 0) {
+            node.ask(&["CONFIG", "SET", "cluster-node-timeout", ms]);
+        }
     }
 
     /// Names all nodes.
@@ -81,13 +86,13 @@ impl Cluster {
     /// Kills the primary that has a replica, once that has all writes so far, and all nodes know who has our slot.
     pub fn kill_primary(&mut self) {
         let primary = id(&self.nodes[2]);
+        // Nodes gossip at the pace of this timeout.
+        self.set_node_timeout(SHORT_MS);
         eventually("all know who has our slot", PATIENCE, || {
             self.nodes.iter().all(|node| has_slot_by(node, &primary)).then_some(())
         });
-        // WAIT covers the writes of its own connection, and so all that came before them.
-        let mut calls = redis::pipe();
-        calls.set("{0}replicated", 1).ignore().del("{0}replicated").ignore().cmd("WAIT").arg(1).arg(60_000);
-        assert_eq!(calls.query::<(u32,)>(&mut self.nodes[2].client()).expect("replicas"), (1,));
+
+        self.nodes[2].wait_for_replicas(1);
         self.nodes[2].kill();
     }
 
@@ -98,6 +103,7 @@ impl Cluster {
             eventually("the replica is promoted", PATIENCE, || has_slot_by(node, &replica).then_some(()));
             node.wait_for_slots();
         }
+        self.set_node_timeout(LONG_MS);
     }
 
     /// Moves our slot to a primary, key by key, as `redis-cli --cluster reshard` does.

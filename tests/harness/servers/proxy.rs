@@ -115,11 +115,6 @@ impl Proxy {
         self.orders.mute_below.store(self.connections(), SeqCst);
     }
 
-    /// The same for new connections too, until [`freeze_replies`](Self::freeze_replies).
-    pub(crate) fn freeze_all_replies(&self) {
-        self.orders.mute_below.store(usize::MAX, SeqCst);
-    }
-
     /// The server gets the next request; its reply is lost with the connection.
     pub(crate) fn lose_next_reply(&self) {
         self.orders.lose_reply.store(true, SeqCst);

@@ -168,6 +168,21 @@ impl RedisServer {
         panic!("the cluster is not complete: {}", self.log());
     }
 
+    /// Waits until so many replicas have all writes so far.
+    pub(crate) fn wait_for_replicas(&self, count: u32) {
+        // WAIT covers the writes of its own connection, and so all that came before them.
+        let mut calls = redis::pipe();
+        calls
+            .set("{0}replicated", 1)
+            .ignore()
+            .del("{0}replicated")
+            .ignore()
+            .cmd("WAIT")
+            .arg(count)
+            .arg(120_000);
+        assert_eq!(calls.query::<(u32,)>(&mut self.client()).expect("replicas"), (count,));
+    }
+
     /// Where the jobs are: its database 0, or the cluster that it is a node of.
     pub(crate) fn url(&self) -> String {
         let url = self.own_url();

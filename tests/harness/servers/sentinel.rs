@@ -2,18 +2,16 @@
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use super::at_redis;
 use super::redis_server::{RedisServer, free_port};
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 /// What the sentinel calls the primary.
 pub const MASTER: &str = "orders";
-/// How long a primary may be silent before the sentinel takes it for dead.
-const DOWN_AFTER_MS: u32 = 1_000;
-/// How long servers and sentinel may take to find each other.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a primary may be silent before the sentinel takes it for dead. The short time applies only while a test waits for that.
+const SHORT_MS: &str = "1000";
+const LONG_MS: &str = "600000";
 
 /// A primary, its replicas, and one sentinel, whose word is enough.
 pub struct Watched {
@@ -35,19 +33,10 @@ impl Watched {
         Self::start_with(replicas, None)
     }
 
-    /// A primary with one replica, which can be told to hang (`DEBUG SLEEP`).
-    pub fn start_to_hang() -> Self {
-        Self::launch(1, &["--enable-debug-command", "local"], None)
-    }
-
     /// As [`start`](Self::start), with these passwords.
     pub fn start_with(replicas: usize, passwords: Option<Passwords<'_>>) -> Self {
-        Self::launch(replicas, &[], passwords)
-    }
-
-    fn launch(replicas: usize, more: &[&str], passwords: Option<Passwords<'_>>) -> Self {
         let password = passwords.as_ref().map(|all| all.servers.to_owned());
-        let mut args = [&["--repl-diskless-sync-delay", "0"], more].concat();
+        let mut args = vec!["--repl-diskless-sync-delay", "0"];
         if let Some(password) = &password {
             args.extend(["--requirepass", password, "--masterauth", password]);
         }
@@ -101,10 +90,14 @@ impl Watched {
 
     /// Waits until the sentinel has another primary than `before`, and that takes writes.
     pub fn wait_for_another(&self, before: u16) -> &RedisServer {
-        eventually("the sentinel promotes a replica", PATIENCE, || {
+        let down_after = |ms| self.sentinel.ask(&["SENTINEL", "SET", MASTER, "down-after-milliseconds", ms]);
+        down_after(SHORT_MS);
+        let primary = eventually("the sentinel promotes a replica", PATIENCE, || {
             let primary = self.primary().filter(|primary| primary.port() != before)?;
             info(primary, "replication").contains("role:master").then_some(primary)
-        })
+        });
+        down_after(LONG_MS);
+        primary
     }
 
     /// Asks for a fail-over while the primary is alive: it becomes a replica.
@@ -137,7 +130,7 @@ impl Sentinel {
         let port = free_port();
         let text = format!(
             "port {port}\nbind 127.0.0.1\ndir {}\nsentinel monitor {MASTER} 127.0.0.1 {primary} 1\n\
-             sentinel down-after-milliseconds {MASTER} {DOWN_AFTER_MS}\n\
+             sentinel down-after-milliseconds {MASTER} {LONG_MS}\n\
              sentinel failover-timeout {MASTER} 10000\n{lines}",
             dir.path().display()
         );
