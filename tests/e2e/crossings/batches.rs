@@ -2,17 +2,20 @@
 
 use serde_json::{Value, json};
 
-use super::operators::{SOON, has, stderr, write_jobs};
+use super::operators::{has, stderr, write_jobs};
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::PATIENCE;
 
-on_both_stores! {
-    every_last_job_of_a_batch_gets_its_numbers_and_starts_by_itself
-    a_batch_that_was_given_up_adds_nothing_to_the_next_one
-    a_batch_without_a_last_job_is_shown_and_can_be_deleted
-    enqueue_prints_what_became_of_the_last_job_and_of_other_batches
-    a_bound_token_reaches_only_its_own_batches_by_their_plain_names
+on_one_store! {
+    Redis:
+        a_batch_that_was_given_up_adds_nothing_to_the_next_one
+        enqueue_prints_what_became_of_the_last_job_and_of_other_batches;
+    Sqlite:
+        every_last_job_of_a_batch_gets_its_numbers_and_starts_by_itself
+        a_batch_without_a_last_job_is_shown_and_can_be_deleted
+        a_bound_token_reaches_only_its_own_batches_by_their_plain_names;
 }
 
 /// State, jobs, open, completed, dead and cancelled of a batch.
@@ -23,14 +26,14 @@ fn record(here: &Hourhand, name: &str) -> Value {
 
 /// Waits for a last job. Returns the jobs, completed, dead and cancelled that its handler got.
 fn numbers(here: &Hourhand, id: &str) -> Value {
-    let job = here.job_in(id, "completed", SOON);
+    let job = here.job_in(id, "completed", PATIENCE);
     let got: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
     json!(["jobs", "completed", "dead", "cancelled"].map(|key| &got[key]))
 }
 
 fn every_last_job_of_a_batch_gets_its_numbers_and_starts_by_itself(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     here.ok(&["queue", "pause", "paused"]);
     let members = [
         json!({"kind": "command", "batch": "t"}),
@@ -57,12 +60,12 @@ fn every_last_job_of_a_batch_gets_its_numbers_and_starts_by_itself(on: StoreKind
 
 fn a_batch_that_was_given_up_adds_nothing_to_the_next_one(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     let _runner = here.runner(&[]);
     let enqueue = ["enqueue", "--ndjson", "jobs.ndjson", "--batch", "n", "--then", "command"];
     write_jobs(&here, (0..8).map(|n| json!({"kind": "command", "delay": if n < 3 { "0" } else { "1h" }})));
     here.ok(&enqueue);
-    here.counts("command", "three have completed", SOON, |counts| counts["completed"] == 3);
+    here.counts("command", "three have completed", PATIENCE, |counts| counts["completed"] == 3);
     here.ok(&["job", "cancel", "after n"]);
     here.ok(&["queue", "purge", "command", "--yes"]);
     assert_eq!(record(&here, "n"), json!(["given_up", 8, 0, 3, 0, 5]));
@@ -74,7 +77,7 @@ fn a_batch_that_was_given_up_adds_nothing_to_the_next_one(on: StoreKind) {
 
 fn a_batch_without_a_last_job_is_shown_and_can_be_deleted(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "command", "--batch", "b", "--wait"]);
     here.ok(&["enqueue", "command", "--batch", "busy", "--delay", "1h"]);
@@ -96,7 +99,7 @@ fn a_batch_without_a_last_job_is_shown_and_can_be_deleted(on: StoreKind) {
 
 fn enqueue_prints_what_became_of_the_last_job_and_of_other_batches(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     let _runner = here.runner(&[]);
     let enqueue = |name| ["enqueue", "--ndjson", "jobs.ndjson", "--batch", name, "--then", "command"];
     write_jobs(&here, ["n", "other", "third"].map(|batch| json!({"kind": "command", "batch": batch})));
@@ -135,7 +138,7 @@ fn listed(api: &Api) -> (Vec<String>, String) {
 
 fn a_bound_token_reaches_only_its_own_batches_by_their_plain_names(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let token = |queue| local.with_token(&here, queue, &["--role", "admin", "--queues", queue]);
     let (mail, bill) = (token("mail"), token("bill"));

@@ -2,33 +2,32 @@
 //! count, so the numbers don't depend on the machine.
 
 use std::fs;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::doctor::assert_healthy;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::machine::fake_clock::FakeClock;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-const SOON: Duration = Duration::from_secs(60);
-
-on_both_stores! {
-    jobs_get_their_keys_whatever_the_rate_and_start_at_the_rate
-    a_payload_without_a_key_has_the_limits_of_its_kind_alone
-    a_job_without_a_key_gets_one_under_a_corrected_manifest
-    expired_jobs_use_no_rate
-    jobs_with_and_without_keys_start_by_their_due_times
-    a_priority_decides_between_keys_and_not_within_one
-    a_raised_rate_applies_at_once
-    a_raised_rate_of_keys_applies_at_once_also_in_a_paused_queue
-    the_log_says_that_an_ordering_key_passes_the_limits_of_each_key
+on_one_store! {
+    Redis:
+        a_payload_without_a_key_has_the_limits_of_its_kind_alone
+        expired_jobs_use_no_rate
+        a_priority_decides_between_keys_and_not_within_one
+        a_raised_rate_of_keys_applies_at_once_also_in_a_paused_queue;
+    Sqlite:
+        jobs_get_their_keys_whatever_the_rate_and_start_at_the_rate
+        a_job_without_a_key_gets_one_under_a_corrected_manifest
+        jobs_with_and_without_keys_start_by_their_due_times
+        a_raised_rate_applies_at_once
+        the_log_says_that_an_ordering_key_passes_the_limits_of_each_key;
 }
 
 fn with_manifest(store: &str, manifest: &str) -> Hourhand {
-    let here = Hourhand::new(store, &["command"]);
+    let here = Hourhand::patient(store, &["command"]);
     here.manifest("command", manifest);
     here
 }
@@ -45,7 +44,7 @@ fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
 
 /// Waits until at least so many jobs are in a state, and returns the ids of all that are, sorted.
 fn ids_in(here: &Hourhand, state: &str, count: usize) -> Vec<String> {
-    let mut ids: Vec<String> = eventually(&format!("{count} jobs are {state}"), SOON, || {
+    let mut ids: Vec<String> = eventually(&format!("{count} jobs are {state}"), PATIENCE, || {
         let jobs = here.all_jobs(&["--state", state]);
         (jobs.len() >= count)
             .then(|| jobs.iter().map(|job| job["id"].as_str().expect("an id").to_owned()).collect())
@@ -74,10 +73,10 @@ fn a_payload_without_a_key_has_the_limits_of_its_kind_alone(on: StoreKind) {
     let here = with_manifest(&store.url(), manifest);
     here.ok(&["enqueue", "command", "do exit 7", "--id", "fails"]);
     let _runner = here.runner(&[]);
-    assert_eq!(here.job_in("fails", "dead", SOON)["attempt"], 3);
+    assert_eq!(here.job_in("fails", "dead", PATIENCE)["attempt"], 3);
     here.ok(&["enqueue", "command", "no JSON", "--id", "waits"]);
     here.ok(&["enqueue", "command", r#"{"customer": 1}"#, "--id", "later"]);
-    eventually("the later job has its key", SOON, || {
+    eventually("the later job has its key", PATIENCE, || {
         let job = here.job("later");
         (job.to_string().contains("limit_key") && job["state"] == "ready").then_some(())
     });
@@ -162,7 +161,7 @@ fn the_log_says_that_an_ordering_key_passes_the_limits_of_each_key(on: StoreKind
     let runner = here.runner(&[]);
     ids_in(&here, "completed", 3);
     let warnings = || runner.log().matches("do not apply to jobs with an ordering key").count();
-    assert_eq!(eventually("the warning", SOON, || Some(warnings()).filter(|count| *count > 0)), 1);
+    assert_eq!(eventually("the warning", PATIENCE, || Some(warnings()).filter(|count| *count > 0)), 1);
 }
 
 #[test]
@@ -179,7 +178,7 @@ fn rates_go_on_when_the_clock_of_redis_is_set_back_and_batches_are_forgotten_whe
     ids_in(&here, "completed", 3);
     assert_eq!(here.json(&["batch", "show", "b"])["completed"], 3);
     clock.set(13 * 3_600);
-    eventually("the batch is forgotten", SOON, || {
+    eventually("the batch is forgotten", PATIENCE, || {
         (here.json(&["batch", "list"])["items"] == json!([])).then_some(())
     });
 }

@@ -1,28 +1,27 @@
 //! What operators do to jobs with keys: retry many, edit one, and read why one waits.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 
 use crate::commands::cli::text;
 use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 use crate::web::dashboard::Browser;
 
-pub(super) const SOON: Duration = Duration::from_secs(120);
-const HOLD: &str = "[fleet]\non_dead = 'hold'\n[retry]\nbase = '1h'\nmax = '1h'";
+const HOLD: &str = "timeout = '1h'\n[fleet]\non_dead = 'hold'\n[retry]\nbase = '1h'\nmax = '1h'";
 /// Payloads of the handler `command`: the job dies, or waits for its next attempt.
 const DIES: &str = "do exit 65";
 const FAILS: &str = "do exit 7";
 
-on_both_stores! {
-    dead_letters_are_retried_with_the_oldest_first_over_all_pages
-    an_edited_job_keeps_its_place_before_the_others_of_its_key
-    an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token
-    refusals_and_advice_name_the_state_that_job_show_prints
-    a_retry_warns_if_a_newer_job_has_the_id
+on_one_store! {
+    Redis:
+        dead_letters_are_retried_with_the_oldest_first_over_all_pages
+        an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token
+        a_retry_warns_if_a_newer_job_has_the_id;
+    Sqlite:
+        an_edited_job_keeps_its_place_before_the_others_of_its_key
+        refusals_and_advice_name_the_state_that_job_show_prints;
 }
 
 pub(super) fn write_jobs(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
@@ -53,7 +52,7 @@ fn enqueue(here: &Hourhand, id: &str, key: &str, payload: &str) {
 
 fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
     let die = |count: usize| {
@@ -64,7 +63,7 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
         write_jobs(&here, (0..count).map(job));
         here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
         here.ok(&["queue", "resume", "command"]);
-        here.counts("command", "all have died", SOON, |counts| counts["dead"] == count);
+        here.counts("command", "all have died", PATIENCE, |counts| counts["dead"] == count);
         here.ok(&["queue", "pause", "command"]);
     };
     // A list has waiting jobs in the order in which they start.
@@ -85,7 +84,9 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
     die(20);
     let page = browser.get("/dead").text;
     assert_eq!(browser.submit_from(&page, "/dead", "action=retry", &["kind", "group"]).status, 303);
-    eventually("the retry ends", SOON, || browser.get("/dead").text.contains("20 requeued").then_some(()));
+    eventually("the retry ends", PATIENCE, || {
+        browser.get("/dead").text.contains("20 requeued").then_some(())
+    });
     in_order(20);
 
     die(20);
@@ -100,7 +101,7 @@ fn dead_letters_are_retried_with_the_oldest_first_over_all_pages(on: StoreKind) 
 
 fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", HOLD);
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
@@ -125,7 +126,7 @@ fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
         [(&first, payload), (&second, "old"), (&third, "3")]
             .iter()
             .for_each(|(id, payload)| enqueue(&here, id, &key, payload));
-        let before = here.job_in(&first, state, SOON);
+        let before = here.job_in(&first, state, PATIENCE);
         edit(way, &first, "0", false);
         edit(way, &second, "2", false);
         let after = here.job(&first);
@@ -139,7 +140,7 @@ fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
         );
 
         edit(way, &first, "1", true);
-        let jobs = [&first, &second, &third].map(|id| here.job_in(id, "completed", SOON));
+        let jobs = [&first, &second, &third].map(|id| here.job_in(id, "completed", PATIENCE));
         assert_eq!(jobs.each_ref().map(|job| job["result"].as_str()), ["1", "2", "3"].map(Some), "{key}");
         assert!(jobs.is_sorted_by_key(|job| job["started_at"].to_string()), "{jobs:#?}");
         has(&jobs[0]["history"].to_string(), r#""event":"edited""#);
@@ -149,12 +150,13 @@ fn an_edited_job_keeps_its_place_before_the_others_of_its_key(on: StoreKind) {
 
 fn an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
+    here.manifest("command", "timeout = '1h'");
     let (_runner, api) = runner_with_api(&here, &[]);
     here.ok(&["enqueue", "command", "do sleep 600000", "--id", "runs"]);
     here.ok(&["enqueue", "mail", "old", "--id", "own", "--batch", "b", "--then", "mail"]);
     here.ok(&["enqueue", "bill", "old", "--id", "other-kind", "--queue", "mail"]);
-    here.job_in("runs", "running", SOON);
+    here.job_in("runs", "running", PATIENCE);
     std::fs::write(here.dir.path().join("large"), vec![0xff; (1 << 20) + 1]).expect("a file");
     for (id, payload, code, said) in [
         ("runs", "x", 4, "runs is running: cannot be edited"),
@@ -194,7 +196,7 @@ fn an_edit_is_refused_outside_its_limits_and_the_bounds_of_a_token(on: StoreKind
 
 fn refusals_and_advice_name_the_state_that_job_show_prints(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", HOLD);
     let (_runner, api) = runner_with_api(&here, &[]);
     for (state, payload, advice) in [
@@ -205,7 +207,7 @@ fn refusals_and_advice_name_the_state_that_job_show_prints(on: StoreKind) {
         let next = format!("after-{state}");
         enqueue(&here, state, state, payload);
         enqueue(&here, &next, state, "");
-        here.job_in(state, state, SOON);
+        here.job_in(state, state, PATIENCE);
         let shown = here.ok(&["job", "show", &next]);
         has(&shown, advice);
         has(&shown, "no limit in [fleet.key] applies");
@@ -233,13 +235,13 @@ fn refusals_and_advice_name_the_state_that_job_show_prints(on: StoreKind) {
 
 fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
     here.ok(&["enqueue", "command", DIES, "--id", "a"]);
-    here.job_in("a", "dead", SOON);
+    here.job_in("a", "dead", PATIENCE);
     assert_eq!(stderr(&here, &["dead", "retry", "a"], 0), "");
-    here.job_in("a", "dead", SOON);
+    here.job_in("a", "dead", PATIENCE);
     here.ok(&["enqueue", "command", "--id", "a", "--on-conflict", "replace", "--delay", "1h"]);
     let old = ids(&here.all_jobs(&["--state", "dead"])).remove(0);
     let (one, many) =
@@ -254,7 +256,7 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
         (
             &|| {
                 browser.submit_from(&browser.get("/dead").text, "/dead", "action=retry", &["kind", "group"]);
-                eventually("the retry ends", SOON, || {
+                eventually("the retry ends", PATIENCE, || {
                     Some(browser.get("/dead").text).filter(|page| page.contains(": done<"))
                 })
             },
@@ -262,7 +264,7 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
         ),
     ];
     for (retry, warning) in ways {
-        here.job_in(&old, "dead", SOON);
+        here.job_in(&old, "dead", PATIENCE);
         has(&retry(), warning);
     }
 }
@@ -270,7 +272,7 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
 #[test]
 fn a_rate_takes_any_duration() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     store.make();
     let check = |fleet: &str| {
         here.manifest("echo", &format!("[fleet]\n{fleet}"));

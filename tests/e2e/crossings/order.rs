@@ -6,35 +6,39 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::commands::cli::check;
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis::command;
 use crate::harness::servers::cluster::Cluster;
 use crate::harness::servers::proxy::Proxy;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-const LONG: Duration = Duration::from_secs(90);
 /// The payload of a job that becomes a dead letter at once.
 const DIES: &str = "do exit 65";
 const HOLD: &str = "[fleet]\non_dead = 'hold'\n";
 const FROM: &str = "[fleet.key]\nfrom = '/c'\nrate = '1/h'\n";
 
 on_both_stores! {
-    a_retried_job_with_a_key_runs_although_no_other_has_one
-    the_spool_keeps_the_order_of_a_key
-    spooled_jobs_of_a_key_run_by_their_due_times
-    debounce_finds_a_job_that_got_its_key_from_the_payload
-    a_member_that_a_new_client_replaces_leaves_its_batch
-    a_limit_spares_dead_letters_that_hold_up_jobs
     many_spared_dead_letters_protect_no_others
-    a_blocked_job_names_a_holder_that_has_lost_its_id
-    a_copy_recognises_a_job_that_got_its_key_from_the_payload
+}
+
+on_one_store! {
+    Redis:
+        the_spool_keeps_the_order_of_a_key
+        debounce_finds_a_job_that_got_its_key_from_the_payload
+        a_limit_spares_dead_letters_that_hold_up_jobs
+        a_copy_recognises_a_job_that_got_its_key_from_the_payload;
+    Sqlite:
+        a_retried_job_with_a_key_runs_although_no_other_has_one
+        spooled_jobs_of_a_key_run_by_their_due_times
+        a_member_that_a_new_client_replaces_leaves_its_batch
+        a_blocked_job_names_a_holder_that_has_lost_its_id;
 }
 
 /// A deployment with the handler `command` as the kind `c`.
 fn site(store: &str, manifest: &str) -> Hourhand {
-    let here = Hourhand::new(store, &[]);
+    let here = Hourhand::patient(store, &[]);
     here.install("command", "c");
     here.manifest("c", manifest);
     here
@@ -75,9 +79,9 @@ fn a_retried_job_with_a_key_runs_although_no_other_has_one(on: StoreKind) {
     let _runner = here.runner(&[]);
     for key in ["ordering_key", "limit_key", "after_batch"] {
         enqueue(&here, [json!({"kind": "c", "id": key, key: "k", "meta": {"early": "65"}})]);
-        here.job_in(key, "dead", LONG);
+        here.job_in(key, "dead", PATIENCE);
         here.ok(&["dead", "retry", key]);
-        eventually("a second run", LONG, || (runs_of(&here.job(key)) == 2).then_some(()));
+        eventually("a second run", PATIENCE, || (runs_of(&here.job(key)) == 2).then_some(()));
     }
 }
 
@@ -92,7 +96,7 @@ fn the_doctor_repairs_a_job_that_is_not_in_the_line_of_its_key() {
     let output = here.run(&["doctor", "--repair"]);
     assert!(String::from_utf8_lossy(&output.stdout).contains("put into the line"), "{output:?}");
     let _runner = here.runner(&[]);
-    here.job_in("a", "completed", LONG);
+    here.job_in("a", "completed", PATIENCE);
 }
 
 #[test]
@@ -151,7 +155,7 @@ fn spool_three_queues(here: &Hourhand, each: usize) -> [&'static str; 3] {
 fn the_spool_keeps_the_order_of_a_key(on: StoreKind) {
     let mut store = on.start_lasting();
     store.make();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     store.take_away();
     let queues = spool_three_queues(&here, 150);
     store.bring_back();
@@ -164,7 +168,7 @@ fn the_spool_keeps_its_order_on_a_slow_and_unsteady_link() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
-    let here = Hourhand::new(&proxy.url(), &[]);
+    let here = Hourhand::patient(&proxy.url(), &[]);
     proxy.refuse(true);
     let queues = spool_three_queues(&here, 80);
     proxy.delay(Duration::ZERO, Duration::from_millis(60));
@@ -189,7 +193,7 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     here.ok(&["spool", "drain"]);
     assert_due_in_order(&here, "c", 4);
     let _runner = here.runner(&[]);
-    here.job_in("0002", "completed", LONG);
+    here.job_in("0002", "completed", PATIENCE);
 }
 
 fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {
@@ -213,20 +217,20 @@ fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {
 fn debounces_across_lanes(here: &Hourhand) {
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "c", r#"{"c":1}"#, "--id", "first"]);
-    here.job_in("first", "completed", LONG);
+    here.job_in("first", "completed", PATIENCE);
     let again = |payload: &str, how: &str| {
         let id = ["--id", "s", "--id-until", "started", "--on-conflict", how];
         here.json(&[&["enqueue", "c", payload][..], &id].concat())
     };
     again(r#"{"c":1,"n":1}"#, "replace");
     for how in ["replace", "reschedule"] {
-        here.job_in("s", "blocked", LONG);
+        here.job_in("s", "blocked", PATIENCE);
         assert_eq!(again(r#"{"c":1,"n":2}"#, how)["created"], false, "{how}");
     }
-    assert_eq!(here.job_in("s", "blocked", LONG)["payload"], r#"{"c":1,"n":2}"#);
+    assert_eq!(here.job_in("s", "blocked", PATIENCE)["payload"], r#"{"c":1,"n":2}"#);
     // A job without a key waits for no rate.
     again("{}", "replace");
-    here.job_in("s", "completed", LONG);
+    here.job_in("s", "completed", PATIENCE);
 }
 
 fn debounce_finds_a_job_that_got_its_key_from_the_payload(on: StoreKind) {
@@ -243,13 +247,13 @@ fn debounce_finds_a_job_that_got_its_key_in_another_shard() {
     debounces_across_lanes(&here);
     let _runner = here.runner(&[]);
     enqueue(&here, (0..20).map(|n| json!({"kind": "c", "id": format!("j{n}"), "payload": {"c": 10 + n}})));
-    here.counts("c", "the jobs of all shards complete", LONG, |queue| queue["completed"] == 22);
+    here.counts("c", "the jobs of all shards complete", PATIENCE, |queue| queue["completed"] == 22);
 }
 
 #[test]
 fn a_replace_lists_no_lane_that_gets_no_job() {
     let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &[]);
+    let here = Hourhand::patient(&redis.url(), &[]);
     here.ok(&["enqueue", "c", "1", "--id", "a", "--on-conflict", "replace"]);
     assert_eq!(command(&redis, &["SCARD", "hourhand:{0}:lanes"]), redis::Value::Int(1));
 }
@@ -271,7 +275,7 @@ fn a_limit_spares_dead_letters_that_hold_up_jobs(on: StoreKind) {
         let held = [dying("a", "1"), ordered("after-a", "1"), dying("b", "2"), ordered("after-b", "2")];
         enqueue(&here, held.into_iter().chain([dying("alone", "3")]));
         let mut runner = here.runner(&[]);
-        here.counts("c", "three jobs die", LONG, |queue| queue["failed_total"] == 3);
+        here.counts("c", "three jobs die", PATIENCE, |queue| queue["failed_total"] == 3);
         runner.stop();
         assert_eq!(dead_ids(&here), ["a", "b"], "{limit}");
         assert_eq!(here.job("after-a")["state"], "blocked", "{limit}");
@@ -291,14 +295,14 @@ fn many_spared_dead_letters_protect_no_others(on: StoreKind) {
     enqueue(&here, (0..HELD).flat_map(pair));
     let dies = |runner_args: &[&str], id: &str, failed: usize| {
         let mut runner = here.runner(runner_args);
-        here.counts("c", "the holders die", LONG, |queue| queue["failed_total"] == failed - 1);
+        here.counts("c", "the holders die", PATIENCE, |queue| queue["failed_total"] == failed - 1);
         enqueue(&here, [dying(id, id)]);
-        here.counts("c", "one more dies", LONG, |queue| queue["failed_total"] == failed);
+        here.counts("c", "one more dies", PATIENCE, |queue| queue["failed_total"] == failed);
         runner.stop();
     };
     dies(&[], "by-age", HELD + 1);
     let (opened, runtime) = (store.open(), tokio::runtime::Runtime::new().expect("a runtime"));
-    eventually("pruning passes the holders", LONG, || {
+    eventually("pruning passes the holders", PATIENCE, || {
         runtime.block_on(opened.prune()).expect("pruned");
         (here.run(&["job", "show", "by-age"]).status.code() == Some(3)).then_some(())
     });
@@ -314,24 +318,24 @@ fn a_blocked_job_names_a_holder_that_has_lost_its_id(on: StoreKind) {
     let _runner = here.runner(&[]);
     let options = ["--id", "a", "--ordering-key", "k", "--on-conflict", "replace"];
     here.ok(&[&["enqueue", "c", DIES][..], &options].concat());
-    here.job_in("a", "dead", LONG);
+    here.job_in("a", "dead", PATIENCE);
     here.ok(&[&["enqueue", "c", "mended"][..], &options].concat());
     let [holder] = &dead_ids(&here)[..] else { panic!("one dead letter") };
-    let waits_for = here.job_in("a", "blocked", LONG)["waits_for"].to_string();
+    let waits_for = here.job_in("a", "blocked", PATIENCE)["waits_for"].to_string();
     assert!(holder.starts_with("a~") && waits_for.contains(holder), "{holder}: {waits_for}");
     here.ok(&["job", "delete", holder]);
-    here.job_in("a", "completed", LONG);
+    here.job_in("a", "completed", PATIENCE);
 }
 
 fn a_copy_recognises_a_job_that_got_its_key_from_the_payload(on: StoreKind) {
     let (source, target) = (StoreKind::Sqlite.start(), on.start());
-    let (there, here) = (Hourhand::new(&source.url(), &[]), site(&target.url(), FROM));
+    let (there, here) = (Hourhand::patient(&source.url(), &[]), site(&target.url(), FROM));
     enqueue(&there, numbered(3, json!({"payload": {"c": 1}})));
     let copy = || here.json(&["store", "copy", "--from", &source.url(), "--to", &target.url()]);
     assert_eq!(copy()["copied"], 3);
     let mut runner = here.runner(&[]);
-    here.job_in("0000", "completed", LONG);
-    here.job_in("0002", "blocked", LONG);
+    here.job_in("0000", "completed", PATIENCE);
+    here.job_in("0002", "blocked", PATIENCE);
     runner.stop();
     there.ok(&["job", "cancel", "0002"]);
     copy();

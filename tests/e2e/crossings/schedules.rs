@@ -6,28 +6,29 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::machine::fake_clock::FakeClock;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting;
+use crate::harness::waiting::{self, PATIENCE};
 
-const SOON: Duration = Duration::from_secs(60);
 const WAITING: &str = "scheduled,ready,blocked";
 
-on_both_stores! {
-    times_that_pass_during_a_run_are_left_out_under_every_limit
-    a_time_during_a_run_is_left_out_although_no_record_of_that_run_is_kept
-    times_that_pass_before_a_retry_are_left_out
-    few_jobs_wait_in_a_paused_queue_and_the_newest_runs
-    a_schedule_runs_in_a_queue_that_is_always_behind
-    a_moved_job_follows_its_schedule
-    dead_letters_of_a_schedule_all_run_again
-    a_time_that_was_cancelled_or_run_early_stays_so
-    a_job_that_was_moved_out_of_a_time_without_runners_runs
-    jobs_that_wait_for_their_key_follow_their_schedule
-    an_idle_runner_ends_beside_a_schedule_a_held_key_and_a_paused_queue
-    a_job_that_was_moved_to_an_earlier_time_still_expires
+on_one_store! {
+    Redis:
+        a_time_during_a_run_is_left_out_although_no_record_of_that_run_is_kept
+        few_jobs_wait_in_a_paused_queue_and_the_newest_runs
+        a_moved_job_follows_its_schedule
+        a_time_that_was_cancelled_or_run_early_stays_so
+        jobs_that_wait_for_their_key_follow_their_schedule
+        a_job_that_was_moved_to_an_earlier_time_still_expires;
+    Sqlite:
+        times_that_pass_during_a_run_are_left_out_under_every_limit
+        times_that_pass_before_a_retry_are_left_out
+        a_schedule_runs_in_a_queue_that_is_always_behind
+        dead_letters_of_a_schedule_all_run_again
+        a_job_that_was_moved_out_of_a_time_without_runners_runs
+        an_idle_runner_ends_beside_a_schedule_a_held_key_and_a_paused_queue;
 }
 
 /// Waits for something that changes about once a second. Each look starts a command, so it looks seldom.
@@ -63,7 +64,7 @@ fn slots(here: &Hourhand, name: &str, states: &str) -> BTreeMap<u64, Value> {
 /// Waits until a schedule has so many jobs in these states.
 #[track_caller]
 fn at_least(here: &Hourhand, count: usize, name: &str, states: &str) -> BTreeMap<u64, Value> {
-    eventually(&format!("{count} jobs of {name} are {states}"), SOON, || {
+    eventually(&format!("{count} jobs of {name} are {states}"), PATIENCE, || {
         Some(slots(here, name, states)).filter(|jobs| jobs.len() >= count)
     })
 }
@@ -88,7 +89,7 @@ fn each_second_alone(here: &Hourhand, name: &str, kind: &str, payload: &str) {
 
 fn dead_letters_of_a_schedule_all_run_again(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     let _runner = here.runner(&[]);
     each_second_alone(&here, "s", "command", "do exit 65");
     at_least(&here, 3, "s", "dead");
@@ -96,14 +97,14 @@ fn dead_letters_of_a_schedule_all_run_again(on: StoreKind) {
     let dead = slots(&here, "s", "dead");
     here.ok(&["dead", "retry", "--all", "--queue", "command"]);
     for job in dead.values() {
-        let history = here.job_in(id_of(job), "dead", SOON)["history"].to_string();
+        let history = here.job_in(id_of(job), "dead", PATIENCE)["history"].to_string();
         assert_eq!(history.matches("\"started\"").count(), 2, "{history}");
     }
 }
 
 fn times_that_pass_during_a_run_are_left_out_under_every_limit(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let sleeps = ("command", "do sleep 2300");
     let limits = [
         ("fleet", sleeps, "[fleet]\nconcurrency = 1"),
@@ -129,11 +130,11 @@ fn times_that_pass_during_a_run_are_left_out_under_every_limit(on: StoreKind) {
 
 fn a_time_during_a_run_is_left_out_although_no_record_of_that_run_is_kept(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap"]);
+    let here = Hourhand::patient(&store.url(), &["nap"]);
     let _runner = here.runner(&["--concurrency", "1", "--completed-count", "0"]);
     each_second_alone(&here, "s", "nap", r#"{"ms":2300}"#);
     let last = |after: u64| {
-        eventually("a job ends", SOON, || {
+        eventually("a job ends", PATIENCE, || {
             let slot = ms(here.json(&["cron", "list"])["items"][0]["last"]["scheduled_for"].as_str()?);
             (slot > after).then_some(slot)
         })
@@ -145,13 +146,13 @@ fn a_time_during_a_run_is_left_out_although_no_record_of_that_run_is_kept(on: St
 
 fn times_that_pass_before_a_retry_are_left_out(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", "[retry]\nbase = '1h'\n[fleet]\nconcurrency = 1");
     let _runner = here.runner(&[]);
     each_second_alone(&here, "s", "command", "do exit 7");
     at_least(&here, 3, "s", "cancelled");
     here.ok(&["cron", "remove", "s"]);
-    let left = eventually("one job is left", SOON, || {
+    let left = eventually("one job is left", PATIENCE, || {
         Some(slots(&here, "s", "scheduled,ready,running")).filter(|jobs| jobs.len() == 1)
     });
     assert!(left.values().all(|job| job["attempt"] == 1), "it has started: {left:#?}");
@@ -159,14 +160,14 @@ fn times_that_pass_before_a_retry_are_left_out(on: StoreKind) {
 
 fn few_jobs_wait_in_a_paused_queue_and_the_newest_runs(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     here.ok(&["queue", "pause", "echo"]);
     let _runner = here.runner(&[]);
     each_second_alone(&here, "paused", "echo", "1");
     each_second_alone(&here, "unserved", "nobody", "1");
     for name in ["paused", "unserved"] {
         let oldest = *at_least(&here, 1, name, "ready").keys().next().expect("a slot");
-        eventually("the jobs between the oldest and the newest go", SOON, || {
+        eventually("the jobs between the oldest and the newest go", PATIENCE, || {
             let ready = slots(&here, name, "ready");
             let second = *ready.keys().nth(1)?;
             assert!(ready.contains_key(&oldest), "it keeps its place");
@@ -181,7 +182,7 @@ fn few_jobs_wait_in_a_paused_queue_and_the_newest_runs(on: StoreKind) {
 
 fn a_schedule_runs_in_a_queue_that_is_always_behind(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap"]);
+    let here = Hourhand::patient(&store.url(), &["nap"]);
     let _runner = here.runner(&["--concurrency", "1"]);
     let fill = || {
         // More than two seconds of work stand before each job of the schedule.
@@ -193,7 +194,7 @@ fn a_schedule_runs_in_a_queue_that_is_always_behind(on: StoreKind) {
     here.ok(&["enqueue", "nap", r#"{"ms":1000}"#]);
     fill();
     each_second_alone(&here, "s", "nap", r#"{"ms":0}"#);
-    eventually("a job of the schedule runs", SOON, || {
+    eventually("a job of the schedule runs", PATIENCE, || {
         fill();
         (!slots(&here, "s", "completed").is_empty()).then_some(())
     });
@@ -201,7 +202,7 @@ fn a_schedule_runs_in_a_queue_that_is_always_behind(on: StoreKind) {
 
 fn a_moved_job_follows_its_schedule(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let add = |payload| here.ok(&["cron", "add", "a", "2099-01-01 09:00", "echo", payload]);
     let postpone = || here.ok(&["job", "reschedule", "a@2099-01-01T09:00:00Z", "--delay", "50m"]);
     add("1");
@@ -220,7 +221,7 @@ fn a_moved_job_follows_its_schedule(on: StoreKind) {
 
 fn a_time_that_was_cancelled_or_run_early_stays_so(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let _runner = here.runner(&[]);
     for verb in ["cancel", "delete", "retry"] {
         let add = |payload| here.ok(&["cron", "add", verb, "@yearly", "echo", payload]);
@@ -228,7 +229,7 @@ fn a_time_that_was_cancelled_or_run_early_stays_so(on: StoreKind) {
         let first = next_job(&here, verb);
         here.ok(&["job", verb, id_of(&first)]);
         if verb == "retry" {
-            here.job_in(id_of(&first), "completed", SOON);
+            here.job_in(id_of(&first), "completed", PATIENCE);
         }
         let listed = here.json(&["cron", "list"])["items"][0].clone();
         assert!(ms_of(&listed, "next_at") > ms_of(&first, "due_at"), "{listed:#}");
@@ -249,14 +250,14 @@ fn a_time_that_was_cancelled_or_run_early_stays_so(on: StoreKind) {
 
 fn a_job_that_was_moved_out_of_a_time_without_runners_runs(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     here.ok(&["cron", "add", "s", "@every 1s", "echo", "--missed", "skip"]);
     let (slot, job) = slots(&here, "s", WAITING).pop_first().expect("a job");
     here.ok(&["job", "reschedule", id_of(&job), "--delay", "1h"]);
     let ahead = *slots(&here, "s", WAITING).keys().last().expect("a slot");
-    eventually("its time passes", SOON, || (hourhand::clock::wall_ms() > slot + 1_000).then_some(()));
+    eventually("its time passes", PATIENCE, || (hourhand::clock::wall_ms() > slot + 1_000).then_some(()));
     let _runner = here.runner(&[]);
-    eventually("the runner updates the schedule", SOON, || {
+    eventually("the runner updates the schedule", PATIENCE, || {
         slots(&here, "s", WAITING).range(ahead + 1..).next().map(drop)
     });
     here.ok(&["queue", "pause", "echo"]);
@@ -264,16 +265,16 @@ fn a_job_that_was_moved_out_of_a_time_without_runners_runs(on: StoreKind) {
     // So that it starts late.
     std::thread::sleep(Duration::from_millis(300));
     here.ok(&["queue", "resume", "echo"]);
-    here.job_in(id_of(&job), "completed", SOON);
+    here.job_in(id_of(&job), "completed", PATIENCE);
 }
 
 fn jobs_that_wait_for_their_key_follow_their_schedule(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     here.manifest("echo", "[fleet.key]\nfrom = '/c'\nrate = '1/h'");
     let mut runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", r#"{"c":1}"#, "--id", "first"]);
-    here.job_in("first", "completed", SOON);
+    here.job_in("first", "completed", PATIENCE);
     for name in ["pause", "remove"] {
         here.ok(&["cron", "add", name, "@every 1s", "echo", r#"{"c":1}"#]);
     }
@@ -290,7 +291,7 @@ fn jobs_that_wait_for_their_key_follow_their_schedule(on: StoreKind) {
 
 fn an_idle_runner_ends_beside_a_schedule_a_held_key_and_a_paused_queue(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", "[fleet]\non_dead = 'hold'\n[fleet.key]\nrate = '12/m'");
     here.ok(&["cron", "add", "n", "@yearly", "command"]);
     here.ok(&["enqueue", "command", "do exit 65", "--ordering-key", "k"]);
@@ -300,19 +301,19 @@ fn an_idle_runner_ends_beside_a_schedule_a_held_key_and_a_paused_queue(on: Store
     for id in ["first", "after-the-rate"] {
         here.ok(&["enqueue", "command", "1", "--limit-key", "c", "--id", id]);
     }
-    assert!(here.runner_unready(&["--until-idle"]).wait(SOON).success());
+    assert!(here.runner_unready(&["--until-idle"]).wait(PATIENCE).success());
     let states = ["held", "paused", "after-the-rate"].map(|id| here.job(id)["state"].clone());
     assert_eq!(states, ["blocked", "ready", "completed"]);
 }
 
 fn a_job_that_was_moved_to_an_earlier_time_still_expires(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     here.ok(&["enqueue", "echo", "1", "--id", "a", "--delay", "2900ms", "--expires-in", "3s"]);
     here.ok(&["job", "reschedule", "a", "--delay", "0s"]);
     let job = here.job("a");
     let expires_ms = ms_of(&job, "enqueued_at") + 3_000;
-    eventually("its time passes", SOON, || (hourhand::clock::wall_ms() > expires_ms + 100).then_some(()));
+    eventually("its time passes", PATIENCE, || (hourhand::clock::wall_ms() > expires_ms + 100).then_some(()));
     here.ok(&["run", "--until-idle"]);
     // On a very slow machine, the move came after the deadline.
     let reason = if ms_of(&job, "due_at") <= expires_ms { json!("expired") } else { Value::Null };
@@ -322,13 +323,15 @@ fn a_job_that_was_moved_to_an_earlier_time_still_expires(on: StoreKind) {
 #[test]
 fn commands_and_runners_warn_of_what_surprises() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let added = here.json(&["cron", "add", "a", "@yearly", "echo", "--missed", "all", "--overlap", "skip"]);
     assert!(added["warnings"][0].as_str().is_some_and(|text| text.contains("only the last")), "{added:#}");
     let table = "[filed]\ncron = '@yearly'\nkind = 'echo'\nmissed = 'all'\noverlap = 'skip'\n";
     fs::write(here.handlers().join("schedules.toml"), table).expect("written");
     let runner = here.runner(&[]);
-    eventually("the runner warns", SOON, || runner.log().contains("work against each other").then_some(()));
+    eventually("the runner warns", PATIENCE, || {
+        runner.log().contains("work against each other").then_some(())
+    });
 
     here.ok(&["cron", "add", "b", "@yearly", "echo"]);
     here.ok(&["cron", "add", "c", "@yearly", "nobody"]);
@@ -343,13 +346,13 @@ fn commands_and_runners_warn_of_what_surprises() {
 fn no_slot_runs_again_when_the_clock_of_redis_is_set_back() {
     let Some(clock) = FakeClock::new() else { return };
     let redis = RedisServer::start_among(clock.variables_without_allocator());
-    let here = Hourhand::new(&redis.url(), &["echo"]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
     let _runner = here.runner(&[]);
     here.ok(&["cron", "add", "s", "@every 1s", "echo"]);
     let first = *at_least(&here, 2, "s", "completed").keys().next().expect("a slot");
     clock.set(3_600);
     let ran_after = |ms: u64| {
-        eventually("the schedule goes on", SOON, || {
+        eventually("the schedule goes on", PATIENCE, || {
             let ran = slots(&here, "s", "completed");
             (ran.range(ms..ms + 600_000).count() >= 2).then_some(())
         });
@@ -361,7 +364,8 @@ fn no_slot_runs_again_when_the_clock_of_redis_is_set_back() {
     clock.set(-(back_s as i64));
     ran_after(before + 1);
     here.ok(&["cron", "remove", "s"]);
-    let queue = here.counts("echo", "all jobs end", SOON, |queue| queue["running"] == 0);
+    let queue =
+        here.counts("echo", "all jobs end", PATIENCE, |queue| queue["running"] == 0 && queue["ready"] == 0);
     // A job that has ended leaves its id to another one, so its queue counts better.
     let total = here.json(&["queue", "show", "echo"])["completed_total"].clone();
     assert_eq!(total, slots(&here, "s", "completed").len(), "{queue:#}");

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use hourhand_handlers::schedule::Times;
 use serde_json::{Value, json};
@@ -10,9 +9,7 @@ use serde_json::{Value, json};
 use crate::harness::api::runner_with_api;
 use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
-
-const SOON: Duration = Duration::from_secs(60);
+use crate::harness::waiting::{PATIENCE, eventually};
 
 /// Written, stored, and a part of the only warning.
 const TAKEN: &[(&str, &str, &str)] = &[
@@ -96,7 +93,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
 #[test]
 fn expressions_of_other_schedulers_are_translated_or_get_their_cause_on_every_way_in() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let tables = "[filed]\ncron = '0 0 8 ? * 2'\ntz = 'India Standard Time'\nuntil = 2100-06-30\n\
                   [once]\ncron = 2100-06-30T08:00:00\nuntil = 2100-06-30T09:00:00+01:00\n";
     fs::write(here.handlers().join("schedules.toml"), tables).expect("written");
@@ -125,10 +122,10 @@ fn expressions_of_other_schedulers_are_translated_or_get_their_cause_on_every_wa
     let warnings = here.json(&["cron", "add", "s", "0 0 8 ? * 2"])["warnings"].clone();
     assert_eq!(here.json(&["cron", "next", "0 0 8 ? * 2"])["warnings"], warnings);
     let warning = warnings[0].as_str().expect("a warning");
-    eventually("the runner logs the warning", SOON, || runner.log().contains(warning).then_some(()));
+    eventually("the runner logs the warning", PATIENCE, || runner.log().contains(warning).then_some(()));
     let shown = |name: &str| {
         let found = || Some(api.get(&format!("/v1/schedules/{name}"))).filter(|answer| answer.status == 200);
-        eventually("the file is read", SOON, found).json()
+        eventually("the file is read", PATIENCE, found).json()
     };
     let (filed, once) = (shown("filed"), shown("once"));
     assert_eq!([&filed["tz"], &filed["until"]], ["Asia/Kolkata", "2100-06-30T18:29:59.000Z"]);
@@ -137,7 +134,7 @@ fn expressions_of_other_schedulers_are_translated_or_get_their_cause_on_every_wa
 
 #[test]
 fn days_before_the_last_years_and_clock_changes_have_their_times() {
-    let here = Hourhand::new("sqlite://unused.db", &[]);
+    let here = Hourhand::patient("sqlite://unused.db", &[]);
     for (cron, from, expected, warning) in [
         ("0 8 L-3 * *", "2024-01-29", "2024-02-26T08:00 2024-03-28T08:00 2024-04-27T08:00", ""),
         ("0 */12 L-1W * *", "2024-03-01", "2024-03-29T00:00 2024-03-29T12:00 2024-04-29T00:00", ""),
@@ -205,7 +202,7 @@ fn write_zones(dir: &Path, version: &str) {
 #[test]
 fn newer_zones_of_the_system_count_and_a_time_that_they_move_runs_once() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let zones = tempfile::tempdir().expect("a directory");
     let with_zones = |args: &[&str]| -> Value {
         let output = here.command(args).arg("--json").env("TZDIR", zones.path()).output().expect("it runs");
@@ -228,13 +225,13 @@ fn newer_zones_of_the_system_count_and_a_time_that_they_move_runs_once() {
         let jobs = here.all_jobs(&["--state", "scheduled,ready,running,completed"]);
         jobs.iter().filter_map(slot).map(|slot| slot.as_second()).collect::<Vec<i64>>()
     };
-    let first = eventually("the schedule is added before its time", SOON, || {
+    let first = eventually("the schedule is added before its time", PATIENCE, || {
         let first = hourhand::clock::wall_ms() as i64 / 1_000 + 3;
         let cron = format!("{} {} {} * * * Africa/Abidjan", first % 60, first / 60 % 60, first / 3_600 % 24);
         here.ok(&["cron", "add", "s", &cron, "echo"]);
         slots().contains(&first).then_some(first)
     });
     let second =
-        eventually("the next time is planned", SOON, || slots().into_iter().find(|slot| *slot > first));
+        eventually("the next time is planned", PATIENCE, || slots().into_iter().find(|slot| *slot > first));
     assert_eq!(second - first, 25 * 3_600);
 }

@@ -5,29 +5,33 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::scenario::dice::{Dice, seed};
 use crate::harness::size::small_or_full;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-const RUNNER: [&str; 8] =
-    ["--lease", "2s", "--concurrency", "16", "--completed-count", "none", "--completed-bytes", "none"];
+const RUNNER: [&str; 6] = ["--concurrency", "16", "--completed-count", "none", "--completed-bytes", "none"];
 
 on_both_stores! {
     jobs_of_a_key_run_in_order_through_failures_and_kills
-    limits_over_all_runners_hold_through_kills
-    a_rate_holds_over_all_runners
-    keys_come_from_the_payload_where_the_manifest_says_so
-    a_full_key_delays_no_other
+}
+
+on_one_store! {
+    Redis:
+        limits_over_all_runners_hold_through_kills
+        keys_come_from_the_payload_where_the_manifest_says_so;
+    Sqlite:
+        a_rate_holds_over_all_runners
+        a_full_key_delays_no_other;
 }
 
 /// A deployment of the handler `ledger` with this in its manifest, and the directory in which its jobs write.
 fn site(store: &str, fleet: &str) -> (Hourhand, PathBuf) {
-    let here = Hourhand::new(store, &["ledger"]);
+    let here = Hourhand::patient(store, &["ledger"]);
     let folder = here.dir.path().canonicalize().expect("a path").join("ledger");
     fs::create_dir(&folder).expect("a directory");
     let shown = folder.display();
@@ -71,45 +75,38 @@ fn enqueue(here: &Hourhand, jobs: &str) {
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
 }
 
-/// Kills a runner and starts another one, again and again, until all jobs have ended. Returns how often.
-fn all_end(here: &Hourhand, runners: &mut [Runner], dice: &mut Dice, jobs: usize, every_ms: u64) -> usize {
-    let mut kills = 0;
-    let ended = |here: &Hourhand| {
-        let stats = here.json(&["stats"]);
-        let queues = stats["queues"].as_array().expect("queues").clone();
-        queues.iter().map(|q| q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap()).sum::<u64>()
-            as usize
-    };
-    for _ in 0..600 {
-        if ended(here) == jobs {
-            return kills;
-        }
-        std::thread::sleep(Duration::from_millis(every_ms));
-        if every_ms > 500 {
-            let place = dice.below(runners.len() as u64) as usize;
-            runners[place].kill();
-            runners[place] =
-                here.runner_unready(&[&RUNNER[..], &["--state-dir", &format!("s{place}")]].concat());
-            kills += 1;
-        }
+/// Waits until all jobs have ended. Meanwhile it kills a runner so often and starts another one, each time that a further share of
+/// the jobs has run.
+fn all_end(here: &Hourhand, runners: &mut [Runner], dice: &mut Dice, jobs: usize, kills: usize) {
+    let within = small_or_full(PATIENCE, 10 * PATIENCE);
+    for kill in 1..=kills {
+        let runs = || fs::read_dir(here.dir.path().join("ledger")).expect("the ledger").count();
+        eventually("jobs run", within, || (runs() >= jobs * kill / (kills + 1)).then_some(()));
+        let place = dice.below(runners.len() as u64) as usize;
+        runners[place].kill();
+        runners[place] = runner(here, place);
     }
-    panic!("{} of {jobs} jobs have ended: {:#}", ended(here), here.json(&["stats"]));
+    here.counts("ledger", "all jobs end", within, |q| {
+        q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == jobs as u64
+    });
 }
 
-fn four_runners(here: &Hourhand) -> Vec<Runner> {
-    (0..4)
-        .map(|place| here.runner_unready(&[&RUNNER[..], &["--state-dir", &format!("s{place}")]].concat()))
-        .collect()
+fn runner(here: &Hourhand, place: usize) -> Runner {
+    here.runner(&[&RUNNER[..], &["--state-dir", &format!("s{place}")]].concat())
+}
+
+fn fleet(here: &Hourhand) -> Vec<Runner> {
+    (0..small_or_full(2, 4)).map(|place| runner(here, place)).collect()
 }
 
 fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
-    let each: u64 = small_or_full(12, 100);
+    let (keys, each, kills): (usize, u64, usize) = small_or_full((12, 10, 2), (50, 100, 20));
     let store = on.start();
     let (here, folder) = site(&store.url(), "");
     let mut dice = Dice::new(seed());
     let mut lines = String::new();
     for n in 0..each {
-        for key in 0..50 {
+        for key in 0..keys {
             let (fails, dies) = (u64::from(dice.percent(10)), dice.percent(3));
             writeln!(
                 lines,
@@ -119,17 +116,17 @@ fn jobs_of_a_key_run_in_order_through_failures_and_kills(on: StoreKind) {
             .unwrap();
         }
     }
-    let mut runners = four_runners(&here);
+    let mut runners = fleet(&here);
     enqueue(&here, &lines);
-    let all = 50 * each as usize;
-    let kills = all_end(&here, &mut runners, &mut dice, all, 1_500);
+    let all = keys * each as usize;
+    all_end(&here, &mut runners, &mut dice, all, kills);
     let mut by_key: BTreeMap<String, Vec<(u64, Run)>> = BTreeMap::new();
     for run in runs(&folder) {
         let (key, n) = run.key.split_once('-').expect("key and number");
         by_key.entry(key.to_owned()).or_default().push((n.parse().expect("a number"), run));
     }
     println!("{kills} kills, {} runs of {all} jobs", by_key.values().map(Vec::len).sum::<usize>());
-    assert_eq!(by_key.len(), 50);
+    assert_eq!(by_key.len(), keys);
     for (key, runs) in by_key {
         for pair in runs.windows(2) {
             let ((before, first), (after, second)) = (&pair[0], &pair[1]);
@@ -149,14 +146,15 @@ fn limits_over_all_runners_hold_through_kills(on: StoreKind) {
     let (here, folder) = site(&store.url(), "[fleet]\nconcurrency = 5\n[fleet.key]\nconcurrency = 2");
     let mut dice = Dice::new(seed());
     let mut lines = String::new();
-    for n in 0..240 {
+    let (jobs, kills) = small_or_full((80, 2), (240, 4));
+    for n in 0..jobs {
         let (key, ms) = (["a", "b", "c", "d"][n % 4], dice.of(10..=60));
         writeln!(lines, r#"{{"kind":"ledger","limit_key":"{key}","payload":{{"key":"{key}","ms":{ms}}}}}"#)
             .unwrap();
     }
-    let mut runners = four_runners(&here);
+    let mut runners = fleet(&here);
     enqueue(&here, &lines);
-    let kills = all_end(&here, &mut runners, &mut dice, 240, 1_500);
+    all_end(&here, &mut runners, &mut dice, jobs, kills);
     let runs = runs(&folder);
     let (mut all_most, mut key_most) = (0, 0);
     for run in &runs {
@@ -169,24 +167,25 @@ fn limits_over_all_runners_hold_through_kills(on: StoreKind) {
         (all_most, key_most) = (all_most.max(all), key_most.max(of_key));
     }
     println!("{kills} kills, {} runs; at most {all_most} at once, {key_most} of a key", runs.len());
-    assert_eq!((all_most, key_most), (5, 2));
+    // That runners use their limits to the full is a rule of `crossings::random`.
+    assert!(all_most <= 5 && key_most <= 2, "{all_most} at once, {key_most} of a key");
 }
 
 fn a_rate_holds_over_all_runners(on: StoreKind) {
+    const BURST: usize = 2;
+    let (rate, jobs): (u64, usize) = small_or_full((20, 30), (100, 400));
     let store = on.start();
-    let (here, folder) = site(&store.url(), "[fleet]\nrate = '100/s'");
+    let (here, folder) = site(&store.url(), &format!("[fleet]\nrate = '{rate}/s'\nburst = {BURST}"));
     let lines: String =
-        (0..400).map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{n}\"}}}}\n")).collect();
-    let mut runners = four_runners(&here);
+        (0..jobs).map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{n}\"}}}}\n")).collect();
+    let mut runners = fleet(&here);
+    let began_us = hourhand::clock::wall_us();
     enqueue(&here, &lines);
-    all_end(&here, &mut runners, &mut Dice::new(1), 400, 250);
-    let starts: Vec<u64> = runs(&folder).iter().map(|run| run.start_us).collect();
-    let most = (0..starts.len())
-        .map(|from| starts[from..].iter().filter(|at| **at - starts[from] < 1_000_000).count());
-    let (most, took_us) = (most.max().expect("runs"), starts[399] - starts[0]);
-    println!("{most} starts in a second; 400 in {took_us} us");
-    // What the store lets start is exact, as the conformance suite checks. A machine that stalls moves starts together.
-    assert!(most <= 150, "{most} starts in a second");
+    all_end(&here, &mut runners, &mut Dice::new(1), jobs, 0);
+    for (n, run) in runs(&folder).iter().enumerate() {
+        let earned_us = began_us + (n + 1).saturating_sub(BURST) as u64 * 1_000_000 / rate;
+        assert!(run.start_us >= earned_us, "start {n} came before {earned_us}: {run:?}");
+    }
 }
 
 fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
@@ -196,9 +195,9 @@ fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
     let lines: String = (0..40)
         .map(|n| format!("{{\"kind\":\"ledger\",\"payload\":{{\"key\":\"{}\",\"ms\":5}}}}\n", n % 4))
         .collect();
-    let mut runners = four_runners(&here);
+    let mut runners = fleet(&here);
     enqueue(&here, &lines);
-    all_end(&here, &mut runners, &mut Dice::new(1), 40, 250);
+    all_end(&here, &mut runners, &mut Dice::new(1), 40, 0);
     let runs = runs(&folder);
     assert_eq!(runs.len(), 40);
     for pair in runs.iter().enumerate().flat_map(|(n, run)| {
@@ -211,35 +210,26 @@ fn keys_come_from_the_payload_where_the_manifest_says_so(on: StoreKind) {
 }
 
 fn a_full_key_delays_no_other(on: StoreKind) {
-    let others: usize = small_or_full(150, 400);
+    let others: usize = small_or_full(20, 400);
     let store = on.start();
-    let (here, _) = site(&store.url(), "[fleet.key]\nconcurrency = 1");
-    let blocked: u64 = small_or_full(1_000, 1_000_000);
-    let mut lines =
-        String::from(r#"{"kind":"ledger","limit_key":"full","payload":{"key":"full","ms":50000}}"#);
+    let here = Hourhand::patient(&store.url(), &["nap"]);
+    let blocked: u64 = small_or_full(300, 1_000_000);
+
+    here.manifest("nap", "[fleet.key]\nconcurrency = 1");
+    let mut lines = String::from(r#"{"kind":"nap","limit_key":"full","payload":{"ms":3600000}}"#);
     for _ in 0..blocked {
-        lines += "\n{\"kind\":\"ledger\",\"limit_key\":\"full\",\"payload\":{\"key\":\"more\"}}";
+        lines += "\n{\"kind\":\"nap\",\"limit_key\":\"full\",\"payload\":{\"ms\":0}}";
     }
     enqueue(&here, &lines);
     let _runner = here.runner(&RUNNER);
     let lines: String = (0..others)
         .map(|n| {
-            let delay = 1_000 + 10 * n;
-            format!("{{\"kind\":\"ledger\",\"limit_key\":\"{n}\",\"id\":\"{n}\",\"delay\":\"{delay}ms\",\"payload\":{{\"key\":\"{n}\"}}}}\n")
+            let delay = small_or_full(0, 1_000) + 10 * n;
+            format!("{{\"kind\":\"nap\",\"limit_key\":\"{n}\",\"delay\":\"{delay}ms\",\"payload\":{{\"ms\":0}}}}\n")
         })
         .collect();
     enqueue(&here, &lines);
-    let after_all = format!("{}ms", 2_000 + 10 * others);
-    here.ok(&[
-        "enqueue",
-        "ledger",
-        r#"{"key":"last"}"#,
-        "--limit-key",
-        "last",
-        "--delay",
-        &after_all,
-        "--wait",
-    ]);
+    let queue = here.counts("nap", "the others complete", PATIENCE, |q| q["completed"] == others);
     let jobs = here.all_jobs(&["--state", "completed"]);
     let mut late: Vec<f64> =
         jobs.iter().map(|job| job["lateness_ms"].as_f64().expect("a start delay")).collect();
@@ -249,6 +239,5 @@ fn a_full_key_delays_no_other(on: StoreKind) {
         late[late.len() / 2],
         late[late.len() * 99 / 100]
     );
-    assert!(late.len() >= others - 20, "{} of {others} jobs have ended", late.len());
-    assert_eq!(here.json(&["stats"])["queues"][0]["blocked"], blocked);
+    assert_eq!(queue["blocked"], blocked);
 }

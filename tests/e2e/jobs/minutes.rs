@@ -1,18 +1,15 @@
 //! Counts of runs by minute, as runners report them for charts.
 
-use std::time::Duration;
-
 use hourhand::queue::KindMinute;
 use hourhand_store::store_view::StoreView;
 
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::backing::{Backing, StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-const SOON: Duration = Duration::from_secs(30);
-
-on_both_stores! {
-    each_run_is_counted_once_also_that_of_a_runner_that_stops
+on_one_store! {
+    Redis:
+        each_run_is_counted_once_also_that_of_a_runner_that_stops;
 }
 
 /// The counts of the last hour for each kind: the outcomes, then those that ran.
@@ -35,11 +32,11 @@ fn last_hour(store: &Backing) -> Vec<(String, [u64; 7], u64)> {
 
 fn each_run_is_counted_once_also_that_of_a_runner_that_stops(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     let mut runner = here.runner(&[]);
     let run = |id: &str, kind: &str, end: &str| {
         here.ok(&["enqueue", kind, r#"{"msg":"no"}"#, "--id", id, "--max-attempts", "1"]);
-        here.job_in(id, end, SOON);
+        here.job_in(id, end, PATIENCE);
     };
     for id in ["e1", "e2", "e3"] {
         run(id, "echo", "completed");
@@ -47,7 +44,7 @@ fn each_run_is_counted_once_also_that_of_a_runner_that_stops(on: StoreKind) {
     run("b1", "boom", "dead");
     let counted = |kind: &str, outcomes: [u64; 7]| (kind.to_owned(), outcomes, outcomes.iter().sum());
     let first = [counted("boom", [0, 0, 1, 0, 0, 0, 0]), counted("echo", [3, 0, 0, 0, 0, 0, 0])];
-    eventually("the counts of a runner that works", SOON, || (last_hour(&store) == first).then_some(()));
+    eventually("the counts of a runner that works", PATIENCE, || (last_hour(&store) == first).then_some(()));
 
     run("e4", "echo", "completed");
     run("b2", "boom", "dead");

@@ -6,16 +6,14 @@ use hourhand::clock::monotonic;
 use serde_json::json;
 
 use super::{REFUSED, SENT, cancel, enqueue, order, reschedule};
-use crate::databases::shop::{PATIENCE, Shop, events, with};
+use crate::databases::shop::{PATIENCE, Shop, events, on_pairs, with};
 use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
 use crate::harness::waiting::eventually;
 
 #[test]
 fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
-    for (kind, store) in
-        [(Postgres, StoreKind::Sqlite), (MariaDb, StoreKind::Redis), (Sqlite, StoreKind::Redis)]
-    {
+    on_pairs(&[Postgres, MariaDb], |kind, store| {
         let shop = Shop::with_outbox(store, kind.start());
         shop.here.install("echo", "echo");
         let _runner = shop.runner();
@@ -36,7 +34,7 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
         let queue = shop.here.json(&["queue", "show", "echo"]);
         assert_eq!([&queue["completed"], &queue["cancelled"], &queue["scheduled"]], [1, 700, 1], "{queue:#}");
         assert_eq!(shop.here.job("put-off")["attempt"], 0);
-    }
+    });
 }
 
 #[test]

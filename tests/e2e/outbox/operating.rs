@@ -123,7 +123,8 @@ fn commands_and_doctor_need_no_runner() {
 #[test]
 fn every_place_names_a_stuck_outbox_and_refused_rows() {
     let mut shop = Shop::with_outbox(StoreKind::Redis, Postgres.start());
-    let (mut drainer, api) = runner_with_api(&shop.here, &["--name", "drainer", "--alert-after", "1s"]);
+    let (mut drainer, api) =
+        runner_with_api(&shop.here, &["--name", "drainer", "--alert-after", "1s", "--lease", "1h"]);
     let (api, browser) =
         (api.with_token(&shop.here, "prometheus", &["--role", "read"]), Browser::sign_in(&api));
     let metric = |name: &str, labels: &str| -> Option<f64> {

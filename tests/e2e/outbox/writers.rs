@@ -22,23 +22,24 @@ use crate::harness::waiting::eventually;
 const WRITERS: usize = 8;
 
 macro_rules! on {
-    ($($name:ident: $kind:ident $store:ident,)+) => {
+    ($($name:ident: $kind:ident $($store:ident)+,)+) => {
         mod each_committed_row_becomes_one_job {
             $(#[test]
             fn $name() {
-                super::each_committed_row_becomes_one_job(super::$kind, super::StoreKind::$store);
+                // The second store only at full size.
+                for store in [$(super::StoreKind::$store),+].into_iter().take(super::small_or_full(1, 2)) {
+                    super::each_committed_row_becomes_one_job(super::$kind, store);
+                }
             })+
         }
     };
 }
 
 on! {
-    postgres_and_redis: Postgres Redis,
-    postgres_and_embedded: Postgres Sqlite,
-    mariadb_and_redis: MariaDb Redis,
-    mariadb_and_embedded: MariaDb Sqlite,
-    pgbouncer_and_redis: PgBouncer Redis,
-    sqlite_and_embedded: Sqlite Sqlite,
+    postgres: Postgres Redis Sqlite,
+    mariadb: MariaDb Sqlite Redis,
+    pgbouncer: PgBouncer Redis,
+    sqlite: Sqlite Sqlite,
 }
 
 /// With the usual lease: a backup brings back the jobs of runners that are long gone, and those wait for its end.

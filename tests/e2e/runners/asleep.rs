@@ -15,9 +15,8 @@ use crate::harness::machine::sleepy_machine::SleepyMachine;
 use crate::harness::servers::proxy::Proxy;
 use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::servers::web::{Reply, Web};
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-const SOON: Duration = Duration::from_secs(30);
 /// Far longer than a test: only the sleep makes a runner lose touch.
 const LEASE: [&str; 2] = ["--lease", "10m"];
 
@@ -32,7 +31,9 @@ async fn take_over(redis: &RedisServer) {
 }
 
 fn its_outcome_is_refused(runner: &Runner) {
-    eventually("its outcome is refused", SOON, || runner.log().contains("outcomes rejected").then_some(()));
+    eventually("its outcome is refused", PATIENCE, || {
+        runner.log().contains("outcomes rejected").then_some(())
+    });
 }
 
 #[test]
@@ -54,7 +55,7 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
     let runner = here.runner_made(&LEASE, |command| _ = command.envs(machine.variables()));
     let asks = json!([{"url": server.url("/before")}, {"url": server.url("/after")}]).to_string();
     here.ok(&["enqueue", "fetch", &asks, "--id", "x", "--max-attempts", "1"]);
-    eventually("the job calls", SOON, || asked[0].load(SeqCst).then_some(()));
+    eventually("the job calls", PATIENCE, || asked[0].load(SeqCst).then_some(()));
     machine.sleeps(&runner, || {
         runtime.block_on(take_over(&redis));
         // The answer waits for the guest, which goes on at once.
@@ -77,23 +78,23 @@ fn a_job_that_was_claimed_before_its_machine_slept_does_not_start_after_it() {
     let machine = SleepyMachine::new();
     let url = proxy.url();
     let args = [&LEASE[..], &["--store", &url]].concat();
-    let runner = here.runner_made(&args, |command| _ = command.envs(machine.variables()));
+    let mut runner = here.runner_made(&args, |command| _ = command.envs(machine.variables()));
     let ask = |target: &str| json!([{"url": server.url(target)}]).to_string();
-    // After it the server knows the script of a claim.
+
     here.ok(&["enqueue", "fetch", &ask("/before"), "--wait"]);
-    here.ok(&["enqueue", "fetch", &ask("/once"), "--id", "x", "--delay", "1s"]);
-    // The runner hears of it and looks, which nothing shows; it claims it in time, and is asleep when the answer comes.
-    std::thread::sleep(Duration::from_millis(300));
-    proxy.hold(false, true);
-    here.job_in("x", "running", SOON);
-    let mut other = None;
+    // The runner claims the job, and is asleep when the answer comes.
+    proxy.hold_replies_from("/once");
+    here.ok(&["enqueue", "fetch", &ask("/once"), "--id", "x"]);
+    eventually("the job is claimed", PATIENCE, || proxy.holds_replies().then_some(()));
     machine.sleeps(&runner, || {
         runtime.block_on(take_over(&redis));
-        other = Some(here.runner(&["--state-dir", "other"]));
-        here.job_in("x", "completed", SOON);
+        here.ok(&["run", "--handlers", "handlers", "--state-dir", "other", "--until-idle"]);
+        assert_eq!(here.job("x")["state"], "completed");
         proxy.hold(false, false);
     });
-    its_outcome_is_refused(&runner);
+    // It claims this one after it has got that answer, or has given it up. The stop waits for all that has started.
+    here.ok(&["enqueue", "fetch", &ask("/after"), "--wait"]);
+    assert!(runner.stop().success());
     let targets: Vec<String> = server.seen().into_iter().map(|seen| seen.target).collect();
-    assert_eq!(targets, ["/before", "/once"], "{}", runner.log());
+    assert_eq!(targets, ["/before", "/once", "/after"], "{}", runner.log());
 }

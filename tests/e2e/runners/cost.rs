@@ -1,5 +1,5 @@
 //! What a runner costs: idle, cut off from its store, and flooded. Prints figures; `make cost` does it
-//! with a release build. Bounds are checked where a machine that is busy with other things does not spoil them: memory.
+//! with a release build. Its bounds for time are wide: they only tell waiting from polling.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::servers::at_redis;
+use crate::harness::servers::links::Links;
 use crate::harness::servers::proxy::Proxy;
 use crate::harness::waiting::eventually;
 
@@ -23,6 +24,8 @@ const PAYLOADS: (usize, usize) = (150, 20_000);
 /// What an idle runner may hold, and what a flood may add to it, in MiB.
 const IDLE_MIB: f64 = 60.0;
 const FLOOD_MIB: f64 = 64.0;
+/// The part of a core that a runner may use while it only waits.
+const WAITING_PERCENT: f64 = 5.0;
 
 /// Makes two tests of each measurement, which only run when they are asked for.
 macro_rules! measurements {
@@ -90,10 +93,13 @@ fn idle(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["echo", "nap", "webhook"]);
     let runner = runner(&here, &[]);
-    let (_, mib) = looked_at("idle", on, &runner, seconds());
+    let (percent, mib) = looked_at("idle", on, &runner, seconds());
+    assert!(percent < WAITING_PERCENT, "a loop without a pause");
     if let Backing::Redis(server) = &store {
         let calls = at_redis::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
         println!("{on:?}, idle: {calls:.2} calls a second");
+        // A heartbeat a second, a claim every four seconds, and the rarer looks for alerts and retention.
+        assert!(calls < 2.0);
     }
     assert!(mib <= IDLE_MIB, "{mib:.1} MiB");
 }
@@ -133,6 +139,8 @@ fn crowded(on: StoreKind) {
         here.ok(&["stats"]);
         let stats = began.elapsed();
         println!("{on:?}, {queues} queues: {:.2} ms late in the median, stats in {stats:?}", lateness[10]);
+        // A runner that gets no wake-ups would take a second.
+        assert!(lateness[10] < 500.0, "{lateness:?}");
         looked_at(&format!("idle beside {queues} queues"), on, &runner, seconds());
         if let Backing::Redis(server) = &store {
             let calls = at_redis::commands_during(server, seconds()) as f64 / seconds().as_secs_f64();
@@ -147,7 +155,7 @@ fn refused(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["echo", "nap", "webhook"]);
     let runner = runner(&here, &[]);
     store.take_away();
-    looked_at("the store is away", on, &runner, seconds());
+    assert!(looked_at("the store is away", on, &runner, seconds()).0 < WAITING_PERCENT);
     say_lines(on, &runner);
     store.bring_back();
 }
@@ -163,8 +171,23 @@ fn frozen() {
     let here = Hourhand::new(&store.url(), &["echo", "nap", "webhook"]);
     let runner = runner(&here, &["--store", &proxy.url()]);
     proxy.freeze();
-    looked_at("the store does not answer", StoreKind::Redis, &runner, seconds());
+    assert!(looked_at("the store does not answer", StoreKind::Redis, &runner, seconds()).0 < WAITING_PERCENT);
     say_lines(StoreKind::Redis, &runner);
+}
+
+/// An enqueue needs so few round trips of 300 ms that the spool's second is enough.
+#[test]
+#[ignore = "a measurement: make cost"]
+fn a_store_far_away_is_no_store_that_is_away() {
+    let store = StoreKind::Redis.start();
+    let Backing::Redis(server) = &store else { unreachable!("it was asked for") };
+    let links = Links::to(server.port(), 1);
+    links.link(0).delay(Duration::from_millis(150), Duration::from_millis(150));
+    let here = Hourhand::new(&store.url(), &["echo"]);
+    for id in ["first", "second"] {
+        let said = here.json(&["enqueue", "echo", "1", "--spool", "--id", id, "--store", &links.url(0)]);
+        assert_eq!(said["state"], "ready", "{said:#}");
+    }
 }
 
 fn say_lines(on: StoreKind, runner: &Runner) {

@@ -15,14 +15,14 @@ use hourhand_util::loop_monitor::Fault;
 
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 /// Which loop fails, and how: `claims panic`.
 const FAULT: &str = "HOURHAND_TEST_FAULT";
 /// The loop fails once there is a file of this name in the working directory.
 const NOW: &str = "now";
-/// Far above what anything here takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The runner prints this once the loop is set to fail.
+const INJECTED: &str = "the fault is injected";
 /// The service manager's period.
 const WATCHDOG: Duration = Duration::from_secs(1);
 
@@ -60,6 +60,7 @@ fn a_runner_that_is_made_to_fail() {
         // The fault of a loop that is no runner's is a fault of this test.
         assert!(parts.loops.names().contains(&name), "{name}: {:?}", parts.loops.names());
         parts.loops.inject(name, fault);
+        println!("{INJECTED}");
     });
     let end = runner.wait();
     println!("the end: {end:?}");
@@ -79,7 +80,7 @@ impl Faulty {
     /// A runner on a database of its own; once it serves, one of its loops fails.
     fn start(redis: &RedisServer, database: usize, name: &'static str, fault: &str) -> Self {
         let url = format!("redis://127.0.0.1:{}/{database}", redis.port());
-        let here = Hourhand::new(&url, &["echo"]);
+        let here = Hourhand::patient(&url, &["echo"]);
         let path = here.dir.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("a socket");
         let log = here.dir.path().join("faulty.log");
@@ -126,11 +127,12 @@ impl Faulty {
     fn fail(&self) {
         assert!(self.hears("READY=1", PATIENCE), "{}: not ready:\n{}", self.name, self.log());
         fs::write(self.here.dir.path().join(NOW), "").expect("a file");
+        eventually(INJECTED, PATIENCE, || self.log().contains(INJECTED).then_some(()));
         self.here.install("nap", "nap");
         let mut jobs = "{\"kind\":\"nap\",\"payload\":{\"ms\":100}}\n".to_owned();
-        // The timer works only for prefetched jobs. With so many, some are prefetched however busy the machine is.
-        let apart_ms = if self.name == "timer" { 20 } else { 200 };
-        for delay in (0..4_000).step_by(apart_ms) {
+        // The timer works only for prefetched jobs. These go on until one is prefetched, however busy the machine is.
+        let (last_ms, apart_ms) = if self.name == "timer" { (120_000, 250) } else { (4_000, 1_000) };
+        for delay in (0..last_ms).step_by(apart_ms) {
             jobs.push_str(&format!("{{\"kind\":\"echo\",\"payload\":1,\"delay\":\"{delay}ms\"}}\n"));
         }
         fs::write(self.here.dir.path().join("jobs.ndjson"), jobs).expect("a file");

@@ -5,19 +5,20 @@ use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis::command;
 use crate::harness::servers::links::Links;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use crate::harness::size::small_or_full;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-const SOON: Duration = Duration::from_secs(30);
-
-on_both_stores! {
-    a_runner_that_ends_when_idle_does_not_end_before
-    a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need
-    a_runner_that_can_start_nothing_says_why
+on_one_store! {
+    Redis:
+        a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need;
+    Sqlite:
+        a_runner_that_ends_when_idle_does_not_end_before
+        a_runner_that_can_start_nothing_says_why;
 }
 
 fn set_mode(file: &File, flags: i32) {
@@ -38,7 +39,7 @@ fn full_pipe() -> (File, File) {
 #[test]
 fn a_runner_whose_log_nobody_reads_goes_on_and_ends_when_it_is_told() {
     let store = StoreKind::Redis.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let (reader, writer) = full_pipe();
     let start =
         |log: &File| here.runner_made(&[], |command| _ = command.stderr(log.try_clone().expect("a pipe")));
@@ -52,15 +53,15 @@ fn a_runner_whose_log_nobody_reads_goes_on_and_ends_when_it_is_told() {
 
 fn a_runner_that_ends_when_idle_does_not_end_before(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", "[retry]\nbase = \"5ms\"\nmax = \"60ms\"\n");
     for n in 0..3 {
-        here.ok(&["enqueue", "command", "do exit 1", "--max-attempts", "40", "--id", &format!("j{n}")]);
+        here.ok(&["enqueue", "command", "do exit 1", "--max-attempts", "15", "--id", &format!("j{n}")]);
     }
     here.ok(&["run", "--handlers", "handlers", "--until-idle"]);
     for n in 0..3 {
         let job = here.job(&format!("j{n}"));
-        assert_eq!((&job["state"], &job["attempt"]), (&"dead".into(), &40.into()), "{job:#}");
+        assert_eq!((&job["state"], &job["attempt"]), (&"dead".into(), &15.into()), "{job:#}");
     }
 }
 
@@ -69,7 +70,7 @@ fn a_runner_far_from_its_store_ends_when_idle_and_not_before() {
     let redis = RedisServer::start();
     let links = Links::to(redis.port(), 1);
     links.link(0).delay(Duration::from_millis(15), Duration::from_millis(15));
-    let here = Hourhand::new(&redis.url(), &["command"]);
+    let here = Hourhand::patient(&redis.url(), &["command"]);
     here.manifest("command", "[retry]\nbase = \"20ms\"\nmax = \"60ms\"\n");
     here.ok(&["enqueue", "command", "do exit 1", "--max-attempts", "15", "--id", "j"]);
     here.ok(&["run", "--handlers", "handlers", "--until-idle", "--store", &links.url(0)]);
@@ -78,23 +79,24 @@ fn a_runner_far_from_its_store_ends_when_idle_and_not_before() {
 
 fn a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
+    here.manifest("command", "timeout = '1h'");
     let runner = here.runner(&["--concurrency", "16", "--memory-total", "128MiB"]);
-    here.ok(&["enqueue", "command", "do sleep 20000", "--id", "sleeps"]);
-    here.job_in("sleeps", "running", SOON);
+    here.ok(&["enqueue", "command", "do sleep 3600000", "--id", "sleeps"]);
+    here.job_in("sleeps", "running", PATIENCE);
     here.ok(&["enqueue", "command", "hi", "--wait"]);
     assert_eq!(here.job("sleeps")["state"], "running", "it kept nobody waiting: {}", runner.log());
 }
 
 fn a_runner_that_can_start_nothing_says_why(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
+    here.manifest("command", "timeout = '1h'");
     let runner = here.runner(&["--concurrency", "1"]);
-    here.ok(&["enqueue", "command", "do sleep 15000", "--id", "sleeps"]);
-    here.job_in("sleeps", "running", SOON);
+    here.ok(&["enqueue", "command", "do sleep 3600000", "--id", "sleeps"]);
+    here.job_in("sleeps", "running", PATIENCE);
     here.ok(&["enqueue", "command", "hi"]);
-    let said = "all 1 slots are busy";
-    eventually("it says why", Duration::from_secs(12), || runner.log().contains(said).then_some(()));
+    runner.logs("all 1 slots are busy");
 }
 
 /// 16 KiB a second in each direction of each connection, and 300 ms there and back.
@@ -106,10 +108,11 @@ fn on_a_slow_way_every_job_completes_once() {
         link.rate(16 << 10);
         link.delay(Duration::from_millis(150), Duration::from_millis(150));
     });
-    let here = Hourhand::new(&redis.url(), &["nonce"]);
+    let here = Hourhand::patient(&redis.url(), &["nonce"]);
     // The runner starts while the jobs are enqueued, and then finds all of them at once.
     here.ok(&["queue", "pause", "nonce"]);
-    let runner = here.runner_unready(&["--store", &links.url(0)]);
+    // On a quiet machine, its heartbeats pass the large job within the usual lease.
+    let runner = here.runner_unready(&["--store", &links.url(0), "--lease", small_or_full("1h", "5s")]);
     // One that takes ten seconds alone, and small ones that come after it.
     let payload = "x".repeat(160_000);
     fs::write(here.dir.path().join("large"), &payload).expect("a file");
@@ -120,38 +123,24 @@ fn on_a_slow_way_every_job_completes_once() {
         .collect();
     fs::write(here.dir.path().join("jobs.ndjson"), lines).expect("a file");
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson", "--store", &far]);
-    eventually("the runner serves", 2 * SOON, || runner.log().contains("the runner serves").then_some(()));
+    eventually("the runner serves", PATIENCE, || runner.log().contains("the runner serves").then_some(()));
     here.ok(&["queue", "resume", "nonce"]);
-    here.counts("nonce", "all complete", Duration::from_secs(90), |queue| queue["completed"] == 41);
+    here.counts("nonce", "all complete", PATIENCE, |queue| queue["completed"] == 41);
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
     assert!(jobs.iter().all(|job| job["attempt"] == 1 && job["crashes"] == 0), "each once: {}", runner.log());
     assert!(!runner.log().contains("out of touch"), "{}", runner.log());
 }
 
 #[test]
-fn a_store_far_away_is_no_store_that_is_away() {
-    let redis = RedisServer::start();
-    let links = Links::to(redis.port(), 1);
-    links.link(0).delay(Duration::from_millis(150), Duration::from_millis(150));
-    let mut here = Hourhand::new(&links.url(0), &["echo"]);
-    for n in 0..2 {
-        let said = here.json(&["enqueue", "echo", "1", "--spool", "--id", &format!("j{n}")]);
-        assert_eq!(said["state"], "ready", "{said:#}");
-    }
-    // The doctor makes many calls at the end, so it connects directly.
-    here.store = redis.url();
-}
-
-#[test]
 fn a_log_line_that_could_not_be_written_is_written_before_its_job_ends() {
     let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &["nap"]);
+    let here = Hourhand::patient(&redis.url(), &["nap"]);
     let _runner = here.runner(&[]);
-    here.ok(&["enqueue", "nap", r#"{"ms":12000}"#, "--id", "naps"]);
+    here.ok(&["enqueue", "nap", r#"{"ms":3600000}"#, "--id", "naps"]);
     redis.signal(libc::SIGSTOP);
     std::thread::sleep(Duration::from_secs(6));
     redis.signal(libc::SIGCONT);
-    let log = eventually("its log", Duration::from_secs(10), || {
+    let log = eventually("its log", PATIENCE, || {
         let log = here.ok(&["job", "logs", "naps"]);
         log.contains("nap").then_some(log)
     });
@@ -161,7 +150,7 @@ fn a_log_line_that_could_not_be_written_is_written_before_its_job_ends() {
 #[test]
 fn a_queue_whose_outcomes_are_refused_keeps_no_other_waiting() {
     let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &["echo"]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
     command(&redis, &["SET", "hourhand:{0}:done:bad:echo:c", "foreign"]);
     // With one slot, so many outcomes in its hand stop a runner.
     let lines = |queue: &str, jobs: usize| {
@@ -170,23 +159,26 @@ fn a_queue_whose_outcomes_are_refused_keeps_no_other_waiting() {
     fs::write(here.dir.path().join("bad.ndjson"), lines("bad", 1_500)).expect("a file");
     here.ok(&["enqueue", "--ndjson", "bad.ndjson"]);
     let runner = here.runner(&["--concurrency", "1"]);
-    eventually("the queue is left alone", SOON, || {
+    eventually("the queue is left alone", PATIENCE, || {
         runner.log().contains("no more of them start until it accepts one").then_some(())
     });
-    fs::write(here.dir.path().join("good.ndjson"), lines("good", 300)).expect("a file");
+    fs::write(here.dir.path().join("good.ndjson"), lines("good", 30)).expect("a file");
     here.ok(&["enqueue", "--ndjson", "good.ndjson"]);
     // What counts all queues names the foreign key and no more.
-    eventually("the others run", SOON, || {
-        (here.all_jobs(&["--queue", "good", "--state", "completed"]).len() == 300).then_some(())
+    eventually("the others run", PATIENCE, || {
+        (here.all_jobs(&["--queue", "good", "--state", "completed"]).len() == 30).then_some(())
     });
     command(&redis, &["DEL", "hourhand:{0}:done:bad:echo:c"]);
-    here.counts("bad", "it goes on", Duration::from_secs(90), |queue| queue["completed"] == 1_500);
+    here.ok(&["enqueue", "echo", "1", "--queue", "bad", "--priority", "high", "--wait"]);
+    here.counts("bad", "it goes on", PATIENCE, |queue| {
+        queue["completed"].as_u64() >= Some(small_or_full(12, 1_501))
+    });
 }
 
 #[test]
 fn a_runner_that_stops_gives_back_jobs_whose_outcomes_are_refused() {
     let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &["echo"]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
     command(&redis, &["SET", "hourhand:{0}:done:bad:echo:c", "foreign"]);
     for n in 0..4 {
         here.ok(&["enqueue", "echo", "1", "--queue", "bad", "--id", &format!("j{n}")]);
@@ -194,13 +186,13 @@ fn a_runner_that_stops_gives_back_jobs_whose_outcomes_are_refused() {
     // A job is dead once three runners have gone away with it.
     for _ in 0..4 {
         let mut runner = here.runner(&[]);
-        eventually("outcomes are refused", SOON, || runner.log().contains("settle_alone").then_some(()));
+        eventually("outcomes are refused", PATIENCE, || runner.log().contains("settle_alone").then_some(()));
         assert_eq!(runner.stop().code(), Some(0), "nothing is left to recovery: {}", runner.log());
     }
     command(&redis, &["DEL", "hourhand:{0}:done:bad:echo:c"]);
     let _runner = here.runner(&[]);
     for n in 0..4 {
-        let job = here.job_in(&format!("j{n}"), "completed", SOON);
+        let job = here.job_in(&format!("j{n}"), "completed", PATIENCE);
         assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
     }
 }

@@ -5,18 +5,19 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
-    it_is_ready_when_it_serves_gives_signs_of_life_and_says_that_it_stops
     a_store_that_is_away_is_no_reason_for_a_restart
 }
 
-/// Far above what anything here takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+on_one_store! {
+    Sqlite:
+        it_is_ready_when_it_serves_gives_signs_of_life_and_says_that_it_stops;
+}
 
 /// A runner as a service, and the manager's end of the socket.
 struct Service {
@@ -95,7 +96,7 @@ impl Drop for Service {
 
 fn it_is_ready_when_it_serves_gives_signs_of_life_and_says_that_it_stops(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "nap"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "nap"]);
     let mut service = Service::start(&here, &["--concurrency", "1"], Duration::from_secs(2));
     let before = service.until(|line| line == "READY=1");
     assert!(before.iter().all(|message| !message.contains("WATCHDOG=1")), "{before:?}");
@@ -105,7 +106,7 @@ fn it_is_ready_when_it_serves_gives_signs_of_life_and_says_that_it_stops(on: Sto
     service.lives_on(2);
 
     // Every slot taken: the claim loop has nothing to claim for, and is no less alive.
-    here.ok(&["enqueue", "nap", r#"{"ms":25000}"#, "--id", "long"]);
+    here.ok(&["enqueue", "nap", r#"{"ms":3600000}"#, "--id", "long"]);
     service.until(|line| line == "STATUS=serving; kinds: 2, running: 1, held: 0");
     service.lives_on(4);
     here.ok(&["job", "cancel", "long"]);
@@ -119,7 +120,7 @@ fn it_is_ready_when_it_serves_gives_signs_of_life_and_says_that_it_stops(on: Sto
 
 fn a_store_that_is_away_is_no_reason_for_a_restart(on: StoreKind) {
     let mut store = on.start_lasting();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let service = Service::start(&here, &[], Duration::from_secs(2));
     service.until(|line| line == "READY=1");
     store.take_away();
@@ -134,7 +135,7 @@ fn a_store_that_is_away_is_no_reason_for_a_restart(on: StoreKind) {
 #[test]
 fn it_is_not_ready_before_its_store_is_there() {
     let mut redis = RedisServer::start_with_aof();
-    let here = Hourhand::new(&redis.url(), &["echo"]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
     redis.kill();
     let service = Service::start(&here, &[], Duration::from_secs(2));
     let before = service.until(|line| line == "STATUS=waiting for the store");
@@ -146,7 +147,7 @@ fn it_is_not_ready_before_its_store_is_there() {
 #[test]
 fn a_manager_that_does_not_listen_holds_nothing_up() {
     let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &["echo"]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
     let (socket, command) = Service::prepare(&here, &[], Duration::from_millis(200));
     // Fill the socket: from now on every message to it would wait.
     let other = UnixDatagram::unbound().expect("a socket");

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use crate::commands::cli::check;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::cluster::Cluster;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
-use crate::stores::sentinel::{Acknowledged, RESUMES_WITHIN, load, works_on};
+use crate::harness::waiting::{PATIENCE, eventually};
+use crate::stores::sentinel::{Acknowledged, load, works_on};
 
 /// Every job that was acknowledged ran to its end, and none is dead. Returns how many ran more than once.
 fn all_ran(here: &Hourhand, acknowledged: &Acknowledged, loaded: usize) -> usize {
-    here.counts("nonce", "all end", Duration::from_secs(40), |q| {
+    here.counts("nonce", "all end", PATIENCE, |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });
     let jobs = here.all_jobs(&[]);
@@ -30,7 +29,7 @@ fn all_ran(here: &Hourhand, acknowledged: &Acknowledged, loaded: usize) -> usize
 #[test]
 fn our_slot_moves_under_load_and_back() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &["nonce"]);
+    let here = Hourhand::patient(&cluster.url(), &["nonce"]);
     let runner = here.runner(&[]);
     let (acknowledged, over) = (Acknowledged::default(), AtomicBool::new(false));
     let loaded = load(&here);
@@ -38,9 +37,7 @@ fn our_slot_moves_under_load_and_back() {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
         for (changes, to) in [(1, 0), (2, 2)] {
             let so_far = acknowledged.count();
-            eventually("there is load", Duration::from_secs(20), || {
-                (acknowledged.count() > so_far + 20).then_some(())
-            });
+            eventually("there is load", PATIENCE, || (acknowledged.count() > so_far + 3).then_some(()));
             cluster.move_slot(to);
             assert_eq!(cluster.owner().map(RedisServer::port), Some(cluster.nodes[to].port()));
             works_on(&here, &runner, &cluster.nodes[to], changes);
@@ -53,7 +50,7 @@ fn our_slot_moves_under_load_and_back() {
 #[test]
 fn a_move_that_was_interrupted_is_ended_by_the_command_that_the_error_names() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &[]);
+    let here = Hourhand::patient(&cluster.url(), &[]);
     here.ok(&["enqueue", "k", "--id", "before"]);
     let (from, to) = (&cluster.nodes[2], &cluster.nodes[0]);
     let id = |node: &RedisServer| {
@@ -62,7 +59,7 @@ fn a_move_that_was_interrupted_is_ended_by_the_command_that_the_error_names() {
     to.ask(&["CLUSTER", "SETSLOT", "13907", "IMPORTING", &id(from)]);
     from.ask(&["CLUSTER", "SETSLOT", "13907", "MIGRATING", &id(to)]);
     // On a busy machine, a try to connect can run out of time. Then the error is about that.
-    let connected = eventually("the doctor connects", Duration::from_secs(120), || {
+    let connected = eventually("the doctor connects", PATIENCE, || {
         Some(here.run(&["doctor"]))
             .filter(|ran| !String::from_utf8_lossy(&ran.stderr).contains("no connection to"))
     });
@@ -76,15 +73,15 @@ fn a_move_that_was_interrupted_is_ended_by_the_command_that_the_error_names() {
 #[test]
 fn a_replica_takes_over_from_a_primary_that_dies_under_load() {
     let mut cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &["nonce"]);
+    let here = Hourhand::patient(&cluster.url(), &["nonce"]);
     // The runner's URL names the node that dies: the others are known from its answers.
     let url = format!("redis+cluster://127.0.0.1:{}", cluster.nodes[2].port());
     let runner = here.runner(&["--store", &url]);
     let loaded = load(&here);
     here.ok(&["enqueue", "nonce", "null", "--id", "before"]);
-    here.job_in("before", "completed", RESUMES_WITHIN);
-    cluster.nodes[2].kill();
-    eventually("the replica is promoted", Duration::from_secs(30), || cluster.owner().map(drop));
+    here.job_in("before", "completed", PATIENCE);
+    cluster.kill_primary();
+    cluster.wait_for_promotion();
     works_on(&here, &runner, cluster.owner().expect("a primary"), 1);
     all_ran(&here, &Acknowledged::default(), loaded);
 }
@@ -92,7 +89,7 @@ fn a_replica_takes_over_from_a_primary_that_dies_under_load() {
 #[test]
 fn mistakes_in_the_url_of_a_cluster_are_told_without_its_secrets() {
     let (cluster, alone) = (Cluster::start(), RedisServer::start());
-    let here = Hourhand::new(&cluster.url(), &[]);
+    let here = Hourhand::patient(&cluster.url(), &[]);
     let (node, alone) = (cluster.nodes[0].port(), alone.port());
     for (url, code, said) in [
         (format!("redis://127.0.0.1:{node}"), 1, "begin the store's URL with redis+cluster instead of redis"),

@@ -16,11 +16,11 @@ use crate::harness::backing::{SqliteFile, WriteLock};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::size::small_or_full;
 
-const RUNNERS: usize = 4;
+const RUNNERS: usize = 3;
 const ENQUEUERS: usize = 4;
 
 fn jobs_each() -> usize {
-    small_or_full(600, 5_000)
+    small_or_full(100, 5_000)
 }
 
 /// The write lock in the hands of the `sqlite3` command line tool, which knows nothing of us; where there is none,
@@ -69,7 +69,7 @@ fn reader(here: &Hourhand, over: &AtomicBool) -> Vec<Output> {
         for args in [&["stats", "--json"][..], &["job", "list", "--limit", "500"]] {
             answers.push(here.run(args));
         }
-        std::thread::sleep(Duration::from_millis(small_or_full(200, 0)));
+        std::thread::sleep(Duration::from_millis(small_or_full(500, 0)));
     }
     answers
 }
@@ -87,7 +87,7 @@ fn jobs_file(dir: &Path, number: usize) -> String {
 #[test]
 fn many_processes_and_a_stranger_with_the_write_lock_get_along() {
     let file = SqliteFile::new();
-    let here = Hourhand::new(&file.url(), &["nonce"]);
+    let here = Hourhand::patient(&file.url(), &["nonce"]);
     let keep = ["--concurrency", "16", "--completed-count", "none", "--completed-bytes", "none"];
     let mut runners: Vec<_> = (0..RUNNERS).map(|_| here.runner(&keep)).collect();
     let files: Vec<String> = (0..ENQUEUERS).map(|n| jobs_file(here.dir.path(), n)).collect();
@@ -98,7 +98,8 @@ fn many_processes_and_a_stranger_with_the_write_lock_get_along() {
         // Their first job meets the lock.
         let enqueuers: Vec<_> =
             files.iter().map(|name| scope.spawn(|| here.run(&["enqueue", "--ndjson", name]))).collect();
-        std::thread::sleep(Duration::from_secs(4));
+        // Far less than the 10 s for which a call waits.
+        std::thread::sleep(Duration::from_secs(small_or_full(1, 4)));
         let meanwhile = enqueuers.iter().filter(|e| !e.is_finished()).count();
         assert_eq!(meanwhile, ENQUEUERS, "they waited for the lock");
         stranger.lets_go();

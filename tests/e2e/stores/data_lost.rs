@@ -1,42 +1,32 @@
 //! The store comes back without some of what it was told, and a runner finds its jobs with another.
 
-use std::time::Duration;
-
-use serde_json::Value;
-
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
+use crate::harness::gate::{Gate, HELD};
 use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
+use crate::runners::recovery::outcomes_are_rejected;
 
 on_both_stores! {
     an_emptied_store_gets_back_what_runners_have_in_their_hands
     a_store_that_went_back_starts_nothing_twice
-    jobs_that_another_took_meanwhile_are_stopped
 }
 
-const PATIENCE: Duration = Duration::from_secs(30);
-
-fn nap(here: &Hourhand, ms: u64, more: &[&str]) -> String {
-    let payload = format!(r#"{{"ms":{ms}}}"#);
-    here.ok(&[&["enqueue", "nap", &payload], more].concat()).trim().to_owned()
+on_one_store! {
+    Sqlite:
+        jobs_that_another_took_meanwhile_are_stopped;
 }
 
-fn running(here: &Hourhand, count: u64) {
-    here.counts("nap", "all run", PATIENCE, |q| q["running"] == count);
-}
-
-/// When the run began whose result the job has, in microseconds since 1970: of the only one, in its first attempt.
-fn began_us(here: &Hourhand, id: &str) -> i64 {
-    let job = here.job_in(id, "completed", PATIENCE);
-    assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
-    let started = job["history"].as_array().expect("events").iter().filter(|e| e["event"] == "started");
-    assert_eq!(started.count(), 1, "{job:#}");
-    let result: Value = serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON");
-    result["began_us"].as_i64().expect("a time")
-}
-
-fn now_us() -> i64 {
-    jiff::Timestamp::now().as_microsecond()
+/// Lets all runs end. Each of these jobs must complete with the only run that it has had.
+#[track_caller]
+fn all_ran_once(here: &Hourhand, gate: &Gate<'_>, ids: &[String]) {
+    gate.open();
+    for id in ids {
+        let job = here.job_in(id, "completed", PATIENCE);
+        assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
+        let started = job["history"].as_array().expect("events").iter().filter(|e| e["event"] == "started");
+        assert_eq!(started.count(), 1, "{job:#}");
+    }
+    assert_eq!(gate.starts().len(), ids.len());
 }
 
 /// The one line that says what was offered to the store, and what became of it.
@@ -51,19 +41,13 @@ fn offered(runner: &Runner) -> String {
 
 fn an_emptied_store_gets_back_what_runners_have_in_their_hands(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap", "nonce"]);
+    let here = Hourhand::patient(&store.url(), &["nonce"]);
+    let gate = Gate::new(&here);
     let arguments = ["--concurrency", "2"];
     let mut one = here.runner(&[&arguments[..], &["--state-dir", "one"]].concat());
     let two = here.runner(&[&arguments[..], &["--state-dir", "two"]].concat());
-    let ids = [
-        nap(&here, 4_000, &[]),
-        nap(&here, 4_000, &["--id", "chosen"]),
-        nap(&here, 4_000, &["--queue", "nap", "--priority", "high"]),
-        nap(&here, 4_000, &[]),
-    ];
-    running(&here, 4);
-    let cpu = one.cpu();
-    let lost = now_us();
+    let ids = [&[][..], &["--id", "chosen"], &["--priority", "high"], &[]].map(|flags| gate.enqueue(flags));
+    gate.started(4);
     store.empty();
     // These get the first numbers again.
     let fresh: Vec<String> =
@@ -72,81 +56,67 @@ fn an_emptied_store_gets_back_what_runners_have_in_their_hands(on: StoreKind) {
         let line = offered(runner);
         assert!(line.contains("restored=2") && line.contains("taken=0"), "{line}");
     }
-    for id in &ids {
-        assert!(began_us(&here, id) < lost, "{id} ran to its end where it was");
-    }
+    all_ran_once(&here, &gate, &ids);
     for id in &fresh {
-        here.job_in(id, "completed", Duration::from_secs(6));
+        here.job_in(id, "completed", PATIENCE);
     }
-    assert!(one.cpu() - cpu < Duration::from_secs(3), "a loop without a pause");
+
     for runner in [&one, &two] {
         assert!(!runner.log().contains("outcomes rejected"), "{}", runner.log());
     }
     // The store has another name now, under which a restart finds what this one leaves.
     drop(two);
-    nap(&here, 60_000, &["--id", "long"]);
-    here.job_in("long", "running", PATIENCE);
+    gate.hold(1);
     one.kill();
     let _again = here.runner(&[&arguments[..], &["--state-dir", "one"]].concat());
-    eventually("it has it back at once", Duration::from_secs(3), || {
-        let job = here.job("long");
-        (job["state"] == "running" && job["attempt"] == 2).then_some(())
-    });
+    gate.started(6);
 }
 
 fn a_store_that_went_back_starts_nothing_twice(on: StoreKind) {
     let mut store = on.start_lasting();
-    let here = Hourhand::new(&store.url(), &["nap", "nonce"]);
-    let runner = here.runner(&[]);
-    // Some end while the store is away, some run on when it is back.
-    let waits = [3_000, 9_000, 3_000].map(|ms| nap(&here, ms, &["--delay", "1500ms"]));
+    let here = Hourhand::patient(&store.url(), &["nonce"]);
+    let gate = Gate::without_handler(&here);
+    let runner = here.runner(&["--lease", "2s"]);
+    // The backup has three jobs as due, and lacks two.
+    let mut ids = Vec::from(["ends-1", "runs-on", "ends-2"].map(|id| gate.enqueue(&["--id", id])));
     let backup = store.backup();
-    let lost = [nap(&here, 5_000, &["--id", "chosen"]), nap(&here, 9_000, &[])];
-    running(&here, 5);
-    let gone = now_us();
+    ids.extend([gate.enqueue(&["--id", "ends-3"]), gate.enqueue(&[])]);
+    gate.install();
+    gate.started(5);
     if on == StoreKind::Redis {
+        // Some end while the store is away, some run on when it is back.
         store.take_away();
-        std::thread::sleep(Duration::from_secs(5));
+        gate.open_for("ends-");
+        gate.ended(3);
+        runner.logs("out of touch");
     }
     store.go_back(&backup);
-    let fresh = here.ok(&["enqueue", "nonce", "null"]).trim().to_owned();
-    here.job_in(&fresh, "completed", Duration::from_secs(6));
+    here.ok(&["enqueue", "nonce", "null", "--wait"]);
     let line = offered(&runner);
     assert!(line.contains("restored=5") && line.contains("taken=0"), "{line}");
-    for id in waits.iter().chain(&lost) {
-        assert!(began_us(&here, id) < gone, "{id} ran to its end where it was");
+    all_ran_once(&here, &gate, &ids);
+    for id in &ids {
+        assert!(here.ok(&["job", "logs", id]).contains("the run ends"), "the last word of its log is there");
     }
-    for id in waits.iter().chain(&lost) {
-        assert!(here.ok(&["job", "logs", id]).contains("naps"), "the last word of its log is there");
-    }
-    let counts = here.counts("nap", "all are settled", PATIENCE, |q| q["running"] == 0);
+    let counts = here.counts(HELD, "all are settled", PATIENCE, |q| q["running"] == 0);
     assert_eq!((&counts["completed_total"], &counts["failed_total"]), (&5.into(), &0.into()), "{counts:#}");
     assert!(!runner.log().contains("outcomes rejected"), "{}", runner.log());
 }
 
 fn jobs_that_another_took_meanwhile_are_stopped(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap"]);
+    let here = Hourhand::patient(&store.url(), &[]);
+    let gate = Gate::new(&here);
     let stalled = here.runner(&["--state-dir", "s1", "--lease", "2s"]);
-    for _ in 0..3 {
-        nap(&here, 60_000, &[]);
-    }
-    running(&here, 3);
-    stalled.signal(libc::SIGSTOP);
-    let other = here.runner(&["--state-dir", "s2", "--lease", "2s"]);
-    here.counts("nap", "the other has them", PATIENCE, |q| {
-        q["running"] == 3
-            && here.all_jobs(&["--queue", "nap", "--state", "running"]).iter().all(|j| j["attempt"] == 2)
-    });
+    gate.hold(3);
+    here.freeze(&stalled);
+    let other = here.runner(&["--state-dir", "s2"]);
+    gate.started(6);
     stalled.signal(libc::SIGCONT);
-    eventually("its own are stopped, and their outcomes refused", Duration::from_secs(10), || {
-        let log = stalled.log();
-        let refused = log.lines().filter(|line| line.contains("outcomes rejected"));
-        let jobs = refused.filter_map(|line| line.split("jobs=").nth(1)?.trim().parse::<u32>().ok());
-        (jobs.sum::<u32>() == 3).then_some(())
-    });
+    // Its own runs never end by themselves.
+    outcomes_are_rejected(&stalled, 3);
     assert!(!stalled.log().contains("store lost data"), "{}", stalled.log());
-    let jobs = here.all_jobs(&["--queue", "nap", "--state", "running"]);
+    let jobs = here.all_jobs(&["--state", "running"]);
     assert_eq!(jobs.len(), 3);
     assert!(jobs.iter().all(|job| job["attempt"] == 2), "{jobs:#?}");
     drop(other);

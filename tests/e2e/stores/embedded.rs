@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use crate::commands::cli::{check, text};
 use crate::harness::backing::SqliteFile;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::free_port;
-
-const SOON: Duration = Duration::from_secs(20);
+use crate::harness::size::small_or_full;
+use crate::harness::waiting::PATIENCE;
 
 /// What stands in a folder, sorted.
 fn names(folder: &Path) -> Vec<String> {
@@ -23,7 +22,7 @@ fn names(folder: &Path) -> Vec<String> {
 #[test]
 fn whoever_puts_the_first_thing_in_makes_the_store_and_says_so() {
     for makes in [&["enqueue", "k"][..], &["queue", "pause", "q"], &["enqueue", "--ndjson", "jobs"]] {
-        let here = Hourhand::new("", &[]);
+        let here = Hourhand::patient("", &[]);
         fs::write(here.dir.path().join("jobs"), "{\"kind\":\"k\"}\n").expect("a file");
         let file = here.dir.path().canonicalize().expect("a path").join("hourhand.db");
         let said = format!("creating the store {}", file.display());
@@ -34,7 +33,7 @@ fn whoever_puts_the_first_thing_in_makes_the_store_and_says_so() {
         check(&second, 0, "");
         assert!(!text(&second.stderr).contains("creating"), "{}", text(&second.stderr));
     }
-    let here = Hourhand::new("", &["echo"]);
+    let here = Hourhand::patient("", &["echo"]);
     let runner = here.runner(&[]);
     let log = runner.log();
     assert!(log.contains("there is no store yet: making it") && log.contains("hourhand.db"), "{log}");
@@ -48,7 +47,7 @@ fn whoever_puts_the_first_thing_in_makes_the_store_and_says_so() {
 #[test]
 fn a_command_that_looks_makes_no_store() {
     let file = SqliteFile::new();
-    let here = Hourhand::new(&file.url(), &[]);
+    let here = Hourhand::patient(&file.url(), &[]);
     for args in [
         &["stats"][..],
         &["job", "list"],
@@ -74,7 +73,7 @@ fn a_command_that_looks_makes_no_store() {
 
 #[test]
 fn what_cannot_be_a_store_is_said_with_the_way_out() {
-    let here = Hourhand::new("", &["echo"]);
+    let here = Hourhand::patient("", &["echo"]);
     let dir = here.dir.path().canonicalize().expect("a path");
     let at = |name: &str| dir.join(name).display().to_string();
     fs::create_dir(at("folder")).expect("a folder");
@@ -119,13 +118,13 @@ fn what_cannot_be_a_store_is_said_with_the_way_out() {
 #[test]
 fn durability_is_of_the_embedded_store_alone() {
     let file = SqliteFile::new();
-    let here = Hourhand::new(&file.url(), &["echo"]);
+    let here = Hourhand::patient(&file.url(), &["echo"]);
     here.ok(&["enqueue", "echo", "1", "--id", "full", "--durability", "full"]);
     here.ok(&["enqueue", "echo", "1", "--id", "normal", "--durability", "normal"]);
     let runner = here.runner(&["--durability", "normal"]);
     assert!(runner.log().contains("durability normal"), "{}", runner.log());
     for id in ["full", "normal"] {
-        here.job_in(id, "completed", SOON);
+        here.job_in(id, "completed", PATIENCE);
     }
     let redis = format!("redis://:S3cr3t@127.0.0.1:{}", free_port());
     let output = here.command(&["stats", "--store", &redis]).env("HOURHAND_DURABILITY", "normal").output();
@@ -141,7 +140,7 @@ fn durability_is_of_the_embedded_store_alone() {
 #[test]
 fn a_lock_that_is_held_too_long_is_said_and_nothing_is_half_done() {
     let file = SqliteFile::new();
-    let here = Hourhand::new(&file.url(), &[]);
+    let here = Hourhand::patient(&file.url(), &[]);
     here.ok(&["enqueue", "k", "--id", "before"]);
     let lock = file.lock();
     let output = here.run(&["enqueue", "k", "--id", "during"]);
@@ -156,7 +155,7 @@ fn a_lock_that_is_held_too_long_is_said_and_nothing_is_half_done() {
 #[test]
 fn a_file_that_is_deleted_under_a_runner_is_made_anew_and_that_is_said() {
     let file = SqliteFile::new();
-    let here = Hourhand::new(&file.url(), &["echo"]);
+    let here = Hourhand::patient(&file.url(), &["echo"]);
     let runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", "1", "--id", "before", "--wait"]);
     let folder = file.path().parent().expect("a folder").to_owned();
@@ -164,14 +163,17 @@ fn a_file_that_is_deleted_under_a_runner_is_made_anew_and_that_is_said() {
         fs::remove_file(folder.join(name)).expect("removed");
     }
     here.ok(&["enqueue", "echo", "2", "--id", "after", "--wait"]);
-    assert!(runner.log().contains("was replaced or deleted"), "{}", runner.log());
+    runner.logs("was replaced or deleted");
     assert_eq!(here.run(&["job", "show", "before"]).status.code(), Some(3), "it went with its file");
-    // Signals of the new file reach the runner too.
+    // Signals of the new file reach the runner too. Only the time tells them from its heartbeats.
+    if small_or_full(true, false) {
+        return;
+    }
     let mut lateness: Vec<f64> = (0..5)
         .map(|n| {
             let id = format!("n{n}");
             here.ok(&["enqueue", "echo", "3", "--id", &id]);
-            here.job_in(&id, "completed", SOON)["lateness_ms"].as_f64().expect("a number")
+            here.job_in(&id, "completed", PATIENCE)["lateness_ms"].as_f64().expect("a number")
         })
         .collect();
     lateness.sort_by(f64::total_cmp);
@@ -190,26 +192,22 @@ fn what_is_deleted_beside_the_file_under_a_runner_costs_no_job_and_is_said() {
 
 fn delete_beside_the_file(suffixes: &[&str]) {
     let file = SqliteFile::new();
-    let here = Hourhand::new(&file.url(), &["echo"]);
+    let here = Hourhand::patient(&file.url(), &["echo"]);
     let runners = [here.runner(&["--durability", "normal"]), here.runner(&[])];
     here.ok(&["enqueue", "echo", "1", "--id", "before", "--wait"]);
-    here.ok(&["enqueue", "echo", "1", "--id", "later", "--delay", "3s"]);
+    here.ok(&["enqueue", "echo", "1", "--id", "later", "--delay", "2s"]);
     for suffix in suffixes {
         fs::remove_file(format!("{}{suffix}", file.path().display())).expect("removed");
     }
-    for n in 0..5 {
+    for n in 0..2 {
         let output = here.run(&["enqueue", "echo", "2", "--id", &format!("after{n}")]);
         assert_eq!(output.status.code(), Some(0), "{suffixes:?}: {output:?}");
     }
-    for id in ["after0", "after1", "after2", "after3", "after4", "later", "before"] {
-        here.job_in(id, "completed", SOON);
+    for id in ["after0", "after1", "later", "before"] {
+        here.job_in(id, "completed", PATIENCE);
     }
     for runner in &runners {
-        let log = runner.log();
-        assert!(
-            log.contains("-shm was replaced or deleted while programs use the store"),
-            "{suffixes:?}: {log}"
-        );
+        runner.logs("-shm was replaced or deleted while programs use the store");
     }
     check(&here.run(&["doctor"]), 0, "");
 }

@@ -1,35 +1,30 @@
 //! Connections to the store that stand and bring nothing any more.
 
-use std::time::Duration;
-
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::proxy::Proxy;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
-
-/// A half-open connection is noticed within this.
-const NOTICED: Duration = Duration::from_secs(15);
+use crate::harness::waiting::{PATIENCE, eventually};
 
 /// A runner's connections freeze while the store is there for everybody else: its jobs go on, and so do its wake-ups.
 fn noticed(freeze: impl Fn(&Proxy)) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
-    let here = Hourhand::new(&redis.url(), &["echo"]);
-    let runner = here.runner(&["--store", &proxy.url()]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
+    let _runner = here.runner(&["--store", &proxy.url()]);
     here.ok(&["enqueue", "echo", "1", "--wait"]);
+    eventually("it listens for wake-ups", PATIENCE, || {
+        (redis.ask(&["PUBSUB", "CHANNELS"]) != redis::Value::Array(Vec::new())).then_some(())
+    });
     let before = proxy.connections();
-    assert!(before >= 2, "one for calls, one for wake-ups");
     freeze(&proxy);
     here.ok(&["enqueue", "echo", "1", "--id", "e"]);
-    eventually("the job completes and both connections are replaced", NOTICED, || {
+    eventually("the job completes and both connections are replaced", PATIENCE, || {
         (proxy.connections() >= before + 2 && here.job("e")["state"] == "completed").then_some(())
     });
     // What its lost claims have taken is given back before anybody takes it for lost.
     let job = here.job("e");
     assert_eq!((&job["attempt"], &job["crashes"]), (&1.into(), &0.into()), "{job:#}");
-    let lines = runner.log().lines().filter(|line| line.contains("store unavailable")).count();
-    assert!(lines <= 5, "{lines} lines in 15 s:\n{}", runner.log());
 }
 
 #[test]

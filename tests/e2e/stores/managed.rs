@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Output;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -12,9 +11,8 @@ use crate::harness::hourhand::Hourhand;
 use crate::harness::inputs::sources;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
 use crate::harness::servers::stand_in::{StandIn, Words};
+use crate::harness::waiting::PATIENCE;
 use crate::stores::tls::certificates_for;
-
-const SOON: Duration = Duration::from_secs(60);
 
 /// A server that is no node of a cluster, also with `HOURHAND_TEST_CLUSTER`.
 fn single(args: &[&str]) -> RedisServer {
@@ -57,7 +55,7 @@ fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache
     let node = cluster_of_one(&[]);
     let service = StandIn::rewriting(node.port(), serverless);
     node.ask(&["CONFIG", "SET", "cluster-announce-port", &service.port().to_string()]);
-    let here = Hourhand::new(&format!("redis+cluster://127.0.0.1:{}", service.port()), &["reach"]);
+    let here = Hourhand::patient(&format!("redis+cluster://127.0.0.1:{}", service.port()), &["reach"]);
     here.ok(&["doctor", "--smoke"]);
 
     here.manifest("reach", "[allow]\nenqueue = { kinds = ['child'], jobs = 2000 }");
@@ -68,8 +66,8 @@ fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache
         {"do": "enqueue", "kind": "child", "id": "odd", "text": "\0é\r\n"},
     ]);
     here.ok(&["enqueue", "reach", &json!({"strict": true, "steps": steps}).to_string(), "--id", "parent"]);
-    here.job_in("parent", "completed", SOON);
-    here.counts("child", "the children wait", SOON, |queue| queue["ready"] == 2_000);
+    here.job_in("parent", "completed", PATIENCE);
+    here.counts("child", "the children wait", PATIENCE, |queue| queue["ready"] == 2_000);
     assert_eq!(here.job("odd")["payload"], "\0é\r\n");
     assert!(runner.stop().success());
     here.ok(&["queue", "purge", "child", "--yes"]);
@@ -80,9 +78,9 @@ fn the_largest_calls_and_the_doctor_work_within_the_limits_of_a_serverless_cache
     here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
     here.ok(&["queue", "pause", "wide"]);
     here.ok(&["queue", "resume", "wide"]);
-    here.counts("wide", "all wait", SOON, |queue| queue["ready"] == KINDS && queue["paused"] == false);
+    here.counts("wide", "all wait", PATIENCE, |queue| queue["ready"] == KINDS && queue["paused"] == false);
     here.ok(&["queue", "purge", "wide", "--yes"]);
-    here.counts("wide", "none is left", SOON, |queue| queue["ready"] == 0);
+    here.counts("wide", "none is left", PATIENCE, |queue| queue["ready"] == 0);
 
     let waiting =
         |args: &[&str]| here.command(args).env("HOURHAND_WAIT_REPLICAS", "1").output().expect("it ran");
@@ -98,12 +96,12 @@ fn a_job_whose_writes_are_too_large_for_the_server_is_a_dead_letter_that_names_t
         ..200_000_usize => words,
         _ => error("ERR max request size exceeded"),
     });
-    let here = Hourhand::new(&service.url(), &["reach"]);
+    let here = Hourhand::patient(&service.url(), &["reach"]);
     here.manifest("reach", "[allow]\nenqueue = ['child']");
     let _runner = here.runner(&[]);
     let steps = json!([{"do": "enqueue", "kind": "child", "times": 30, "text": "x".repeat(10_000)}]);
     here.ok(&["enqueue", "reach", &json!({"strict": true, "steps": steps}).to_string(), "--id", "parent"]);
-    let dead = here.job_in("parent", "dead", SOON);
+    let dead = here.job_in("parent", "dead", PATIENCE);
     assert!(dead["error"]["message"].to_string().contains("accepts no call of this size"), "{dead:#}");
 }
 
@@ -115,7 +113,7 @@ fn a_second_database_number_is_refused_where_it_leads_to_the_same_jobs() {
         _ => words,
     });
     let url = |number: u8| format!("redis://127.0.0.1:{}/{number}", service.port());
-    let here = Hourhand::new(&url(1), &["echo"]);
+    let here = Hourhand::patient(&url(1), &["echo"]);
     here.ok(&["stats", "--store", &url(3)]);
     assert_eq!(redis.ask(&["DBSIZE"]), redis::Value::Int(0), "reading takes no number");
     here.ok(&["enqueue", "echo", "--id", "mine", "--delay", "1h"]);
@@ -147,7 +145,7 @@ fn a_second_database_number_is_refused_where_it_leads_to_the_same_jobs() {
 fn data_that_was_moved_or_copied_to_another_database_number_is_used_there() {
     let redis = single(&[]);
     let url = |number: u8| format!("redis://127.0.0.1:{}/{number}", redis.port());
-    let here = Hourhand::new(&url(0), &[]);
+    let here = Hourhand::patient(&url(0), &[]);
     here.ok(&["enqueue", "k", "--id", "old", "--delay", "1h"]);
     let keys: Vec<String> = redis::from_redis_value(redis.ask(&["KEYS", "*"])).expect("keys");
     for key in &keys {
@@ -188,12 +186,12 @@ fn a_node_that_is_announced_by_its_ip_address_may_have_the_certificate_of_the_ur
     let port = free_port();
     let args = tls(&[at("redis.pem"), at("redis.key")], port);
     let node = cluster_of_one(&args.iter().map(String::as_str).collect::<Vec<_>>());
-    let here = Hourhand::new(&format!("rediss+cluster://localhost:{port}"), &["echo"]);
+    let here = Hourhand::patient(&format!("rediss+cluster://localhost:{port}"), &["echo"]);
     let trusting =
         |args: &[&str]| here.command(args).env("SSL_CERT_FILE", at("ca.pem")).output().expect("it ran");
     let mut runner = here.runner_with(&[], &[("SSL_CERT_FILE", &at("ca.pem"))]);
     check(&trusting(&["enqueue", "echo", "1", "--wait"]), 0, "");
-    crate::harness::waiting::eventually("the runner subscribes to wake-ups", SOON, || {
+    crate::harness::waiting::eventually("the runner subscribes to wake-ups", PATIENCE, || {
         (node.ask(&["PUBSUB", "CHANNELS"]) != redis::Value::Array(Vec::new())).then_some(())
     });
     assert!(runner.stop().success());
@@ -211,7 +209,7 @@ fn a_node_that_is_announced_by_its_ip_address_may_have_the_certificate_of_the_ur
 fn a_server_that_denies_config_gets_only_advice_that_can_be_followed() {
     let redis = single(&["--appendonly", "yes"]);
     redis.ask(&["ACL", "SETUSER", "tenant", "on", ">pw", "~*", "&*", "+@all", "-config", "-acl", "-slowlog"]);
-    let here = Hourhand::new(&format!("redis://tenant:pw@127.0.0.1:{}", redis.port()), &[]);
+    let here = Hourhand::patient(&format!("redis://tenant:pw@127.0.0.1:{}", redis.port()), &[]);
     let output = here.run(&["doctor", "--json"]);
     assert_eq!((findings(&output, "access"), findings(&output, "persistence")), (vec![], vec![]));
     assert_eq!(here.json(&["doctor"])["server"]["settings"], "hidden");
@@ -259,7 +257,7 @@ fn the_doctor_checks_the_permission_for_exactly_the_commands_that_the_store_uses
     let commands: Vec<String> = redis::from_redis_value(redis.ask(&["COMMAND", "LIST"])).expect("names");
     used.retain(|word| commands.contains(word) && !OTHERS.split(' ').any(|other| other == word));
 
-    let here = Hourhand::new(&format!("redis://127.0.0.1:{}", redis.port()), &[]);
+    let here = Hourhand::patient(&format!("redis://127.0.0.1:{}", redis.port()), &[]);
     let url = format!("redis://few:pw@127.0.0.1:{}", redis.port());
     let mut asked = BTreeSet::new();
     // A user without any command on keys gets one finding about those alone.

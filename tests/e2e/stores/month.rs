@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,13 +17,12 @@ use crate::harness::inputs::versions::marked;
 use crate::harness::machine::fake_clock::FakeClock;
 use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::size::small_or_full;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     the_store_stops_growing
 }
 
-const LONG: Duration = Duration::from_secs(120);
 /// The kinds that carry the load: without limits, with limits over all runners, and with a canary.
 const KINDS: [&str; 3] = ["mail", "hook", "report"];
 /// Bytes of a log. The payload has the log's text.
@@ -52,9 +50,9 @@ impl Month {
             StoreKind::Sqlite => on.start(),
         };
         store.make();
-        let here = Hourhand::new(&store.url(), &["promised"]);
+        let here = Hourhand::patient(&store.url(), &["promised"]);
         let settings = format!(
-            "lease = '1s'\ncompleted_bytes = '{}'\ndead_age = '10d'\nid_memory_age = '10d'\n",
+            "completed_bytes = '{}'\ndead_age = '10d'\nid_memory_age = '10d'\n",
             small_or_full("48KiB", "2MiB")
         );
         fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
@@ -143,7 +141,7 @@ impl Month {
         } else {
             self.ok(&["cron", "remove", &format!("hourly-{before}")]);
         }
-        eventually("all due jobs end, and one runner is left", LONG, || {
+        eventually("all due jobs end, and one runner is left", PATIENCE, || {
             let stats = self.here.json(&["stats"]);
             let is_idle = |queue: &Value| {
                 let may_wait = !KINDS.iter().any(|kind| queue["queue"] == *kind);
@@ -249,7 +247,7 @@ fn the_store_stops_growing(on: StoreKind) {
         month.entries(),
         grown()
     );
-    eventually("the runner has pruned, and nothing has grown", LONG, || grown().is_empty().then_some(()));
+    eventually("the runner has pruned, and nothing has grown", PATIENCE, || grown().is_empty().then_some(()));
     assert!(runner.stop().success());
     if is_full {
         let used = used_bytes(&month.here) - empty;

@@ -1,16 +1,13 @@
 //! Shards and buckets, from the command line and with real runners.
 
 use std::fs;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::cluster::Cluster;
 use crate::harness::servers::redis_server::RedisServer;
-use crate::harness::waiting::eventually;
-
-const LONG: Duration = Duration::from_secs(90);
+use crate::harness::waiting::{PATIENCE, eventually};
 
 fn enqueue(here: &Hourhand, jobs: impl Iterator<Item = Value>) {
     let lines: String = jobs.map(|job| job.to_string() + "\n").collect();
@@ -30,7 +27,7 @@ fn of_each_shard(here: &Hourhand, what: &str) -> Vec<Value> {
 #[test]
 fn state_children_and_ordering_keys_work_while_the_buckets_change() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &["reach", "nonce"]);
+    let here = Hourhand::patient(&cluster.url(), &["reach", "nonce"]);
     here.manifest("reach", "[allow]\nenqueue = ['nonce']\nstate = true\n");
     let _runners = [(); 2].map(|()| here.runner(&[]));
     let steps = json!([{"do": "enqueue", "kind": "nonce"}, {"do": "increment", "key": "n", "by": 1}]);
@@ -41,7 +38,7 @@ fn state_children_and_ordering_keys_work_while_the_buckets_change() {
         let in_line = |n| json!({"kind": "nonce", "id": format!("k{round}{n}"), "ordering_key": "one"});
         enqueue(&here, (10..50).flat_map(|n| [counts(n), in_line(n)]));
     }
-    here.counts("nonce", "all complete", LONG, |queue| queue["completed"] == 240);
+    here.counts("nonce", "all complete", PATIENCE, |queue| queue["completed"] == 240);
     assert_eq!(here.ok(&["state", "get", "reach", "n"]).trim(), "120");
     assert!(!of_each_shard(&here, "enqueued_total").contains(&json!(0)));
     let mut in_line = here.all_jobs(&["--kind", "nonce"]);
@@ -55,7 +52,7 @@ fn state_children_and_ordering_keys_work_while_the_buckets_change() {
 fn a_queue_with_buckets_is_one_queue_for_commands() {
     let cluster = Cluster::start();
     let (url, copy) = (cluster.url(), "sqlite://copy.db");
-    let here = Hourhand::new(&url, &[]);
+    let here = Hourhand::patient(&url, &[]);
     let refuses = |args: &[&str], code, said: &str| {
         let output = here.run(args);
         let message = String::from_utf8_lossy(&output.stderr);
@@ -85,7 +82,7 @@ fn a_queue_with_buckets_is_one_queue_for_commands() {
 #[test]
 fn after_shard_0_has_lost_its_data_whichever_program_comes_first_finds_the_other_shards() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &["nonce"]);
+    let here = Hourhand::patient(&cluster.url(), &["nonce"]);
     here.ok(&["shards", "set", "3"]);
     here.ok(&["shards", "buckets", "nonce", "3"]);
     here.ok(&["queue", "pause", "nonce"]);
@@ -115,10 +112,10 @@ fn after_shard_0_has_lost_its_data_whichever_program_comes_first_finds_the_other
     admit("1");
     let runner = here.runner(&[]);
     admit("1000");
-    eventually("the runner finds the shards", LONG, || {
+    eventually("the runner finds the shards", PATIENCE, || {
         runner.log().contains("shard 0 had lost").then_some(())
     });
-    here.counts("nonce", "their jobs complete", LONG, |queue| queue["completed"] == elsewhere);
+    here.counts("nonce", "their jobs complete", PATIENCE, |queue| queue["completed"] == elsewhere);
 }
 
 /// How many scripts a node was asked to run.
@@ -132,7 +129,7 @@ fn scripts_asked(node: &RedisServer) -> u64 {
 #[test]
 fn a_search_that_could_not_read_every_slot_leaves_the_search_to_the_next_program() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &[]);
+    let here = Hourhand::patient(&cluster.url(), &[]);
     let add = |node: &RedisServer, user, keys| {
         node.ask(&["ACL", "SETUSER", user, "on", ">pw", keys, "&*", "+@all"])
     };
@@ -165,7 +162,8 @@ fn a_search_that_could_not_read_every_slot_leaves_the_search_to_the_next_program
 #[test]
 fn a_runner_asks_again_only_the_slots_that_were_unavailable() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&format!("redis+cluster://127.0.0.1:{}", cluster.nodes[2].port()), &["nonce"]);
+    let here =
+        Hourhand::patient(&format!("redis+cluster://127.0.0.1:{}", cluster.nodes[2].port()), &["nonce"]);
     let mut away = cluster.nodes[0].client();
     let mut admit =
         |most| redis::cmd("CONFIG").arg(&["SET", "maxclients", most]).exec(&mut away).expect("set");
@@ -173,14 +171,14 @@ fn a_runner_asks_again_only_the_slots_that_were_unavailable() {
     let _runner = here.runner(&[]);
     let before = scripts_asked(&cluster.nodes[1]);
     admit("1000");
-    eventually("the runner asks again", LONG, || (scripts_asked(&cluster.nodes[0]) > 2).then_some(()));
+    eventually("the runner asks again", PATIENCE, || (scripts_asked(&cluster.nodes[0]) > 2).then_some(()));
     assert_eq!(scripts_asked(&cluster.nodes[1]), before);
 }
 
 #[test]
 fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedules() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &["reach"]);
+    let here = Hourhand::patient(&cluster.url(), &["reach"]);
     let follow = |page: &str| {
         for line in page.lines().filter(|line| line.starts_with("ACL SETUSER")) {
             cluster.nodes.iter().for_each(|node| _ = node.ask(&line.split(' ').collect::<Vec<_>>()));
@@ -224,7 +222,7 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
     here.manifest("reach", "[allow]\nstate = true\n");
     let mut runner = here.runner(&[]);
     let outbox = || cluster.nodes[0].ask(&["ZCARD", "hourhand:{1bj}:outbox"]);
-    eventually("the job is on its way", LONG, || {
+    eventually("the job is on its way", PATIENCE, || {
         runner.log().contains("jobs wait in the outbox").then_some(())
     });
     runner.stop();
@@ -269,7 +267,7 @@ fn the_enqueuer_of_the_manual_enqueues_every_job_and_writes_no_tokens_or_schedul
 #[test]
 fn the_backup_of_one_shard_is_no_source_of_a_copy() {
     let cluster = Cluster::start();
-    let here = Hourhand::new(&cluster.url(), &[]);
+    let here = Hourhand::patient(&cluster.url(), &[]);
     here.ok(&["shards", "set", "3"]);
     here.ok(&["enqueue", "b"]);
     cluster.nodes[0].ask(&["SAVE"]);

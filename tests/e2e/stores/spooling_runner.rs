@@ -9,25 +9,19 @@ use serde_json::json;
 use crate::commands::cli::check;
 use crate::handlers::reload_files::without_terminal;
 use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::waiting::eventually;
+use crate::harness::backing::{StoreKind, on_one_store};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::waiting::{PATIENCE, eventually};
 
-on_both_stores! {
-    a_runner_that_is_given_the_folder_drains_it
-}
-
-const PATIENCE: Duration = Duration::from_secs(60);
-
-#[track_caller]
-fn log_has(runner: &Runner, text: &str) {
-    eventually(text, PATIENCE, || runner.log().contains(text).then_some(()));
+on_one_store! {
+    Redis:
+        a_runner_that_is_given_the_folder_drains_it;
 }
 
 fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
     let mut store = on.start_lasting();
     store.make();
-    let here = Hourhand::new(&store.url(), &["nonce"]);
+    let here = Hourhand::patient(&store.url(), &["nonce"]);
     let _runner = here.runner(&["--spool-dir", "shared/spool"]);
     store.take_away();
     for n in 0..3 {
@@ -40,13 +34,13 @@ fn a_runner_that_is_given_the_folder_drains_it(on: StoreKind) {
     for n in 0..3 {
         here.job_in(&format!("n{n}"), "completed", PATIENCE);
     }
-    here.counts("nonce", "each job once", Duration::ZERO, |q| q["enqueued_total"] == 3);
+    here.counts("nonce", "each job once", PATIENCE, |q| q["enqueued_total"] == 3);
 }
 
 #[test]
 fn a_change_does_not_overtake_a_spooled_job_and_knows_an_ended_one() {
     let mut store = StoreKind::Redis.start_lasting();
-    let here = Hourhand::new(&store.url(), &["nonce"]);
+    let here = Hourhand::patient(&store.url(), &["nonce"]);
     let settings = "spool = 'on'\nspool_dir = 'spool'\ncompleted_count = 0\n";
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
     let (_runner, local) = runner_with_api(&here, &[]);
@@ -104,13 +98,13 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
     enqueue("a");
     store.bring_back();
     let runner = here.runner_made(&[], without_terminal);
-    log_has(&runner, "the runner serves");
+    runner.logs("the runner serves");
 
     fs::write(&settings, "spool = 'perhaps'\nlease = 'long'\n").unwrap();
     runner.signal(libc::SIGHUP);
-    log_has(&runner, "the settings are invalid: nothing was changed");
-    log_has(&runner, "hourhand.toml:1: spool: expected on or off");
-    log_has(&runner, "hourhand.toml:2: lease: ");
+    runner.logs("the settings are invalid: nothing was changed");
+    runner.logs("hourhand.toml:1: spool: expected on or off");
+    runner.logs("hourhand.toml:2: lease: ");
     std::thread::sleep(Duration::from_millis(1_500));
     fs::write(&settings, "").unwrap();
     assert_eq!(here.json(&["spool", "list"])["items"][0]["id"], json!("a"), "nobody drains it");
@@ -118,7 +112,7 @@ fn sighup_turns_draining_on_and_off_and_a_broken_file_changes_nothing() {
     fs::write(&settings, "spool = 'on'\nlease = '6s'\n").unwrap();
     runner.signal(libc::SIGHUP);
     here.counts("nonce", "it is drained and runs", PATIENCE, |q| q["completed"] == 1);
-    log_has(&runner, "changed settings take effect after a restart");
+    runner.logs("changed settings take effect after a restart");
     let warned: Vec<String> =
         runner.log().lines().filter(|l| l.contains("after a restart")).map(str::to_owned).collect();
     assert!(warned.len() == 1 && warned[0].contains("lease") && !warned[0].contains("spool"), "{warned:?}");

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use crate::commands::cli::{check, text};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
 use crate::harness::servers::sentinel::{MASTER, Sentinel};
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 fn openssl(dir: &Path, args: &[&str]) {
     let output = Command::new("openssl").args(args).current_dir(dir).output().expect("openssl is installed");
@@ -24,8 +23,8 @@ pub(crate) fn certificates(dir: &Path) {
 pub(crate) fn certificates_for(dir: &Path, names: &str) {
     std::fs::write(dir.join("names"), format!("subjectAltName={names}\n")).expect("a file");
     for line in [
-        "req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.pem -days 2 -subj /CN=authority",
-        "req -newkey rsa:2048 -nodes -keyout redis.key -out redis.csr -subj /CN=localhost",
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.pem -days 2 -subj /CN=authority",
+        "req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout redis.key -out redis.csr -subj /CN=localhost",
         "x509 -req -in redis.csr -CA ca.pem -CAkey ca.key -CAcreateserial -out redis.pem -days 2 -extfile names",
     ] {
         openssl(dir, &line.split(' ').collect::<Vec<_>>());
@@ -53,7 +52,7 @@ fn a_store_behind_tls_is_trusted_by_its_authority_and_by_nothing_else() {
         "--tls-replication",
         "yes",
     ]);
-    let here = Hourhand::new(&format!("rediss://localhost:{port}/2"), &["echo"]);
+    let here = Hourhand::patient(&format!("rediss://localhost:{port}/2"), &["echo"]);
     let enqueue = ["enqueue", "echo", "1", "--id", "one"];
     let trusted = here.command(&enqueue).env("SSL_CERT_FILE", &ca).output().expect("run the binary");
     assert_eq!(trusted.status.code(), Some(0), "{}", String::from_utf8_lossy(&trusted.stderr));
@@ -93,7 +92,7 @@ fn a_store_behind_tls_is_trusted_by_its_authority_and_by_nothing_else() {
     let old = std::fs::read(&ca).expect("the old authority");
     certificates(dir.path());
     redis.restart();
-    eventually("the runner refuses the new certificate", Duration::from_secs(20), || {
+    eventually("the runner refuses the new certificate", PATIENCE, || {
         runner.log().contains("invalid peer certificate").then_some(())
     });
     std::fs::write(&trusted, [old, std::fs::read(&ca).expect("the new authority")].concat())

@@ -17,10 +17,8 @@ use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::scenario::dice::Dice;
-use crate::harness::waiting::poll;
+use crate::harness::waiting::{PATIENCE, poll};
 
-/// What has not happened by then never will.
-pub const PATIENCE: Duration = Duration::from_secs(45);
 /// How long the test reads only the logbook before it asks the store for jobs that have ended without a run.
 const GLANCE: Duration = Duration::from_millis(200);
 /// More slots than any world fills.
