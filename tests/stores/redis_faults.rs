@@ -440,18 +440,19 @@ async fn a_loading_server_is_not_ready_and_then_is() {
     let _: () = redis::cmd("SAVE").query(&mut client).expect("saved");
     drop(client);
     server.respawn();
-    let (mut loading, until) = (0, monotonic() + PATIENCE);
+    let (mut loading, until) = (0, monotonic() + 3 * PATIENCE);
     let claimed = loop {
         match store.claim(&claim_of("a", "s", 1, 5)).await {
+            // No call came while it loaded.
+            Ok(_) if loading == 0 => server.respawn(),
             Ok(claimed) => break claimed.jobs,
             Err(StoreError::NotReady(text)) => loading += usize::from(text.contains("LOADING")),
             Err(error) if error.is_passing() => {}
             Err(error) => panic!("loading passes, but: {error}"),
         }
-        assert!(monotonic() < until, "it is loaded in time");
+        assert!(monotonic() < until, "it is seen loading, and then is loaded");
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
-    assert!(loading > 0, "it was seen loading");
     assert_eq!(claimed.len(), 5);
 }
 
@@ -490,14 +491,12 @@ async fn a_half_open_connection_is_noticed() {
     let options =
         RedisOptions { call_timeout: timeouts, connect_timeout: timeouts, ..RedisOptions::default() };
     let store = connect_with(&proxy.url(), options);
-    store.enqueue(&[job("a")]).await.expect("taken");
+    until_ok(async || store.enqueue(&[job_with_id("a", "x")]).await).await;
     let mut wakes = store.wakes();
     assert_eq!(wakes.recv().await, Some(Wake::Missed));
     proxy.freeze();
-    let before = monotonic();
-    let silent = store.counts().await;
+    let silent = tokio::time::timeout(PATIENCE, store.counts()).await.expect("the deadline ends the call");
     assert!(matches!(silent, Err(StoreError::Unreachable(_))), "{silent:?}");
-    assert!(before.elapsed() < PATIENCE, "the deadline ends the call");
     // Open connections stay dead; only new ones get through.
     proxy.thaw_for_new_connections();
     let counts = until_ok(async || store.counts().await).await;
@@ -555,27 +554,30 @@ async fn an_enqueue_that_waits_for_replicas_keeps_no_other_call_waiting() {
     let primary = RedisServer::start_with(&["--repl-diskless-sync-delay", "0"]);
     let options = RedisOptions { wait_replicas: 1, ..RedisOptions::default() };
     let store = connect_with(&primary.url(), options);
-    // There is no replica to wait for.
-    let alone = async {
-        let started = monotonic();
-        let refused = store.enqueue(&[job_with_id("a", "x")]).await;
+    let is_waiting = || {
+        let info: String = redis::cmd("INFO").arg("clients").query(&mut primary.client()).expect("a text");
+        info.contains("\nblocked_clients:1")
+    };
+    // There is no replica to wait for. The enqueue is repeated until another call begins and ends within its wait.
+    let (mut is_overtaken, until) = (false, monotonic() + 3 * PATIENCE);
+    while !is_overtaken {
+        assert!(monotonic() < until, "other calls wait for the enqueue");
+        let (jobs, started) = ([job_with_id("a", "x")], monotonic());
+        let others = async {
+            while !is_overtaken {
+                let was_waiting = is_waiting();
+                store.counts().await.expect("counts");
+                is_overtaken = was_waiting && is_waiting();
+            }
+            std::future::pending().await
+        };
+        let refused = tokio::select! { refused = store.enqueue(&jobs) => refused, never = others => never };
         assert!(
             matches!(&refused, Err(StoreError::Unreplicated(text)) if text.contains("0 of 1")),
             "{refused:?}"
         );
-        started.elapsed()
-    };
-    let others = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        let started = monotonic();
-        for _ in 0..20 {
-            store.counts().await.expect("counts");
-        }
-        started.elapsed()
-    };
-    let (waited, meanwhile) = tokio::join!(alone, others);
-    assert!(waited >= Duration::from_millis(900), "{waited:?}");
-    assert!(meanwhile < Duration::from_millis(800), "20 calls took {meanwhile:?}");
+        assert!(started.elapsed() >= Duration::from_millis(900), "{:?}", started.elapsed());
+    }
     assert_eq!(store.counts().await.expect("counts").queues[0].ready, 1, "the primary has taken it");
 
     let port = primary.port().to_string();

@@ -49,7 +49,7 @@ fn a_payload_goes_through_stdin_and_stdout_byte_for_byte() {
     in_a_guest_runtime(async {
         for payload in [vec![], vec![0, 159, 146, 150, b'\n'], (0..1 << 20).map(|n| (n / 7) as u8).collect()]
         {
-            let (report, log) = run_job(job(payload.clone()), &limits(5_000)).await;
+            let (report, log) = run_job(job(payload.clone()), &limits(60_000)).await;
             assert_eq!(report.end, RunEnd::Completed(Bytes::from(payload)));
             assert_eq!(log, "", "stdout is the result, not the log");
             assert!(report.memory_bytes_peak > 0);
@@ -79,22 +79,22 @@ fn each_way_to_end_has_its_outcome_and_what_was_said_last() {
             ("do exit 256", RunEnd::Completed("half a result".into())),
             ("do error not today", failed(Reason::Exit, "exit code 1: Error: \"not today\"")),
         ] {
-            assert_eq!(perform(asked, &limits(5_000)).await.0.end, wanted, "{asked}");
+            assert_eq!(perform(asked, &limits(60_000)).await.0.end, wanted, "{asked}");
         }
-        let (report, log) = perform("do panic bad id 7", &limits(5_000)).await;
+        let (report, log) = perform("do panic bad id 7", &limits(60_000)).await;
         assert_failed(&report, Reason::Panic, "src/main.rs:");
         assert_failed(&report, Reason::Panic, "bad id 7");
         assert!(log.contains("panicked at"), "{log}");
-        let (report, _) = perform("do abort and why", &limits(5_000)).await;
+        let (report, _) = perform("do abort and why", &limits(60_000)).await;
         assert_failed(&report, Reason::Trap, "unreachable");
         assert_failed(&report, Reason::Trap, "and why");
-        let (report, _) = perform("do trap on the way", &limits(5_000)).await;
+        let (report, _) = perform("do trap on the way", &limits(60_000)).await;
         assert_failed(&report, Reason::Trap, "out of bounds memory");
         // It ends before it has read its input.
         let early =
             |code: &str| GuestJob { meta: vec![("early".into(), code.into())], ..job(vec![b'x'; 1 << 20]) };
-        assert_eq!(run_job(early("0"), &limits(5_000)).await.0.end, RunEnd::Completed(Bytes::new()));
-        assert_failed(&run_job(early("9"), &limits(5_000)).await.0, Reason::Exit, "exit code 9");
+        assert_eq!(run_job(early("0"), &limits(60_000)).await.0.end, RunEnd::Completed(Bytes::new()));
+        assert_failed(&run_job(early("9"), &limits(60_000)).await.0, Reason::Exit, "exit code 9");
     });
 }
 
@@ -133,7 +133,7 @@ fn the_job_s_facts_are_variables_and_so_is_what_the_manifest_grants() {
         let offer = HostAccess { grants: Arc::new(grants), ..HostAccess::default() };
         let log = Arc::new(JobLog::new(100));
         let report = sandbox_of_examples()
-            .run_with(command(), job, &limits(5_000), offer, StopSignal::new(), log)
+            .run_with(command(), job, &limits(60_000), offer, StopSignal::new(), log)
             .await;
         let lines: Vec<&str> = result(&report).lines().collect();
         assert_eq!(lines[0], "my.command", "argv[0] is the file stem, and there is nothing else");
@@ -189,7 +189,7 @@ fn random_numbers_and_clocks_differ_from_job_to_job() {
     in_a_guest_runtime(async {
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..20 {
-            let (report, _) = perform("do lots", &limits(5_000)).await;
+            let (report, _) = perform("do lots", &limits(60_000)).await;
             let (random, now) = result(&report).trim().split_once(' ').unwrap();
             assert!(seen.insert(format!("random {random}")) && seen.insert(format!("now {now}")), "{seen:?}");
         }
@@ -209,7 +209,7 @@ fn a_command_component_runs_as_it_is_and_one_of_another_wasi_is_named() {
         let module = sandbox_of_examples().load("c", &component).expect("loads");
         let run = async |payload: &'static str| {
             let log = Arc::new(JobLog::new(1_000));
-            sandbox_of_examples().run(&module, job(payload), &limits(5_000), StopSignal::new(), log).await
+            sandbox_of_examples().run(&module, job(payload), &limits(60_000), StopSignal::new(), log).await
         };
         assert_eq!(result(&run("hello").await), "hello");
         assert_failed(&run("do error not today").await, Reason::Exit, "exit code 1: Error");

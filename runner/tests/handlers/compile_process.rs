@@ -44,7 +44,7 @@ fn compile_elsewhere() {
     assert!(module.build().compile_ms.is_some(), "compiled");
     in_a_guest_runtime(async {
         let log = Arc::new(JobLog::new(10));
-        let report = first.run(&module, job("x"), &limits(5_000), StopSignal::new(), log).await;
+        let report = first.run(&module, job("x"), &limits(60_000), StopSignal::new(), log).await;
         assert_eq!(report.end, RunEnd::Completed("x".into()));
     });
     assert!(start().load("k", &bytes).unwrap().build().compile_ms.is_none(), "from the cache");

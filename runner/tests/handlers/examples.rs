@@ -33,7 +33,7 @@ async fn run_example(
 }
 
 async fn fault(kind: &str, payload: &'static str) -> RunReport {
-    run_example("faults", kind, payload, &limits(1_000)).await.0
+    run_example("faults", kind, payload, &limits(60_000)).await.0
 }
 
 #[test]
@@ -50,12 +50,15 @@ fn what_rust_handlers_do_wrong_reads_as_what_it_is() {
             ("panic_long", Reason::Panic, "(cut)"),
             ("spawn_thread", Reason::Panic, "failed to spawn thread"),
             ("unwrap_none", Reason::Panic, "on a `None` value"),
-            ("sleep_forever", Reason::Timeout, "1000 ms"),
-            ("sleep_zero", Reason::Timeout, "1000 ms"),
-            ("read_stdin", Reason::Timeout, "1000 ms"),
-            ("log_forever", Reason::Timeout, "1000 ms"),
         ] {
             assert_failed(&fault(kind, "null").await, reason, words);
+        }
+        for kind in ["sleep_forever", "sleep_zero", "read_stdin", "log_forever"] {
+            assert_failed(
+                &run_example("faults", kind, "null", &limits(200)).await.0,
+                Reason::Timeout,
+                "200 ms",
+            );
         }
         assert_eq!(fault("exit0", "null").await.end, RunEnd::Completed(Bytes::new()));
         let permanent = fault("permanent", "null").await.end;
@@ -106,7 +109,7 @@ fn two_jobs_get_different_random_numbers() {
     in_a_guest_runtime(async {
         let mut seen = BTreeSet::new();
         for _ in 0..20 {
-            let report = run_example("nonce", "nonce", "null", &limits(5_000)).await.0;
+            let report = run_example("nonce", "nonce", "null", &limits(60_000)).await.0;
             let RunEnd::Completed(result) = report.end else { panic!("{report:?}") };
             let result: serde_json::Value = serde_json::from_slice(&result).unwrap();
             assert!(seen.insert(result["nonce"].as_str().unwrap().to_owned()));

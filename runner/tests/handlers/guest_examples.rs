@@ -17,8 +17,12 @@ fn load(example: &str) -> Module {
     sandbox_of_examples().load(example, &bytes).expect("loads")
 }
 
-/// Runs a job of `kind` for a second at most; what it ended in, and its log.
+/// Runs a job of `kind`; what it ended in, and its log.
 fn run(module: &Module, kind: &str, payload: &str) -> (RunEnd, String) {
+    run_for(60_000, module, kind, payload)
+}
+
+fn run_for(timeout_ms: u64, module: &Module, kind: &str, payload: &str) -> (RunEnd, String) {
     let job = GuestJob {
         id: "j1".to_owned(),
         kind: kind.to_owned(),
@@ -32,7 +36,7 @@ fn run(module: &Module, kind: &str, payload: &str) -> (RunEnd, String) {
         payload: payload.to_owned().into(),
         ..GuestJob::default()
     };
-    let limits = Limits { timeout_ms: 1_000, ..Limits::default() };
+    let limits = Limits { timeout_ms, ..Limits::default() };
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let report = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -82,7 +86,7 @@ fn what_the_attribute_says_is_what_the_module_declares() {
 fn a_handler_sees_its_job_and_nothing_else() {
     let faults = load("faults");
     let told = completed(&faults, "told", "");
-    assert!(told["remaining_ms"].as_u64().is_some_and(|ms| (500..=1_000).contains(&ms)), "{told}");
+    assert!(told["remaining_ms"].as_u64().is_some_and(|ms| (1..=60_000).contains(&ms)), "{told}");
     let expected = json!({
         "id": "j1", "kind": "told", "queue": "q1", "attempt": 1, "max_attempts": 5,
         "enqueued_at_ms": 1_000, "due_at_ms": 2_000, "remaining_ms": told["remaining_ms"],
@@ -188,7 +192,8 @@ fn memory_ends_where_the_limit_is() {
 
 #[track_caller]
 fn assert_failed(module: &Module, kind: &str, wanted: Reason, words: &str) -> String {
-    match run(module, kind, "").0 {
+    let timeout_ms = if wanted == Reason::Timeout { 200 } else { 60_000 };
+    match run_for(timeout_ms, module, kind, "").0 {
         RunEnd::Failed { reason, message, .. } if reason == wanted && message.contains(words) => message,
         other => panic!("{kind}: wanted {wanted} with {words:?}, got {other:?}"),
     }

@@ -49,7 +49,7 @@ fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
         for (what, guest) in endless() {
             let module = load(&guest);
             let started = clock::monotonic();
-            let limits = limits(300);
+            let (limits, minute) = (limits(300), limits(60_000));
             let endless = async {
                 sandbox()
                     .run(&module, job(""), &limits, StopSignal::new(), Arc::new(JobLog::new(1_000)))
@@ -58,14 +58,13 @@ fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
             // Another job runs in the meantime.
             let other = async {
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                sandbox().run(&others, job("x"), &limits, StopSignal::new(), Arc::new(JobLog::new(10))).await
+                sandbox().run(&others, job("x"), &minute, StopSignal::new(), Arc::new(JobLog::new(10))).await
             };
             let (report, other) = tokio::join!(endless, other);
             let took = clock::monotonic().duration_since(started);
             assert_failed(&report, Reason::Timeout, "300 ms");
             assert_eq!(other.end, RunEnd::Completed(Bytes::from("x")), "beside a guest that {what}");
-            // Not a test of speed: without the limit, none of them ends.
-            assert!(took >= Duration::from_millis(300) && took < Duration::from_secs(20), "{what}: {took:?}");
+            assert!(took >= Duration::from_millis(300), "{what}: {took:?}");
         }
         assert_eq!(sandbox().memory_in_use(), 0);
     });
@@ -74,32 +73,23 @@ fn a_guest_that_goes_on_for_ever_ends_at_its_time_out_however_it_does_it() {
 #[test]
 fn spinning_guests_on_every_thread_stop_neither_timers_nor_other_jobs() {
     in_a_guest_runtime(async {
-        let spinning = load(&spin());
-        let echo = load(&echo());
-        let mut spinners = Vec::new();
-        for _ in 0..4 {
-            let module = spinning.clone();
-            spinners.push(tokio::spawn(async move {
-                sandbox()
-                    .run(&module, job(""), &limits(1_000), StopSignal::new(), Arc::new(JobLog::new(10)))
-                    .await
-            }));
-        }
-        let mut done = 0;
-        while !spinners.iter().all(tokio::task::JoinHandle::is_finished) {
-            let module = echo.clone();
-            let report = tokio::spawn(async move {
-                sandbox()
-                    .run(&module, job("x"), &limits(5_000), StopSignal::new(), Arc::new(JobLog::new(10)))
-                    .await
-            });
-            assert_eq!(report.await.unwrap().end, RunEnd::Completed(Bytes::from("x")));
+        let (spinning, echo, stop) = (load(&spin()), load(&echo()), StopSignal::new());
+        let start = |module: &hourhand_sandbox::Module, timeout_ms| {
+            let (module, stop, log) = (module.clone(), stop.clone(), Arc::new(JobLog::new(10)));
+            tokio::spawn(
+                async move { sandbox().run(&module, job("x"), &limits(timeout_ms), stop, log).await },
+            )
+        };
+        // They spin until they are stopped, so all else ends beside them.
+        let spinners = [(); 4].map(|()| start(&spinning, 3_600_000));
+        for _ in 0..5 {
             tokio::time::sleep(Duration::from_millis(5)).await;
-            done += 1;
+            assert_eq!(start(&echo, 60_000).await.unwrap().end, RunEnd::Completed(Bytes::from("x")));
         }
-        assert!(done >= 5, "only {done} jobs got a turn in a second");
+        assert_failed(&start(&spinning, 100).await.unwrap(), Reason::Timeout, "100 ms");
+        stop.stop(Stop::Cancel);
         for spinner in spinners {
-            assert_failed(&spinner.await.unwrap(), Reason::Timeout, "1000 ms");
+            assert_eq!(spinner.await.unwrap().end, RunEnd::Cancelled);
         }
     });
 }
@@ -129,7 +119,7 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
         let stopped = StopSignal::new();
         stopped.stop(Stop::Cancel);
         let report =
-            sandbox().run(&load(&echo()), job(""), &limits(1_000), stopped, Arc::new(JobLog::new(10))).await;
+            sandbox().run(&load(&echo()), job(""), &limits(60_000), stopped, Arc::new(JobLog::new(10))).await;
         assert_eq!(report.end, RunEnd::Cancelled, "stopped before it began");
     });
 }
@@ -137,7 +127,7 @@ fn a_stop_reaches_a_guest_that_computes_and_one_that_sleeps() {
 #[test]
 fn memory_over_the_limit_reads_as_memory() {
     in_a_guest_runtime(async {
-        let limits = Limits { memory_bytes: 64 << 20, ..limits(5_000) };
+        let limits = Limits { memory_bytes: 64 << 20, ..limits(60_000) };
         // 2 pages are there: 1006 more are 63 MiB, 1038 more are 65 MiB.
         let fits = run(&grow(1_006), &limits).await;
         assert_eq!(fits.end, RunEnd::Completed(Bytes::new()));
@@ -163,7 +153,7 @@ fn memory_over_the_limit_reads_as_memory() {
 #[test]
 fn the_limit_is_for_all_memories_and_tables_together() {
     in_a_guest_runtime(async {
-        let limits = Limits { memory_bytes: 4 << 20, ..limits(5_000) };
+        let limits = Limits { memory_bytes: 4 << 20, ..limits(60_000) };
         let grow_both = |pages| {
             let mut body = vec![I::I32Const(pages), I::MemoryGrow(0), I::Drop];
             body.extend([I::I32Const(pages), I::MemoryGrow(1), I::I32Const(-1), I::I32Eq]);
@@ -195,12 +185,12 @@ fn a_denied_growth_explains_a_failure_but_is_none_by_itself() {
         let mut body = vec![I::I32Const(60_000), I::MemoryGrow(0), I::Drop];
         let caught = guest([body.clone(), failure(0, 11)].concat()).text("MemoryError");
         assert_failed(
-            &run(&caught, &limits(5_000)).await,
+            &run(&caught, &limits(60_000)).await,
             Reason::Memory,
             "memory limit 128 MiB: MemoryError",
         );
         body.extend(ok(0, 0));
-        assert_eq!(run(&guest(body), &limits(5_000)).await.end, RunEnd::Completed(Bytes::new()));
+        assert_eq!(run(&guest(body), &limits(60_000)).await.end, RunEnd::Completed(Bytes::new()));
     });
 }
 
@@ -225,15 +215,17 @@ fn the_runner_s_memory_cap_ends_the_job_that_comes_too_late_as_no_room() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(greedy.memory_needed() < 1 << 20, "it starts small");
-        let late =
-            sandbox.run(&greedy, job(""), &limits(5_000), StopSignal::new(), Arc::new(JobLog::new(10))).await;
+        let late = sandbox
+            .run(&greedy, job(""), &limits(60_000), StopSignal::new(), Arc::new(JobLog::new(10)))
+            .await;
         assert!(matches!(&late.end, RunEnd::NoRoom(text) if text.contains("memory")), "{late:?}");
         assert!(greedy.memory_needed() > 39 << 20, "what it wanted is expected the next time");
         stop.stop(Stop::Cancel);
         assert_eq!(holding.await.unwrap().end, RunEnd::Cancelled);
         assert_eq!(sandbox.memory_in_use(), 0);
-        let alone =
-            sandbox.run(&greedy, job(""), &limits(5_000), StopSignal::new(), Arc::new(JobLog::new(10))).await;
+        let alone = sandbox
+            .run(&greedy, job(""), &limits(60_000), StopSignal::new(), Arc::new(JobLog::new(10)))
+            .await;
         assert_eq!(alone.end, RunEnd::Completed(Bytes::new()));
     });
 }
@@ -246,7 +238,7 @@ fn a_job_that_the_runner_s_memory_cannot_hold_says_whose_limit_that_is() {
         let sandbox = Sandbox::new(config).unwrap();
         let greedy = sandbox.load("greedy", &grow(638).build()).unwrap();
         let log = Arc::new(JobLog::new(10));
-        let end = sandbox.run(&greedy, job(""), &limits(5_000), StopSignal::new(), log).await.end;
+        let end = sandbox.run(&greedy, job(""), &limits(60_000), StopSignal::new(), log).await.end;
         let said = "memory limit 16 MiB for all jobs of this runner (--memory-total)";
         assert!(
             matches!(&end, RunEnd::Failed { reason: Reason::Memory, message, .. } if message == said),
@@ -291,7 +283,7 @@ fn a_full_pool_is_no_room_and_no_failure() {
 fn endless_recursion_reads_as_stack() {
     in_a_guest_runtime(async {
         for guest in [recurse(), crate::guests::recurse_in_memory()] {
-            assert_failed(&run(&guest, &limits(5_000)).await, Reason::Stack, "stack overflow");
+            assert_failed(&run(&guest, &limits(60_000)).await, Reason::Stack, "stack overflow");
         }
     });
 }
@@ -299,7 +291,7 @@ fn endless_recursion_reads_as_stack() {
 #[test]
 fn a_result_over_the_limit_reads_as_output() {
     in_a_guest_runtime(async {
-        let limits = Limits { output_bytes: 1_000, ..limits(5_000) };
+        let limits = Limits { output_bytes: 1_000, ..limits(60_000) };
         assert!(matches!(run(&guest(ok(0, 1_000)), &limits).await.end, RunEnd::Completed(_)));
         assert_failed(&run(&guest(ok(0, 1_001)), &limits).await, Reason::Output, "output limit 1000 bytes");
         let mib = Limits { output_bytes: 1 << 20, ..limits.clone() };

@@ -269,7 +269,7 @@ async fn a_core_module_that_imports_wasi_0_2_by_itself_runs_whatever_its_patch_v
         let mut body = vec![I::I32Const(TEXT), I::Call(0), I::I64Store(at(0))];
         body.extend(ok(TEXT, 8));
         let module = guest(body).import(clock, "now", &[], &[ValType::I64]);
-        match run(&module, &limits(1_000)).await.end {
+        match run(&module, &limits(60_000)).await.end {
             RunEnd::Completed(now) => assert!(now.iter().any(|byte| *byte != 0), "{clock}"),
             other => panic!("{clock}: {other:?}"),
         }
@@ -485,7 +485,7 @@ fn what_loads_can_run_also_where_one_job_runs_at_a_time() {
                 loaded += 1;
                 let log = Arc::new(JobLog::new(100));
                 let end = sandbox
-                    .run(&module, crate::guests::job(""), &limits(5_000), StopSignal::new(), log)
+                    .run(&module, crate::guests::job(""), &limits(60_000), StopSignal::new(), log)
                     .await
                     .end;
                 assert_eq!(end, RunEnd::Completed("".into()), "{what}, {concurrency} at once");

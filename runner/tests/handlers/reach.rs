@@ -113,7 +113,7 @@ fn fixture(entries: &[(&str, &'static str)]) -> Fixture {
         grants: granted(),
         stop: StopSignal::new(),
         meta: Vec::new(),
-        timeout_ms: 20_000,
+        timeout_ms: 600_000,
         log: Arc::new(JobLog::new(1_000)),
         is_wrapped: false,
     }
@@ -338,8 +338,7 @@ fn progress_is_told_at_once_and_fit_to_be_shown() {
 
 #[test]
 fn calls_of_the_host_are_bounded() {
-    // Without optimisation, so many calls take longer than the usual timeout.
-    let fixture = Fixture { timeout_ms: 600_000, ..fixture(&[]) };
+    let fixture = fixture(&[]);
     let ask = |times: u64| json!({"steps": [{"do": "ask_cancelled", "times": times}]});
     assert_eq!(completed(fixture.run(&ask(small_or_full(1_000, HOST_CALLS_MAX)))).0, [json!(false)]);
     let report = fixture.run(&ask(HOST_CALLS_MAX + 1));
@@ -369,9 +368,9 @@ fn stopped_once_it_runs(fixture: &Fixture, steps: &[Value], why: Stop) -> RunRep
             fixture.runner.heard.notified().await;
             fixture.stop.stop(why);
         };
-        // Far below its timeout of 20 s.
+        // Far below its timeout of ten minutes.
         let both = async { tokio::join!(fixture.start(&script), cancel).0 };
-        tokio::time::timeout(Duration::from_secs(10), both).await.expect("it ends")
+        tokio::time::timeout(Duration::from_secs(60), both).await.expect("it ends")
     })
 }
 
@@ -392,7 +391,7 @@ fn a_guest_that_asks_ends_itself_and_is_cancelled_whatever_it_returns() {
 
 #[test]
 fn a_guest_that_asked_and_does_not_end_is_stopped_all_the_same() {
-    for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 19_000})] {
+    for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 590_000})] {
         let fixture = fixture(&[]);
         let steps = [json!({"do": "until_cancelled", "nap_ms": 5}), rest];
         let report = stopped_once_it_runs(&fixture, &steps, Stop::Cancel);
@@ -403,7 +402,7 @@ fn a_guest_that_asked_and_does_not_end_is_stopped_all_the_same() {
 
 #[test]
 fn a_guest_that_never_asks_is_stopped_in_whatever_it_does() {
-    for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 19_000})] {
+    for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 590_000})] {
         let report = stopped_once_it_runs(&fixture(&[]), &[rest], Stop::Cancel);
         assert_eq!(report.end, RunEnd::Cancelled);
     }

@@ -134,6 +134,8 @@ async fn a_slow_copy_is_never_reported_nor_loaded_half() {
         seen.push(sha256_of(&snapshot, "k").unwrap());
         assert_eq!(status_of(&snapshot, "k.wasm", Status::Broken), None);
     }
+    // After the last piece, the new module may serve.
+    seen.pop();
     assert!(seen.iter().all(|hash| *hash == old_hash));
     let done = until(&registry, |s| sha256_of(s, "k").unwrap() != old_hash).await;
     assert_eq!(status_of(&done, "k.wasm", Status::Broken), None);

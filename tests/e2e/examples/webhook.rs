@@ -50,7 +50,7 @@ impl Receiver {
             return match n % 6 {
                 0 => Reply::status(500),
                 1 => Reply::Close,
-                2 => Reply::Stall(Vec::new()),
+                2 => Reply::status(502),
                 3 => Reply::Plain(503, vec![("Retry-After", "1".to_owned())], b"later".to_vec()),
                 4 => Reply::redirect(elsewhere),
                 _ => Reply::Raw(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc".to_vec()),
@@ -107,6 +107,7 @@ fn hook(here: &Hourhand, id: &str, url: &str) {
 }
 
 /// Waits until the first attempt has failed. Returns its message, and the stored delay of the retry in seconds.
+/// The delay is cut to whole minutes, because it counts from the run's end and includes the time to settle.
 pub(crate) fn first_retry(here: &Hourhand, id: &str) -> (String, i64) {
     let job = eventually("the first attempt has ended", LONG, || {
         Some(here.job(id)).filter(|job| job["error"].is_object())
@@ -116,7 +117,7 @@ pub(crate) fn first_retry(here: &Hourhand, id: &str) -> (String, i64) {
         time.as_str().expect("a time").parse::<jiff::Timestamp>().expect("RFC 3339").as_millisecond()
     };
     let delay_ms = ms(&job["due_at"]) - ms(&job["error"]["at"]);
-    (job["error"]["message"].as_str().expect("a message").to_owned(), (delay_ms + 500) / 1_000)
+    (job["error"]["message"].as_str().expect("a message").to_owned(), (delay_ms + 500) / 60_000 * 60)
 }
 
 fn a_receiver_sets_the_delay_only_within_bounds(on: StoreKind) {
@@ -139,6 +140,18 @@ fn a_receiver_sets_the_delay_only_within_bounds(on: StoreKind) {
         );
     }
     assert_eq!(server.seen().len(), CASES.len());
+}
+
+#[test]
+fn a_silent_receiver_fails_the_attempt() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &["webhook"]);
+    let server = Web::start(|_| Reply::Stall(Vec::new()));
+    grant(&here, &server, KEY, "[allow.http_limits]\ntimeout = '200ms'\n\n[retry]\nbase = '10m'\n");
+    let _runner = here.runner(&[]);
+    hook(&here, "event", &server.url("/"));
+    let (message, _) = first_retry(&here, "event");
+    assert!(message.contains("time"), "{message}");
 }
 
 fn only_a_redirect_that_keeps_the_event_delivers_it(on: StoreKind) {
@@ -178,8 +191,7 @@ fn webhooks_are_delivered_once_and_never_where_they_may_not_go(on: StoreKind) {
     let (answering, elsewhere) = (Arc::clone(&receiver), inside.url("/latest/meta-data/"));
     let server = Web::start(move |seen| answering.answer(seen, &elsewhere));
     let origin = server.url("");
-    let limits =
-        "[allow.http_limits]\ntimeout = '500ms'\n\n[retry]\nattempts = 50\nbase = '300ms'\nmax = '1s'\n";
+    let limits = "[retry]\nattempts = 50\nbase = '300ms'\nmax = '1s'\n";
     grant(&here, &server, KEY, limits);
     let runner = here.runner(&[]);
     for n in 0..EVENTS {

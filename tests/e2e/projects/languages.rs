@@ -11,6 +11,7 @@ use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::inputs::languages::language;
 use crate::harness::waiting::eventually;
+use crate::runners::stopping_early::children;
 
 const SOON: Duration = Duration::from_secs(30);
 /// Compiling one of the large ones, beside whatever else this machine does.
@@ -111,20 +112,27 @@ fn the_go_example_compiles_beside_running_jobs_runs_as_it_should_and_is_cached_f
     let (runner, log) = start();
     let said = |words: &str| fs::read_to_string(&log).unwrap_or_default().contains(words);
     eventually("the runner serves", COMPILED, || said("the runner serves").then_some(()));
+    eventually("the first compile has ended", COMPILED, || said("echo.wasm hash=").then_some(()));
     install(&here, &language("go"), "receipt_go");
-    let (mut beside, mut late_ms) = (0, 0.0_f64);
-    while !said("receipt_go.wasm hash=") {
+    let pid = runner.id();
+    let compiler = eventually("it compiles", COMPILED, || {
+        // Until its exec, a child has the runner's arguments, and the runner waits for it.
+        let arguments = |pid: u32| fs::read(format!("/proc/{pid}/cmdline")).ok();
+        children(pid).into_iter().find(|child| arguments(*child) != arguments(pid))
+    });
+    // SAFETY: kill() has no memory effects; the pid is that of a child of our own runner.
+    #[allow(unsafe_code, reason = "the standard library sends no signals but SIGKILL")]
+    let signal = |signal| assert_eq!(unsafe { libc::kill(compiler as i32, signal) }, 0);
+    // The compile lasts until a job has completed beside it.
+    signal(libc::SIGSTOP);
+    here.ok(&["enqueue", "echo", "{}", "--id", "beside"]);
+    here.job_in("beside", "completed", SOON);
+    assert!(!said("receipt_go.wasm hash="));
+    signal(libc::SIGCONT);
+    eventually("it is loaded", COMPILED, || {
         assert!(!said("does not load"), "{}", fs::read_to_string(&log).unwrap_or_default());
-        let id = format!("e{beside}");
-        here.ok(&["enqueue", "echo", "{}", "--id", &id]);
-        let job = here.job_in(&id, "completed", SOON);
-        late_ms = late_ms.max(job["lateness_ms"].as_f64().expect("a lateness"));
-        beside += 1;
-        // Leaves the cores to the compiler.
-        std::thread::sleep(Duration::from_millis(if beside < 5 { 0 } else { 250 }));
-    }
-    println!("{beside} jobs while it compiled, {late_ms:.1} ms late at most");
-    assert!(beside >= 5, "jobs ran while it compiled: {beside}");
+        said("receipt_go.wasm hash=").then_some(())
+    });
     assert!(said("cached=false"));
     here.ok(&["enqueue", "receipt_go", ORDER, "--id", "first"]);
     let first = here.job_in("first", "completed", SOON);

@@ -86,6 +86,13 @@ pub(crate) trait Fixture: Sized + Send + Sync {
 /// Keeps everything.
 pub(crate) const KEEP: Retention = Retention { age_ms: None, count: None, bytes: None };
 
+/// How far [`Hand::hold`] looks ahead. A job that is due in an hour is out of reach.
+pub(crate) const REACH_MS: u64 = 1_800_000;
+/// A delay within that reach, which outlasts every test.
+pub(crate) const SOON_MS: u64 = 1_200_000;
+/// The deadline for a call or a signal. It only ends a test that hangs.
+pub(crate) const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// A name.
 pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
@@ -233,9 +240,9 @@ impl<'a> Hand<'a> {
         }
     }
 
-    /// Prefetches up to `ahead_max` jobs that are due within 10 s.
+    /// Prefetches up to `ahead_max` jobs that are due within [`REACH_MS`].
     pub(crate) async fn hold(&mut self, kinds: &[&str], ahead_max: usize) -> Vec<ClaimedJob> {
-        let request = ClaimRequest { ahead_max, look_ahead_ms: 10_000, ..self.request(kinds, 0) };
+        let request = ClaimRequest { ahead_max, look_ahead_ms: REACH_MS, ..self.request(kinds, 0) };
         self.send(request).await.jobs
     }
 

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
 
 use crate::sqlite::support::PATIENCE;
 use crate::sqlite::{crashes, files, sharing, subscriber};
@@ -120,7 +119,7 @@ fn role() {
         }
         STOPPED.store(true, Relaxed);
         drop(nudge);
-        std::thread::sleep(Duration::from_secs(5));
+        std::thread::sleep(PATIENCE);
         std::process::exit(1);
     });
     match &*role {

@@ -7,7 +7,7 @@ use hourhand_core::job::{Due, NewJob, State};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{BATCH_MAX, JobRef, ListQuery, LogWrite, Retention, Settlement, Store};
 
-use crate::conformance::fixture::{Hand, KEEP, dead, job, job_with_id, name, retry, settlement};
+use crate::conformance::fixture::{Hand, KEEP, SOON_MS, dead, job, job_with_id, name, retry, settlement};
 use crate::size::small_or_full;
 use crate::sqlite::support::{quick_store, stranger, tell};
 use crate::sqlite::traces::{Cost, costs, total, trace};
@@ -50,7 +50,7 @@ async fn every_verb(store: &dyn Store) {
         store.enqueue(&[NewJob { on_conflict, ..job_with_id("a", "i6") }]).await.expect("taken");
     }
     let claimed = hand.claim(&["a"], 12).await;
-    let held = NewJob { due: Due::In(5_000), ..job("a") };
+    let held = NewJob { due: Due::In(SOON_MS), ..job("a") };
     store.enqueue(&[held]).await.expect("taken");
     hand.hold(&["a"], 5).await;
     hand.beat().await;

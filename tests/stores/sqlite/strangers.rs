@@ -15,7 +15,13 @@ use crate::sqlite::support::{assert_whole, store, store_with, stranger, tell};
 async fn calls_wait_for_a_stranger_that_holds_the_write_lock_and_reads_go_on() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
-    let (store, other) = (store(&file), store(&file));
+    let patient = || {
+        store_with(
+            &file,
+            SqliteOptions { call_timeout: Duration::from_secs(600), ..SqliteOptions::default() },
+        )
+    };
+    let (store, other) = (patient(), patient());
     store.enqueue(&vec![job("a"); 20]).await.expect("taken");
     let mut hand = Hand::new(&store, "s");
     let claimed = hand.claim(&["a"], 10).await;
@@ -64,8 +70,9 @@ async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_hal
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let options = SqliteOptions { call_timeout: Duration::from_secs(2), ..SqliteOptions::default() };
-    let store = store_with(&file, options);
+    let (store, impatient) = (store(&file), store_with(&file, options));
     store.enqueue(&[job("a"), job("a")]).await.expect("taken");
+    while impatient.prune().await.is_err() {}
     let mut hand = Hand::new(&store, "s");
     let claimed = hand.claim_one("a").await;
     let client = stranger(&file);
@@ -73,9 +80,9 @@ async fn a_lock_that_is_held_for_too_long_fails_calls_clearly_and_nothing_is_hal
     let request = hand.request(&["a"], 1);
     let settlement = settlement(&claimed, Outcome::Completed { result: None });
     let (enqueued, settled, more) = tokio::join!(
-        async { store.enqueue(&[job("b")]).await.map(drop) },
-        async { store.settle(std::slice::from_ref(&settlement)).await.map(drop) },
-        async { store.claim(&request).await.map(drop) },
+        async { impatient.enqueue(&[job("b")]).await.map(drop) },
+        async { impatient.settle(std::slice::from_ref(&settlement)).await.map(drop) },
+        async { impatient.claim(&request).await.map(drop) },
     );
     // The first waits for the lock, the others for it.
     let answers = [enqueued, settled, more].map(Result::unwrap_err);

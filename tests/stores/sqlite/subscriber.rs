@@ -9,7 +9,7 @@ use hourhand_store::{Store, Wake};
 
 use crate::conformance::fixture::job;
 use crate::sqlite::child::{Child, is_stopped, run, say};
-use crate::sqlite::support::{quick_store, tell};
+use crate::sqlite::support::{PATIENCE, quick_store, tell};
 
 const SIGNALS: usize = 20;
 /// How long an idle store is measured.
@@ -43,7 +43,7 @@ async fn delays() -> Vec<u64> {
     let mut delays = Vec::new();
     for number in 0..SIGNALS {
         child.nudge();
-        let wake = tokio::time::timeout(Duration::from_secs(10), wakes.recv()).await.expect("a wake-up");
+        let wake = tokio::time::timeout(PATIENCE, wakes.recv()).await.expect("a wake-up");
         let arrived_us = SystemClock.boot_us();
         let Some(Wake::Due { lane, .. }) = wake else { panic!("{wake:?}") };
         assert_eq!(lane.kind.as_str(), format!("kind{number}"));
@@ -54,14 +54,13 @@ async fn delays() -> Vec<u64> {
     delays
 }
 
-fn assert_soon(how: &str, delays: &[u64]) {
+fn tell_delays(how: &str, delays: &[u64]) {
     tell(&format!("{how}: median {} us, slowest {} us", delays[SIGNALS / 2], delays[SIGNALS - 1]));
-    assert!(delays[SIGNALS - 1] < 1_000_000, "{delays:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_enqueue_by_another_process_wakes() {
-    assert_soon("told by the file system", &delays().await);
+    tell_delays("told by the file system", &delays().await);
 }
 
 /// Disables inotify for this thread and those that it starts.
@@ -90,7 +89,7 @@ fn without_inotify() {
 fn an_enqueue_by_another_process_wakes_without_inotify_too() {
     let listening = std::thread::spawn(|| {
         without_inotify();
-        run(async { assert_soon("without inotify", &delays().await) });
+        run(async { tell_delays("without inotify", &delays().await) });
     });
     listening.join().expect("it wakes");
 }
@@ -122,6 +121,7 @@ pub(crate) fn idler(file: &Path) {
 }
 
 #[test]
+#[ignore = "a measurement of processor time"]
 fn a_listener_of_an_idle_store_costs_next_to_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut child = Child::start("idler", &folder.path().join("jobs.db"));

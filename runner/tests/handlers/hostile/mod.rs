@@ -85,7 +85,7 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
     static GOOD: LazyLock<Module> = LazyLock::new(|| load(&echo()));
     let module = sandbox().load("hostile", hostile).unwrap_or_else(|error| panic!("{what}: {error}"));
     let log = || Arc::new(JobLog::new(1_000));
-    let report = sandbox().run(&module, job("x"), &limits(5_000), StopSignal::new(), log()).await;
+    let report = sandbox().run(&module, job("x"), &limits(60_000), StopSignal::new(), log()).await;
     match &report.end {
         RunEnd::Failed { reason, message, .. } => {
             // Some lack a grant before they lie.
@@ -95,7 +95,7 @@ async fn module_must_fail(what: &str, hostile: &[u8]) {
         }
         other => panic!("{what}: {other:?}"),
     }
-    let report = sandbox().run(&GOOD, job("y"), &limits(5_000), StopSignal::new(), log()).await;
+    let report = sandbox().run(&GOOD, job("y"), &limits(60_000), StopSignal::new(), log()).await;
     assert_eq!(report.end, RunEnd::Completed(Bytes::from("y")), "after {what}");
 }
 
@@ -263,7 +263,7 @@ async fn must_end(what: &str, hostile: &Guest) {
     let module =
         sandbox().load("hostile", &hostile.build()).unwrap_or_else(|error| panic!("{what}: {error}"));
     let log = Arc::new(JobLog::new(1_000));
-    let report = sandbox().run(&module, job("x"), &limits(5_000), StopSignal::new(), log).await;
+    let report = sandbox().run(&module, job("x"), &limits(60_000), StopSignal::new(), log).await;
     let RunEnd::Failed { reason: Reason::Trap | Reason::Output, message, .. } = &report.end else {
         panic!("{what}: {:?}", report.end);
     };
@@ -292,7 +292,7 @@ fn nothing_can_be_called_while_the_host_is_at_work_on_the_module() {
 fn a_module_may_call_itself_as_often_as_its_stack_lasts() {
     in_a_guest_runtime(async {
         // Its own export is its own function: no way around the host. With imports before it, it has another number.
-        let report = run(&recurse(), &limits(5_000)).await;
+        let report = run(&recurse(), &limits(60_000)).await;
         assert_failed(&report, Reason::Stack, "stack overflow");
     });
 }

@@ -34,7 +34,7 @@ fn replace_sixty_times() {
             let run = {
                 let sandbox = Arc::clone(&sandbox);
                 let log = Arc::new(JobLog::new(10));
-                async move { sandbox.run(&module, job("x"), &limits(5_000), StopSignal::new(), log).await }
+                async move { sandbox.run(&module, job("x"), &limits(60_000), StopSignal::new(), log).await }
             };
             assert_eq!(tokio::spawn(run).await.unwrap().end, RunEnd::Completed(text.into()));
             if version == 9 {

@@ -248,7 +248,7 @@ pub(crate) async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
 
 pub(crate) async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B) {
     let from = fixture.store();
-    let held = NewJob { due: Due::In(5_000), ..job_with_id("held", "held") };
+    let held = NewJob { due: Due::In(SOON_MS), ..job_with_id("held", "held") };
     let only = NewJob { max_attempts: Some(1), ..job_with_id("a", "only") };
     enqueue_all(from, &[job_with_id("a", "ran"), job_with_id("a", "stopped"), only, held]).await;
     enqueue_one(from, &job_with_id("pill", "pill")).await;

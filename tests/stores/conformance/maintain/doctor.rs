@@ -53,7 +53,7 @@ pub(crate) async fn populate(store: &dyn Store) -> Hand<'_> {
             in_use("in-order", Due::In(3_600_000)).with_key(Key::Ordering("7")),
             in_use("limited", Due::In(3_600_000)).with_key(Key::Limit("7")).in_batch("b"),
             NewJob { due: Due::In(3_600_000), ..job("b") },
-            NewJob { due: Due::In(5_000), ..job("held") },
+            NewJob { due: Due::In(SOON_MS), ..job("held") },
         ],
     )
     .await;

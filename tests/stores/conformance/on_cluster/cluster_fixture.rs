@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use redis::Commands;
 
 use crate::cluster::Cluster;
-use crate::conformance::fixture::{Fixture, NAMESPACE, name};
+use crate::conformance::fixture::{Fixture, NAMESPACE, PATIENCE, name};
 use crate::conformance::on_redis::redis_fixture::{RedisFixture, faults};
 
 pub(crate) struct ClusterFixture<const SHARDS: usize> {
@@ -36,7 +36,13 @@ async fn with_shards(
     let store = connect(
         cluster,
         namespace,
-        RedisOptions { id_memory, script_edits: faults(), ..RedisOptions::default() },
+        RedisOptions {
+            id_memory,
+            script_edits: faults(),
+            call_timeout: PATIENCE,
+            connect_timeout: PATIENCE,
+            ..RedisOptions::default()
+        },
     );
     store.set_shards(shards).await.expect("shards");
     store

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use redis::{Commands, Connection};
 
 use crate::cluster::Cluster;
-use crate::conformance::fixture::{Fixture, NAMESPACE, name};
+use crate::conformance::fixture::{Fixture, NAMESPACE, PATIENCE, name};
 use crate::conformance::on_redis::redis_audit::audit;
 use crate::redis_server::RedisServer;
 
@@ -53,7 +53,12 @@ pub(crate) fn faults() -> Vec<ScriptEdit> {
 
 impl RedisFixture {
     fn on(server: Server) -> Self {
-        let options = RedisOptions { script_edits: faults(), ..RedisOptions::default() };
+        let options = RedisOptions {
+            script_edits: faults(),
+            call_timeout: PATIENCE,
+            connect_timeout: PATIENCE,
+            ..RedisOptions::default()
+        };
         let store = RedisStore::connect(&server.url(), &name(NAMESPACE), options).expect("a URL");
         Self { server, store }
     }
@@ -63,7 +68,13 @@ impl RedisFixture {
     }
 
     fn connect(&self, namespace: &str, id_memory: IdMemory) -> RedisStore {
-        let options = RedisOptions { id_memory, script_edits: faults(), ..RedisOptions::default() };
+        let options = RedisOptions {
+            id_memory,
+            script_edits: faults(),
+            call_timeout: PATIENCE,
+            connect_timeout: PATIENCE,
+            ..RedisOptions::default()
+        };
         RedisStore::connect(&self.server.url(), &name(namespace), options).expect("a URL")
     }
 

@@ -1,7 +1,5 @@
 //! What claims tell of the lanes that they leave, where that is wanted: a runner that believes it looks later, or not at all.
 
-use std::time::Duration;
-
 use hourhand_core::job::{Due, Key, NewJob};
 use hourhand_store::{Lane, Wake, WakeSignals};
 
@@ -16,7 +14,7 @@ async fn heads(fixture: &RedisFixture, wakes: &mut Receiver<Wake>) -> Vec<(Lane,
     enqueue_one(fixture.store(), &job("end")).await;
     let mut all = Vec::new();
     loop {
-        let wake = tokio::time::timeout(Duration::from_secs(10), wakes.recv()).await.expect("in time");
+        let wake = tokio::time::timeout(PATIENCE, wakes.recv()).await.expect("in time");
         match wake.expect("it listens") {
             Wake::Heads(heads) => all.extend(heads.into_iter().filter(|(of, _)| *of != lane("end"))),
             Wake::Due { lane: of, .. } if of == lane("end") => {

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-use crate::conformance::fixture::{Fixture, NAMESPACE, name};
+use crate::conformance::fixture::{Fixture, NAMESPACE, PATIENCE, name};
 use crate::conformance::on_sqlite::sqlite_audit::audit;
 
 /// A file with one namespace in use.
@@ -60,8 +60,14 @@ fn open(
     id_memory: IdMemory,
 ) -> SqliteStore {
     let clock = Arc::clone(clock) as Arc<dyn HostClock>;
-    let options =
-        SqliteOptions { clock, durability, id_memory, sql_edits: faults(), ..SqliteOptions::default() };
+    let options = SqliteOptions {
+        clock,
+        durability,
+        id_memory,
+        sql_edits: faults(),
+        call_timeout: PATIENCE,
+        ..SqliteOptions::default()
+    };
     SqliteStore::open(&folder.path().join("jobs.db"), &name(namespace), options).expect("a path")
 }
 

@@ -194,7 +194,7 @@ pub(crate) async fn delete_spares_what_runs<B: Fixture>(fixture: B) {
 
 pub(crate) async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_one(store, &NewJob { due: Due::In(5_000), ..job_with_id("a", "x") }).await;
+    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id("a", "x") }).await;
     let mut hand = Hand::new(store, "s");
     hand.hold(&["a"], 1).await;
     let job = job_ref("a", "x");
@@ -331,7 +331,7 @@ pub(crate) async fn the_history_names_who_cancels_a_running_job<B: Fixture>(fixt
         assert_eq!(got, events, "{text}");
     }
     // A prefetched job has used no attempt.
-    enqueue_one(store, &NewJob { due: Due::In(5_000), ..job_with_id("a", "held") }).await;
+    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id("a", "held") }).await;
     assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
     let held = [job_ref("a", "held")];
     assert_eq!(store.change(&held, Change::Requeue, "http:shop").await, Ok(vec![Verdict::Asked]));

@@ -219,7 +219,7 @@ pub(crate) async fn an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_ru
     assert_eq!(hand.beat().await.recalls, []);
     for kind in ["edit", "release"] {
         let place = job_ref(kind, kind);
-        enqueue_one(store, &NewJob { due: Due::In(9_000), ..job_with_id(kind, kind) }).await;
+        enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id(kind, kind) }).await;
         let ask = async || match kind {
             "edit" => edit(store, &place, &to("new")).await,
             _ => store.release(&place).await.expect("release answers"),

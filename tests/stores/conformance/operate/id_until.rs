@@ -11,9 +11,12 @@ pub(crate) async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) 
     let enqueue = async |job: &NewJob| {
         store.enqueue(std::slice::from_ref(job)).await.expect("answers").remove(0).disposition
     };
-    for (kind, until) in
-        [("a", IdUntil::Started), ("b", IdUntil::Ended), ("c", IdUntil::For(1_500)), ("d", IdUntil::Started)]
-    {
+    for (kind, until) in [
+        ("a", IdUntil::Started),
+        ("b", IdUntil::Ended),
+        ("c", IdUntil::For(3_600_000)),
+        ("d", IdUntil::Started),
+    ] {
         // With a key, the job waits in another lane.
         let job = job_with_id(kind, "7").id_until(until);
         let job = if kind == "d" { job.with_key(Key::Ordering("7")) } else { job };
@@ -25,11 +28,13 @@ pub(crate) async fn a_job_says_how_long_its_id_is_taken<B: Fixture>(fixture: B) 
         hand.complete(&first).await;
         let after = if until == IdUntil::Ended { Disposition::Created } else { Disposition::Kept };
         assert_eq!(enqueue(&job).await, after, "{kind} has ended");
-        if let IdUntil::For(ms) = until {
-            pass(store, ms).await;
-            assert_eq!(enqueue(&job).await, Disposition::Created, "its time is over");
-        }
     }
+    let brief = job_with_id("g", "7").id_until(IdUntil::For(20));
+    assert_eq!(enqueue(&brief).await, Disposition::Created);
+    let first = hand.claim_one("g").await;
+    hand.complete(&first).await;
+    pass(store, 20).await;
+    assert_eq!(enqueue(&brief).await, Disposition::Created, "its time is over");
     // The same holds for an end without a runner, also once the record is gone.
     let job = NewJob { due: Due::In(3_600_000), ..job_with_id("e", "7").id_until(IdUntil::Ended) };
     assert_eq!(enqueue(&job).await, Disposition::Created);

@@ -28,7 +28,11 @@ pub(crate) async fn pause_recalls_what_is_held<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
-        &[NewJob { due: Due::In(5_000), ..job("a") }, job("a"), NewJob { due: Due::In(5_000), ..job("b") }],
+        &[
+            NewJob { due: Due::In(SOON_MS), ..job("a") },
+            job("a"),
+            NewJob { due: Due::In(SOON_MS), ..job("b") },
+        ],
     )
     .await;
     let mut hand = Hand::new(store, "s");
@@ -80,7 +84,7 @@ pub(crate) async fn purge_deletes_what_waits_and_nothing_else<B: Fixture>(fixtur
 
 pub(crate) async fn purge_recalls_what_is_held<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_one(store, &NewJob { due: Due::In(5_000), ..job("a") }).await;
+    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job("a") }).await;
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await.remove(0);
     assert_eq!(store.purge(&name("a")).await, Ok((0, true)), "there is more: it is in a runner's hands");

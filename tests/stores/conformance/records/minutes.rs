@@ -120,12 +120,12 @@ pub(crate) async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B:
         |count| [runs(now - 60, "mail", count), runs(now - 5, "mail", count), runs(now, "mail", count)];
     assert_eq!(store.count_runs(&session("s"), 1, &runs_of(1)).await, Ok(()));
     let view = StoreView::new(Arc::new(fixture.open(NAMESPACE).await));
+    let began = hourhand_core::clock::monotonic();
     let first = view.last_hour().await.expect("read");
     assert_eq!(first.counts, runs_of(1)[1..], "an hour has 60 minutes");
     assert!((now..now + 2).contains(&first.minute), "{first:?}");
 
     assert_eq!(store.count_runs(&session("s"), 2, &runs_of(1)).await, Ok(()));
-    assert!(Arc::ptr_eq(&first, &view.last_hour().await.expect("read")), "it is read once a second");
     let second = loop {
         let read = view.last_hour().await.expect("read");
         if !Arc::ptr_eq(&first, &read) {
@@ -133,6 +133,7 @@ pub(crate) async fn viewers_share_a_reading_and_earlier_minutes_are_read_once<B:
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
+    assert!(began.elapsed() >= Duration::from_secs(1), "it is read once a second");
     assert_eq!(second.counts, [runs(now - 5, "mail", 1), runs(now, "mail", 2)]);
 }
 

@@ -173,7 +173,7 @@ pub(crate) async fn a_change_that_comes_too_late_is_not_made<B: Fixture>(fixture
 
 pub(crate) async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let soon = now_ms(store).await + 8_000;
+    let soon = now_ms(store).await + SOON_MS;
     let jobs = vec![slot("a", "n@1", soon), slot("b", "n@2", soon)];
     assert_eq!(change(store, ScheduleChange { jobs, ..set("n", 0, "{}") }).await, ScheduleChanged::Done);
     let mut hand = Hand::new(store, "s");
@@ -224,18 +224,23 @@ pub(crate) async fn a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after<B
 pub(crate) async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = Hand::new(store, "s");
+    let before_ms = now_ms(store).await;
     let first = hand.beat().await;
     let ever = first.away.expect("the first runner of all");
-    assert!(ever.from_ms == 0 && ever.to_ms.abs_diff(first.now_us / 1_000) < 1_000, "{ever:?} {first:?}");
+    assert!(
+        ever.from_ms == 0 && (before_ms..=now_ms(store).await).contains(&ever.to_ms),
+        "{ever:?} {first:?}"
+    );
     assert_eq!(hand.beat().await.away, Some(ever));
     if !fixture.pass_time(AWAY_MS + 500).await {
         tokio::time::sleep(Duration::from_millis(AWAY_MS + 500)).await;
     }
+    let before_ms = now_ms(store).await;
     let back = Hand::new(store, "other").beat().await;
     let away = back.away.expect("a time without runners");
     // Runners had come only a moment ago, so both times are one.
     assert_eq!(away.from_ms, 0);
-    assert!(away.to_ms.abs_diff(back.now_us / 1_000) < 1_000, "{away:?} {back:?}");
+    assert!((before_ms..=now_ms(store).await).contains(&away.to_ms), "{away:?} {back:?}");
     assert_eq!(hand.beat().await.away, Some(away), "it stays known");
 }
 

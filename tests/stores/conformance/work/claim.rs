@@ -75,10 +75,10 @@ pub(crate) async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: 
 pub(crate) async fn looking_ahead_holds_only_what_falls_due_within_reach<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> =
-        [0, 5_000, 6_000, 60_000].map(|ms| NewJob { due: Due::In(ms), ..job("a") }).to_vec();
+        [0, SOON_MS, SOON_MS + 1_000, 3_600_000].map(|ms| NewJob { due: Due::In(ms), ..job("a") }).to_vec();
     let ids = enqueue_all(store, &jobs).await;
     let mut hand = Hand::new(store, "s");
-    let request = ClaimRequest { ahead_max: 1, look_ahead_ms: 10_000, ..hand.request(&["a"], 5) };
+    let request = ClaimRequest { ahead_max: 1, look_ahead_ms: REACH_MS, ..hand.request(&["a"], 5) };
     let claimed = hand.send(request).await;
     let got: Vec<&JobId> = claimed.jobs.iter().map(|c| &c.job.id).collect();
     assert_eq!(got, [&ids[0], &ids[1]], "those that are due first, then one ahead");
@@ -193,7 +193,7 @@ pub(crate) async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited
     let store = fixture.store();
     let urgent = NewJob { priority: Priority::High, ..job("bounded") };
     let side = NewJob { queue: name("side"), ..job("bounded") };
-    let later = NewJob { due: Due::In(5_000), ..job("bounded") };
+    let later = NewJob { due: Due::In(SOON_MS), ..job("bounded") };
     enqueue_all(store, &[vec![urgent; 2], vec![side; 5], vec![later; 3], vec![job("free"); 20]].concat())
         .await;
     let mut hand = Hand::new(store, "s");
@@ -219,7 +219,7 @@ pub(crate) async fn of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited
     assert_eq!((claimed.jobs.len(), count(&claimed.jobs), claimed.next_due_ms), (13, 0, None));
     // Prefetched jobs count too.
     let ahead =
-        ClaimRequest { ahead_max: 5, look_ahead_ms: 10_000, ..bounded(&next_of(&mut hand, &request), 5) };
+        ClaimRequest { ahead_max: 5, look_ahead_ms: REACH_MS, ..bounded(&next_of(&mut hand, &request), 5) };
     let claimed = hand.send(ahead).await;
     assert_eq!((claimed.jobs.len(), claimed.next_due_ms), (5, None), "four that are due, one ahead");
     // With more room, the answer has the due time of what is left.

@@ -1,7 +1,5 @@
 //! Effects that are written with the outcome (rule 12): the jobs that a run enqueues.
 
-use std::time::Duration;
-
 use hourhand_core::effects::{CHILDREN_MAX, Effects};
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State};
 use hourhand_core::outcome::Outcome;
@@ -243,12 +241,8 @@ pub(crate) async fn a_child_wakes_a_runner_that_waits<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let (hand, claimed) = parent(store, "p").await;
     let mut wakes = store.wakes();
-    let mut next = async || {
-        tokio::time::timeout(Duration::from_secs(10), wakes.recv())
-            .await
-            .expect("in time")
-            .expect("it listens")
-    };
+    let mut next =
+        async || tokio::time::timeout(PATIENCE, wakes.recv()).await.expect("in time").expect("it listens");
     assert_eq!(next().await, Wake::Missed);
     let all = [
         NewJob { due: Due::In(70_000), ..job_with_id("child", "late") },

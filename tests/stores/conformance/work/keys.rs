@@ -97,8 +97,8 @@ pub(crate) async fn a_job_that_has_run_keeps_its_ordering_key_until_its_end<B: F
 
 pub(crate) async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let soon = NewJob { due: Due::In(5_000), ..ordered("a", "soon", "7") };
-    enqueue_all(store, &[soon, NewJob { due: Due::In(6_000), ..ordered("a", "later", "7") }]).await;
+    let soon = NewJob { due: Due::In(SOON_MS), ..ordered("a", "soon", "7") };
+    enqueue_all(store, &[soon, NewJob { due: Due::In(SOON_MS + 1_000), ..ordered("a", "later", "7") }]).await;
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 10).await;
     assert_eq!(ids(&held), ["soon"]);
@@ -106,7 +106,7 @@ pub(crate) async fn a_job_that_never_ran_holds_no_key<B: Fixture>(fixture: B) {
     let back =
         hourhand_store::Settlement { run: None, ..settlement(&held[0], Outcome::Released { message: None }) };
     assert_eq!(hand.settle_all(&[back]).await, [Settled::Done]);
-    store.reschedule(&job_ref("a", "soon"), Due::In(60_000)).await.expect("moved");
+    store.reschedule(&job_ref("a", "soon"), Due::In(3_600_000)).await.expect("moved");
     assert_eq!(ids(&hand.hold(&["a"], 10).await), ["later"]);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
@@ -282,14 +282,15 @@ pub(crate) async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
 pub(crate) async fn what_leaves_a_line_frees_it<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
-    let soon = |text: &str| NewJob { due: Due::In(3_000), ..ordered("a", text, "7") };
+    let soon = |text: &str| NewJob { due: Due::In(SOON_MS), ..ordered("a", text, "7") };
     enqueue_all(store, &["1", "2", "3", "4", "5", "6"].map(soon)).await;
     store.cancel(&[job_ref("a", "1")], KEEP).await.expect("cancelled");
     store.delete(&[job_ref("a", "2")]).await.expect("deleted");
-    store.reschedule(&job_ref("a", "3"), Due::In(60_000)).await.expect("moved");
+    store.reschedule(&job_ref("a", "3"), Due::In(7_200_000)).await.expect("moved");
     let moved =
-        NewJob { on_conflict: OnConflict::Reschedule, due: Due::In(50_000), ..ordered("a", "4", "7") };
-    let replaced = NewJob { on_conflict: OnConflict::Replace, due: Due::In(1_000), ..ordered("a", "5", "8") };
+        NewJob { on_conflict: OnConflict::Reschedule, due: Due::In(3_600_000), ..ordered("a", "4", "7") };
+    let replaced =
+        NewJob { on_conflict: OnConflict::Replace, due: Due::In(SOON_MS / 2), ..ordered("a", "5", "8") };
     enqueue_all(store, &[moved, replaced]).await;
     let held = hand.hold(&["a"], 10).await;
     assert_eq!(ids(&held), ["5", "6"], "one of each key");

@@ -119,7 +119,7 @@ pub(crate) async fn a_claim_takes_nothing_from_a_store_that_knows_less<B: Fixtur
 pub(crate) async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(store, &[job("a"), job_with_id("a", "x"), job("b")]).await;
-    enqueue_one(store, &NewJob { due: Due::In(5_000), ..job("held") }).await;
+    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job("held") }).await;
     let mut hand = Hand::new(store, "s");
     let mut jobs = hand.claim(&["a", "b"], 5).await;
     jobs.extend(hand.hold(&["held"], 1).await);
@@ -134,7 +134,7 @@ pub(crate) async fn an_offer_to_a_store_that_has_lost_nothing_changes_nothing<B:
 pub(crate) async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let urgent = NewJob { priority: Priority::High, ..job("a") };
-    let later = NewJob { due: Due::In(5_000), ..job_with_id("a", "held") };
+    let later = NewJob { due: Due::In(SOON_MS), ..job_with_id("a", "held") };
     enqueue_all(store, &[job_with_id("a", "x"), urgent, later, job_with_id("a", "tried"), job("pill")]).await;
     let mut hand = Hand::new(store, "s");
     let first = hand.claim(&["a"], 5).await;
@@ -167,7 +167,7 @@ pub(crate) async fn a_job_whose_lease_is_lost_is_leased_again<B: Fixture>(fixtur
         assert_eq!(after.history, before.history, "nothing has happened to it");
     }
     let mut other = Hand::new(store, "other");
-    let claims = ClaimRequest { ahead_max: 5, look_ahead_ms: 10_000, ..other.request(&["a", "pill"], 5) };
+    let claims = ClaimRequest { ahead_max: 5, look_ahead_ms: REACH_MS, ..other.request(&["a", "pill"], 5) };
     assert_eq!(other.send(claims).await.jobs, [], "nobody else gets them");
     for job in &jobs {
         hand.complete(job).await;
@@ -199,13 +199,13 @@ pub(crate) async fn a_lost_job_is_made_again_as_it_was<B: Fixture>(fixture: B) {
     for job in hand.claim(&["b"], 5).await {
         let end = match job.job.id.as_str() {
             "tried" => retry(0),
-            "later" => retry(5_000),
+            "later" => retry(SOON_MS),
             _ => Outcome::Released { message: None },
         };
         hand.settle(&job, end).await;
     }
     let request =
-        ClaimRequest { lanes: lanes.clone(), ahead_max: 1, look_ahead_ms: 10_000, ..hand.request(&[], 5) };
+        ClaimRequest { lanes: lanes.clone(), ahead_max: 1, look_ahead_ms: REACH_MS, ..hand.request(&[], 5) };
     let jobs = hand.send(request).await.jobs;
     assert_eq!(jobs.len(), 5);
     let mut before = Vec::new();
@@ -281,7 +281,7 @@ pub(crate) async fn a_lost_job_whose_number_is_anothers_gets_a_new_one<B: Fixtur
 pub(crate) async fn each_job_that_is_made_again_has_a_place_of_its_own<B: Fixture>(fixture: B) {
     let store = fixture.store();
     // The same due time for all, so that only the place tells them apart. Heartbeats have used some numbers since.
-    let ids = enqueue_all(store, &vec![NewJob { due: Due::In(5_000), ..job("a") }; 6]).await;
+    let ids = enqueue_all(store, &vec![NewJob { due: Due::In(SOON_MS), ..job("a") }; 6]).await;
     let mut hand = Hand::new(store, "s");
     let jobs = hand.hold(&["a"], 6).await;
     assert_eq!(jobs.len(), 6);
@@ -426,7 +426,7 @@ pub(crate) async fn what_was_restored_ends_like_any_other<B: Fixture>(fixture: B
     let kinds = ["fails", "snoozes", "released", "crashed", "cancelled"];
     let wanted: Vec<NewJob> = kinds.iter().map(|text| job_with_id("a", text)).collect();
     enqueue_all(store, &wanted).await;
-    let held = enqueue_one(store, &NewJob { due: Due::In(5_000), ..job("a") }).await;
+    let held = enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job("a") }).await;
     let mut hand = Hand::new(store, "s");
     let mut jobs = hand.claim(&["a"], 9).await;
     jobs.extend(hand.hold(&["a"], 1).await);

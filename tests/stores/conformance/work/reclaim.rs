@@ -138,7 +138,7 @@ pub(crate) async fn a_crash_in_the_last_attempt_is_the_end<B: Fixture>(fixture: 
 
 pub(crate) async fn a_job_that_was_only_held_is_given_back_unharmed<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let id = enqueue_one(store, &NewJob { due: Due::In(5_000), ..job("a") }).await;
+    let id = enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job("a") }).await;
     let before = view(store, &id).await;
     let mut hand = Hand::new(store, "s");
     assert_eq!(hand.hold(&["a"], 1).await.len(), 1);
@@ -239,7 +239,7 @@ pub(crate) async fn a_cancelled_job_does_not_come_back<B: Fixture>(fixture: B) {
 
 pub(crate) async fn an_old_recall_does_not_touch_a_new_lease<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    enqueue_one(store, &NewJob { due: Due::In(5_000), ..job_with_id("a", "x") }).await;
+    enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job_with_id("a", "x") }).await;
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await.remove(0);
     assert_eq!(store.reschedule(&job_ref("a", "x"), Due::NOW).await, Ok(Verdict::Asked));

@@ -73,7 +73,7 @@ pub(crate) async fn a_settle_whose_reply_was_lost_is_done_again<B: Fixture>(fixt
 
 pub(crate) async fn a_held_job_given_back_twice_is_done_twice<B: Fixture>(fixture: B) {
     let store = fixture.store();
-    let id = enqueue_one(store, &NewJob { due: Due::In(5_000), ..job("a") }).await;
+    let id = enqueue_one(store, &NewJob { due: Due::In(SOON_MS), ..job("a") }).await;
     let before = view(store, &id).await;
     let mut hand = Hand::new(store, "s");
     let held = hand.hold(&["a"], 1).await.remove(0);

@@ -1,15 +1,11 @@
 //! Wake-ups: there is a signal for whatever makes a job claimable earlier, and for nothing else.
 
-use std::time::Duration;
-
 use hourhand_core::job::{Due, NewJob};
 use hourhand_store::{Store, Verdict, Wake};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
 use crate::conformance::fixture::*;
-
-const PATIENCE: Duration = Duration::from_secs(10);
 
 async fn next(wakes: &mut Receiver<Wake>) -> Wake {
     timeout(PATIENCE, wakes.recv()).await.expect("a signal in time").expect("the store still listens")
@@ -38,12 +34,12 @@ pub(crate) async fn what_makes_a_job_claimable_earlier_wakes<B: Fixture>(fixture
     let mut wakes = listen(store).await;
     let mut hand = Hand::new(store, "s");
     let far =
-        store.enqueue(&[NewJob { due: Due::In(100_000), ..job_with_id("a", "x") }]).await.expect("taken");
+        store.enqueue(&[NewJob { due: Due::In(7_200_000), ..job_with_id("a", "x") }]).await.expect("taken");
     assert_eq!(next_due(&mut wakes, "a").await, far[0].due_ms, "an enqueue");
     let near =
-        store.enqueue(&[NewJob { due: Due::In(50_000), ..job_with_id("a", "y") }]).await.expect("taken");
+        store.enqueue(&[NewJob { due: Due::In(3_600_000), ..job_with_id("a", "y") }]).await.expect("taken");
     assert_eq!(next_due(&mut wakes, "a").await, near[0].due_ms, "an earlier one");
-    assert_eq!(store.reschedule(&job_ref("a", "x"), Due::In(20_000)).await, Ok(Verdict::Done));
+    assert_eq!(store.reschedule(&job_ref("a", "x"), Due::In(SOON_MS)).await, Ok(Verdict::Done));
     assert!(next_due(&mut wakes, "a").await < near[0].due_ms, "a reschedule");
     assert_eq!(store.requeue(&[job_ref("a", "x")]).await, Ok(vec![Verdict::Done]));
     let now = next_due(&mut wakes, "a").await;

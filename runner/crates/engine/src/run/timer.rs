@@ -92,13 +92,21 @@ mod tests {
     fn tokens_fire_in_order_of_time_and_never_early() {
         let (sender, fired) = mpsc::channel();
         let monitored = hourhand_util::loop_monitor::LoopMonitor::default().enter("timer");
-        let timer = Timer::start(monitored, move |token| sender.send((token, monotonic())).unwrap()).unwrap();
+        let (all_set, gate) = mpsc::channel::<()>();
+        let fire = move |token| {
+            let when = monotonic();
+            // The first token holds the thread until the others are set.
+            let _ = gate.recv();
+            sender.send((token, when)).unwrap();
+        };
+        let timer = Timer::start(monitored, fire).unwrap();
         let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);
+        timer.at(start, 0);
         timer.at(at(30), 3);
         timer.at(at(10), 1);
         timer.at(at(20), 2);
-        timer.at(start, 0);
+        drop(all_set);
         for expected in 0..4 {
             let (token, when) = fired.recv().unwrap();
             assert_eq!(token, expected);

@@ -132,15 +132,20 @@ mod tests {
         let shared = Arc::<Shared>::default();
         let engine = Engine::default();
         let (of_thread, counted, weak) = (Arc::clone(&shared), Arc::clone(&ticks), engine.weak());
+        let began = hourhand_core::clock::monotonic();
         let joined = std::thread::spawn(move || of_thread.run(&weak, || _ = counted.fetch_add(1, SeqCst)));
         let ticker = Ticker { shared, thread: joined.thread().clone() };
-        std::thread::sleep(Duration::from_millis(2_000));
-        let asleep = ticks.load(SeqCst);
-        assert!(asleep <= u64::from(TICKS_IDLE) + 3, "{asleep} ticks without a guest");
-        let guest = ticker.guest();
-        std::thread::sleep(Duration::from_millis(500));
-        let awake = ticks.load(SeqCst) - asleep;
-        assert!(awake >= 5, "{awake} ticks in half a second with a guest");
+        let (is_asleep, now) = (|| ticker.shared.asleep.load(SeqCst), || ticks.load(SeqCst));
+        let wait = |is_over: &dyn Fn() -> bool| {
+            while !is_over() {
+                std::thread::sleep(TICK);
+            }
+        };
+        wait(&|| now() > u64::from(TICKS_IDLE) && is_asleep());
+        assert!(began.elapsed() >= NAP + TICK * (TICKS_IDLE - 1), "it ticked on without a guest");
+        let (guest, before) = (ticker.guest(), now());
+        wait(&|| now() >= before + 5);
+        assert!(!is_asleep(), "it sleeps beside a guest");
         drop((guest, engine));
         joined.join().unwrap();
     }

@@ -176,6 +176,13 @@ mod tests {
         health.0.lock().good = monotonic() - age;
     }
 
+    /// The number that stands for `N` in the reason why the runner is not ready.
+    fn seconds_in(health: &ClaimHealth, text: &str) -> u64 {
+        let why = health.ready().expect_err("not ready").to_string();
+        let (before, after) = text.split_once('N').expect("a place for the number");
+        why.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)?.parse().ok()).expect(&why)
+    }
+
     #[test]
     fn a_runner_is_ready_from_its_first_claim_until_it_stops() {
         let health = ClaimHealth::default();
@@ -194,13 +201,14 @@ mod tests {
         health.failed(&error);
         assert_eq!((health.ready(), health.error()), (Ok(()), Some(error)));
         aged(&health, READY_FOR);
-        let why = health.ready().expect_err("too old").to_string();
-        assert_eq!(why, "no claim has succeeded for 15 s: store refused: NOPERM");
+        assert!(health.ready().is_err());
+        aged(&health, Duration::from_secs(3_600));
+        assert!(seconds_in(&health, "no claim has succeeded for N s: store refused: NOPERM") >= 3_600);
         health.full(4);
-        assert_eq!(health.ready().expect_err("full").to_string(), "no claim for 15 s: all 4 slots are busy");
+        assert!(seconds_in(&health, "no claim for N s: all 4 slots are busy") >= 3_600);
         health.failed(&StoreError::Refused("NOPERM".to_owned()));
-        let why = health.ready().expect_err("still too old").to_string();
-        assert_eq!(why, "no claim has succeeded for 0 s: store refused: NOPERM", "it could not claim before");
+        let seconds = seconds_in(&health, "no claim has succeeded for N s: store refused: NOPERM");
+        assert!(seconds < 3_600, "it could not claim before");
         health.succeeded(monotonic());
         assert_eq!((health.ready(), health.error()), (Ok(()), None));
     }

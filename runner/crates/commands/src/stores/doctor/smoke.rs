@@ -324,7 +324,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_whose_answer_is_lost_is_taken_back_or_told() {
-        let (name, within) = (Name::new("k").expect("a name"), Duration::from_millis(50));
+        let (name, within) = (Name::new("k").expect("a name"), Duration::from_secs(60));
         let place = JobRef { queue: name.clone(), id: JobId::new("smoke-x").expect("an id") };
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("h.db");
@@ -342,7 +342,7 @@ mod tests {
             std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
         let url = format!("redis://127.0.0.1:{port}");
         let away = RedisStore::connect(&url, &name, RedisOptions::default()).expect("a store");
-        let fault = not_enqueued(&away, &place, lost(), within).await;
+        let fault = not_enqueued(&away, &place, lost(), Duration::from_millis(50)).await;
         assert_eq!(fault.code, ExitCode::Unavailable);
         let command = "hourhand job cancel smoke-x --queue k && hourhand job delete smoke-x --queue k";
         assert!(

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand_core::clock;
 use http::Method;
 use http_body_util::BodyExt;
 use tokio::io::AsyncWriteExt;
@@ -146,14 +145,15 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
     assert_eq!(answered.await.unwrap().unwrap().status(), 204);
 }
 
-/// Resolves every name to the loopback address after the given delay.
-#[derive(Debug)]
-struct Slow(Duration);
+/// Resolves every name to the loopback address after 900 ms. It signals the start of each look-up.
+#[derive(Debug, Default)]
+struct Slow(tokio::sync::Notify);
 
 #[async_trait]
 impl Resolver for Slow {
     async fn resolve(&self, _host: &str) -> io::Result<Vec<IpAddr>> {
-        tokio::time::sleep(self.0).await;
+        self.0.notify_one();
+        tokio::time::sleep(Duration::from_millis(900)).await;
         Ok(vec![Ipv4Addr::LOCALHOST.into()])
     }
 }
@@ -162,7 +162,8 @@ impl Resolver for Slow {
 async fn the_look_up_the_connection_and_tls_share_one_timeout() {
     // Accepts connections but never starts the TLS handshake.
     let (silent, port) = listener().await;
-    let network = Network::new(Some(Arc::new(Slow(Duration::from_millis(900)))), None);
+    let slow = Arc::new(Slow::default());
+    let network = Network::new(Some(slow.clone()), None);
     assert!(
         hourhand_core::tls::config().await.is_ok(),
         "this machine has certificates, which take a moment to read"
@@ -171,11 +172,15 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
         grant.allow = vec![Origin { scheme: Scheme::Https, host: "slow.test".to_owned(), port }];
         grant.timeout_ms = 1_000;
     });
-    let began = clock::monotonic();
-    let answer = ask_at(&calls, "GET", &format!("https://slow.test:{port}/"), nothing()).await.unwrap();
-    let took = clock::monotonic() - began;
-    assert!(matches!(answer, Err(Error::ConnectionTimeout)), "{answer:?}");
-    assert!(took < Duration::from_millis(1_600), "a second in all, and not one after the look-up: {took:?}");
+    let mut answer = ask_at(&calls, "GET", &format!("https://slow.test:{port}/"), nothing());
+    slow.0.notified().await;
+    // The request's timer began before this one, so it fires first. A timer that began after the look-up would not.
+    tokio::time::sleep(Duration::from_millis(1_010)).await;
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    let answer = answer.try_recv();
+    assert!(matches!(answer, Ok(Err(Error::ConnectionTimeout))), "{answer:?}");
     drop(silent);
 }
 
