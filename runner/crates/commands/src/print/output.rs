@@ -180,7 +180,7 @@ pub(crate) mod tests {
     pub(crate) struct Captured(Arc<Mutex<Vec<u8>>>);
 
     impl Captured {
-        pub fn text(&self) -> String {
+        pub(crate) fn text(&self) -> String {
             String::from_utf8(self.bytes()).expect("UTF-8")
         }
 
