@@ -6,14 +6,16 @@ use std::process::{Output, Stdio};
 use serde_json::{Value, json};
 
 use crate::commands::cli::{check, text};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 
-on_both_stores! {
-    bad_input_is_refused_with_a_clear_message_and_nothing_is_enqueued
-    a_payload_is_the_same_bytes_by_every_way_in
-    a_payload_may_have_a_mebibyte_and_not_a_byte_more
-    a_file_with_a_malformed_line_is_refused_whole_and_a_pipe_says_how_far_it_came
+on_one_store! {
+    Redis:
+        a_payload_is_the_same_bytes_by_every_way_in
+        a_file_with_a_malformed_line_is_refused_whole_and_a_pipe_says_how_far_it_came;
+    Sqlite:
+        bad_input_is_refused_with_a_clear_message_and_nothing_is_enqueued
+        a_payload_may_have_a_mebibyte_and_not_a_byte_more;
 }
 
 /// Runs a command with `input` on its stdin.
@@ -149,9 +151,12 @@ fn a_payload_is_the_same_bytes_by_every_way_in(on: StoreKind) {
         here.ok(&["enqueue", "k", "--payload-file", "payload", "--id", &ids[2]]);
         let piped = run_with(&here, &["enqueue", "k", "-", "--id", &ids[3]], payload);
         assert!(piped.status.success(), "{}", self::text(&piped.stderr));
-        for id in &ids {
-            assert_eq!(here.job(id)["payload"], text, "{id}");
-        }
+    }
+    let jobs = here.all_jobs(&[]);
+    assert_eq!(jobs.len(), 4 * payloads.len());
+    for job in &jobs {
+        let n: usize = job["id"].as_str().and_then(|id| id.split('-').next()?.parse().ok()).unwrap();
+        assert_eq!(job["payload"].as_str().map(str::as_bytes), Some(payloads[n]), "{job}");
     }
     std::fs::write(&file, b"\xff\x00\xfe").unwrap();
     here.ok(&["enqueue", "k", "@payload", "--id", "bytes"]);

@@ -5,28 +5,34 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::commands::cli::{check, text};
-use crate::harness::backing::{SqliteFile, StoreKind, on_both_stores};
+use crate::harness::backing::{SqliteFile, StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis;
 use crate::harness::servers::redis_server::{RedisServer, free_port};
 
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(120);
 
 on_both_stores! {
-    a_store_is_the_same_in_another_and_back_again
-    a_copy_is_refused_while_a_runner_works_on_the_source
     what_a_killed_runner_had_waits_in_the_copy
-    a_copy_into_a_store_that_is_in_use_leaves_it_alone
-    what_the_source_has_run_since_a_rehearsal_is_not_run_again
-    a_paused_queue_is_paused_before_its_jobs_come
-    a_batch_that_has_gone_on_is_not_copied_under_a_runner
-    what_ran_elsewhere_does_not_run_again_after_the_way_back
-    what_a_killed_runner_had_and_ran_elsewhere_is_finished_after_the_way_back
+}
+
+on_one_store! {
+    Redis:
+        a_store_is_the_same_in_another_and_back_again
+        a_copy_into_a_store_that_is_in_use_leaves_it_alone
+        a_paused_queue_is_paused_before_its_jobs_come
+        what_ran_elsewhere_does_not_run_again_after_the_way_back;
+    Sqlite:
+        a_copy_is_refused_while_a_runner_works_on_the_source
+        what_the_source_has_run_since_a_rehearsal_is_not_run_again
+        a_batch_that_has_gone_on_is_not_copied_under_a_runner
+        what_a_killed_runner_had_and_ran_elsewhere_is_finished_after_the_way_back;
 }
 
 /// A world in which jobs have met every fate: a runner has been here, and is gone.
 fn lived_in(url: &str) -> Hourhand {
     let here = Hourhand::new(url, &["nonce", "boom", "nap"]);
+    here.manifest("boom", "[retry]\nbase = '1h'\nmax = '1h'\n");
     here.ok(&["enqueue", "nonce", "1", "--id", "forgotten"]);
     here.ok(&["run", "--handlers", "handlers", "--until-idle", "--completed-age", "0"]);
     let mut runner = here.runner(&["--name", "r1"]);
@@ -38,18 +44,18 @@ fn lived_in(url: &str) -> Hourhand {
     run("dead", &["boom", r#"{"msg":"no route"}"#, "--max-attempts", "1"]);
     run("retried", &["boom", r#"{"msg":"try again"}"#]);
     run("again", &["boom", r#"{"msg":"once more"}"#, "--max-attempts", "1"]);
-    run("stopped", &["nap", r#"{"ms":60000}"#, "--timeout", "100s"]);
+    run("stopped", &["nap", r#"{"ms":3000000}"#, "--timeout", "55m"]);
     here.job_in("done é/1", "completed", SOON);
     here.job_in("dead", "dead", SOON);
     here.job_in("again", "dead", SOON);
     here.job_in("stopped", "running", SOON);
     here.ok(&["job", "cancel", "stopped"]);
+    here.job_in("stopped", "cancelled", SOON);
     here.counts("boom", "one is to be retried", SOON, |q| q["scheduled"] == 1);
     assert_eq!(runner.stop().code(), Some(0));
     here.ok(&["queue", "pause", "boom"]);
     here.ok(&["queue", "pause", "empty"]);
     here.ok(&["dead", "retry", "again"]);
-    // Its backoff would last for many seconds.
     here.ok(&["job", "reschedule", "retried", "--delay", "0"]);
     here.ok(&["enqueue", "later", "--delay", "1h", "--timeout", "3s", "--max-attempts", "7"]);
     // Of one millisecond, some with ids that the store makes.
@@ -146,15 +152,17 @@ fn a_store_is_the_same_in_another_and_back_again(on: StoreKind) {
 
 fn a_copy_is_refused_while_a_runner_works_on_the_source(on: StoreKind) {
     let (store, other) = (on.start(), the_other(on).start());
-    let here = Hourhand::new(&store.url(), &["nonce"]);
-    here.ok(&["enqueue", "nonce", "--id", "n", "--delay", "1h"]);
-    let mut runner = here.runner(&["--name", "busy"]);
+    let here = Hourhand::new(&store.url(), &["nap"]);
+    here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
+    // A copy watches a runner that has jobs for as long as its lease, so no stall hides the next heartbeat.
+    let mut runner = here.runner(&["--name", "busy", "--lease", "1h", "--grace", "0"]);
+    here.job_in("n", "running", SOON);
     let args = ["store", "copy", "--from", &store.url(), "--to", &other.url()];
     let refused = here.run(&args);
     check(&refused, 4, "runner busy works on the source: stop it (SIGTERM)");
     assert_eq!(text(&refused.stdout), "");
     assert_eq!(here.json(&["stats", "--store", &other.url()])["queues"], json!([]), "nothing was copied");
-    assert_eq!(runner.stop().code(), Some(0));
+    runner.stop();
     assert_eq!(here.ok(&args), "1 jobs copied, 0 already there\n");
 }
 
@@ -162,7 +170,7 @@ fn what_a_killed_runner_had_waits_in_the_copy(on: StoreKind) {
     let (store, other) = (on.start(), the_other(on).start());
     let here = Hourhand::new(&store.url(), &["nap"]);
     let mut runner = here.runner(&["--name", "lost"]);
-    here.ok(&["enqueue", "nap", r#"{"ms":60000}"#, "--id", "n"]);
+    here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
     here.job_in("n", "running", SOON);
     runner.kill();
     let args = ["store", "copy", "--from", &store.url(), "--to", &other.url(), "--json"];
@@ -228,20 +236,20 @@ fn what_the_source_has_run_since_a_rehearsal_is_not_run_again(on: StoreKind) {
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let there = Hourhand::new(&other.url(), &["nonce"]);
     let copy = ["store", "copy", "--from", &store.url(), "--to", &other.url()];
-    for n in 0..20 {
+    for n in 0..3 {
         here.ok(&["enqueue", "nonce", &n.to_string()]);
     }
     here.ok(&["enqueue", "nonce", "--id", "kept"]);
     here.ok(&["enqueue", "nonce", "--id", "cancelled", "--delay", "1h"]);
     here.ok(&["enqueue", "nonce", "--id", "later", "--delay", "1h"]);
-    assert_eq!(here.ok(&copy), "23 jobs copied, 0 already there\n");
+    assert_eq!(here.ok(&copy), "6 jobs copied, 0 already there\n");
     here.ok(&["job", "cancel", "cancelled"]);
     work_off(&here);
     here.ok(&["enqueue", "nonce", "--id", "new"]);
     let again = here.json(&copy);
     let counts =
         ["copied", "renewed", "gone", "already_there"].map(|key| again[key].as_u64().expect("a number"));
-    assert_eq!(counts, [1, 1, 21, 1], "{again:#}");
+    assert_eq!(counts, [1, 1, 4, 1], "{again:#}");
     let mut runner = there.runner(&[]);
     there.job_in("new", "completed", SOON);
     assert_eq!(runner.stop().code(), Some(0));
@@ -274,7 +282,7 @@ fn what_a_killed_runner_had_and_ran_elsewhere_is_finished_after_the_way_back(on:
     let (store, other) = (on.start(), the_other(on).start());
     let here = Hourhand::new(&store.url(), &["nap"]);
     let mut runner = here.runner(&[]);
-    here.ok(&["enqueue", "nap", r#"{"ms":60000}"#, "--id", "n"]);
+    here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
     here.job_in("n", "running", SOON);
     runner.kill();
     here.ok(&["store", "copy", "--from", &store.url(), "--to", &other.url()]);

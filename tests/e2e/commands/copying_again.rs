@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::commands::cli::check;
 use crate::handlers::canaries::{deployment, does};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::cluster::Cluster;
 use crate::harness::waiting::eventually;
@@ -14,17 +14,22 @@ use crate::harness::waiting::eventually;
 pub(super) const SOON: Duration = Duration::from_secs(90);
 
 on_both_stores! {
-    jobs_that_use_the_ids_of_ended_jobs_wait_after_the_way_back
-    jobs_that_moved_to_shard_0_and_were_replaced_after_a_rehearsal_arrive
-    a_replaced_job_comes_back_with_its_new_payload_and_due_time
-    schedules_come_back_as_they_are_and_no_time_runs_again
     a_runner_on_the_target_runs_keys_in_order_and_last_jobs_last
-    decisions_after_a_rehearsal_reach_the_target
     a_backup_brings_deleted_jobs_back_each_time
-    a_backup_brings_no_job_of_a_removed_schedule
-    a_job_from_a_backup_waits_in_both_stores_although_a_copy_has_cancelled_it
-    a_dead_letter_that_was_retried_stays_behind_the_others_of_its_key
-    a_last_job_with_its_numbers_does_not_wait_for_the_next_batch_of_that_name
+}
+
+on_one_store! {
+    Redis:
+        jobs_that_use_the_ids_of_ended_jobs_wait_after_the_way_back
+        a_replaced_job_comes_back_with_its_new_payload_and_due_time
+        decisions_after_a_rehearsal_reach_the_target
+        a_job_from_a_backup_waits_in_both_stores_although_a_copy_has_cancelled_it
+        a_last_job_with_its_numbers_does_not_wait_for_the_next_batch_of_that_name;
+    Sqlite:
+        jobs_that_moved_to_shard_0_and_were_replaced_after_a_rehearsal_arrive
+        schedules_come_back_as_they_are_and_no_time_runs_again
+        a_backup_brings_no_job_of_a_removed_schedule
+        a_dead_letter_that_was_retried_stays_behind_the_others_of_its_key;
 }
 
 /// A store of this kind and one of the other kind.

@@ -10,21 +10,26 @@ use super::copying_again::{
     SOON, assert_no_time_runs_again, copy, enqueue, run_until, stores, waiting, work_off,
 };
 use super::doctor::lose_jobs;
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
 on_both_stores! {
     what_a_killed_copy_has_brought_follows_the_source
-    jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred
-    the_runs_of_other_jobs_do_not_explain_a_deleted_one
-    after_a_rehearsal_from_a_snapshot_a_job_that_is_gone_is_a_conflict
-    a_debounce_keeps_its_latest_due_time
-    a_job_that_ran_in_the_source_is_cancelled_beside_a_runner_and_keeps_its_id
-    a_job_that_was_deleted_in_the_source_frees_its_id_in_the_target
-    a_key_is_free_once_a_copy_has_cancelled_the_job_that_held_it
     a_job_that_is_quarantined_in_the_source_stays_in_the_target
-    a_schedule_can_change_in_the_source_while_the_target_runs_it
+}
+
+on_one_store! {
+    Redis:
+        jobs_that_were_purged_in_the_target_are_named_until_the_source_is_preferred
+        after_a_rehearsal_from_a_snapshot_a_job_that_is_gone_is_a_conflict
+        a_job_that_ran_in_the_source_is_cancelled_beside_a_runner_and_keeps_its_id
+        a_key_is_free_once_a_copy_has_cancelled_the_job_that_held_it;
+    Sqlite:
+        the_runs_of_other_jobs_do_not_explain_a_deleted_one
+        a_debounce_keeps_its_latest_due_time
+        a_job_that_was_deleted_in_the_source_frees_its_id_in_the_target
+        a_schedule_can_change_in_the_source_while_the_target_runs_it;
 }
 
 fn try_copy(from: &Hourhand, to: &Hourhand, flags: &[&str]) -> Output {

@@ -39,10 +39,7 @@ fn each_fault_of_a_redis_is_told_with_its_fix_and_by_the_exit_code() {
     assert_eq!(words(&["--strict"]), ("warning persistence".into(), Some(1)));
     set("save", "3600 1");
     let (_, _, said) = found(&here, &[]);
-    assert!(
-        said["items"][0]["message"].as_str().is_some_and(|m| m.contains("since the last one")),
-        "{said:#}"
-    );
+    assert!(said["items"].to_string().contains("since the last one"), "{said:#}");
     set("appendonly", "yes");
     set("appendfsync", "no");
     set("auto-aof-rewrite-percentage", "0");

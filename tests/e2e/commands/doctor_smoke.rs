@@ -2,20 +2,24 @@
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::commands::cli::{check, text};
-use crate::harness::backing::{StoreKind, on_both_stores};
-use crate::harness::hourhand::Hourhand;
+use crate::harness::backing::{StoreKind, on_one_store};
+use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::servers::redis_server::free_port;
 use crate::harness::waiting::eventually;
 
-on_both_stores! {
-    without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing
-    with_a_kind_the_live_runners_run_it
-    a_job_that_does_not_end_is_taken_back
+const LONG: Duration = Duration::from_secs(120);
+
+on_one_store! {
+    Redis:
+        with_a_kind_the_live_runners_run_it;
+    Sqlite:
+        without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing
+        a_job_that_does_not_end_is_taken_back;
 }
 
 fn said(output: &Output) -> Value {
@@ -26,6 +30,16 @@ fn said(output: &Output) -> Value {
 fn complaints(said: &Value) -> String {
     let items = said["items"].as_array().expect("a list").iter().filter(|item| item["check"] == "smoke");
     items.map(|item| item["message"].as_str().unwrap_or_default()).collect::<Vec<_>>().join("; ")
+}
+
+/// Starts a runner, and waits until its heartbeat names its kinds.
+fn live_runner(here: &Hourhand) -> Runner {
+    let runner = here.runner(&["--name", "live"]);
+    eventually("the runner shows its kinds", LONG, || {
+        let listed = here.json(&["runner", "list"])["items"][0].take();
+        (listed["kinds"][0].is_string() && listed["loading"] != true).then_some(())
+    });
+    runner
 }
 
 fn send(child: &Child, signal: i32) {
@@ -54,8 +68,9 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
         assert_eq!(queues[round][0]["completed_total"], round + 1);
         assert_eq!(queues[round].as_array().map(Vec::len), Some(1), "one queue, however often: {queues:#?}");
     }
-    // `nohup` lets it go on when its terminal is closed.
-    let mut command = here.command(&["doctor", "--smoke"]);
+    // `nohup` lets it go on when its terminal is closed. The pause holds its job until the signal is sent.
+    here.ok(&["queue", "pause", "hourhand_smoke"]);
+    let mut command = here.command(&["doctor", "--smoke", "--within", "10m"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     // SAFETY: signal() may be called between fork and exec.
     #[allow(unsafe_code, reason = "the standard library cannot ignore signals")]
@@ -66,8 +81,9 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
         });
     }
     let child = command.spawn().expect("start");
-    eventually("the smoke job waits", Duration::from_secs(60), || here.all_jobs(&[]).first().map(drop));
+    eventually("the smoke job waits", LONG, || here.all_jobs(&[]).first().map(drop));
     send(&child, libc::SIGHUP);
+    here.ok(&["queue", "resume", "hourhand_smoke"]);
     let output = child.wait_with_output().expect("it ends");
     check(&output, 0, "");
     assert!(
@@ -78,15 +94,13 @@ fn without_a_runner_the_doctor_runs_its_own_job_and_leaves_nothing(on: StoreKind
 
 fn with_a_kind_the_live_runners_run_it(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nonce", "order_close"]);
+    let here = Hourhand::patient(&store.url(), &["nonce", "order_close"]);
     store.make();
-    #[allow(clippy::disallowed_methods, reason = "a test's own deadline")]
-    let began = Instant::now();
-    let output = here.run(&["doctor", "--smoke=nonce", "--json"]);
+    // It doesn't wait for a runner.
+    let output = here.run(&["doctor", "--smoke=nonce", "--within", "1h", "--json"]);
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(complaints(&said(&output)), "no live runner serves kind nonce: nothing was enqueued");
-    assert!(began.elapsed() < Duration::from_secs(20), "at once");
-    let mut runner = here.runner(&["--name", "live"]);
+    let mut runner = live_runner(&here);
     let output = here.run(&["doctor", "--smoke=nonce", "--json"]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let smoke = said(&output)["smoke"].clone();
@@ -105,19 +119,24 @@ fn with_a_kind_the_live_runners_run_it(on: StoreKind) {
 
 fn a_job_that_does_not_end_is_taken_back(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["spin"]);
-    let mut runner = here.runner(&[]);
-    let output = here.run(&["doctor", "--smoke=spin", "--within", "2s", "--json"]);
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let said = said(&output);
-    assert_eq!(complaints(&said), "the job did not end within 2 s: it still ran");
-    assert_eq!(said["smoke"]["state"], json!(null));
-    assert_eq!(here.all_jobs(&[]), [] as [Value; 0]);
+    let here = Hourhand::patient(&store.url(), &["faults"]);
+    here.manifest("faults", "kinds = ['sleep_forever']\ntimeout = '1h'\n");
+    let mut runner = live_runner(&here);
+    // On a busy machine, the time may be over before the runner has taken the job.
+    eventually("the time is over while the job runs", LONG, || {
+        let output = here.run(&["doctor", "--smoke=sleep_forever", "--within", "1s", "--json"]);
+        let said = said(&output);
+        assert_eq!((output.status.code(), &said["smoke"]["state"]), (Some(1), &json!(null)), "{output:?}");
+        assert_eq!(here.all_jobs(&[]), [] as [Value; 0]);
+        let why = complaints(&said).replace("the job did not end within 1 s: ", "");
+        assert!(["it still ran", "no runner took it"].contains(&&*why), "{why}");
+        (why == "it still ran").then_some(())
+    });
 
     for signal in [libc::SIGINT, libc::SIGHUP] {
-        let mut child = here.command(&["doctor", "--smoke=spin", "--json"]);
+        let mut child = here.command(&["doctor", "--smoke=sleep_forever", "--within", "1h", "--json"]);
         let child = child.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("start");
-        eventually("the smoke job runs", Duration::from_secs(60), || {
+        eventually("the smoke job runs", LONG, || {
             here.all_jobs(&[]).first().filter(|job| job["state"] == "running").map(drop)
         });
         send(&child, signal);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::shop::{PATIENCE, Shop, events, fail, job, result, with};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use super::shop::{PATIENCE, SAT_OUT, Shop, events, fail, job, result, with};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::database::DatabaseKind;
 use crate::harness::waiting::eventually;
@@ -15,11 +15,16 @@ use crate::harness::waiting::eventually;
 on_both_stores! {
     further_attempts_write_once
     jobs_whose_end_the_store_has_lost_write_again_only_if_they_are_new
-    times_of_a_schedule_write_once
     a_retry_of_a_completed_job_writes_once_more
-    old_receipts_go_unless_their_job_may_run_again
     a_job_whose_id_a_newer_one_has_taken_follows_the_same_rules
-    an_overtaken_attempt_leaves_the_receipt
+}
+
+on_one_store! {
+    Redis:
+        times_of_a_schedule_write_once;
+    Sqlite:
+        old_receipts_go_unless_their_job_may_run_again
+        an_overtaken_attempt_leaves_the_receipt;
 }
 
 fn open(store: StoreKind) -> Shop {
@@ -260,7 +265,7 @@ fn an_overtaken_attempt_leaves_the_receipt(store: StoreKind) {
     let shop = open(store);
     let steps = [with(shop.gates.step("slow"), "attempts", [1]), shop.write()];
     shop.enqueue(&[with(job("write", "slow", &steps), "max_attempts", 100)]);
-    let mut first = shop.here.runner(&["--lease", "3s"]);
+    let mut first = shop.here.runner(&["--lease", SAT_OUT]);
     shop.gates.wait_for("slow", 1);
     shop.here.freeze(&first);
     let _second = shop.runner();

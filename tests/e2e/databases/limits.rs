@@ -4,9 +4,12 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use hourhand::clock::monotonic;
+use hourhand_util::units::duration_ms;
 use serde_json::{Value, json};
 
-use super::shop::{PATIENCE, Shop, add, events, failure, job, on_pairs, result, sql, swallowed, with};
+use super::shop::{
+    PATIENCE, SAT_OUT, Shop, add, events, failure, job, on_pairs, result, sql, swallowed, with,
+};
 use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::Runner;
 use crate::harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
@@ -19,7 +22,7 @@ use crate::harness::waiting::eventually;
 fn a_job_is_stopped_at_its_limits() {
     on_pairs(&[PgBouncer, MariaDb, Sqlite], |kind, store| {
         let shop = Shop::new(store, kind.start());
-        let runner = shop.here.runner(&["--lease", "1m", "--log", "trace"]);
+        let runner = shop.here.runner(&["--lease", "5m", "--log", "trace"]);
         no_output_has_parameters_or_the_password(&shop, &runner);
         drop(runner);
         let runner = shop.runner();
@@ -167,7 +170,7 @@ fn waiting_for_the_database_uses_no_attempt() {
         let mut shop = Shop::new(store, db);
         shop.configure("connections = 2");
         let runner = shop.runner();
-        more_jobs_than_connections(&shop, "crowd", small_or_full(40, 400), "4s");
+        the_wait_for_a_connection_outlasts_the_timeout(&shop);
         the_table_of_receipts_is_missing(&shop);
         if kind == Sqlite {
             return;
@@ -183,12 +186,30 @@ fn waiting_for_the_database_uses_no_attempt() {
         }
         shop.configure("connections = 10");
         let _runner = shop.runner();
-        more_jobs_than_connections(&shop, "refused", small_or_full(12, 100), "10m");
+        more_jobs_than_connections(&shop, "refused", small_or_full(12, 100), "10m", || ());
     });
 }
 
-/// So many jobs write, and so many read. Each keeps a connection for 150 ms: with two of them, 40 pairs take 6 s.
-fn more_jobs_than_connections(shop: &Shop, name: &str, count: usize, timeout: &str) {
+fn the_wait_for_a_connection_outlasts_the_timeout(shop: &Shop) {
+    // A file has one writer at a time.
+    let holders = &["holder-1", "holder-2"][..shop.pick(2, 2, 1)];
+    let holding = |id: &&str| job("write", id, &[shop.write(), shop.gates.step("full")]);
+    shop.enqueue(&Vec::from_iter(holders.iter().map(holding)));
+    shop.gates.wait_for("full", holders.len());
+    more_jobs_than_connections(shop, "crowd", small_or_full(10, 400), SAT_OUT, || {
+        sleep(Duration::from_millis(duration_ms(SAT_OUT).unwrap() + 1_000));
+        shop.gates.open("full");
+    });
+}
+
+/// So many jobs write, and so many read. Each keeps a connection for 150 ms. `meanwhile` is called once they are enqueued.
+fn more_jobs_than_connections(
+    shop: &Shop,
+    name: &str,
+    count: usize,
+    timeout: &str,
+    meanwhile: impl FnOnce(),
+) {
     let writing = [shop.write(), json!({"do": "sleep", "ms": 150})];
     let reading =
         [sql(shop.pick("select pg_sleep(0.15)", "select sleep(0.15)", "select count(*) from writes"))];
@@ -196,6 +217,7 @@ fn more_jobs_than_connections(shop: &Shop, name: &str, count: usize, timeout: &s
     let writers = ids("write").map(|id| job("write", &id, &writing));
     let readers = ids("read").map(|id| job("read", &id, &reading));
     shop.enqueue(&writers.chain(readers).map(|job| with(job, "timeout", timeout)).collect::<Vec<_>>());
+    meanwhile();
     let (jobs, writes) = (shop.ended(), shop.all_writes());
     for id in ids("write").chain(ids("read")) {
         assert_eq!(result(&jobs[&id])["attempt"], 1, "{:#}", jobs[&id]);
@@ -274,7 +296,7 @@ fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
 
     // The server answers again before a check would give up.
     let steps = [shop.write(), shop.gates.step("silent"), add(1)];
-    shop.enqueue(&[with(job("write", "silent", &steps), "timeout", "10s")]);
+    shop.enqueue(&[with(job("write", "silent", &steps), "timeout", SAT_OUT)]);
     shop.gates.wait_for("silent", 1);
     proxy.hold(true, true);
     shop.gates.open("silent");
@@ -286,7 +308,7 @@ fn a_timeout_counts_if_it_is_the_fault_of_the_job() {
 
     // The only connection is silent, and the server refuses another one.
     let steps = [shop.write(), shop.gates.step("refused"), add(1)];
-    shop.enqueue(&[with(job("write", "refused", &steps), "timeout", "10s")]);
+    shop.enqueue(&[with(job("write", "refused", &steps), "timeout", SAT_OUT)]);
     shop.gates.wait_for("refused", 1);
     shop.db.admin("alter user shop connection limit 0");
     proxy.freeze_open();

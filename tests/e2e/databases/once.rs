@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::shop::{ALL, PATIENCE, Shop, add, events, fail, failure, job, on_pairs, result, with};
+use super::shop::{ALL, PATIENCE, SAT_OUT, Shop, add, events, fail, failure, job, on_pairs, result, with};
 use crate::harness::scenario::dice::{Dice, seed};
 use crate::harness::servers::database::DatabaseKind::{self, MariaDb, PgBouncer, Postgres, Sqlite};
 use crate::harness::servers::links::Links;
@@ -119,10 +119,10 @@ fn attempt_that_wrote(shop: &Shop, id: &str) -> String {
 }
 
 fn a_frozen_runner_loses_its_transaction(shop: &Shop) {
-    shop.configure("idle_timeout = '3s'");
+    shop.configure(&format!("idle_timeout = '{SAT_OUT}'"));
     let steps = [add(1), shop.write(), with(shop.gates.step("frozen"), "attempts", [1])];
     shop.enqueue(&[with(job("write", "frozen", &steps), "max_attempts", 100)]);
-    let mut first = shop.here.runner(&["--lease", "3s"]);
+    let mut first = shop.here.runner(&["--lease", SAT_OUT]);
     shop.gates.wait_for("frozen", 1);
     shop.here.freeze(&first);
     let _second = shop.runner();

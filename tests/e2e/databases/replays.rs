@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::handlers::canaries::with_candidates;
 use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::inputs::versions::marked;
@@ -29,7 +30,7 @@ fn manifest(rest: &str) -> String {
 #[test]
 fn a_replay_needs_no_database_and_reaches_none() {
     let (db, store) = (shop(), StoreKind::Sqlite.start());
-    let here = Hourhand::new(&store.url(), &["sql_steps"]);
+    let here = Hourhand::patient(&store.url(), &["sql_steps"]);
     let settings = here.dir.path().join("hourhand.toml");
     fs::write(&settings, db.settings()).unwrap();
     for name in ["sql_steps", "close", "copies"] {
@@ -98,7 +99,7 @@ fn a_replay_needs_no_database_and_reaches_none() {
 #[test]
 fn a_shadow_compares_statements_and_writes_nothing() {
     let (db, store) = (shop(), StoreKind::Sqlite.start());
-    let here = Hourhand::new(&store.url(), &["sql_steps"]);
+    let here = Hourhand::patient(&store.url(), &["sql_steps"]);
     fs::write(here.dir.path().join("hourhand.toml"), db.settings()).unwrap();
     let add = "update orders set closed = closed + 1 where id = ?";
     let file = |name: &str, bytes: &[u8]| fs::write(here.handlers().join(name), bytes).unwrap();
@@ -108,7 +109,7 @@ fn a_shadow_compares_statements_and_writes_nothing() {
     for name in ["sql_steps", "close"] {
         here.manifest(name, &manifest(""));
     }
-    let _runner = here.runner(&[]);
+    let _runner = with_candidates(&here, here.runner(&[]));
     let mut jobs = 0;
     let mut shadow = |kind: &str, payload: Value| {
         here.ok(&["handler", "canary", kind, "--shadow"]);

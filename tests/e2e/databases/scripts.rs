@@ -33,7 +33,7 @@ impl Site {
             "create table orders (id bigint primary key, state varchar(100), total decimal(37, 2), note text);
             insert into orders values (7, 'unpaid', 12.5, null), (8, 'paid', 3.25, null);",
         );
-        let here = Hourhand::new(&store.url(), &[]);
+        let here = Hourhand::patient(&store.url(), &[]);
         fs::write(here.dir.path().join("hourhand.toml"), db.settings()).unwrap();
         Self { here, db, _store: store }
     }

@@ -22,6 +22,9 @@ use crate::harness::waiting::{eventually, poll};
 /// How long a test waits for an event. Timeouts that must not play a part are longer.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 
+/// A lease or a limit that a test sits out. It is long enough that only the fault of the test reaches it.
+pub const SAT_OUT: &str = "15s";
+
 pub const ALL: [DatabaseKind; 4] = [Postgres, PgBouncer, MariaDb, Sqlite];
 
 /// Plays a scenario on these databases, with stores that take turns. At full size, on each database with each store.

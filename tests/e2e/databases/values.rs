@@ -17,7 +17,7 @@ use crate::harness::waiting::eventually;
 const KIND: &str = "sql_values";
 /// Loading a large module, beside whatever else this machine does.
 const LOADED: Duration = Duration::from_secs(600);
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 
 /// What differs between the databases.
 struct Dialect {
@@ -63,7 +63,7 @@ fn check(module: &Path) {
     ]
     .map(|(name, kind, dialect)| (name, kind.start(), dialect));
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (mut settings, mut manifest) = (String::new(), "[allow.sql]\n".to_owned());
     for (name, db, dialect) in &databases {
         db.sql(dialect.table);

@@ -77,7 +77,7 @@ impl Site<'_> {
 fn jobs_wait_for_their_database_and_every_place_names_it(on: StoreKind) {
     let (store, mut db) = (on.start(), DatabaseKind::Postgres.start());
     db.sql("create table marks (job text); create table gate (is_open boolean)");
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     fs::write(here.dir.path().join("hourhand.toml"), db.settings() + "connections = 1\n").expect("a file");
     for access in ["write", "read"] {
         here.manifest(access, &format!("timeout = '10m'\nallow.sql.shop = '{access}'"));

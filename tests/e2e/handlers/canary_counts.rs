@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::canaries::{deployment, does, enqueue, versions_of};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use super::canaries::{deployment, does, enqueue, versions_of, with_candidates};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
 
-on_both_stores! {
-    wake_ups_and_retries_count_neither_as_runs_nor_as_unfinished
+on_one_store! {
+    Redis:
+        wake_ups_and_retries_count_neither_as_runs_nor_as_unfinished;
 }
 
 fn wake_ups_and_retries_count_neither_as_runs_nor_as_unfinished(on: StoreKind) {
@@ -43,7 +44,7 @@ fn runs_that_conflict_are_not_unfinished() {
     let store = StoreKind::Sqlite.start();
     let counts_up = "[allow]\nstate = true\nenqueue = [\"after\"]\nenv.DOES = \"ms 20\"\n";
     let here = deployment(&store.url(), counts_up, counts_up);
-    let _runner = here.runner(&[]);
+    let _runner = with_candidates(&here, here.runner(&[]));
     here.ok(&["handler", "canary", "versioned", "--percent", "50"]);
     enqueue(&here, "job", 12, &json!({"key": "total"}));
     let sum = |canary: &Value, key: &str| {

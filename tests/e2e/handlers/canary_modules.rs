@@ -32,7 +32,7 @@ fn with_events(here: &Hourhand, kind: &str, events: &[&str]) -> Value {
 #[test]
 fn one_decision_holds_for_all_kinds_of_a_module_also_if_only_its_manifest_is_new() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let manifest =
         |kinds: &str, edition: &str| format!("kinds = [{kinds}]\n[allow.env]\nEDITION = '{edition}'\n");
     here.install("command", "shop");

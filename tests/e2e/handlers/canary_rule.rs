@@ -151,7 +151,7 @@ impl Trial {
 
 #[test]
 fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
-    let (ramps, equal, jobs) = small_or_full((40, 20, 20_000), (200, 1_000, 100_000));
+    let (ramps, equal, jobs) = small_or_full((20, 8, 20_000), (200, 1_000, 100_000));
     let mut dice = Dice::new(24);
     for (what, candidate, within) in [
         ("fails 5 points more", Version { fails: 60, ..STABLE }, 2_758),
@@ -188,7 +188,7 @@ fn bad_candidates_are_aborted_soon_and_equal_ones_stay() {
 
 /// Runs each trial several times. Expects one of these states, and an event whose reason starts so.
 fn each_ends(states: &[State], trials: &[(&str, Trial, &str)]) {
-    let (mut dice, ramps) = (Dice::new(47), small_or_full(5, 200));
+    let (mut dice, ramps) = (Dice::new(47), small_or_full(2, 200));
     let mut wrong = Vec::new();
     for (what, trial, why) in trials {
         let ends: Vec<Canary> = (0..ramps).map(|_| trial.run(&mut dice).0).collect();

@@ -124,7 +124,7 @@ fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
 #[test]
 fn over_http_only_the_role_deploys_and_outages_are_bridged() {
     let mut store = StoreKind::Redis.start_lasting();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (runner, local) = store_runner(&here, "only");
     let api = local.with_token(&here, "ci", &["--role", "deploy"]);
     let start = |command: Command| here.spawned(command, |_| ());

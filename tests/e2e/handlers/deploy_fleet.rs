@@ -111,8 +111,8 @@ pub(super) fn ends(mut process: Runner, code: i32, words: &[&str]) -> String {
 
 fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
     let store = on.start();
-    let ci = Hourhand::new(&store.url(), &[]);
-    let machines = ["a", "b", "c"].map(|name| (name, Hourhand::new(&store.url(), &[])));
+    let ci = Hourhand::patient(&store.url(), &[]);
+    let machines = ["a", "b", "c"].map(|name| (name, Hourhand::patient(&store.url(), &[])));
     for (_, here) in &machines[..2] {
         fs::write(here.dir.path().join("hourhand.toml"), "[secrets]\nkey = { env = 'PATH' }\n")
             .expect("a file");
@@ -153,7 +153,7 @@ fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
     let load = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let jobs = KINDS.map(|kind| NewJob::new(kind.parse().expect("a name")));
-        while stopped.recv_timeout(Duration::from_millis(small_or_full(100, 25)))
+        while stopped.recv_timeout(Duration::from_millis(small_or_full(200, 25)))
             == Err(RecvTimeoutError::Timeout)
         {
             runtime.block_on(opened.enqueue(&jobs)).expect("the store takes jobs");

@@ -6,22 +6,25 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use hourhand::clock::monotonic;
+use hourhand_handlers::FOLLOW;
 use serde_json::Value;
 
-use crate::handlers::reload_files::child_of;
+use super::deploy_fleet;
+use super::reload_files::{HeldCompilation, child_of};
+use crate::guests;
 use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::versions::marked;
 use crate::harness::scenario::dice::{Dice, soaked};
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
-/// One file may follow the other within this.
-const FOLLOW: Duration = Duration::from_secs(5);
+const SOON: Duration = Duration::from_secs(120);
+/// A manifest has so many attempts more than its mark, so that a job shows which manifest it ran with.
+const ATTEMPTS: u32 = 100;
 
-/// The example `command`, which prints its variables, as version `n`. No other process has compiled it.
+/// Version `n` of a module. No other process has compiled it.
 fn module(n: u32) -> Vec<u8> {
-    marked("command", &format!("version {n} of {}", std::process::id()), 0)
+    deploy_fleet::module(&guests::echo(), &format!("version {n} of {}", std::process::id()), 0)
 }
 
 fn sha12(bytes: &[u8]) -> String {
@@ -30,7 +33,7 @@ fn sha12(bytes: &[u8]) -> String {
 
 fn world() -> (Backing, Hourhand) {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     fs::write(here.dir.path().join("hourhand.toml"), "").expect("no settings");
     (store, here)
 }
@@ -43,29 +46,28 @@ fn put(dir: &Path, name: &str, bytes: &[u8]) {
 }
 
 fn manifest(mark: u32, kinds: &str) -> String {
-    format!("kinds = [{kinds}]\n[allow.env]\nMARK = \"m{mark}\"\n")
+    format!("kinds = [{kinds}]\n[retry]\nattempts = {}\n", ATTEMPTS + mark)
 }
 
 /// The hash and the mark of the manifest that a job of the kind ran with, on the runner of this queue.
-fn ran_on(here: &Hourhand, kind: &str, queue: &str) -> (String, Option<String>) {
-    let id = here.ok(&["enqueue", kind, "do variables", "--queue", queue]).trim().to_owned();
-    let job = here.job_in(&id, "completed", SOON);
-    let mark = job["result"].as_str().expect("a result").lines().find_map(|line| line.strip_prefix("MARK="));
-    (job["handler"].as_str().expect("a hash").to_owned(), mark.map(str::to_owned))
+fn ran_on(here: &Hourhand, kind: &str, queue: &str) -> (String, Option<u32>) {
+    let job = here.json(&["enqueue", kind, "--queue", queue]);
+    let job = here.job_in(job["id"].as_str().expect("an id"), "completed", SOON);
+    let mark = (job["max_attempts"].as_u64().expect("attempts") as u32).checked_sub(ATTEMPTS);
+    (job["handler"].as_str().expect("a hash").to_owned(), mark)
 }
 
 #[track_caller]
-fn runs_on(here: &Hourhand, kind: &str, hash: &str, mark: Option<&str>) {
+fn runs_on(here: &Hourhand, kind: &str, hash: &str, mark: Option<u32>) {
     eventually("jobs run on the version", SOON, || {
-        (ran_on(here, kind, "a") == (hash.to_owned(), mark.map(str::to_owned))).then_some(())
+        (ran_on(here, kind, "a") == (hash.to_owned(), mark)).then_some(())
     });
 }
 
 #[test]
 fn a_folder_that_is_flipped_serves_old_code_with_the_old_manifest_until_the_new_code_is_compiled() {
     let (_store, here) = world();
-    let (one, two) =
-        (module(1), marked("command", "version 2, never compiled before", here.dir.path().as_os_str().len()));
+    let (one, two) = (module(1), module(2));
     let release = |name: &str, code: &[u8], mark| {
         let dir = here.dir.path().join(name);
         fs::create_dir(&dir).unwrap();
@@ -77,23 +79,22 @@ fn a_folder_that_is_flipped_serves_old_code_with_the_old_manifest_until_the_new_
     symlink(release("r1", &one, 1), here.handlers()).unwrap();
     // Compiled code of other tests is not this one's.
     let cache = here.dir.path().join("cache");
-    let runner = here.runner(&["--cache-dir", cache.to_str().unwrap(), "--queues", "a"]);
-    runs_on(&here, "charge", &sha12(&one), Some("m1"));
+    let _runner = here.runner(&["--cache-dir", cache.to_str().unwrap(), "--queues", "a"]);
+    runs_on(&here, "charge", &sha12(&one), Some(1));
+    let compilation = HeldCompilation::of(&two, &cache);
     let next = here.dir.path().join("next");
     symlink(release("r2", &two, 2), &next).unwrap();
     fs::rename(next, here.handlers()).unwrap();
-    let compiling = eventually("the new code is compiled", SOON, || child_of(runner.child.id()));
-    stop(compiling, libc::SIGSTOP);
-    let until = jiff::Timestamp::now() + FOLLOW + Duration::from_secs(2);
-    while jiff::Timestamp::now() < until {
-        assert_eq!(ran_on(&here, "charge", "a"), (sha12(&one), Some("m1".to_owned())));
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    stop(compiling, libc::SIGCONT);
-    runs_on(&here, "charge", &sha12(&two), Some("m2"));
+    let hold = compilation.reached();
+    assert_eq!(ran_on(&here, "charge", "a"), (sha12(&one), Some(1)));
+    // A manifest that has come alone would serve after this time.
+    std::thread::sleep(FOLLOW + Duration::from_secs(1));
+    assert_eq!(ran_on(&here, "charge", "a"), (sha12(&one), Some(1)));
+    drop(hold);
+    runs_on(&here, "charge", &sha12(&two), Some(2));
 }
 
-pub(crate) fn stop(pid: u32, signal: i32) {
+fn stop(pid: u32, signal: i32) {
     // SAFETY: kill() has no memory effects; the process is the child of our own runner.
     #[allow(unsafe_code, reason = "the standard library sends no signals to others")]
     let sent = unsafe { libc::kill(pid as i32, signal) };
@@ -107,15 +108,19 @@ pub(crate) fn stop(pid: u32, signal: i32) {
 #[test]
 fn a_compilation_that_was_killed_is_begun_again() {
     let (_store, here) = world();
-    let one = marked("command", "killed once", here.dir.path().as_os_str().len());
-    let cache = here.dir.path().join("cache");
-    let runner = here.runner_unready(&["--cache-dir", cache.to_str().unwrap(), "--queues", "a"]);
-    put(&here.handlers(), "charge.wasm", &one);
-    let compiling = eventually("it is compiled", SOON, || child_of(runner.child.id()));
-    stop(compiling, libc::SIGKILL);
+    let runner = here.runner_unready(&["--queues", "a"]);
+    // Its compilation doesn't end by itself while the test looks for it.
+    put(&here.handlers(), "charge.wasm", &guests::bomb());
+    let compiling = || child_of(runner.child.id());
+    let first = eventually("it is compiled", SOON, compiling);
+    stop(first, libc::SIGKILL);
     eventually("that is said", SOON, || {
         runner.log().contains("the compile process was killed").then_some(())
     });
+    let second = eventually("it is compiled again", SOON, || compiling().filter(|pid| *pid != first));
+    let one = module(1);
+    put(&here.handlers(), "charge.wasm", &one);
+    stop(second, libc::SIGKILL);
     runs_on(&here, "charge", &sha12(&one), None);
 }
 
@@ -153,8 +158,8 @@ impl Pair {
         self.manifest.map(|mark| manifest(mark, if self.refund { "'charge', 'refund'" } else { "'charge'" }))
     }
 
-    fn told(&self) -> (String, Option<String>) {
-        (sha12(&module(self.module)), self.manifest.map(|mark| format!("m{mark}")))
+    fn told(&self) -> (String, Option<u32>) {
+        (sha12(&module(self.module)), self.manifest)
     }
 }
 
@@ -212,6 +217,8 @@ struct Scene {
     dice: Dice,
     expected: Expected,
     numbers: u32,
+    /// A deployment took so long that its first file may have served alone. The earlier versions are unknown then.
+    has_stalled: bool,
 }
 
 const QUEUES: [&str; 2] = ["a", "b"];
@@ -248,7 +255,8 @@ impl Scene {
         };
         self.expected.folder = Some(pair);
         self.expected.lies = true;
-        match way {
+        let began = monotonic();
+        let how = match way {
             0 => {
                 write_manifest(&|text| put(&dir, "charge.toml", text.as_bytes()));
                 put(&dir, "charge.wasm", &code);
@@ -295,7 +303,9 @@ impl Scene {
                 fs::rename(dir.join(".old"), &wasm).expect("renamed");
                 "with an old date"
             }
-        }
+        };
+        self.has_stalled |= began.elapsed() >= FOLLOW - Duration::from_secs(1);
+        how
     }
 
     /// One thing that happens; what it was.
@@ -342,7 +352,7 @@ impl Scene {
                 self.start(place);
                 format!("runner {} restarts", QUEUES[place])
             }
-            10..=11 => self.roll_back(),
+            10..=11 if !self.has_stalled => self.roll_back(),
             12 => {
                 if !self.expected.lies {
                     return "nothing".to_owned();
@@ -411,7 +421,7 @@ impl Scene {
                     });
                     return (!serves).then_some(());
                 };
-                let refund = if pair.refund { pair.told() } else { (store.clone(), Some("m0".to_owned())) };
+                let refund = if pair.refund { pair.told() } else { (store.clone(), Some(0)) };
                 let both = (ran_on(&self.here, "charge", queue), ran_on(&self.here, "refund", queue));
                 (both == (pair.told(), refund)).then_some(())
             });
@@ -436,6 +446,7 @@ fn happens(seed: u64, steps: usize) {
         dice: Dice::new(seed),
         expected: Expected::default(),
         numbers: 0,
+        has_stalled: false,
     };
     let first = scene.new_pair();
     let mut done = vec![format!("{first:?} is deployed {}", scene.deploy(first))];

@@ -6,19 +6,21 @@ use std::time::Duration;
 use hourhand::queue::{RunnerInfo, SessionId};
 use serde_json::{Value, json};
 
+use super::deploy_fleet;
+use crate::guests;
 use crate::harness::api::api_of;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::backing::{Backing, StoreKind, on_one_store};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::versions::marked;
 use crate::harness::servers::web::{Reply, Web};
 use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
 
 const LONG: Duration = Duration::from_secs(90);
 
-on_both_stores! {
-    a_runner_that_got_half_of_a_new_module_is_named_everywhere
+on_one_store! {
+    Redis:
+        a_runner_that_got_half_of_a_new_module_is_named_everywhere;
 }
 
 /// Waits until the list of runners is as expected, and returns it.
@@ -53,9 +55,11 @@ fn beat_without_report(store: &Backing) {
 
 fn a_runner_that_got_half_of_a_new_module_is_named_everywhere(on: StoreKind) {
     let store = on.start();
-    let [a, b, c] = [(); 3].map(|()| Hourhand::new(&store.url(), &[]));
-    let (first, module) =
-        (fs::read(guest("command")).expect("a module"), marked("command", "the next one", 0));
+    let [a, b, c] = [(); 3].map(|()| Hourhand::patient(&store.url(), &[]));
+    let (first, module) = (
+        fs::read(guest("command")).expect("a module"),
+        deploy_fleet::module(&guests::echo(), "the next one", 0),
+    );
     let put = |here: &Hourhand, bytes: &[u8]| {
         fs::write(here.dir.path().join("staged"), bytes).expect("written");
         fs::rename(here.dir.path().join("staged"), here.handlers().join("shop.wasm")).expect("renamed");

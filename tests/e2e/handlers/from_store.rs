@@ -28,7 +28,7 @@ on_both_stores! {
 
 /// A machine without a handlers directory, with these further settings.
 fn machine(store: &Backing, settings: &str) -> Hourhand {
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     fs::remove_dir(here.handlers()).unwrap();
     configure(&here, settings);
     here
@@ -166,7 +166,7 @@ fn an_empty_disk_serves_rolls_back_promotes_and_replays(on: StoreKind) {
     let observer = late.spawned(late.command(&["run", "--observe"]), |_| ());
     logs(&observer, "claims no jobs kinds=\"versioned\"", 1);
     // A runner with a directory runs nothing from the store.
-    let plain = Hourhand::new(&store.url(), &[]);
+    let plain = Hourhand::patient(&store.url(), &[]);
     plain.ok(&["enqueue", "versioned", PAYLOAD, "--id", "last"]);
     plain.ok(&["run", "--until-idle"]);
     assert_eq!(plain.job("last")["state"], "ready");
@@ -186,11 +186,11 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
         on_disk.ok(&["deploy", "set"]);
     };
     let listed = || rows(&in_memory, &["handler", "list"], &["/status", "/limits/timeout_ms"]);
-    deploy("1s");
+    deploy("1m");
     let mut first = runner(&in_memory, &["--cache-dir", "off"]);
     store.empty();
     logs(&first, RESTORED, 1);
-    assert_eq!(listed(), json!([["active", 1_000]]));
+    assert_eq!(listed(), json!([["active", 60_000]]));
 
     // Only a piece of a file is lost. A new runner finds that out, and the old one has the file.
     let (bucket, piece) = (Name::new("hourhand.releases").unwrap(), format!("{hash}/0"));
@@ -211,14 +211,14 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
     store.empty();
     let mut third = runner(&on_disk, &["--cache-dir", "cache"]);
     logs(&third, RESTORED, 1);
-    assert_eq!(listed(), json!([["active", 1_000]]));
+    assert_eq!(listed(), json!([["active", 60_000]]));
     assert!(third.stop().success());
 
     store.empty();
-    deploy("2s");
+    deploy("2m");
     let mut fourth = runner(&on_disk, &["--cache-dir", "cache"]);
     assert!(fourth.stop().success() && !fourth.log().contains(RESTORED), "{}", fourth.log());
-    assert_eq!(listed(), json!([["active", 2_000]]));
+    assert_eq!(listed(), json!([["active", 120_000]]));
     // The copy has dropped the files of the release that was lost: the list, an index, a module and a manifest are left.
     let copy = fs::read_dir(on_disk.dir.path().join("cache/releases")).unwrap().next().unwrap().unwrap();
     assert_eq!(fs::read_dir(copy.path()).unwrap().count(), 4);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -14,7 +15,8 @@ use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::servers::web::{Reply, Web};
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
+const QUICK_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
 
 on_both_stores! {
     a_runner_that_is_out_of_touch_stops_its_jobs_calls
@@ -22,8 +24,14 @@ on_both_stores! {
 
 /// A deployment whose `fetch` may go to these origins, on the loopback address.
 pub(crate) fn fetching(store: &str, origins: &[&str], more: &str) -> Hourhand {
-    let here = Hourhand::new(store, &["fetch"]);
-    here.manifest("fetch", &format!("[retry]\nbase = '100ms'\n\n[allow]\nhttp = {}\n{more}", json!(origins)));
+    let here = Hourhand::patient(store, &["fetch"]);
+    here.manifest(
+        "fetch",
+        &format!(
+            "timeout = '10m'\n[retry]\nbase = '100ms'\nmax = '1s'\n\n[allow]\nhttp = {}\n{more}",
+            json!(origins)
+        ),
+    );
     fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8', '::1/128']\n")
         .unwrap();
     here
@@ -32,7 +40,7 @@ pub(crate) fn fetching(store: &str, origins: &[&str], more: &str) -> Hourhand {
 /// What became of one request.
 #[track_caller]
 fn fetched(here: &Hourhand, id: &str, asks: &Value) -> Value {
-    here.ok(&["enqueue", "fetch", &asks.to_string(), "--id", id, "--wait"]);
+    here.ok(&["enqueue", "fetch", &asks.to_string(), "--id", id, "--max-attempts", "100", "--wait"]);
     let job = here.job(id);
     serde_json::from_str(job["result"].as_str().unwrap()).unwrap()
 }
@@ -48,15 +56,16 @@ pub(crate) fn openssl(dir: &Path, args: &str) {
 
 /// An authority, and certificates of it for localhost and for another name.
 fn certificates(dir: &Path) {
-    openssl(dir, "req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.pem -days 2 -subj /CN=authority");
-    for (name, subject) in
-        [("right", "DNS:localhost,IP:127.0.0.1"), ("wrong", "DNS:other.example,IP:127.0.0.2")]
-    {
+    openssl(
+        dir,
+        &format!("req -x509 {QUICK_KEY} -nodes -keyout ca.key -out ca.pem -days 2 -subj /CN=authority"),
+    );
+    for (name, key, subject) in [
+        ("right", "-newkey rsa:2048", "DNS:localhost,IP:127.0.0.1"),
+        ("wrong", QUICK_KEY, "DNS:other.example,IP:127.0.0.2"),
+    ] {
         fs::write(dir.join("names"), format!("subjectAltName={subject}\n")).expect("a file");
-        openssl(
-            dir,
-            &format!("req -newkey rsa:2048 -nodes -keyout {name}.key -out {name}.csr -subj /CN=localhost"),
-        );
+        openssl(dir, &format!("req {key} -nodes -keyout {name}.key -out {name}.csr -subj /CN=localhost"));
         openssl(
             dir,
             &format!(
@@ -104,7 +113,7 @@ fn a_server_must_prove_its_name_to_an_authority_of_this_machine() {
     // An authority that nobody here trusts.
     openssl(
         dir.path(),
-        "req -x509 -newkey rsa:2048 -nodes -keyout x.key -out other.pem -days 2 -subj /CN=stranger",
+        &format!("req -x509 {QUICK_KEY} -nodes -keyout x.key -out other.pem -days 2 -subj /CN=stranger"),
     );
     let runner = here.runner_with(&[], &[("SSL_CERT_FILE", &at("other.pem").display().to_string())]);
     let got = fetched(&here, "wary", &json!([asks[0]]));
@@ -136,20 +145,23 @@ fn a_job_goes_on_calling_while_its_runners_own_lease_lasts() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
-    let server = Web::start(|seen| {
-        if seen.target == "/slow" {
-            // Three times the lease of the other.
-            std::thread::sleep(Duration::from_secs(3));
-        }
+    let (answer, held) = mpsc::channel::<()>();
+    let held = Mutex::new(held);
+    let server = Web::start(move |_| {
+        // Until `answer` is dropped.
+        let _ = held.lock().unwrap().recv();
         Reply::text("ok")
     });
-    let here = fetching(&redis.url(), &[&server.url("")], "");
-    let cut_off = here.runner(&["--lease", "1m", "--store", &proxy.url()]);
+    let here = fetching(&redis.url(), &[&server.url("")], "[allow.http_limits]\ntimeout = '10m'\n");
+    let cut_off = here.runner(&["--lease", "10m", "--store", &proxy.url()]);
     let asks = json!([{"url": server.url("/slow")}, {"url": server.url("/next")}]).to_string();
     here.ok(&["enqueue", "fetch", &asks, "--id", "x"]);
     here.job_in("x", "running", SOON);
     let _other = here.runner(&["--lease", "1s", "--state-dir", "other"]);
     proxy.freeze();
+    // Three times the lease of the other.
+    std::thread::sleep(Duration::from_secs(3));
+    drop(answer);
     server.wait_for_requests(2);
     assert_eq!(here.job("x")["state"], "running", "nobody has taken it");
     proxy.thaw_for_new_connections();
@@ -166,10 +178,11 @@ fn a_runner_that_is_out_of_touch_stops_its_jobs_calls(on: StoreKind) {
         _ => Reply::text("ok"),
     });
     let here = fetching(&store.url(), &[&server.url("")], "[allow.http_limits]\ntimeout = '10m'\n");
-    let runner = here.runner(&["--lease", "1s"]);
+    // Long enough that only the outage ends it.
+    let runner = here.runner(&["--lease", "15s"]);
     // The first request waits until it is cut off; the attempt then ends, and the next one finds a store again.
     let asks = json!([{"url": server.url("/wait"), "must": true}]).to_string();
-    here.ok(&["enqueue", "fetch", &asks, "--id", "cut", "--timeout", "10m", "--max-attempts", "1"]);
+    here.ok(&["enqueue", "fetch", &asks, "--id", "cut", "--max-attempts", "1"]);
     server.wait_for_requests(1);
     store.take_away();
     server.wait_until_left();
@@ -178,7 +191,7 @@ fn a_runner_that_is_out_of_touch_stops_its_jobs_calls(on: StoreKind) {
     let job = here.job_in("cut", "dead", SOON);
     assert_eq!(job["error"]["reason"], "error", "{job:#}");
     assert!(job["error"]["message"].as_str().unwrap().contains("out of reach"), "{job:#}");
-    // And once it is back, calls are made again, be it at the second attempt.
+    // And once it is back, calls are made again, be it at a later attempt.
     let got = fetched(&here, "again", &json!([{"url": server.url("/"), "must": true}]));
     assert_eq!(got[0]["body"], "ok");
 }

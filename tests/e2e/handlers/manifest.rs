@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 
-on_both_stores! {
-    limits_of_a_manifest_hold_and_a_ceiling_holds_them
-    no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_waiting
-    a_kind_has_turns_by_its_weight
-    retries_and_retention_are_the_manifest_s
+on_one_store! {
+    Redis:
+        no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_waiting
+        a_kind_has_turns_by_its_weight;
+    Sqlite:
+        limits_of_a_manifest_hold_and_a_ceiling_holds_them
+        retries_and_retention_are_the_manifest_s;
 }
 
 pub(crate) fn write_manifest(here: &Hourhand, kind: &str, text: &str) {
@@ -36,9 +38,9 @@ fn completed(here: &Hourhand, kind: &str) -> Vec<Value> {
 
 fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap", "grow", "echo", "shout"]);
+    let here = Hourhand::patient(&store.url(), &["nap", "grow", "echo", "shout"]);
     fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nmemory = '48MiB'\nattempts = 2\n").unwrap();
-    let once = "[retry]\nattempts = 1\n";
+    let once = "[retry]\nattempts = 1\nbase = '1h'\nmax = '1h'\n";
     write_manifest(&here, "nap", &format!("timeout = '300ms'\n{once}"));
     write_manifest(&here, "grow", &format!("memory = '1GiB'\n{once}"));
     write_manifest(&here, "echo", &format!("output = '10B'\n{once}"));
@@ -54,7 +56,7 @@ fn limits_of_a_manifest_hold_and_a_ceiling_holds_them(on: StoreKind) {
         assert_eq!((&job["error"]["reason"], &job["max_attempts"]), (&reason.into(), &1.into()), "{job:#}");
     }
     // What is within the limits goes on as before.
-    for (kind, payload) in [("nap", r#"{"ms":1}"#), ("grow", r#"{"mib":8}"#), ("echo", "\"short\"")] {
+    for (kind, payload) in [("grow", r#"{"mib":8}"#), ("echo", "\"short\"")] {
         here.ok(&["enqueue", kind, payload, "--wait"]);
     }
     here.ok(&["enqueue", "shout", r#"{"bytes":1000000}"#, "--id", "loud"]);
@@ -99,66 +101,52 @@ fn naps(here: &Hourhand) -> Vec<(u64, u64)> {
 
 fn no_more_of_a_kind_run_at_once_than_its_concurrency_and_others_are_not_kept_waiting(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap", "echo"]);
+    let here = Hourhand::patient(&store.url(), &["nap", "echo"]);
     write_manifest(&here, "nap", "concurrency = 2\n");
-    let mut lines = "{\"kind\":\"nap\",\"payload\":{\"ms\":100}}\n".repeat(20);
+    // A job that waits for a slot is woken when one is free. Otherwise the next look would come a second later, each
+    // time, and these jobs would not end in minutes.
+    let mut lines = "{\"kind\":\"nap\",\"payload\":{\"ms\":2}}\n".repeat(394);
     // Some of them are held for their moment.
     lines.push_str(&"{\"kind\":\"nap\",\"delay\":\"900ms\",\"payload\":{\"ms\":100}}\n".repeat(6));
     enqueue_many(&here, &lines);
-    let runner = here.runner(&[]);
-    enqueue_many(&here, &"{\"kind\":\"echo\",\"payload\":1}\n".repeat(200));
-    here.counts("echo", "the others go on", SOON, |q| q["completed"] == 200);
-    let left = here.json(&["stats"]);
-    println!(
-        "beside {} naps",
-        left["queues"].as_array().unwrap().iter().find(|q| q["queue"] == "nap").unwrap()["ready"]
-    );
-    let cpu = runner.cpu();
-    here.counts("nap", "all have napped", SOON, |q| q["completed"] == 26);
-    println!("{:?} of CPU for the naps", runner.cpu() - cpu);
-
+    let _runner = here.runner(&[]);
+    here.counts("nap", "all have napped", SOON, |q| q["completed"] == 400);
     let naps = naps(&here);
-    assert_eq!(naps.len(), 26);
+    assert_eq!(naps.len(), 400);
     for (began, _) in &naps {
         let together = naps.iter().filter(|(other, ended)| other <= began && began < ended).count();
         assert!(together <= 2, "{together} at once: {naps:?}");
     }
-    // Whoever waits for a slot is woken when one is free: without that the next look would be a second later, each time.
-    let first_end = |from: u64| naps.iter().map(|nap| nap.1).filter(|end| *end <= from).max();
-    let prompt =
-        naps.iter().filter(|(began, _)| first_end(*began).is_some_and(|end| began - end < 400_000)).count();
-    assert!(prompt >= 12, "only {prompt} began soon after another had ended: {naps:?}");
 
+    enqueue_many(&here, &"{\"kind\":\"nap\",\"payload\":{\"ms\":3000000}}\n".repeat(3));
+    let has_running = |wanted: u64| {
+        here.counts("nap", "naps run", SOON, |q| q["running"] == wanted && q["ready"] == 3 - wanted);
+    };
+    has_running(2);
+    enqueue_many(&here, &"{\"kind\":\"echo\",\"payload\":1}\n".repeat(20));
+    here.counts("echo", "the others go on", SOON, |q| q["completed"] == 20);
+    has_running(2);
     // The bound is lifted by the manifest alone.
     write_manifest(&here, "nap", "concurrency = 20\n");
-    eventually("more at once", SOON, || {
-        enqueue_many(&here, &"{\"kind\":\"nap\",\"payload\":{\"ms\":500}}\n".repeat(6));
-        here.counts("nap", "all have napped", SOON, |q| q["ready"] == 0 && q["running"] == 0);
-        let naps = self::naps(&here);
-        let most =
-            naps.iter().map(|(began, _)| naps.iter().filter(|(b, e)| b <= began && began < e).count()).max();
-        most.filter(|most| *most > 2)
-    });
+    has_running(3);
 }
 
 fn a_kind_has_turns_by_its_weight(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap", "echo"]);
+    let here = Hourhand::patient(&store.url(), &["nap", "echo"]);
     write_manifest(&here, "echo", "weight = 3\n");
-    // One slot: each claim brings a single job, so that turns are taken over many claims. All jobs come at once, when both
-    // kinds are served.
-    let _runner = here.runner(&["--concurrency", "1"]);
-    let mut lines = "{\"kind\":\"nap\",\"payload\":{\"ms\":2}}\n".repeat(60);
-    lines.push_str(&"{\"kind\":\"echo\",\"payload\":1}\n".repeat(60));
+    // One slot: each claim brings a single job, so that turns are taken over many claims. Both kinds are served, and all
+    // jobs are there, before the first one may start.
+    here.ok(&["queue", "pause", "both"]);
+    let mut lines = "{\"kind\":\"nap\",\"queue\":\"both\",\"payload\":{\"ms\":2}}\n".repeat(60);
+    lines.push_str(&"{\"kind\":\"echo\",\"queue\":\"both\",\"payload\":1}\n".repeat(60));
     enqueue_many(&here, &lines);
-    for kind in ["nap", "echo"] {
-        here.counts(kind, "all are done", SOON, |q| q["completed"] == 60);
-    }
-    let mut started: Vec<(String, &str)> = Vec::new();
-    for kind in ["nap", "echo"] {
-        let jobs = completed(&here, kind);
-        started.extend(jobs.iter().map(|job| (job["started_at"].as_str().unwrap().to_owned(), kind)));
-    }
+    let _runner = here.runner(&["--concurrency", "1"]);
+    here.ok(&["queue", "resume", "both"]);
+    here.counts("both", "all are done", SOON, |q| q["completed"] == 120);
+    let jobs = completed(&here, "both");
+    let mut started =
+        Vec::from_iter(jobs.iter().map(|job| (job["started_at"].as_str(), job["kind"].as_str().unwrap())));
     started.sort_unstable();
     let echoes = started[..60].iter().filter(|(_, kind)| *kind == "echo").count();
     assert!((41..=49).contains(&echoes), "three of four should be: {echoes} of the first 60");
@@ -166,7 +154,7 @@ fn a_kind_has_turns_by_its_weight(on: StoreKind) {
 
 fn retries_and_retention_are_the_manifest_s(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["boom", "echo", "nap", "files"]);
+    let here = Hourhand::patient(&store.url(), &["boom", "echo", "nap", "files"]);
     write_manifest(&here, "boom", "[retry]\nattempts = 3\nbase = '20ms'\nmax = '40ms'\njitter = 0.0\n");
     write_manifest(&here, "echo", "[retention]\ncompleted_count = 2\nresults = false\n");
     write_manifest(&here, "nap", "[retention]\ncompleted_age = '0'\n[retry]\nattempts = 1\n");

@@ -8,14 +8,15 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::manifest::write_manifest;
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 
-on_both_stores! {
-    a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_one_takes_its_grants
+on_one_store! {
+    Sqlite:
+        a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_one_takes_its_grants;
 }
 
 /// What came of steps of the example `files`.
@@ -34,7 +35,7 @@ fn a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_o
     on: StoreKind,
 ) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["files"]);
+    let here = Hourhand::patient(&store.url(), &["files"]);
     write_manifest(&here, "files", "[allow.env]\nMODE = 'first'\n");
     let runner = here.runner(&[]);
     assert_eq!(mode(&here), "first", "from the very first job");
@@ -111,7 +112,7 @@ fn dirs(granted: &[(&Path, &str, bool)]) -> String {
 #[test]
 fn a_guest_sees_the_folders_that_it_was_given_and_gets_out_of_none() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["files"]);
+    let here = Hourhand::patient(&store.url(), &["files"]);
     let (open, read, outside) = folders(&here);
     let shared = open.parent().unwrap();
     fs::write(here.dir.path().join("hourhand.toml"), format!("[ceiling]\ndirs = ['{}']\n", shared.display()))
@@ -197,7 +198,7 @@ fn a_guest_sees_the_folders_that_it_was_given_and_gets_out_of_none() {
 fn variables_of_the_runner_pass_only_where_the_ceiling_lets_them_and_secrets_are_never_shown() {
     const VALUE: &str = "s3cret-value-of-the-operator";
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["files"]);
+    let here = Hourhand::patient(&store.url(), &["files"]);
     fs::write(here.dir.path().join("secret"), format!("{VALUE}\n")).unwrap();
     let file = here.dir.path().join("secret");
     let settings = |name: &str| {

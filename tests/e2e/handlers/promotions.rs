@@ -5,15 +5,18 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::handlers::canaries::{canary_in, deployment, does, enqueue, put_next, versions_of};
-use crate::handlers::deploys::stop;
-use crate::handlers::reload_files::child_of;
+use crate::guests;
+use crate::handlers::canaries::{
+    canary_in, deployment, does, enqueue, put_next, versions_of, with_candidates,
+};
+use crate::handlers::deploy_fleet::module;
+use crate::handlers::reload_files::HeldCompilation;
 use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::inputs::versions::marked;
 use crate::harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_secs(120);
 
 /// Puts another stable version into the directory.
 pub(crate) fn put_stable(here: &Hourhand, module: &[u8]) -> String {
@@ -34,10 +37,10 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
     let store = StoreKind::Sqlite.start();
     let here = deployment(&store.url(), &does(""), "");
     fs::remove_file(here.handlers().join("versioned.next.toml")).unwrap();
-    let mut runner = here.runner(&[]);
+    let mut runner = with_candidates(&here, here.runner(&[]));
     let canary = here.json(&["handler", "canary", "versioned", "promote"]);
-    let lines: Vec<String> = (0..240)
-        .map(|n| json!({"kind": "versioned", "id": format!("j-{n}"), "payload": {}, "delay": format!("{}ms", n * 50)}))
+    let lines: Vec<String> = (0..100)
+        .map(|n| json!({"kind": "versioned", "id": format!("j-{n}"), "payload": {}, "delay": format!("{}ms", n * 120)}))
         .map(|line| line.to_string())
         .collect();
     fs::write(here.dir.path().join("jobs.ndjson"), lines.join("\n")).unwrap();
@@ -45,13 +48,14 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
     here.manifest("versioned", "this is no manifest");
     eventually("it is rejected", LONG, || runner.log().contains("manifest rejected").then_some(()));
     here.manifest("versioned", &format!("timeout = \"9s\"\n{}", does("")));
-    std::thread::sleep(Duration::from_secs(1));
+    // Some jobs run while the new manifest waits for a module to follow.
+    runs_on(&here, "between");
     let module = |name: &str| here.handlers().join(name);
     fs::rename(module("versioned.next.wasm"), module("versioned.wasm")).unwrap();
     // The next candidate comes at once, with a manifest of its own.
     here.manifest("versioned.next", &does("ms 1"));
     put_next(&here, "third");
-    here.counts("versioned", "all complete", LONG, |q| q["completed"] == 240);
+    here.counts("versioned", "all complete", LONG, |q| q["completed"] == 101);
     let candidate = canary["candidate"].as_str().unwrap();
     let jobs = here.all_jobs(&["--queue", "versioned"]);
     let elsewhere: Vec<_> = jobs.iter().filter(|job| job["handler"] != candidate).collect();
@@ -70,7 +74,7 @@ fn a_promoted_version_runs_every_job_while_manifests_change_and_it_moves() {
 fn a_machine_that_has_not_moved_the_promoted_version_runs_it_beside_the_next_canary() {
     let store = StoreKind::Sqlite.start();
     let one = deployment(&store.url(), &does(""), &does(""));
-    let mut runner = one.runner(&[]);
+    let mut runner = with_candidates(&one, one.runner(&[]));
     let canary = one.json(&["handler", "canary", "versioned", "promote"]);
     let promoted = canary["candidate"].as_str().unwrap();
     // The other machine has both files still.
@@ -121,7 +125,8 @@ fn the_next_candidate_is_tried_beside_the_promoted_version_without_a_move() {
     let store = StoreKind::Sqlite.start();
     let [here, other] = [(); 2].map(|()| deployment(&store.url(), &does(""), &does("")));
     fs::remove_file(other.handlers().join("versioned.next.wasm")).unwrap();
-    let (_runner, mut without) = (here.runner(&[]), other.runner(&["--name", "bare"]));
+    let (_runner, mut without) =
+        (with_candidates(&here, here.runner(&[])), other.runner(&["--name", "bare"]));
     let said = here.run(&["handler", "canary", "versioned", "promote"]);
     let text = String::from_utf8_lossy(&said.stderr);
     assert!(said.status.success() && text.contains("has no effect on") && text.contains(": bare"), "{text}");
@@ -170,24 +175,24 @@ fn the_next_candidate_is_tried_beside_the_promoted_version_without_a_move() {
 fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its_file() {
     let store = StoreKind::Sqlite.start();
     let here = deployment(&store.url(), &does(""), &does(""));
-    let mut runner = here.runner(&[]);
+    let mut runner = with_candidates(&here, here.runner(&[]));
     let promoted = here.json(&["handler", "canary", "versioned", "promote"])["candidate"].clone();
     assert!(runner.stop().success());
 
     // Another machine has compiled only the stable module, and that of a second kind.
-    let other = Hourhand::new(&store.url(), &["versioned"]);
-    other.install("command", "beside");
+    let other = Hourhand::patient(&store.url(), &["versioned"]);
+    fs::write(other.handlers().join("beside.wasm"), module(&guests::echo(), "beside", 0)).unwrap();
     let own_cache = ["--cache-dir", "cache"];
     assert!(other.runner(&own_cache).stop().success());
     other.manifest("versioned.next", &does(""));
     put_next(&other, "next");
     enqueue(&other, "waits", 1, &json!({}));
+    let compilation = HeldCompilation::of(&marked("versioned", "next", 0), &other.dir.path().join("cache"));
     let mut runner = other.runner_unready(&own_cache);
-    let compiling = eventually("the candidate is compiled", LONG, || child_of(runner.child.id()));
-    stop(compiling, libc::SIGSTOP);
-    other.ok(&["enqueue", "beside", "do variables", "--id", "beside"]);
+    let hold = compilation.reached();
+    other.ok(&["enqueue", "beside", "--id", "beside"]);
     other.job_in("beside", "completed", LONG);
-    stop(compiling, libc::SIGCONT);
+    drop(hold);
     other.job_in("waits-0", "completed", LONG);
     assert_eq!(promoted, versions_of(&other, "waits-0")[0]);
 
@@ -214,7 +219,7 @@ fn at_a_start_only_its_own_kinds_wait_for_a_promoted_version_and_it_outlasts_its
 #[test]
 fn a_candidate_for_another_kind_is_logged_and_listed_as_broken() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo", "nap"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "nap"]);
     fs::rename(here.handlers().join("nap.wasm"), here.handlers().join("echo.next.wasm")).unwrap();
     let runner = here.runner(&[]);
     let error = "it is a candidate for echo.wasm, which does not serve nap";

@@ -14,7 +14,7 @@ fn runners_trials_and_alerts_use_the_proxy_and_never_show_its_password() {
     let server = Web::start(|_| Reply::text("behind"));
     let tunnel = Tunnel::to(server.port());
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["fetch"]);
+    let here = Hourhand::patient(&store.url(), &["fetch"]);
     here.manifest("fetch", "[allow]\nhttp = ['http://192.0.2.1']");
     let settings =
         format!("proxy = 'http://me:hunter2%2F+@{}'\n[ceiling]\nprivate = ['192.0.2.1']", tunnel.address());
@@ -44,7 +44,7 @@ fn runners_trials_and_alerts_use_the_proxy_and_never_show_its_password() {
 #[test]
 fn a_wrong_setting_of_the_proxy_stops_the_runner_without_showing_the_password() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     for (flag, value, why) in [
         ("--proxy", "me:hunter2@proxy.test:3128", "doesn't begin with http://"),
         ("--proxy", "https://me:hunter2@proxy.test", "doesn't begin with http://"),

@@ -127,7 +127,7 @@ fn pinned_set(store: &Backing, name: &str) -> FileHash {
 
 /// A machine with the directories `v1` to `v3`, in each of which all three modules differ.
 fn machine(store: &Backing) -> Hourhand {
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     fs::write(here.dir.path().join("hourhand.toml"), "handlers_from = 'store'\n").expect("a file");
     for dir in ["v1", "v2", "v3"] {
         let bytes = module(&guests::echo(), dir, 0);

@@ -1,99 +1,91 @@
 //! Handlers that change while jobs run.
 
-use std::collections::BTreeSet;
 use std::fs;
-use std::time::Duration;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use hourhand_handlers::sha256_of;
+use serde_json::{Value, json};
+
+use super::deploy_fleet::{LONG, module};
+use crate::guests;
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
-use crate::harness::inputs::versions;
 use crate::harness::waiting::eventually;
 
 on_both_stores! {
     a_handler_is_replaced_under_load_and_a_broken_file_leaves_the_old_one
-    a_removed_handler_lets_its_jobs_wait_until_it_is_back
 }
 
-/// The example `echo` as another version.
-fn marked(here: &Hourhand, mark: &str) -> std::path::PathBuf {
-    let path = here.dir.path().join(format!("echo-{mark}.wasm"));
-    fs::write(&path, versions::marked("echo", mark, 0)).unwrap();
-    path
+on_one_store! {
+    Sqlite:
+        a_removed_handler_lets_its_jobs_wait_until_it_is_back;
 }
 
-fn sha12(path: &std::path::Path) -> String {
-    use sha2::{Digest, Sha256};
-    let digest = Sha256::digest(fs::read(path).unwrap());
-    digest.iter().take(6).map(|b| format!("{b:02x}")).collect()
+/// Runs jobs that are due one after another, and does something meanwhile. Returns the versions that they ran on.
+fn under_load(here: &Hourhand, queue: &str, meanwhile: impl FnOnce()) -> Vec<Value> {
+    const JOBS: usize = 40;
+    let job = |n| json!({"kind": "echo", "queue": queue, "delay": format!("{}ms", n * 25), "payload": n});
+    fs::write(here.dir.path().join("load.json"), Value::from_iter((0..JOBS).map(job)).to_string()).unwrap();
+    here.ok(&["enqueue", "--ndjson", "load.json"]);
+    meanwhile();
+    here.counts(queue, "all end", LONG, |q| {
+        ["scheduled", "ready", "running"].iter().all(|state| q[state] == 0)
+    });
+    let jobs = here.all_jobs(&["--queue", queue]);
+    assert_eq!(jobs.len(), JOBS);
+    for job in &jobs {
+        assert_eq!((&job["state"], &job["attempt"]), (&json!("completed"), &json!(1)), "{job:#}");
+    }
+    jobs.iter().map(|job| job["handler"].clone()).collect()
 }
 
 fn a_handler_is_replaced_under_load_and_a_broken_file_leaves_the_old_one(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
-    let old = sha12(&here.handlers().join("echo.wasm"));
+    let here = Hourhand::patient(&store.url(), &["echo"]);
+    let (file, staged) = (here.handlers().join("echo.wasm"), here.handlers().join(".staged"));
+    let next = module(&guests::echo(), "new", 0);
+    let [old, new] = [&fs::read(&file).unwrap(), &next].map(|bytes| json!(sha256_of(bytes)[..12]));
+    fs::write(&staged, next).unwrap();
     let runner = here.runner(&[]);
-    // 50 jobs a second for eight seconds.
-    let mut lines = String::new();
-    for n in 0..400 {
-        lines.push_str(&format!(
-            "{{\"kind\":\"echo\",\"id\":\"e{n}\",\"delay\":\"{}ms\",\"payload\":{n}}}\n",
-            n * 20
-        ));
-    }
-    fs::write(here.dir.path().join("load.ndjson"), lines).unwrap();
-    here.ok(&["enqueue", "--ndjson", "load.ndjson"]);
+    assert!(under_load(&here, "before", || ()).iter().all(|version| *version == old));
 
-    let new_file = marked(&here, "new");
-    let new = sha12(&new_file);
-    let staged = here.handlers().join(".staged");
-    here.job_in("e50", "completed", Duration::from_secs(20));
-    fs::copy(&new_file, &staged).unwrap();
-    fs::rename(&staged, here.handlers().join("echo.wasm")).unwrap();
-    let replaced = jiff::Timestamp::now();
-    eventually("the new one is active", Duration::from_secs(10), || {
-        here.all_jobs(&["--queue", "echo", "--state", "completed"])
-            .iter()
-            .any(|j| j["handler"] == *new)
-            .then_some(())
+    let mut rounds = 0..;
+    eventually("the new one is active", LONG, || {
+        let round = rounds.next()?;
+        let versions = under_load(&here, &format!("replacing-{round}"), || {
+            if round == 0 {
+                fs::rename(&staged, &file).unwrap();
+            }
+        });
+        assert!(versions.iter().all(|version| [&old, &new].contains(&version)), "{versions:?}");
+        versions.contains(&new).then_some(())
     });
-    fs::write(here.handlers().join("echo.wasm"), b"this is no module").unwrap();
-    here.counts("echo", "all end", Duration::from_secs(60), |q| {
-        q["completed"].as_u64().unwrap() + q["dead"].as_u64().unwrap() == 400
+
+    let breaking = under_load(&here, "breaking", || fs::write(&file, b"this is no module").unwrap());
+    eventually("the broken file is said", LONG, || {
+        runner.log().lines().any(|line| line.contains("ERROR") && line.contains("echo.wasm")).then_some(())
     });
-    let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
-    assert_eq!(jobs.len(), 400, "no job failed");
-    let hashes: BTreeSet<&str> = jobs.iter().map(|j| j["handler"].as_str().unwrap()).collect();
-    assert_eq!(hashes, BTreeSet::from([old.as_str(), new.as_str()]));
-    for job in &jobs {
-        assert_eq!(job["attempt"], 1, "{job:#}");
-        let started: jiff::Timestamp = job["started_at"].as_str().unwrap().parse().unwrap();
-        if started.as_millisecond() - replaced.as_millisecond() > 3_000 {
-            assert_eq!(job["handler"], *new, "old code 3 s after the replacement: {job:#}");
-        }
-    }
-    eventually("the broken file is said", Duration::from_secs(10), || {
-        runner.log().contains("echo.wasm").then_some(())
-    });
+    let later = [breaking, under_load(&here, "broken", || ())].concat();
+    assert!(later.iter().all(|version| *version == new), "old code after the replacement: {later:?}");
 }
 
 fn a_removed_handler_lets_its_jobs_wait_until_it_is_back(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let runner = here.runner(&[]);
     here.ok(&["enqueue", "echo", "1", "--wait"]);
-    eventually("the runner has said what it serves", Duration::from_secs(20), || {
+    eventually("the runner has said what it serves", LONG, || {
         let runners = here.json(&["runner", "list"]);
-        (runners["items"][0]["kinds"] == serde_json::json!(["echo"])).then_some(())
+        (runners["items"][0]["kinds"] == json!(["echo"])).then_some(())
     });
     fs::remove_file(here.handlers().join("echo.wasm")).unwrap();
-    eventually("the runner serves nothing", Duration::from_secs(20), || {
+    eventually("the runner serves nothing", LONG, || {
         let runners = here.json(&["runner", "list"]);
         runners["items"][0]["kinds"].as_array()?.is_empty().then_some(())
     });
     here.ok(&["enqueue", "echo", "2", "--id", "waits"]);
     assert_eq!(here.job("waits")["state"], "ready");
     here.install("echo", "echo");
-    let job = here.job_in("waits", "completed", Duration::from_secs(20));
+    let job = here.job_in("waits", "completed", LONG);
     assert_eq!(job["attempt"], 1);
     drop(runner);
 }

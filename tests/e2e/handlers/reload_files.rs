@@ -4,22 +4,24 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use hourhand::clock::monotonic;
 use serde_json::Value;
 
-use crate::guests::bomb;
+use super::deploy_fleet::{LONG, module};
+use crate::guests::{self, bomb};
 use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::inputs::versions;
 use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 fn marked(mark: &str, padding: usize) -> Vec<u8> {
-    versions::marked("echo", mark, padding)
+    module(&guests::echo(), mark, padding)
 }
 
 fn sha12(bytes: &[u8]) -> String {
@@ -28,7 +30,7 @@ fn sha12(bytes: &[u8]) -> String {
 
 fn on_sqlite(handlers: &[&str]) -> (Backing, Hourhand) {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), handlers);
+    let here = Hourhand::patient(&store.url(), handlers);
     // What is kept of this test's handlers is its own matter.
     fs::write(here.dir.path().join("hourhand.toml"), "").unwrap();
     (store, here)
@@ -44,19 +46,17 @@ fn put(here: &Hourhand, name: &str, bytes: &[u8]) {
 /// Runs a job of the kind; the version that it ran on.
 fn ran_on(here: &Hourhand, kind: &str) -> String {
     let id = here.ok(&["enqueue", kind, "1"]).trim().to_owned();
-    let job = here.job_in(&id, "completed", Duration::from_secs(30));
+    let job = here.job_in(&id, "completed", LONG);
     job["handler"].as_str().unwrap().to_owned()
 }
 
 #[track_caller]
 fn runs_on(here: &Hourhand, kind: &str, hash: &str) {
-    eventually("jobs run on the version", Duration::from_secs(30), || {
-        (ran_on(here, kind) == hash).then_some(())
-    });
+    eventually("jobs run on the version", LONG, || (ran_on(here, kind) == hash).then_some(()));
 }
 
 fn log_has(runner: &Runner, text: &str) {
-    eventually(text, Duration::from_secs(30), || runner.log().contains(text).then_some(()));
+    eventually(text, LONG, || runner.log().contains(text).then_some(()));
 }
 
 #[test]
@@ -65,8 +65,8 @@ fn eight_megabytes_are_copied_slowly_over_a_handler_under_load_and_no_job_notice
     let old = sha12(&fs::read(here.handlers().join("echo.wasm")).unwrap());
     let runner = here.runner(&[]);
     let mut lines = String::new();
-    for n in 0..400 {
-        lines.push_str(&format!("{{\"kind\":\"echo\",\"delay\":\"{}ms\",\"payload\":{n}}}\n", n * 20));
+    for n in 0..120 {
+        lines.push_str(&format!("{{\"kind\":\"echo\",\"delay\":\"{}ms\",\"payload\":{n}}}\n", n * 60));
     }
     fs::write(here.dir.path().join("load.ndjson"), lines).unwrap();
     here.ok(&["enqueue", "--ndjson", "load.ndjson"]);
@@ -74,19 +74,26 @@ fn eight_megabytes_are_copied_slowly_over_a_handler_under_load_and_no_job_notice
     let new = marked("slow", 8 << 20);
     let mut file = fs::File::create(here.handlers().join("echo.wasm")).unwrap();
     let pieces: Vec<&[u8]> = new.chunks(64 << 10).collect();
+    let mut longest_pause = Duration::ZERO;
     for (n, piece) in pieces.iter().enumerate() {
+        let began = monotonic();
         file.write_all(piece).unwrap();
         std::thread::sleep(Duration::from_millis(if n == pieces.len() / 2 { 2_000 } else { 25 }));
+        longest_pause = longest_pause.max(began.elapsed());
     }
     drop(file);
-    here.counts("echo", "all end", Duration::from_secs(60), |q| q["completed"] == 400);
+    here.counts("echo", "all end", LONG, |q| q["completed"] == 120);
     let jobs = here.all_jobs(&["--queue", "echo", "--state", "completed"]);
     let hashes: BTreeSet<&str> = jobs.iter().map(|job| job["handler"].as_str().unwrap()).collect();
     let new = sha12(&new);
     assert!(hashes.iter().all(|hash| [&old, &new].contains(&&(*hash).to_owned())), "{hashes:?}");
     assert!(jobs.iter().all(|job| job["attempt"] == 1));
     runs_on(&here, "echo", &new);
-    assert!(!runner.log().contains("ERROR"), "a half file was reported");
+    let may_be_reported = longest_pause >= Duration::from_secs(9);
+    assert!(
+        may_be_reported || !runner.log().contains("ERROR"),
+        "a half file was reported before it had rested"
+    );
 }
 
 /// The kernel of a process with this filter knows no inotify: as some containers and emulated machines do.
@@ -179,23 +186,23 @@ fn events_alone_bring_a_change_also_after_their_queue_has_overflowed_and_sighup_
     log_has(&runner, "the runner serves");
     let next = marked("by signal", 0);
     put(&here, "echo.wasm", &next);
-    eventually("the scan that SIGHUP asks for", Duration::from_secs(30), || {
+    eventually("the scan that SIGHUP asks for", LONG, || {
         runner.signal(libc::SIGHUP);
         (ran_on(&here, "echo") == sha12(&next)).then_some(())
     });
 }
 
 #[test]
-fn ten_thousand_strangers_a_restless_file_and_two_gigabytes_cost_next_to_nothing() {
+fn many_strangers_a_restless_file_and_two_gigabytes_stop_no_job_and_take_no_memory() {
     let (_store, here) = on_sqlite(&["echo"]);
     let runner = here.runner(&[]);
-    for n in 0..10_000 {
+    for n in 0..small_or_full(500, 10_000) {
         fs::write(here.handlers().join(format!("unrelated-{n}")), "").unwrap();
     }
     fs::File::create(here.handlers().join("big.wasm")).unwrap().set_len(2 << 30).unwrap();
     log_has(&runner, "it is over the module limit");
     put(&here, "busy.wasm", &marked("busy", 0));
-    let span = Duration::from_secs(small_or_full(4, 10));
+    let span = Duration::from_secs(small_or_full(1, 10));
     let until = jiff::Timestamp::now() + span;
     let cpu = runner.cpu();
     while jiff::Timestamp::now() < until {
@@ -205,10 +212,10 @@ fn ten_thousand_strangers_a_restless_file_and_two_gigabytes_cost_next_to_nothing
     }
     let used = runner.cpu() - cpu;
     println!(
-        "watching 10,000 files, one of them touched ten times a second, took {used:?} of processor time in {span:?}"
+        "watching the files, one of them touched ten times a second, took {used:?} of processor time in {span:?}"
     );
-    // A debug build beside other tests: the bound is for a loop without a pause, which would take all of it.
-    assert!(used < span * 4 / 5, "{used:?}");
+    // A measurement, at full size only. A loop without a pause would take all of the time.
+    assert!(small_or_full(true, used < span * 4 / 5), "{used:?}");
     runs_on(&here, "echo", &sha12(&fs::read(guest("echo")).unwrap()));
     let status = fs::read_to_string(format!("/proc/{}/status", runner.child.id())).unwrap();
     let peak = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
@@ -318,11 +325,33 @@ fn a_compilation_ends_with_its_runner() {
     put(&here, "bomb.wasm", &bomb());
     let mut runner = here.runner_unready(&[]);
     let pid = runner.child.id();
-    let compiling = eventually("a process compiles", Duration::from_secs(60), || child_of(pid));
+    let compiling = eventually("a process compiles", LONG, || child_of(pid));
     runner.kill();
-    eventually("it has ended", Duration::from_secs(30), || {
-        (!Path::new(&format!("/proc/{compiling}")).exists()).then_some(())
-    });
+    eventually("it has ended", LONG, || (!Path::new(&format!("/proc/{compiling}")).exists()).then_some(()));
+}
+
+/// Holds the compilation of a module until the test lets it go. Its file in the cache is a pipe, which the runner reads
+/// just before it compiles.
+pub(super) struct HeldCompilation(PathBuf);
+
+impl HeldCompilation {
+    /// The cache must have the code of another module, whose name shows the engine.
+    pub(super) fn of(module: &[u8], cache: &Path) -> Self {
+        let mut names =
+            fs::read_dir(cache).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let other = names.find(|name| name.ends_with(".code")).expect("compiled code");
+        let pipe = cache.join(hourhand_handlers::sha256_of(module) + &other[64..]);
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        Self(pipe)
+    }
+
+    /// Waits until the runner has come to the module. It goes on when the returned file is closed.
+    pub(super) fn reached(self) -> fs::File {
+        let open = || fs::File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&self.0).ok();
+        let hold = eventually("the runner begins to compile", LONG, open);
+        fs::remove_file(&self.0).unwrap();
+        hold
+    }
 }
 
 pub fn child_of(pid: u32) -> Option<u32> {

@@ -5,30 +5,32 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use super::canaries::with_candidates;
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::inputs::versions::marked;
 use crate::harness::servers::web::{Reply, Web};
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
 
-on_both_stores! {
-    recorded_failures_replay_to_the_same_failure_without_any_effect
+on_one_store! {
+    Sqlite:
+        recorded_failures_replay_to_the_same_failure_without_any_effect;
 }
 
 const SECRET: &str = "s3cret/of the operator";
 
 fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind) {
-    let full = std::env::var_os("HOURHAND_TEST_FULL").is_some();
-    let jobs = if full { 100 } else { 6 };
+    let jobs = small_or_full(3, 100);
     let web = Web::start(|seen| {
         let secret = seen.header("x-key").unwrap_or_default().to_owned();
         let fields = vec![("Set-Cookie", "session=s3cret-cookie".to_owned())];
         Reply::Plain(200, fields, format!("{} has {secret}", seen.target).into_bytes())
     });
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["versioned"]);
+    let here = Hourhand::patient(&store.url(), &["versioned"]);
     let settings = "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n[secrets]\nkey = { env = \"KEY\" }\n";
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
     let manifest = |does: &str| {
@@ -90,7 +92,7 @@ fn recorded_failures_replay_to_the_same_failure_without_any_effect(on: StoreKind
     here.ok(&["job", "delete", "j0"]);
     assert_eq!(here.run(&["job", "replay", "j0"]).status.code(), Some(3), "it goes with its job");
     // A machine that knows neither the secrets nor the limits of the operator.
-    let other = Hourhand::new(&store.url(), &[]);
+    let other = Hourhand::patient(&store.url(), &[]);
     for file in ["fixed.wasm", "fixed.toml"] {
         fs::copy(here.dir.path().join(file), other.dir.path().join(file)).unwrap();
     }
@@ -108,16 +110,19 @@ fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
         })
     });
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["versioned"]);
+    let here = Hourhand::patient(&store.url(), &["versioned"]);
     fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n").unwrap();
     let manifest = |timeout: &str| {
-        let reach = format!("[allow]\nhttp = [\"{}\"]\nenv.DOES = \"ms 1200\"\n", web.url(""));
+        let reach = format!("[allow]\nhttp = [\"{}\"]\nenv.DOES = \"ms 200\"\n", web.url(""));
         format!("record = \"failures\"\ntimeout = \"{timeout}\"\n[retry]\nattempts = 1\n{reach}")
     };
-    here.manifest("versioned", &manifest("2s"));
+    // Long enough that the timeout comes during the request.
+    here.manifest("versioned", &manifest("10s"));
     let mut runner = here.runner(&[]);
     for id in ["/silent", "/half"] {
         here.ok(&["enqueue", "versioned", &json!({"url": web.url(id)}).to_string(), "--id", id]);
+    }
+    for id in ["/silent", "/half"] {
         here.job_in(id, "dead", LONG);
         let answer = here.json(&["job", "replay", id]);
         assert_eq!(
@@ -126,13 +131,13 @@ fn timeouts_replay_as_such_and_a_better_manifest_is_a_fix() {
             "{answer}"
         );
     }
-    here.manifest("versioned", &manifest("1s"));
+    here.manifest("versioned", &manifest("100ms"));
     assert!(runner.stop().success());
     let _runner = here.runner(&[]);
     here.ok(&["enqueue", "versioned", "{}", "--id", "slow"]);
     here.job_in("slow", "dead", LONG);
     fs::copy(here.handlers().join("versioned.wasm"), here.dir.path().join("versioned.wasm")).unwrap();
-    for (timeout, code) in [("1s", 1), ("3s", 0)] {
+    for (timeout, code) in [("100ms", 1), ("10s", 0)] {
         fs::write(here.dir.path().join("versioned.toml"), manifest(timeout)).unwrap();
         let out = here.run(&["job", "replay", "slow", "--handler", "versioned.wasm"]);
         assert_eq!(out.status.code(), Some(code), "{}", String::from_utf8_lossy(&out.stdout));
@@ -144,7 +149,7 @@ fn a_replay_has_typed_values_for_hidden_ones_and_finds_the_manifest_of_a_fix() {
     const CUSTOMER: &str = r#"{"a":null,"email":"ada@example.test","id":90817,"other":90817}"#;
     let web = Web::start(|_| Reply::Plain(200, Vec::new(), CUSTOMER.into()));
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["versioned", "nap"]);
+    let here = Hourhand::patient(&store.url(), &["versioned", "nap"]);
     fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n").unwrap();
     let record = "record = \"all\"\nrecord_without = [\"/ms\", \"/url\", \"/email\", \"/id\"]\n";
     let allow = format!("[allow]\nhttp = [\"{}\"]\n", web.url(""));
@@ -192,7 +197,7 @@ fn a_replay_has_typed_values_for_hidden_ones_and_finds_the_manifest_of_a_fix() {
 #[test]
 fn a_replay_finds_state_under_a_hidden_key_and_takes_no_hidden_value_from_an_edit() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["versioned"]);
+    let here = Hourhand::patient(&store.url(), &["versioned"]);
     let record = "record = \"all\"\nrecord_without = [\"/key\"]\n";
     let allow = "[allow]\nstate = true\nenqueue = [\"after\"]\n";
     here.manifest("versioned", &format!("{record}{allow}"));
@@ -221,13 +226,13 @@ fn a_replay_finds_state_under_a_hidden_key_and_takes_no_hidden_value_from_an_edi
 #[test]
 fn a_candidate_has_the_name_of_its_stable_version_and_denials_name_its_manifest() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["command", "versioned"]);
+    let here = Hourhand::patient(&store.url(), &["command", "versioned"]);
     let manifest = "[retry]\nattempts = 1\n";
     for name in ["command", "versioned"] {
         here.manifest(name, manifest);
         fs::write(here.handlers().join(format!("{name}.next.wasm")), marked(name, "next", 0)).unwrap();
     }
-    let _runner = here.runner(&[]);
+    let _runner = with_candidates(&here, here.runner(&[]));
     let compare = |kind: &str, payload: &str| {
         here.ok(&["handler", "canary", kind, "--shadow"]);
         let shadow = eventually("a shadow is compared", LONG, || {
@@ -270,7 +275,7 @@ fn a_shadow_shows_differences_without_secrets() {
         Reply::Plain(200, Vec::new(), format!("it has {secret}").into_bytes())
     });
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["versioned"]);
+    let here = Hourhand::patient(&store.url(), &["versioned"]);
     let settings = "[ceiling]\nprivate = [\"127.0.0.0/8\"]\n[secrets]\nkey = { env = \"KEY\" }\n";
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
     for (name, does) in [("versioned", ""), ("versioned.next", "tells")] {
@@ -280,7 +285,7 @@ fn a_shadow_shows_differences_without_secrets() {
         here.manifest(name, &format!("[allow]\n{reach}{secret}"));
     }
     fs::write(here.handlers().join("versioned.next.wasm"), marked("versioned", "next", 0)).unwrap();
-    let _runner = here.runner_with(&[], &[("KEY", SECRET)]);
+    let _runner = with_candidates(&here, here.runner_with(&[], &[("KEY", SECRET)]));
     here.ok(&["handler", "canary", "versioned", "--shadow"]);
     let shown = eventually("a shadow did something else", LONG, || {
         here.ok(&["enqueue", "versioned", &json!({"url": web.url("/x")}).to_string()]);

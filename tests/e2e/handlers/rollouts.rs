@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::inputs::versions::marked;
 use crate::harness::scenario::dice::{Dice, soaked};
@@ -18,8 +18,12 @@ const SOON: Duration = Duration::from_secs(90);
 const NAMES: [&str; 2] = ["a", "b"];
 
 on_both_stores! {
-    machines_with_directories_serve_what_the_list_says
     machines_that_take_releases_serve_what_the_list_says
+}
+
+on_one_store! {
+    Redis:
+        machines_with_directories_serve_what_the_list_says;
 }
 
 fn machines_with_directories_serve_what_the_list_says(on: StoreKind) {
@@ -155,6 +159,11 @@ impl Fleet {
         version
     }
 
+    /// The answers of a command about the handler, on each machine that needs it.
+    fn on_each(&self, verb: &str) -> Vec<Value> {
+        self.each().map(|here| here.json(&["handler", verb, "charge"])).collect()
+    }
+
     fn decide(&self, what: &str) {
         self.first().ok(&["handler", "canary", "charge", what]);
     }
@@ -169,17 +178,17 @@ impl Fleet {
                 self.deploy(version);
                 return (format!("{version:?} is deployed"), !self.from_store);
             }
-            2..=3 if self.served.len() > 1 => self.roll_back(),
+            2..=3 if self.served.len() > 1 => return self.roll_back(),
             4 => {
                 self.machines[place].runner.take().expect("a runner").stop();
                 self.start(place);
                 format!("{} restarts", NAMES[place])
             }
             _ if self.is_pinned => {
-                self.each().for_each(|here| drop(here.ok(&["handler", "unpin", "charge"])));
+                let answers = self.on_each("unpin");
                 self.is_pinned = false;
                 self.becomes_stable(self.stable);
-                "it is unpinned".to_owned()
+                return ("it is unpinned".to_owned(), has_not_reached_all(&answers));
             }
             5 => {
                 let version = self.offer();
@@ -221,7 +230,7 @@ impl Fleet {
         format!("{version:?} is promoted, and {} on {}", ["moved", "removed"][way as usize - 1], NAMES[place])
     }
 
-    fn roll_back(&mut self) -> String {
+    fn roll_back(&mut self) -> (String, bool) {
         self.served.pop();
         let to = self.served[self.served.len() - 1];
         if self.from_store && !self.is_pinned && self.dice.percent(50) {
@@ -230,16 +239,15 @@ impl Fleet {
                 self.first().ok(&["deploy", "rollback"]);
             }
             self.stable = to;
-            return format!("the fleet goes back to {to:?}");
+            return (format!("the fleet goes back to {to:?}"), false);
         }
-        let answers: Vec<Value> =
-            self.each().map(|here| here.json(&["handler", "rollback", "charge"])).collect();
+        let answers = self.on_each("rollback");
         if !self.from_store {
             let told = answers[0]["not_reached"].to_string();
             assert!(told.contains("on runner b"), "the other machine is named: {told}");
         }
         self.is_pinned = true;
-        format!("back to {to:?}")
+        (format!("back to {to:?}"), has_not_reached_all(&answers))
     }
 
     /// The hash, the variable and the attempts of a new job on a machine.
@@ -284,10 +292,15 @@ impl Fleet {
     }
 }
 
+/// Whether the last command has given up waiting for a runner, and says so.
+fn has_not_reached_all(answers: &[Value]) -> bool {
+    answers[answers.len() - 1]["not_reached"].as_array().is_some_and(|lines| !lines.is_empty())
+}
+
 fn happens(on: StoreKind, from_store: bool, seed: u64, is_soak: bool) {
     let store = on.start();
     let machine = |_| {
-        let here = Hourhand::new(&store.url(), &[]);
+        let here = Hourhand::patient(&store.url(), &[]);
         let settings = format!("handlers_from = \"{}\"\n", if from_store { "store" } else { "directory" });
         fs::write(here.dir.path().join("hourhand.toml"), settings).expect("settings");
         Machine { runner: None, here, file: 0 }

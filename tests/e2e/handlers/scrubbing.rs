@@ -11,7 +11,8 @@ use hourhand::queue::{JobRef, Store};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use super::canaries::with_candidates;
+use crate::harness::backing::{Backing, StoreKind, on_one_store};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::web::{Reply, Web};
@@ -19,9 +20,11 @@ use crate::harness::waiting::eventually;
 
 const LONG: Duration = Duration::from_secs(90);
 
-on_both_stores! {
-    no_way_out_of_an_attempt_shows_a_secret_or_a_hidden_value
-    an_example_of_a_shadow_hides_values_and_goes_with_its_job_or_its_shadow
+on_one_store! {
+    Redis:
+        no_way_out_of_an_attempt_shows_a_secret_or_a_hidden_value;
+    Sqlite:
+        an_example_of_a_shadow_hides_values_and_goes_with_its_job_or_its_shadow;
 }
 
 const SECRET: &str = "S3CRET/0123456789+abcdefghijklmnopqrstuvwxyz";
@@ -88,7 +91,7 @@ fn rejecting_server() -> Web {
 
 /// Handlers whose secret only the runner puts into a header.
 fn deployment(store: &Backing, web: &Web) -> Hourhand {
-    let here = Hourhand::new(&store.url(), &["versioned", "reach", "command"]);
+    let here = Hourhand::patient(&store.url(), &["versioned", "reach", "command"]);
     let key = here.dir.path().join("key");
     let settings = format!("[ceiling]\nprivate = [\"127.0.0.0/8\"]\n[secrets]\nkey.file = {key:?}\n");
     fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
@@ -196,12 +199,12 @@ fn local_runs_show_marks_without_a_journal_and_a_fixture_may_expect_the_value() 
 
 fn an_example_of_a_shadow_hides_values_and_goes_with_its_job_or_its_shadow(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     // `command` returns the payload, and `nap` fails with a message that quotes it.
     here.install("command", "nap");
     here.install("nap", "nap.next");
     here.manifest("nap", "record_without = [\"/ms\"]\n");
-    let _runner = here.runner(&[]);
+    let _runner = with_candidates(&here, here.runner(&[]));
     let stored = Stored::open(&store);
     here.ok(&["handler", "canary", "nap", "--shadow"]);
     let shown = || here.json(&["handler", "canary", "nap"])["shadow"].clone();

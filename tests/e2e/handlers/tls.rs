@@ -138,7 +138,7 @@ fn get(here: &Hourhand, kind: &str, origins: &[&String]) -> Vec<String> {
 #[test]
 fn a_listed_self_signed_certificate_is_trusted_for_its_name_its_time_and_its_key() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["fetch"]);
+    let here = Hourhand::patient(&store.url(), &["fetch"]);
     let dir = here.dir.path();
     self_signed(dir, "plain", "-subj /O=company/CN=LocalHost");
     self_signed(dir, "leaf", "-subj /O=leaf/CN=localhost -addext basicConstraints=CA:FALSE");
@@ -171,7 +171,7 @@ fn a_listed_self_signed_certificate_is_trusted_for_its_name_its_time_and_its_key
 #[test]
 fn a_session_is_resumed_only_by_the_same_handler_with_the_same_certificate() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["fetch"]);
+    let here = Hourhand::patient(&store.url(), &["fetch"]);
     let dir = here.dir.path();
     // The same module, for the kind `other`.
     let mut module = fs::read(here.handlers().join("fetch.wasm")).unwrap();
@@ -213,7 +213,7 @@ fn a_session_is_resumed_only_by_the_same_handler_with_the_same_certificate() {
 #[test]
 fn a_secret_that_is_no_certificate_with_its_key_is_refused_and_not_shown() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["fetch"]);
+    let here = Hourhand::patient(&store.url(), &["fetch"]);
     let dir = here.dir.path();
     clients(dir);
     join(dir, &["alice.pem", "bob.key"], "mixed");

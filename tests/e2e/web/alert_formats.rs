@@ -25,7 +25,7 @@ fn flags<'a>(url: &'a str, format: &'a str, secret: Option<&'a str>) -> Vec<&'a 
 
 /// A directory whose processes have that name.
 fn named(store: &str) -> Hourhand {
-    let here = Hourhand::new(store, &[]);
+    let here = Hourhand::patient(store, &[]);
     fs::write(here.dir.path().join("hourhand.toml"), format!("name = '{NAME}'\n")).expect("a file");
     here
 }
@@ -213,7 +213,7 @@ fn an_alert_and_its_end_arrive_at_each_receiver_at_its_pace() {
 #[test]
 fn urgent_problems_page_beside_many_warnings_and_end_after_a_restart() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let queues: Vec<String> = (0..12).map(|n| format!("q{n}")).collect();
     for queue in &queues {
         here.ok(&["queue", "pause", queue]);
@@ -257,7 +257,7 @@ fn urgent_problems_page_beside_many_warnings_and_end_after_a_restart() {
 #[test]
 fn a_problem_that_becomes_urgent_is_a_new_incident() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     here.ok(&["queue", "pause", "q"]);
     let pager = Mock::start(receivers::pagerduty);
     here.ok(&["enqueue", "echo", "1", "--queue", "q"]);

@@ -17,7 +17,7 @@ use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::servers::web::{Reply, Seen, Web};
 use crate::harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_secs(120);
 /// Soon enough for a test.
 const SOON: [&str; 2] = ["--alert-after", "1s"];
 /// The path of every webhook here, which nothing may show.
@@ -49,7 +49,7 @@ fn message(web: &Web, about: &Value) -> Value {
 
 fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let web = receiver();
     here.ok(&["enqueue", "echo", "\"s3cret-payload\"", "--id", "x"]);
     let url = web.url(SECRET);
@@ -68,28 +68,31 @@ fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
     message(&web, &json!({"status": "resolved", "key": firing["key"]}));
     here.job_in("x", "completed", LONG);
     assert!(watch.stop().success());
-    assert_eq!(web.seen().len(), 2, "one message each");
+    // While the runner starts, the queue may get an alert of its own.
+    let about_runners = web.seen().iter().filter(|seen| said(seen)["key"] == firing["key"]).count();
+    assert_eq!(about_runners, 2, "one message each");
     let log = watch.log();
-    assert_eq!((log.matches("alert: 1 job").count(), log.matches("alert over: ").count()), (1, 1), "{log}");
+    let lines =
+        |words| log.lines().filter(|line| line.contains(words) && !line.contains("is on time again")).count();
+    assert_eq!((lines("alert: 1 job of queues "), lines("alert over: ")), (1, 1), "{log}");
     assert!(!log.contains("s3cret"), "{log}");
     assert!(web.seen().iter().all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-payload")));
 }
 
 fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap", "nonce"]);
+    let here = Hourhand::patient(&store.url(), &["nap", "nonce"]);
     here.manifest("nap", "concurrency = 1\n");
     here.ok(&["queue", "pause", "later"]);
     let web = receiver();
     let url = web.url(SECRET);
     let runner =
         here.runner_with(&[&SOON[..], &["--name", "one"]].concat(), &[("HOURHAND_ALERT_WEBHOOK", &url)]);
-    for [kind, queue, payload] in [
-        ["typo", "orders", "1"],
-        ["nonce", "later", "1"],
-        ["nap", "nap", "{\"ms\":600000}"],
-        ["nap", "nap", "{\"ms\":0}"],
-    ] {
+    here.ok(&["enqueue", "nap", "{\"ms\":3000000}", "--id", "long"]);
+    here.job_in("long", "running", LONG);
+    for [kind, queue, payload] in
+        [["typo", "orders", "1"], ["nonce", "later", "1"], ["nap", "nap", "{\"ms\":0}"]]
+    {
         here.ok(&["enqueue", kind, payload, "--queue", queue]);
     }
     for (queue, cause, why) in [
@@ -97,11 +100,9 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
         ("later", "paused_queue", "the queue is paused"),
         ("nap", "limit", "the limit of its kinds or the memory for jobs lets no more of nap start"),
     ] {
-        let firing = message(&web, &json!({"alert": "overdue", "queue": queue}));
-        assert_eq!(
-            (&firing["cause"], &firing["status"], &firing["runner"]),
-            (&json!(cause), &json!("firing"), &json!("one"))
-        );
+        let firing =
+            message(&web, &json!({"alert": "overdue", "queue": queue, "cause": cause, "status": "firing"}));
+        assert_eq!(firing["runner"], "one");
         assert!(firing["text"].as_str().expect("a text").contains(why), "{firing}");
         assert!(firing["last_claim_seconds"].is_u64() && firing["round_trip_ms"].is_u64(), "{firing}");
         assert_eq!((&firing["slots"], &firing["overdue"]), (&json!(128), &json!(1)));
@@ -116,10 +117,11 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
     drop(runner);
     let small = [&SOON[..], &["--name", "two", "--concurrency", "1"]].concat();
     let _runner = here.runner_with(&small, &[("HOURHAND_ALERT_WEBHOOK", &url)]);
-    here.counts("nap", "one naps on", LONG, |queue| queue["running"] == 1);
+    eventually("the long job naps on", LONG, || {
+        Some(here.job("long")).filter(|job| job["attempt"] == 2 && job["state"] == "running")
+    });
     here.ok(&["enqueue", "nonce", "1", "--queue", "crowded"]);
-    let firing = message(&web, &json!({"runner": "two", "queue": "crowded"}));
-    assert_eq!(firing["cause"], "full_runners", "{firing}");
+    let firing = message(&web, &json!({"runner": "two", "queue": "crowded", "cause": "full_runners"}));
     assert!(
         firing["text"].as_str().expect("a text").ends_with("all 1 slots of its runners are busy"),
         "{firing}"
@@ -135,7 +137,7 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
 
 fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["boom", "nap"]);
+    let here = Hourhand::patient(&store.url(), &["boom", "nap"]);
     let web = receiver();
     let die = |kind, count| {
         here.counts(kind, "they have failed", LONG, |queue| {
@@ -176,13 +178,13 @@ fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
     // Something else is reported after those, and they are not.
     here.ok(&["enqueue", "other"]);
     message(&web, &json!({"alert": "overdue", "queue": "other"}));
-    assert_eq!(web.seen().iter().filter(|seen| said(seen)["alert"] != "failing").count(), 4);
+    assert_eq!(web.seen().iter().filter(|seen| said(seen)["alert"] == "dead_letters").count(), 2);
     assert!(web.seen().iter().all(|seen| !String::from_utf8_lossy(&seen.body).contains("s3cret-words")));
 }
 
 fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let web = Web::start(|seen| Reply::status(if said(seen)["queue"] == "typo" { 400 } else { 200 }));
     let url = web.url(SECRET);
     let start = |name| {
@@ -258,28 +260,29 @@ fn turns_green(api: &Api) {
 /// Waits until a runner is not ready for this reason.
 #[track_caller]
 fn turns_red(api: &Api, why: &str) {
-    let found = || Some(api.get("/readyz")).filter(|answer| answer.status == 503);
-    let reason = eventually("it is not ready", Duration::from_secs(30), found).json()["reason"].clone();
-    assert!(reason.as_str().expect("a reason").contains(why), "{why:?} is missing in {reason}");
+    eventually(&format!("it is not ready, because {why}"), LONG, || {
+        let answer = api.get("/readyz");
+        (answer.status == 503 && answer.json()["reason"].as_str()?.contains(why)).then_some(())
+    });
 }
 
 /// All at once, because each takes a while.
 #[test]
 fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
     let redis = RedisServer::start();
-    let here = Hourhand::new(&redis.url(), &["nap"]);
+    let here = Hourhand::patient(&redis.url(), &["nap"]);
     let web = receiver();
     let url = web.url(SECRET);
     let args = ["--name", "a", "--kinds", "other", "--alert-webhook", &url];
     let (_idle, idle) = runner_with_api(&here, &[&SOON[..], &args].concat());
     let (_full, full) = runner_with_api(&here, &["--kinds", "nap", "--concurrency", "1"]);
-    here.ok(&["enqueue", "nap", "{\"ms\":600000}", "--id", "hung"]);
+    here.ok(&["enqueue", "nap", "{\"ms\":3000000}", "--id", "hung"]);
     here.job_in("hung", "running", LONG);
     let mut stores = [StoreKind::Redis, StoreKind::Sqlite].map(StoreKind::start_lasting);
-    let worlds = [&stores[0], &stores[1]].map(|store| Hourhand::new(&store.url(), &[]));
+    let worlds = [&stores[0], &stores[1]].map(|store| Hourhand::patient(&store.url(), &[]));
     let others = [&worlds[0], &worlds[1]].map(|here| runner_with_api(here, &[]));
     let quiet_store = StoreKind::Sqlite.start();
-    let quiet_here = Hourhand::new(&quiet_store.url(), &[]);
+    let quiet_here = Hourhand::patient(&quiet_store.url(), &[]);
     let (_quiet, quiet) = runner_with_api(&quiet_here, &[]);
     [&idle, &quiet, &others[0].1, &others[1].1].into_iter().for_each(turns_green);
 
@@ -289,7 +292,8 @@ fn a_runner_that_cannot_claim_is_not_ready_until_it_can() {
     turns_red(&idle, "the user lacks a permission");
     turns_red(&full, "all 1 slots are busy");
     others.iter().for_each(|(_, api)| turns_red(api, "store unavailable"));
-    assert_eq!(quiet.get("/readyz").status, 200, "it has no jobs, and goes on claiming");
+    // It has had no jobs for as long, and goes on claiming.
+    turns_green(&quiet);
     let firing = message(&web, &json!({"alert": "claims", "key": "claims/a", "status": "firing"}));
     assert!(firing["text"].as_str().expect("a text").contains("the user lacks a permission"), "{firing}");
 

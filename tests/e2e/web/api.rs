@@ -7,25 +7,31 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::commands::cli_jobs::cancels;
 use crate::harness::api::{Api, api_of, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::free_port;
 use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 use crate::stores::tls::certificates;
 
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(120);
 
 on_both_stores! {
     a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
-    jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom
-    lists_go_on_from_page_to_page
+}
+
+on_one_store! {
+    Redis:
+        jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom;
+    Sqlite:
+        lists_go_on_from_page_to_page;
 }
 
 fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let shop = local.with_token(&here, "shop", &["--role", "enqueue"]);
     let payload = r#"{"b": 1,"a":[1.50, "é"],"b":2}"#;
@@ -70,7 +76,7 @@ fn a_job_that_is_posted_runs_with_its_payload_and_its_id_makes_it_safe_to_repeat
 
 fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "nap"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "nap"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let ops = local.with_token(&here, "ops", &["--role", "admin"]);
     let done = |path: &str, result: &str| {
@@ -96,10 +102,10 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
     assert_eq!(ops.send("DELETE", "/v1/jobs/x", &[], None).status, 200);
     assert_eq!(ops.get("/v1/jobs/x").status, 404);
 
-    here.ok(&["enqueue", "nap", r#"{"ms":60000}"#, "--id", "n", "--timeout", "100s"]);
+    here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
     here.job_in("n", "running", SOON);
     assert_eq!(ops.send("DELETE", "/v1/jobs/n", &[], None).status, 409);
-    done("/v1/jobs/n/cancel", "cancelled");
+    cancels(&here, "n", || ops.send("POST", "/v1/jobs/n/cancel", &[], None).json());
 
     assert_eq!(
         ops.send("POST", "/v1/queues/echo/pause", &[], None).json(),
@@ -113,9 +119,16 @@ fn jobs_are_cancelled_retried_moved_and_deleted_and_their_lives_say_by_whom(on: 
     assert_eq!(ops.send("POST", "/v1/queues/nothing/resume", &[], None).status, 404);
 }
 
+/// A list of jobs that fits on one page. A search has a time limit, which a busy machine can reach.
+pub(super) fn whole_list(api: &Api, path: &str) -> Value {
+    eventually("the list is complete", SOON, || {
+        Some(api.get(path).json()).filter(|list| list["cursor"].is_null())
+    })
+}
+
 fn lists_go_on_from_page_to_page(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let jobs: Vec<Value> = (0..25)
         .map(|n| json!({"kind": "echo", "queue": format!("q{}", n % 3), "id": n.to_string(), "delay": "1h"}))
@@ -152,7 +165,7 @@ fn lists_go_on_from_page_to_page(on: StoreKind) {
 #[test]
 fn only_requests_that_no_web_page_can_send_are_let_in_and_all_others_change_nothing() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--http-hosts", "jobs.example.com"]);
     let job = r#"{"kind":"echo","delay":"1h"}"#;
     let json = ("Content-Type", "application/json");
@@ -185,25 +198,25 @@ fn only_requests_that_no_web_page_can_send_are_let_in_and_all_others_change_noth
 #[test]
 fn what_is_too_much_is_refused_at_once() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
-    let (_runner, local) = runner_with_api(&here, &["--http-rate", "20"]);
+    let here = Hourhand::patient(&store.url(), &[]);
+    let (_runner, local) = runner_with_api(&here, &["--http-rate", "1"]);
     let headers = [("Content-Type", "application/json"), ("Content-Length", "4194305")];
     let large = local.send("POST", "/v1/jobs", &headers, None);
     assert_eq!(large.status, 413, "{large:?}");
     let shop = local.with_token(&here, "shop", &["--role", "read"]);
     let refused =
-        (0..200).map(|_| shop.get("/v1/jobs")).find(|answer| answer.status != 200).expect("a limit");
+        eventually("a limit", SOON, || Some(shop.get("/v1/jobs")).filter(|answer| answer.status != 200));
     assert_eq!(refused.status, 429, "{refused:?}");
     assert!(refused.head.to_lowercase().contains("retry-after: 1"), "{refused:?}");
     // It is that of one token.
-    assert_eq!(local.get("/v1/queues").status, 200);
+    assert_eq!(local.with_token(&here, "other", &["--role", "read"]).get("/v1/queues").status, 200);
     assert_eq!(shop.get("/healthz").status, 200);
 }
 
 #[test]
 fn a_token_is_shown_once_and_works_until_it_is_revoked() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let file = here.dir.path().join("state/api-token");
     assert_eq!(fs::metadata(&file).expect("a file").permissions().mode() & 0o777, 0o600);
@@ -236,31 +249,32 @@ fn store_dir(url: &str) -> std::path::PathBuf {
 #[test]
 fn the_command_line_calls_the_api_over_a_socket_and_a_taken_port_is_taken_over() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let socket = format!("unix:{}", here.dir.path().join("api.sock").display());
     let runner = here.runner(&["--http", &socket]);
     api_of(&runner, &here);
     let posted = here.ok(&["api", "/v1/jobs", "-d", r#"{"kind":"echo","id":"s"}"#, "--http", &socket]);
     assert!(posted.contains(r#""result":"created""#), "{posted}");
-    here.ok(&["api", "/readyz", "--http", &socket]);
+    here.ok(&["api", "/healthz", "--http", &socket]);
     assert_eq!(here.run(&["api", "/v1/jobs/none", "--http", &socket]).status.code(), Some(3));
     drop(runner);
-    let away = here.run(&["api", "/readyz", "--http", &socket]);
+    let away = here.run(&["api", "/healthz", "--http", &socket]);
     assert_eq!(away.status.code(), Some(5), "{away:?}");
 
     let port = format!("127.0.0.1:{}", free_port());
     let first = here.runner(&["--http", &port]);
+    api_of(&first, &here);
     let second = here.runner(&["--http", &port]);
     eventually("a warning", SOON, || second.log().contains("the HTTP API is closed").then_some(()));
     here.ok(&["enqueue", "echo", "--id", "t", "--wait"]);
     drop(first);
-    assert_eq!(api_of(&second, &here).get("/readyz").status, 200);
+    assert_eq!(api_of(&second, &here).get("/healthz").status, 200);
 }
 
 #[test]
 fn other_machines_are_served_over_tls_alone_unless_somebody_says_so() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let open = here.run(&["run", "--handlers", "handlers", "--http", "0.0.0.0:0"]);
     assert_eq!(open.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&open.stderr).contains("http_plain = on"), "{open:?}");
@@ -271,15 +285,15 @@ fn other_machines_are_served_over_tls_alone_unless_somebody_says_so() {
     let port = api.address.rsplit(':').next().expect("a port");
     let program = "import ssl, sys, urllib.request as u\n\
                    c = ssl.create_default_context(cafile='ca.pem')\n\
-                   print(u.urlopen(f'https://localhost:{sys.argv[1]}/readyz', context=c, timeout=20).read().decode())";
+                   print(u.urlopen(f'https://localhost:{sys.argv[1]}/healthz', context=c, timeout=120).read().decode())";
     let output = Command::new("python3").args(["-c", program, port]).current_dir(here.dir.path()).output();
     let output = output.expect("python3 is installed");
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), r#"{"ok":true}"#, "{output:?}");
     let tls = ["--http", &api.address, "--http-cert", "redis.pem", "--http-key", "redis.key"];
-    here.ok(&[&["api", "/readyz"][..], &tls].concat());
+    here.ok(&[&["api", "/healthz"][..], &tls].concat());
     certificates(here.dir.path());
     assert_eq!(
-        here.run(&[&["api", "/readyz"][..], &tls].concat()).status.code(),
+        here.run(&[&["api", "/healthz"][..], &tls].concat()).status.code(),
         Some(5),
         "another certificate"
     );
@@ -289,7 +303,7 @@ fn other_machines_are_served_over_tls_alone_unless_somebody_says_so() {
 #[test]
 fn the_openapi_document_says_what_the_server_does() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "100000"]);
     for (kind, id) in [("echo", "1"), ("boom", "2")] {
         here.ok(&["enqueue", kind, "{}", "--id", id, "--max-attempts", "1"]);

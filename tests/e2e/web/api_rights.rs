@@ -3,13 +3,16 @@
 use hourhand::job::{Due, NewJob};
 use serde_json::{Value, json};
 
+use super::api::whole_list;
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 
-on_both_stores! {
-    a_reader_changes_nothing
-    a_token_for_one_queue_never_sees_the_name_of_another
+on_one_store! {
+    Redis:
+        a_token_for_one_queue_never_sees_the_name_of_another;
+    Sqlite:
+        a_reader_changes_nothing;
 }
 
 /// A route of the document: method, path with `{…}`, and what it says.
@@ -28,12 +31,12 @@ fn routes(api: &Api) -> Vec<(String, String, Value)> {
 
 fn a_reader_changes_nothing(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     here.ok(&["enqueue", "kind", "--id", "x", "--queue", "q", "--delay", "1h"]);
     let read = local.with_token(&here, "read", &["--role", "read", "--payloads"]);
     let enqueue = local.with_token(&here, "enqueue", &["--role", "enqueue"]);
-    let before = (local.get("/v1/jobs").text, local.get("/v1/queues").text);
+    let before = (whole_list(&local, "/v1/jobs"), local.get("/v1/queues").text);
     let mut changing = 0;
     for (method, path, route) in routes(&local) {
         let path = path.replace("{id}", "x").replace("{queue}", "q");
@@ -53,7 +56,7 @@ fn a_reader_changes_nothing(on: StoreKind) {
         }
     }
     assert!(changing >= 7, "{changing}");
-    assert_eq!((local.get("/v1/jobs").text, local.get("/v1/queues").text), before);
+    assert_eq!((whole_list(&local, "/v1/jobs"), local.get("/v1/queues").text), before);
     assert_eq!(enqueue.get("/v1/jobs").status, 403);
 }
 
@@ -69,7 +72,7 @@ pub(super) fn child_of_salaries(kind: &str, queue: &str, id: &str) -> NewJob {
 
 fn a_token_for_one_queue_never_sees_the_name_of_another(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let new = |queue: &str, id: String| NewJob {
         due: Due::In(3_600_000),

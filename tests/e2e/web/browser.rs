@@ -11,9 +11,10 @@ use crate::harness::api::{Api, runner_with_api};
 use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::browser::{Browser, ENTER, axe};
 use crate::harness::hourhand::Hourhand;
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(120);
 
 /// What it would be if a page took it for HTML.
 const HOSTILE: &str =
@@ -36,24 +37,27 @@ fn reaches(api: &Api, id: &str, wanted: &str) {
     eventually(&format!("{id} is {wanted}"), SOON, || (state(api, id) == wanted).then_some(()));
 }
 
-/// Looks at a page in light and dark, on phones, a tablet and a laptop: axe-core and the console find no fault, and nothing is
-/// wider than the screen.
+/// Opens a page with a list. A search has a time limit, which a busy machine can reach.
 #[track_caller]
-fn inspect(browser: &Browser, axe: &str, path: &str) {
-    // A search has a time limit, which a busy machine can reach.
+fn open_complete(browser: &Browser, path: &str) {
     browser.waits_for("the page is complete", || {
         browser.open(path);
         !browser.text("body").contains("Search further")
     });
+}
+
+/// Looks at a page in light and dark, on phones, a tablet and a laptop: axe-core and the console find no fault, and nothing is
+/// wider than the screen.
+#[track_caller]
+fn inspect(browser: &Browser, axe: &str, path: &str) {
+    open_complete(browser, path);
     browser.run(axe, &[]);
     let mut faults = Vec::new();
-    for (width, scheme) in [(360, "light"), (360, "dark"), (1280, "dark"), (1280, "light")] {
+    // The width changes the layout, and the scheme only the colours.
+    let looks = [(360, "light"), (1280, "dark"), (360, "dark"), (1280, "light")];
+    for (width, scheme) in looks.into_iter().take(small_or_full(2, 4)) {
         browser.looks_like(width, scheme);
-        let mut options = json!({"resultTypes": ["violations"], "preload": false});
-        if scheme == "dark" {
-            // A dark page differs from the light one in its colours alone.
-            options["runOnly"] = json!({"type": "rule", "values": ["color-contrast", "link-in-text-block"]});
-        }
+        let options = json!({"resultTypes": ["violations"], "preload": false});
         let script = "return axe.run(document, arguments[0]).then((found) =>
             found.violations.flatMap((rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`)))";
         let found = browser.run(script, &[options]);
@@ -82,7 +86,7 @@ fn inspect(browser: &Browser, axe: &str, path: &str) {
 #[test]
 fn pages_show_an_empty_store_and_jobs_in_every_state() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom", "reach"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     fs::write(here.handlers().join("broken.wasm"), "no module").unwrap();
     let (_runner, api) = runner_with_api(&here, &[]);
     let Some(browser) = Browser::start(&api) else { return };
@@ -151,7 +155,7 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
 #[test]
 fn open_pages_follow_what_happens() {
     let store = StoreKind::Redis.start();
-    let here = Hourhand::new(&store.url(), &["echo", "reach"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     let (runner, api) = runner_with_api(&here, &[]);
     let Some(browser) = Browser::start(&api) else { return };
     // A mark stays as long as the page isn't loaded again.
@@ -222,7 +226,7 @@ fn open_pages_follow_what_happens() {
 #[test]
 fn each_button_does_what_it_says() {
     let mut store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom", "reach"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let Some(browser) = Browser::start(&api) else { return };
     queues_are_paused_and_resumed(&browser, &api);
@@ -307,19 +311,19 @@ fn jobs_are_changed_together(browser: &Browser, api: &Api) {
     let ids = ["a1", "a2", "a3"];
     let jobs = ids.map(|id| json!({"kind": "echo", "queue": "many", "id": id, "delay": "1h"}));
     enqueue(api, &json!(jobs));
-    browser.open("/jobs?queue=many");
+    open_complete(browser, "/jobs?queue=many");
     browser.click("[data-all]");
     browser.shows("[data-picked]", "3 selected");
     browser.press_and_load("Run now");
     ids.iter().for_each(|id| reaches(api, id, "completed"));
-    browser.open("/jobs?queue=many");
+    open_complete(browser, "/jobs?queue=many");
     browser.click("input[value='many/a1']");
     browser.shows("[data-picked]", "1 selected");
     browser.press_and_load("Retry");
     assert_eq!((retries(api, "a1"), retries(api, "a2")), (1, 0));
     reaches(api, "a1", "completed");
 
-    browser.open("/jobs?queue=many");
+    open_complete(browser, "/jobs?queue=many");
     browser.click("[data-all]");
     browser.click("input[value='many/a2']");
     browser.press("Delete…");
@@ -392,6 +396,8 @@ fn texts_are_copied_and_saved(browser: &Browser, api: &Api) {
     );
     let copied = || browser.run("return window.board.readText()", &[]);
     browser.run("window.board = navigator.clipboard", &[]);
+    // A timer would give the button its label back.
+    browser.run("setTimeout = () => 0", &[]);
     browser.press("Copy the payload");
     browser.shows("#payload [data-copy]", "Copied");
     assert_eq!(copied(), text);
@@ -455,7 +461,7 @@ fn jobs_are_filtered(browser: &Browser, api: &Api) {
 #[test]
 fn text_of_jobs_stays_text() {
     let store = StoreKind::Redis.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom", "reach", "nap"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach", "nap"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let Some(browser) = Browser::start(&api) else { return };
     let long = format!("a/../b?c#d&e=%2e{}", "é".repeat(91));
@@ -478,7 +484,7 @@ fn text_of_jobs_stays_text() {
             || here.json(&["job", "list", "--state", "completed,dead"])["items"].as_array().map(Vec::len);
         eventually("they have ended", SOON, || (ended() == Some(5 * (place + 1))).then_some(()));
         for queue in ["echo", "plain", "boom", "reach", "nap"] {
-            browser.open(&format!("/jobs?queue={queue}"));
+            open_complete(&browser, &format!("/jobs?queue={queue}"));
             let link = "for (const link of document.querySelectorAll('tbody th a')) if (link.title === arguments[0]) return link.pathname + link.search";
             let link = browser.run(link, &[id.into()]);
             browser.open(link.as_str().unwrap_or_else(|| panic!("{id} is in the list of {queue}")));

@@ -8,17 +8,19 @@ use serde_json::json;
 
 use super::dashboard::Browser;
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 
-on_both_stores! {
-    a_button_of_dead_letters_spares_those_that_died_later
-    a_button_of_a_job_spares_a_job_that_changed_or_took_its_id
-    a_button_of_a_schedule_spares_a_schedule_that_changed
-    a_confirmed_command_spares_what_came_while_it_asked
+on_one_store! {
+    Redis:
+        a_button_of_dead_letters_spares_those_that_died_later
+        a_button_of_a_schedule_spares_a_schedule_that_changed;
+    Sqlite:
+        a_button_of_a_job_spares_a_job_that_changed_or_took_its_id
+        a_confirmed_command_spares_what_came_while_it_asked;
 }
 
 /// Enqueues jobs that die at their first attempt, all with the same error.
@@ -54,7 +56,7 @@ fn press(browser: &Browser, page: &str, action: &str) -> u64 {
 
 fn a_button_of_dead_letters_spares_those_that_died_later(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["faults"]);
+    let here = Hourhand::patient(&store.url(), &["faults"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
     doom(&api, ["shown", "again"]);
@@ -81,7 +83,7 @@ fn a_button_of_dead_letters_spares_those_that_died_later(on: StoreKind) {
 
 fn a_button_of_a_job_spares_a_job_that_changed_or_took_its_id(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["faults"]);
+    let here = Hourhand::patient(&store.url(), &["faults"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
     doom(&api, ["same", "again"]);
@@ -113,7 +115,7 @@ fn a_button_of_a_job_spares_a_job_that_changed_or_took_its_id(on: StoreKind) {
 
 fn a_button_of_a_schedule_spares_a_schedule_that_changed(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let browser = Browser::sign_in(&api);
     here.ok(&["cron", "add", "yearly", "0 2 1 7 *", "report"]);

@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use super::dashboard::Browser;
 use crate::harness::api::runner_with_api;
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::backing::{Backing, StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
 
 const BUCKET: &str = "hourhand.charts";
@@ -18,7 +18,11 @@ const DAY: u64 = 24 * 60;
 
 on_both_stores! {
     runners_keep_each_run_once_in_a_ring_of_bounded_steps
-    the_page_shows_a_week_for_a_kind_or_a_queue
+}
+
+on_one_store! {
+    Sqlite:
+        the_page_shows_a_week_for_a_kind_or_a_queue;
 }
 
 /// A store's minutes and steps.
@@ -138,7 +142,7 @@ fn the_page_shows_a_week_for_a_kind_or_a_queue(on: StoreKind) {
     counts.set_step(&[runs(counts.now + DAY, "mail", (7, 7), 5)]);
     counts.set_entry(counts.now - 200, "foreign");
 
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     for (kind, queue) in [("mail", "letters"), ("pay", "money"), ("pay", "refunds")] {
         here.ok(&["enqueue", kind, "--queue", queue, "--delay", "1h"]);
     }

@@ -44,11 +44,13 @@ fn exchange(stream: &mut TcpStream, text: &str) -> u16 {
 #[test]
 fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let small = [r#"{"kind":"#, r#""a"}"#, ""].map(chunk).concat();
     let mut under_way: Vec<_> = (0..64).map(|_| begin_chunked(&api)).collect();
-    under_way.iter_mut().for_each(|stream| assert_eq!(exchange(stream, &small), 201));
+    // A body has a time limit, so none waits for the answer to another.
+    under_way.iter_mut().for_each(|stream| stream.write_all(small.as_bytes()).expect("send it"));
+    under_way.iter_mut().for_each(|stream| assert_eq!(Answer::read(stream).status, 201));
 
     let mebibyte = chunk(&" ".repeat(1 << 20));
     assert_eq!(exchange(&mut begin_chunked(&api), &(mebibyte.repeat(4) + &small)), 413);
@@ -74,7 +76,7 @@ fn a_body_without_a_length_takes_the_memory_of_its_bytes() {
 fn idle_connections_stay_open_until_a_new_one_needs_their_place() {
     const PROBE: &str = "GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, api) = runner_with_api(&here, &[]);
     allow_all_files();
     let is_closed = |stream: &mut TcpStream| stream.read(&mut [0]).is_ok_and(|read| read == 0);
@@ -112,7 +114,7 @@ fn allow_all_files() {
 #[test]
 fn the_cookie_is_secure_when_the_browser_came_by_https() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let token = format!("token={}", api.token.as_deref().expect("a token"));
     for (header, is_secure) in [

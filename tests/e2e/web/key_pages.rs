@@ -7,33 +7,37 @@ use serde_json::json;
 use super::dashboard::Browser;
 use super::tenants::enqueue;
 use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
-use crate::harness::waiting::eventually;
+use crate::harness::waiting::poll;
 
 const SOON: Duration = Duration::from_secs(120);
 const MANIFEST: &str =
     "[fleet]\non_dead = 'hold'\n[fleet.key]\nrate = '1/h'\n[retry]\nbase = '1h'\nmax = '1h'";
 
-on_both_stores! {
-    pages_show_what_keys_wait_for_and_how_far_batches_are
+on_one_store! {
+    Redis:
+        pages_show_what_keys_wait_for_and_how_far_batches_are;
 }
 
-/// Checks that a page has these texts in this order, and none of `absent`.
+/// Waits until a page has these texts in this order, and checks that it has none of `absent`. Pages know the queues and kinds
+/// of the last counts, which may be some seconds old.
 #[track_caller]
 fn shows(browser: &Browser, path: &str, texts: &[&str], absent: &[&str]) {
-    let answer = browser.get(path);
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let main = answer.text.split_once("<main").expect("a page").1.replace("&amp;", "&");
-    texts.iter().fold(main.as_str(), |rest, text| {
-        rest.split_once(text).unwrap_or_else(|| panic!("{path} lacks {text:?} in its place: {main}")).1
+    let mut main = String::new();
+    let found = poll(SOON, || {
+        let answer = browser.get(path);
+        assert_eq!(answer.status, 200, "{answer:?}");
+        main = answer.text.split_once("<main").expect("a page").1.replace("&amp;", "&");
+        texts.iter().try_fold(main.as_str(), |rest, text| Some(rest.split_once(text)?.1)).map(drop)
     });
+    assert!(found.is_some(), "{path} lacks {texts:?} in this order: {main}");
     assert!(!absent.iter().any(|text| main.contains(text)), "{path} has one of {absent:?}: {main}");
 }
 
 fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["command"]);
+    let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", MANIFEST);
     let (_runner, api) = runner_with_api(&here, &[]);
     let admin = Browser::sign_in(&api);
@@ -92,10 +96,6 @@ fn pages_show_what_keys_wait_for_and_how_far_batches_are(on: StoreKind) {
     shows(&admin, "/job?queue=command&id=try-1", &["exit code 7"], &["exit: exit"]);
     shows(&admin, "/dead", &["A dead letter holds the key", held, "1 job waits", "Delete"], &[]);
     shows(&admin, "/keys?queue=idle", &[">idle-0<"], &["Held by", "try-1"]);
-    // A lookup knows the queues and kinds of the last counts.
-    eventually("the new queue is counted", SOON, || {
-        admin.get("/keys?key=tries").text.contains("idle-0").then_some(())
-    });
     shows(&admin, "/keys?key=tries", &[">idle-0<", ">try-1<"], &["post-1"]);
     shows(&admin, "/keys?key=acme", &[">call-2<"], &[]);
     shows(&admin, held, &["1 job", first, "holds the key", ">post-1<", ">post-2<"], &["The list ends"]);

@@ -136,7 +136,7 @@ impl Measured {
 fn a_request_of_any_shape_gets_a_short_answer_in_bounded_memory() {
     for (column, size) in [LIMIT / 10, LIMIT].into_iter().enumerate() {
         let store = StoreKind::Sqlite.start();
-        let here = Hourhand::new(&store.url(), &[]);
+        let here = Hourhand::patient(&store.url(), &[]);
         let measured = Measured::start(&here);
         let (api, browser) = (&measured.api, Browser::sign_in(&measured.api));
         let cookie = ("Cookie", browser.cookie.as_str());
@@ -168,7 +168,7 @@ fn a_request_of_any_shape_gets_a_short_answer_in_bounded_memory() {
 
 fn many_large_requests_at_once_are_stored_or_refused_in_bounded_memory(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let measured = Measured::start(&here);
     // A job that is all payload has the most copies: in the body, in the job, and on its way to the store.
     let job = filled(r#"{"kind":"a","payload":"«x»"}"#, LIMIT / 4);

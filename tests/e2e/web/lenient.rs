@@ -82,7 +82,7 @@ fn send_bytes(api: &Api, headers: &str, body: &[u8]) -> Answer {
 #[test]
 fn values_with_one_meaning_are_accepted_and_others_are_refused_with_their_cause() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let ms = |time: &Value| {
         time.as_str().expect("a time").parse::<jiff::Timestamp>().expect("a time").as_millisecond()

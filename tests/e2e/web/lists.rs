@@ -13,13 +13,14 @@ use hourhand::queue::{
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
+use super::api::whole_list;
 use super::dashboard::Browser;
 use crate::harness::api::{Api, api_of};
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 const HOUR_MS: u64 = 3_600_000;
 
 on_both_stores! {
@@ -114,6 +115,11 @@ impl Site {
         let answer = self.browser.get(path);
         assert_eq!(answer.status, 200, "{path}: {answer:?}");
         answer.text
+    }
+
+    /// Waits until a page has a text. A page counts jobs only for a limited time, and may show counts of some seconds ago.
+    fn page_with(&self, path: &str, text: &str) -> String {
+        eventually(text, SOON, || Some(self.page(path)).filter(|page| page.contains(text)))
     }
 
     /// The ids on all pages of a list of the API.
@@ -232,14 +238,13 @@ fn a_part_of_a_name_leads_to_the_name(site: &Site) {
 fn an_action_for_all_spares_what_came_later(site: &Site) {
     site.enqueue((0..260).map(|n| later("news", n)).chain([job("news", "ready")]));
     let path = "/jobs?kind=news&state=scheduled&all=cancel";
-    let question = site.page(path);
-    has(&question, &["Cancel 260 jobs?", "scheduled jobs, kind “news”"]);
+    let question = site.page_with(path, "Cancel 260 jobs?");
+    has(&question, &["scheduled jobs, kind “news”"]);
     site.enqueue([later("news", "new")]);
     assert_eq!(site.api.post("/v1/jobs/259/reschedule?delay=2h&queue=news", "").status, 200);
     let started = site.browser.submit_from(&question, path, "", &["count"]);
     let next = started.head.lines().find_map(|line| line.strip_prefix("location: .")).expect("a page");
-    let page =
-        eventually("the change ends", SOON, || Some(site.page(next)).filter(|page| page.contains(": done<")));
+    let page = site.page_with(next, ": done<");
     has(&page, &["259 cancelled", "Not cancelled: 1 of the 260 jobs that you confirmed"]);
     assert_eq!(site.listed("kind=news&state=ready,scheduled"), ["ready", "new", "259"]);
 
@@ -302,14 +307,18 @@ fn the_jobs_of_a_key_keep_their_order(site: &Site) {
     assert_eq!([line("all"), line("some")], ["1 2 3"; 2]);
     assert_eq!(site.listed("state=scheduled&kind=some"), [""; 0]);
     for state in ["ready", "blocked"] {
-        let question = site.page(&format!("/jobs?kind=all&state={state}&all=delete"));
-        has(&question, &["Delete 3 jobs?", "ready and blocked jobs"]);
+        let question = site.page_with(&format!("/jobs?kind=all&state={state}&all=delete"), "Delete 3 jobs?");
+        has(&question, &["ready and blocked jobs"]);
     }
 
     site.enqueue([keyed("soon", 2, Due::In(HOUR_MS)), keyed("soon", 1, Due::In(900))]);
     Site::bulk(&site.api, "action=run-now&state=scheduled&kind=soon");
     assert_eq!(line("soon"), "1 2");
-    assert_eq!(site.api.get("/v1/jobs?kind=soon").text.matches("rescheduled").count(), 1, "1 keeps its time");
+    assert_eq!(
+        whole_list(&site.api, "/v1/jobs?kind=soon").to_string().matches("rescheduled").count(),
+        1,
+        "1 keeps its time"
+    );
 
     // The first job is cancelled last, and the others are due against their order of enqueue, over two pages of the store.
     site.enqueue([keyed("line", 0, Due::NOW)]);

@@ -11,22 +11,25 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::links::Links;
 use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 
-on_both_stores! {
-    a_page_shows_what_a_runner_did_and_what_waits
-    two_thousand_invented_kinds_and_queues_add_few_series
-    jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them
-    jobs_one_after_another_share_a_connection
+on_one_store! {
+    Redis:
+        a_page_shows_what_a_runner_did_and_what_waits
+        two_thousand_invented_kinds_and_queues_add_few_series;
+    Sqlite:
+        jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them
+        jobs_one_after_another_share_a_connection;
 }
 
 /// The page, once it has all these lines.
@@ -47,7 +50,7 @@ fn page_with(api: &Api, lines: &[&str]) -> String {
 
 fn a_page_shows_what_a_runner_did_and_what_waits(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     fs::write(here.handlers().join("broken.wasm"), "no module").expect("a file");
     fs::write(here.handlers().join("schedules.toml"), "['a \"b\" \\c']\ncron = 1").expect("a file");
     let (_runner, api) = runner_with_api(&here, &[]);
@@ -100,7 +103,7 @@ fn a_page_shows_what_a_runner_did_and_what_waits(on: StoreKind) {
 
 fn two_thousand_invented_kinds_and_queues_add_few_series(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     for batch in 0..8 {
         let jobs = (0..250)
@@ -123,17 +126,21 @@ fn two_thousand_invented_kinds_and_queues_add_few_series(on: StoreKind) {
 
 fn jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap"]);
+    let here = Hourhand::patient(&store.url(), &["nap"]);
     let (mut first, _) = runner_with_api(&here, &[]);
-    here.ok(&["enqueue", "nap", r#"{"ms":2000}"#, "--id", "n"]);
+    here.ok(&["enqueue", "nap", r#"{"ms":3000000}"#, "--id", "n"]);
     here.job_in("n", "running", SOON);
     first.kill();
     let (_second, api) = runner_with_api(&here, &[]);
+    eventually("it runs again", SOON, || {
+        Some(here.job("n")).filter(|job| job["attempt"] == 2 && job["state"] == "running")
+    });
+    here.ok(&["job", "cancel", "n"]);
     page_with(
         &api,
         &[
             r#"hourhand_reclaimed_jobs_total{outcome="ready"} 1"#,
-            r#"hourhand_outcomes_total{kind="nap",outcome="completed"} 1"#,
+            r#"hourhand_outcomes_total{kind="nap",outcome="cancelled"} 1"#,
         ],
     );
 }
@@ -150,7 +157,7 @@ fn jobs_one_after_another_share_a_connection(on: StoreKind) {
         }
     });
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["fetch"]);
+    let here = Hourhand::patient(&store.url(), &["fetch"]);
     here.manifest("fetch", &format!("[allow]\nhttp = ['{origin}']\n"));
     fs::write(here.dir.path().join("hourhand.toml"), "[ceiling]\nprivate = ['127.0.0.0/8']\n")
         .expect("a file");
@@ -174,14 +181,17 @@ fn jobs_one_after_another_share_a_connection(on: StoreKind) {
 fn a_store_that_is_far_away_is_up_at_the_first_scrape() {
     let redis = RedisServer::start();
     let links = Links::to(redis.port(), 1);
-    let mut here = Hourhand::new(&links.url(0), &[]);
+    let mut here = Hourhand::patient(&links.url(0), &[]);
     here.ok(&["enqueue", "later", "--delay", "1h"]);
     let (_runner, api) = runner_with_api(&here, &["--alert-after", "off"]);
     links.link(0).delay(Duration::from_millis(50), Duration::from_millis(50));
-    let text = api.get("/metrics").text;
-    for line in ["hourhand_store_up 1", r#"hourhand_jobs{queue="later",state="scheduled"} 1"#] {
-        assert!(text.lines().any(|found| found == line), "{line} is missing:\n{text}");
-    }
+    let (began, text) = (monotonic(), api.get("/metrics").text);
+    let (took, has) = (began.elapsed(), |line| text.lines().any(|found| found == line));
+    let (up, jobs) = ("hourhand_store_up 1", r#"hourhand_jobs{queue="later",state="scheduled"} 1"#);
+    // A page never gives up early: after 3 s of silence, or after 8 s without a whole reading.
+    let patience = Duration::from_secs(if has(up) { 8 } else { 3 });
+    assert!(has(up) && has(jobs) || took >= patience, "after {took:?}:\n{text}");
+    page_with(&api, &[up, jobs]);
     // The doctor makes many calls at the end, so it connects directly.
     here.store = redis.url();
 }

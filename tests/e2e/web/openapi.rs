@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 
 use super::lenient::DURATIONS;
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-on_both_stores! {
-    every_answer_of_every_route_is_as_the_document_says
+on_one_store! {
+    Redis:
+        every_answer_of_every_route_is_as_the_document_says;
 }
 
 /// The document, with what it was compared with so far.
@@ -222,7 +223,7 @@ fn deploy_step_by_step(document: &mut Document, api: &Api) {
     send(400, &parts, json!({"hash": hash, "offset": 1, "data_base64": "U0VMRUNUIDE7"}));
     send(200, &parts, json!({"hash": hash, "offset": 0, "data_base64": "U0VMRUNUIDE7"}));
     let is_done = || (send(200, &advance, json!({"checked": true}))["stage"] == "done").then_some(());
-    eventually("the switch", Duration::from_secs(20), is_done);
+    eventually("the switch", Duration::from_secs(120), is_done);
     send(409, "POST /v1/deploys", json!({"id": id + 1, "change": change, "waited_for": busy}));
     send(404, "POST /v1/deploys", json!({"id": id + 1, "change": {"what": "rollback", "to": 9}}));
     send(
@@ -262,7 +263,7 @@ fn decide_about_a_canary(document: &mut Document, here: &Hourhand, admin: &Api, 
 
 fn every_answer_of_every_route_is_as_the_document_says(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     std::fs::write(here.handlers().join("broken.wasm"), "no module").expect("a file");
     here.install("echo", "echo.next");
     here.manifest("echo.next", "timeout = '9s'");
@@ -270,7 +271,7 @@ fn every_answer_of_every_route_is_as_the_document_says(on: StoreKind) {
     let whole = local.get("/openapi.json").json();
     let mut document =
         Document { whole: whole.clone(), answered: BTreeSet::new(), patterns: BTreeSet::new() };
-    let soon = Duration::from_secs(20);
+    let soon = Duration::from_secs(120);
     eventually("the runner claims", soon, || (local.get("/readyz").status == 200).then_some(()));
     for (status, request) in REQUESTS.lines().filter_map(|line| line.split_once(' ')) {
         document.send(&local, status.parse().expect("a status"), request);

@@ -16,7 +16,7 @@ use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(120);
 const ROOT: &str = "https://localhost/ops/hourhand/";
 
 /// A browser and the proxy that it talks to.
@@ -107,7 +107,8 @@ impl Proxied {
 #[test]
 fn the_dashboard_works_below_a_prefix_and_on_any_runner() {
     let store = StoreKind::Redis.start();
-    let (here, there) = (Hourhand::new(&store.url(), &["boom"]), Hourhand::new(&store.url(), &["boom"]));
+    let (here, there) =
+        (Hourhand::patient(&store.url(), &["boom"]), Hourhand::patient(&store.url(), &["boom"]));
     let [(_one, local), (_other, far)] = [&here, &there].map(|machine| runner_with_api(machine, &[]));
     let ada = local.with_token(&here, "ada", &["--role", "admin"]);
     let token = ada.token.as_deref().expect("a token");

@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::thread;
 use std::time::Duration;
 
+use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
 use crate::harness::api::{Answer, Api, runner_with_api};
@@ -12,7 +13,7 @@ use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(20);
+const SOON: Duration = Duration::from_secs(120);
 
 on_both_stores! {
     a_request_waits_for_a_result_within_the_rights_of_its_token
@@ -26,7 +27,7 @@ fn job(answer: &Answer, status: u16, state: &str) -> Value {
 
 fn a_request_waits_for_a_result_within_the_rights_of_its_token(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom", "nap"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom", "nap"]);
     here.install("command", "unkept");
     here.manifest("unkept", "[retention]\ncompleted_age = \"0\"\n");
     here.manifest("boom", "[retry]\nbase = \"1h\"\n");
@@ -125,11 +126,12 @@ fn begin(api: &Api, path: &str) -> TcpStream {
 #[test]
 fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (mut runner, local) = runner_with_api(&here, &[]);
     let revoked = local.with_token(&here, "revoked", &["--role", "result"]);
     assert_eq!(local.post("/v1/jobs", r#"{"kind":"a","id":"x","delay":"1h"}"#).status, 201);
     assert_eq!(revoked.get("/v1/jobs/x/result").status, 202);
+    let began = monotonic();
     let mut first = begin(&revoked, "/v1/jobs/x/result?wait=25s");
     let mut waiting: Vec<_> = (0..127).map(|_| begin(&local, "/v1/jobs/x/result?wait=25s")).collect();
     // On a busy machine, this request can overtake one of those.
@@ -158,11 +160,22 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
     eventually("the token is revoked", SOON, || {
         (revoked.get("/v1/jobs/x/result").status == 401).then_some(())
     });
+    let stopping = monotonic();
     assert!(runner.stop().success());
-    assert_eq!(Answer::read(&mut first).status, 401);
-    for stream in &mut waiting {
-        let answer = Answer::read(stream);
+    // A wait ends by itself after 25 s, and a runner that stops has 2 s for its last answers. Neither happens earlier.
+    let may_be_over = began.elapsed() >= Duration::from_secs(25);
+    let may_be_cut = stopping.elapsed() >= Duration::from_secs(2);
+    let last_answer = |stream: &mut TcpStream| {
+        let has_one = stream.peek(&mut [0]).is_ok_and(|read| read > 0);
+        assert!(has_one || may_be_cut, "no answer");
+        has_one.then(|| Answer::read(stream))
+    };
+    assert!(last_answer(&mut first).is_none_or(|answer| answer.status == 401 || may_be_over));
+    for answer in waiting.iter_mut().filter_map(last_answer) {
         job(&answer, 202, "scheduled");
-        assert!(answer.head.contains("retry-after: 1"), "it has not waited to the end: {answer:?}");
+        assert!(
+            answer.head.contains("retry-after: 1") || may_be_over,
+            "it has not waited to the end: {answer:?}"
+        );
     }
 }

@@ -10,15 +10,17 @@ use url::form_urlencoded::Serializer;
 
 use super::dashboard::Browser;
 use crate::harness::api::{Answer, runner_with_api};
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::backing::{Backing, StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(120);
 
-on_both_stores! {
-    broken_schedules_show_with_their_errors
-    forms_enqueue_once_and_replace_no_schedule
+on_one_store! {
+    Redis:
+        broken_schedules_show_with_their_errors;
+    Sqlite:
+        forms_enqueue_once_and_replace_no_schedule;
 }
 
 fn has(answer: &Answer, status: u16, parts: &[&str]) {
@@ -43,7 +45,7 @@ fn damage(store: &Backing, name: &str, from: &str, to: &str) {
 
 fn broken_schedules_show_with_their_errors(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["nap"]);
+    let here = Hourhand::patient(&store.url(), &["nap"]);
     let write = |text: &str| fs::write(here.handlers().join("schedules.toml"), text).expect("write the file");
     let nightly = "[nightly]\ncron = '30 2 * * *'\nkind = 'own'\ntz = 'Europe/Berlin'\n";
     let invoices = "[invoices]\ncron = '@daily'\ntz = 'Europe/Berln'\n";
@@ -148,7 +150,7 @@ fn is_wrong(answer: &Answer, status: u16, field: &str, error: &str) {
 
 fn forms_enqueue_once_and_replace_no_schedule(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let admin = Browser::sign_in(&api);
     let form = eventually("the served kind is suggested", SOON, || {

@@ -141,7 +141,7 @@ fn open_overview(api: &Api, browser: &Browser) -> impl FnMut() -> String + use<>
 fn five_views_agree_without_redis(phase: Phase, stop: fn(&mut RedisServer), go_on: fn(&mut RedisServer)) {
     let (table, mut redis) = (table(), RedisServer::start_with_aof());
     let problems = wanted(of_phase(&table, phase));
-    let here = Hourhand::new(&redis.url(), &["echo"]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
     here.ok(&["enqueue", "remind", "--delay", "1h"]);
     let (_runner, api) = runner_with_api(&here, &NO_ALERTS);
     let (_watch, webhook) = watch(&here);

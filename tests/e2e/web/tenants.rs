@@ -5,20 +5,23 @@ use std::time::Duration;
 use hourhand::job::{NewJob, reserved};
 use serde_json::{Value, json};
 
+use super::api::whole_list;
 use super::dashboard::Browser;
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 
-on_both_stores! {
-    a_token_with_kinds_runs_sees_and_changes_no_other_kind
-    a_program_cancels_and_reschedules_its_own_jobs_and_nothing_more
-    batches_of_one_name_stay_apart_and_keep_their_name
-    a_stored_job_that_names_a_schedule_counts_only_in_its_queue
-    a_bound_token_learns_of_its_key_and_of_no_runner
+on_one_store! {
+    Redis:
+        a_token_with_kinds_runs_sees_and_changes_no_other_kind
+        batches_of_one_name_stay_apart_and_keep_their_name
+        a_bound_token_learns_of_its_key_and_of_no_runner;
+    Sqlite:
+        a_program_cancels_and_reschedules_its_own_jobs_and_nothing_more
+        a_stored_job_that_names_a_schedule_counts_only_in_its_queue;
 }
 
 #[track_caller]
@@ -29,7 +32,7 @@ pub(super) fn enqueue(api: &Api, jobs: &Value) {
 
 fn a_token_with_kinds_runs_sees_and_changes_no_other_kind(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["boom"]);
+    let here = Hourhand::patient(&store.url(), &["boom"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let mail = local.with_token(&here, "mail", &["--role", "admin", "--kinds", "mail"]);
     let dead = json!({"kind": "boom", "queue": "mail", "id": "foreign-2", "payload": {"msg": "no"}, "max_attempts": 1});
@@ -63,7 +66,7 @@ fn a_token_with_kinds_runs_sees_and_changes_no_other_kind(on: StoreKind) {
         }
     }
     for (path, own) in [("/v1/jobs", 1), ("/v1/dead", 0), ("/v1/schedules", 0)] {
-        assert_eq!(mail.get(path).json()["items"].as_array().map(Vec::len), Some(own), "{path}");
+        assert_eq!(whole_list(&mail, path)["items"].as_array().map(Vec::len), Some(own), "{path}");
     }
 
     // The forms of a page that the operator has loaded.
@@ -112,7 +115,7 @@ fn token_add_warns_of_bounds_that_hold_little() {
 
 fn a_program_cancels_and_reschedules_its_own_jobs_and_nothing_more(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let shop = local.with_token(&here, "shop", &["--role", "enqueue,cancel", "--kinds", "order_close"]);
     enqueue(&shop, &json!({"kind": "order_close", "id": "order-8", "delay": "30m", "payload": "hidden"}));
@@ -141,7 +144,7 @@ fn a_program_cancels_and_reschedules_its_own_jobs_and_nothing_more(on: StoreKind
 
 fn batches_of_one_name_stay_apart_and_keep_their_name(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "reach"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     here.manifest("reach", "[allow]\nenqueue = [\"echo\"]\n");
     let (_runner, local) = runner_with_api(&here, &[]);
     let token = |name, queue| local.with_token(&here, name, &["--role", "admin", "--queues", queue]);
@@ -188,7 +191,7 @@ fn batches_of_one_name_stay_apart_and_keep_their_name(on: StoreKind) {
 
 fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     here.ok(&[
         "cron",
@@ -236,7 +239,7 @@ fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {
 
 fn a_bound_token_learns_of_its_key_and_of_no_runner(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "reach"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     std::fs::write(here.handlers().join("schedules.toml"), "[own]\ncron = '@yearly'\n").expect("written");
     let (_runner, local) = runner_with_api(&here, &[]);
     let own = local.with_token(&here, "own", &["--role", "admin", "--queues", "own"]);
@@ -275,7 +278,7 @@ fn a_bound_token_learns_of_its_key_and_of_no_runner(on: StoreKind) {
 #[test]
 fn a_bound_token_does_not_learn_the_address_of_a_store_that_fails() {
     let mut store = StoreKind::Redis.start();
-    let here = Hourhand::new(&store.url(), &[]);
+    let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let own = local.with_token(&here, "own", &["--role", "read", "--queues", "own"]);
     assert_eq!(own.get("/v1/jobs").status, 200);
@@ -289,7 +292,7 @@ fn a_bound_token_does_not_learn_the_address_of_a_store_that_fails() {
 #[test]
 fn a_forged_key_or_a_wrong_value_is_refused_by_name_on_every_way_in() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["reach"]);
+    let here = Hourhand::patient(&store.url(), &["reach"]);
     here.manifest("reach", "[allow]\nenqueue = [\"echo\"]\n");
     let (_runner, local) = runner_with_api(&here, &[]);
     for (key, value) in

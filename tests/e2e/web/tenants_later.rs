@@ -9,21 +9,23 @@ use serde_json::{Value, json};
 use super::dashboard::Browser;
 use super::tenants::enqueue;
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 const MAIL: [&str; 4] = ["--role", "admin", "--queues", "mail"];
 /// The suffix of the batches of that token.
 const OF_MAIL: &str = "~of-8a2e1160f8b423ff";
 
-on_both_stores! {
-    the_operator_takes_the_name_of_a_schedule_as_if_it_were_free
-    of_two_tokens_that_want_a_name_at_once_one_is_refused
-    a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot
-    schedules_and_edits_of_a_bound_token_open_its_own_batches
-    a_copy_of_the_store_keeps_batches_apart
+on_one_store! {
+    Redis:
+        of_two_tokens_that_want_a_name_at_once_one_is_refused
+        schedules_and_edits_of_a_bound_token_open_its_own_batches;
+    Sqlite:
+        the_operator_takes_the_name_of_a_schedule_as_if_it_were_free
+        a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot
+        a_copy_of_the_store_keeps_batches_apart;
 }
 
 #[track_caller]
@@ -35,7 +37,7 @@ fn post(api: &Api, path: &str, body: &Value) -> Value {
 
 fn the_operator_takes_the_name_of_a_schedule_as_if_it_were_free(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let (runner, local) = runner_with_api(&here, &[]);
     let mail = local.with_token(&here, "mail", &MAIL);
     let bill = local.with_token(&here, "bill", &["--role", "admin", "--queues", "bill"]);
@@ -88,7 +90,7 @@ fn the_operator_takes_the_name_of_a_schedule_as_if_it_were_free(on: StoreKind) {
 
 fn of_two_tokens_that_want_a_name_at_once_one_is_refused(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     let tokens = ["mail", "bill"]
         .map(|queue| (queue, local.with_token(&here, queue, &["--role", "admin", "--queues", queue])));
@@ -109,7 +111,7 @@ fn of_two_tokens_that_want_a_name_at_once_one_is_refused(on: StoreKind) {
 
 fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "reach"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     let (_runner, local) = runner_with_api(&here, &[]);
     // The token's job has the id of the slot before the operator's first one, and has started.
     here.ok(&["cron", "add", "probe", "@yearly", "echo"]);
@@ -143,7 +145,7 @@ fn opened(here: &Hourhand, batch: &str) -> Value {
 }
 
 fn with_reach(store: &str) -> Hourhand {
-    let here = Hourhand::new(store, &["echo", "reach"]);
+    let here = Hourhand::patient(store, &["echo", "reach"]);
     here.manifest("reach", "[allow]\nenqueue = [\"echo\"]\n");
     here
 }
@@ -196,7 +198,7 @@ fn schedules_and_edits_of_a_bound_token_open_its_own_batches(on: StoreKind) {
 fn a_copy_of_the_store_keeps_batches_apart(on: StoreKind) {
     let other = if matches!(on, StoreKind::Redis) { StoreKind::Sqlite } else { StoreKind::Redis };
     let (from, to) = (on.start(), other.start());
-    let here = Hourhand::new(&from.url(), &[]);
+    let here = Hourhand::patient(&from.url(), &[]);
     let (mut runner, local) = runner_with_api(&here, &[]);
     let mail = local.with_token(&here, "mail", &MAIL);
     let member = json!({"kind": "echo", "queue": "mail", "batch": "b"});

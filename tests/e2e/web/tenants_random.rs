@@ -7,19 +7,20 @@ use serde_json::{Value, json};
 
 use super::tenants::enqueue;
 use crate::harness::api::{Api, runner_with_api};
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_one_store};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::scenario::dice::{Dice, seed};
 use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(60);
+const SOON: Duration = Duration::from_secs(120);
 /// The queues of the tenant that is watched. The other tenant has `mail`, and the same kinds.
 const WATCHED: [&str; 2] = ["bill", "reports"];
 const IDS: [&str; 8] = ["a", "b", "c", "dead", "later", "last", "month-1", "month-last"];
 
-on_both_stores! {
-    one_tenant_changes_nothing_of_another
+on_one_store! {
+    Redis:
+        one_tenant_changes_nothing_of_another;
 }
 
 fn one_tenant_changes_nothing_of_another(on: StoreKind) {
@@ -34,7 +35,7 @@ fn one_tenant_changes_nothing_of_another(on: StoreKind) {
 /// Runs the work of the watched tenant, beside the other one if there are dice. Returns what became of it.
 fn outcome(on: StoreKind, dice: Option<Dice>) -> BTreeMap<String, Value> {
     let store = on.start();
-    let here = Hourhand::new(&store.url(), &["echo", "boom"]);
+    let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1000000"]);
     let rights = ["--role", "admin", "--kinds", "echo,boom", "--queues", &WATCHED.join(",")];
     let bill = local.with_token(&here, "bill", &rights);

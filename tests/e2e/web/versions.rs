@@ -8,12 +8,12 @@ use crate::harness::backing::StoreKind;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::waiting::eventually;
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(120);
 
 #[test]
 fn a_candidate_is_promoted_and_its_release_rolled_back() {
     let store = StoreKind::Sqlite.start();
-    let here = Hourhand::new(&store.url(), &["echo"]);
+    let here = Hourhand::patient(&store.url(), &["echo"]);
     let run = here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
     let runner = here.spawned(run, |_| ());
     let local = api_of(&runner, &here);

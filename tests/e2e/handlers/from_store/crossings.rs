@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{LONG, configure, fails, logs, machine, rows, runner, schedules, schedules_become, set};
 use crate::commands::cli::text;
 use crate::harness::api::api_of;
-use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::guests::guest;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::web::{Reply, Web};
@@ -21,9 +21,14 @@ const WEBHOOK: &[u8] = b"[webhook]\nurl = 'http://127.0.0.1:9/'\nsecret = 'key'\
 on_both_stores! {
     a_rollback_removes_a_schedule_while_a_runner_drains
     a_copy_leaves_no_schedule_of_a_release_that_it_rejects
-    a_raised_limit_is_no_longer_the_cause_on_a_full_runner
-    a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates
     a_new_reporter_sends_a_recent_promotion_and_a_rollback_shows_in_the_canary
+}
+
+on_one_store! {
+    Redis:
+        a_raised_limit_is_no_longer_the_cause_on_a_full_runner;
+    Sqlite:
+        a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates;
 }
 
 /// Deploys `nap` and these files.

@@ -106,7 +106,7 @@ impl Scene {
 }
 
 fn machine(store: &Backing, settings: &str) -> Hourhand {
-    let machine = Hourhand::new(&store.url(), &[]);
+    let machine = Hourhand::patient(&store.url(), &[]);
     let secret = machine.dir.path().join("secret");
     fs::write(&secret, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").expect("a file");
     let settings = format!("secrets.app = {{ file = '{}' }}\n{settings}", secret.display());

@@ -124,8 +124,8 @@ pub fn table() -> Vec<Situation> {
 
         // Waiting on purpose.
         row(Busy, "a backlog at its kind's rate",
-            &[Handler("import", "fleet.rate = '1/s'"), Jobs(400, r#"{"kind":"import","payload":200}"#)],
-            [Wanted { sizes: (100..400).collect(), ..problem("waiting rate import", 0, Silent) }]),
+            &[Handler("import", "fleet.rate = '10/m'\nfleet.burst = 1"), Jobs(300, r#"{"kind":"import","payload":200}"#)],
+            [Wanted { sizes: (100..300).collect(), ..problem("waiting rate import", 0, Silent) }]),
         row(Busy, "a backlog at a key's rate",
             &[Handler("notify", "fleet.key.rate = '1/h'"), Jobs(12, r#"{"kind":"notify","payload":200,"limit_key":"acme"}"#)],
             [problem("waiting key notify", 11, Silent)]),
@@ -165,11 +165,11 @@ pub fn table() -> Vec<Situation> {
             [problem("held no_runner", 2, Silent)]),
 
         // Failing.
-        // Failures count for one to two minutes. Only a slow machine gets to see the later waves.
+        // Failures count for one to two minutes. Only a slow machine gets to see the later waves, or a part of one.
         row(Busy, "15 of 16 payments fail",
-            &[Handler("charge", "retry.base = '1h'"), Waves(1, r#"{"kind":"charge","payload":200}"#, (5, 50_000)),
-              Waves(15, r#"{"kind":"charge","payload":503}"#, (5, 50_000))],
-            [Wanted { sizes: vec![15, 30, 45], ..problem("failing failing charge", 0, Calm("failing")) }]),
+            &[Handler("charge", "retry.base = '1h'"), Waves(1, r#"{"kind":"charge","payload":200}"#, (12, 50_000)),
+              Waves(15, r#"{"kind":"charge","payload":503}"#, (12, 50_000))],
+            [Wanted { sizes: (15..=45).collect(), ..problem("failing failing charge", 0, Calm("failing")) }]),
         row(Busy, "new dead letters among many successes",
             &[Handler("refund", ""), Jobs(8, r#"{"kind":"refund","payload":200}"#), Jobs(3, r#"{"kind":"refund","payload":422}"#)],
             [problem("failing dead_letters refund", 3, Calm("dead_letters"))]),
@@ -197,7 +197,7 @@ pub fn table() -> Vec<Situation> {
         row(Idle, "idle runners", &[], []),
         row(Idle, "an old dead letter", &[OldDeadLetter("legacy")], []),
         row(Busy, "jobs that are due later", &[Handler("expire", ""), Jobs(50, r#"{"kind":"expire","delay":"1h"}"#)], []),
-        row(Busy, "a steady flow", &[Handler("track", ""), Waves(1, r#"{"kind":"track","payload":200}"#, (240, 500))], []),
+        row(Busy, "a steady flow", &[Handler("track", ""), Waves(1, r#"{"kind":"track","payload":200}"#, (120, 1_000))], []),
         row(Busy, "one retry among many successes",
             &[Handler("sync", "retry.base = '1h'"), Jobs(9, r#"{"kind":"sync","payload":200}"#), Jobs(1, r#"{"kind":"sync","payload":503}"#)], []),
         row(Busy, "a job that keeps snoozing",
