@@ -3,6 +3,8 @@
 //! Unknown values are `null`, never left out. Payload and result are text if they are UTF-8, otherwise `payload_base64`
 //! and `result_base64`. `lateness_ms` and `duration_ms` are decimal numbers with microseconds.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_core::effects::ProgressSeen;
@@ -10,10 +12,12 @@ use hourhand_core::job::{JobView, Priority, State};
 use hourhand_core::outcome::{Failure, HistoryEvent, Reason};
 use hourhand_store::{AttemptLog, Disposition, Enqueued};
 use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
 use crate::fleet::waits_out::WaitOut;
+use crate::json::schema;
 use hourhand_client::{Accepted, Spooled};
 
 /// The start of the note on a result that was not kept. Records have it: it must stay as it is.
@@ -26,90 +30,140 @@ pub fn unkept_note(event: &HistoryEvent) -> Option<&str> {
 }
 
 /// A list, or a page of one.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct List<T> {
-    /// The items.
     pub items: Vec<T>,
-    /// The start of the next page; `None` at the end.
+    /// Pass it to get the next page, even if this one is empty; `null` on the last page.
     pub cursor: Option<String>,
 }
 
-/// A job.
-#[derive(Debug, Serialize)]
+/// A job with its history.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Job")]
 pub struct JobOut<'a> {
+    /// `ID~NUMBER` if a newer job has taken the id.
+    #[schemars(with = "schema::JobId")]
     id: &'a str,
+    #[schemars(with = "schema::Name")]
     kind: &'a str,
+    #[schemars(with = "schema::Name")]
     queue: &'a str,
+    #[schemars(with = "schema::State")]
     state: &'static str,
+    #[schemars(with = "schema::Priority")]
     priority: Priority,
+    /// The attempt that is running or ran last; 0 before the first.
     attempt: u32,
     max_attempts: u32,
+    /// How many runners in a row were lost while they ran the job.
     crashes: u32,
+    #[schemars(with = "schema::Time")]
     enqueued_at: String,
+    /// When the next attempt is due, or when the last one was.
+    #[schemars(with = "schema::Time")]
     due_at: String,
-    /// Until when it may start.
+    /// The latest time at which the job may start.
+    #[schemars(with = "Option<schema::Time>")]
     expires_at: Option<String>,
-    /// Only `job show` looks for it.
+    /// Everything that a scheduled, ready or blocked job waits for. Show the single job to get it: lists have `null`.
     waits_for: Option<&'a [WaitOut]>,
+    /// The start of the last attempt.
+    #[schemars(with = "Option<schema::Time>")]
     started_at: Option<String>,
+    /// The end of the job. An attempt that is retried doesn't set it.
+    #[schemars(with = "Option<schema::Time>")]
     finished_at: Option<String>,
+    /// The start delay of the last attempt; `null` while an attempt runs.
     lateness_ms: Option<f64>,
+    /// The duration of the last attempt; `null` while an attempt runs.
     duration_ms: Option<f64>,
+    /// The runner of the last attempt.
     runner: Option<&'a str>,
+    /// The first 12 digits of the SHA-256 of the module that ran the job; `null` while an attempt runs.
     handler: Option<&'a str>,
+    /// The last failure; `null` once the job has completed. Its message is empty if the token may not read it.
     error: Option<FailureOut<'a>>,
+    /// The last progress that the handler has reported.
     progress: Option<ProgressOut<'a>>,
+    /// Who enqueued the job, such as `cli:USER@HOST`, `http:TOKEN`, `job:KIND/ID` or `schedule:NAME`. `wait` and
+    /// `Idempotency-Key` append a mark.
     source: &'a str,
     #[serde(flatten)]
     payload: PayloadOut<'a>,
     #[serde(flatten)]
     result: ResultOut<'a>,
-    /// Why it has no result, although its handler returned one.
+    /// An explanation, if the handler's result was too large to keep.
     result_not_kept: Option<&'a str>,
+    /// Metadata.
     #[serde(serialize_with = "pairs")]
+    #[schemars(with = "BTreeMap<String, String>")]
     meta: &'a [(String, String)],
+    /// The trace context of the program that enqueued the job.
     traceparent: Option<&'a str>,
+    /// The first 10 and the last 40 events.
     history: Vec<EventOut<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct FailureOut<'a> {
+    /// The failure reason, such as `timeout`.
+    #[schemars(with = "String")]
     reason: Reason,
     message: &'a str,
     attempt: u32,
+    #[schemars(with = "schema::Time")]
     at: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct ProgressOut<'a> {
+    /// From 0 to 100.
     percent: u8,
     message: &'a str,
+    #[schemars(with = "schema::Time")]
     at: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct EventOut<'a> {
+    #[schemars(with = "schema::Time")]
     at: String,
+    /// `enqueued`, `started`, `completed`, `retry`, `snoozed`, `released`, `dead`, `cancelling`, `cancelled`, `reclaimed`,
+    /// `rescheduled`, `edited`, `requeued` or `restored`.
     event: &'a str,
     attempt: u32,
+    /// The runner of the attempt.
     runner: Option<&'a str>,
+    /// The module that ran the attempt.
     handler: Option<&'a str>,
+    /// The reason of a failure.
+    #[schemars(with = "Option<String>")]
     reason: Option<Reason>,
+    /// Details, or who changed the job, as in `by cli:USER@HOST`.
     message: Option<&'a str>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 enum PayloadOut<'a> {
+    /// The payload as text; `null` if the token may not read payloads.
     #[serde(rename = "payload")]
     Text(Option<&'a str>),
+    /// Only if the payload is not UTF-8: replaces `payload`.
     #[serde(rename = "payload_base64")]
     Bytes(String),
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 enum ResultOut<'a> {
+    /// The handler's result as text. It is `null` if there is none, if it was too large to keep, or if the token may not read
+    /// it.
     #[serde(rename = "result")]
     Text(Option<&'a str>),
+    /// Only if the result is not UTF-8: replaces `result`.
     #[serde(rename = "result_base64")]
     Bytes(String),
 }
@@ -217,15 +271,22 @@ pub fn duration_us(view: &JobView) -> Option<u64> {
     ended.checked_sub(view.started_us?)
 }
 
-/// The answer to `enqueue`.
-#[derive(Debug, Serialize)]
+/// The outcome of enqueuing one job.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Enqueued")]
 pub struct EnqueuedOut<'a> {
+    #[schemars(with = "schema::JobId")]
     pub id: &'a str,
+    /// False if a job had the id already.
     created: bool,
-    /// A state, or `spooled`.
+    /// A blocked job is `ready` here.
+    #[schemars(extend("enum" = ["scheduled", "ready", "running", "completed", "cancelled", "dead", "spooled"]))]
     state: &'static str,
+    #[schemars(with = "schema::Time")]
     due_at: String,
-    /// What was done with the job: `created`, or what became of the one that had its id.
+    /// `kept` means that another job has the id, and nothing was enqueued. `spooled` means that the job waits in the spool
+    /// until the store is available.
+    #[schemars(extend("enum" = ["created", "kept", "replaced", "rescheduled", "conflict", "spooled"]))]
     pub result: &'static str,
 }
 
@@ -268,12 +329,13 @@ impl<'a> From<&'a Spooled> for EnqueuedOut<'a> {
     }
 }
 
-/// The log of one attempt, or a new part of it.
-#[derive(Debug, Serialize)]
+/// The log of one attempt.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Log")]
 pub struct LogOut<'a> {
     attempt: u32,
     text: &'a str,
-    /// Counts up with `job retry`, which starts attempts from 1 again.
+    /// Starts at 1, and grows each time the job is retried as new. Each life counts its attempts from 1.
     life: u32,
 }
 
@@ -305,6 +367,7 @@ fn pairs<S: Serializer>(pairs: &&[(String, String)], serializer: S) -> Result<S:
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use hourhand_core::names::JobId;
 
     use super::*;
     use crate::samples::sample;
