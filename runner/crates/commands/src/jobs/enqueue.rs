@@ -321,7 +321,7 @@ async fn finished(
     job: &NewJob,
     answer: &Enqueued,
 ) -> Result<Option<JobView>, CliError> {
-    let (mut job, mut outage) = (Followed::enqueued(job, answer), Outage::new());
+    let (mut job, mut outage) = (Followed::enqueued(job, answer), Outage::default());
     loop {
         if let Some(view) = outage.bridge(job.read(store).await)?
             && view.as_ref().is_none_or(|view| view.state.is_finished())

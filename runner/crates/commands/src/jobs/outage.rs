@@ -18,12 +18,14 @@ pub struct Outage {
     noted: Throttled,
 }
 
-impl Outage {
+impl Default for Outage {
     /// Starts as if the store had just answered.
-    pub fn new() -> Self {
+    fn default() -> Self {
         Self { answered: clock::monotonic(), noted: Throttled::new() }
     }
+}
 
+impl Outage {
     /// Returns the store's answer, or `None` while the store is unavailable: the caller then retries after a pause.
     ///
     /// # Errors

@@ -63,7 +63,7 @@ pub(super) async fn drive(context: &Context, steps: &Steps, order: Order<'_>) ->
         upload,
         uploaded: Vec::new(),
         screen: Screen::new(),
-        outage: Outage::new(),
+        outage: Outage::default(),
         started: monotonic(),
         has_answered: false,
         unavailable: None,

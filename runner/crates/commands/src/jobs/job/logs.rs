@@ -50,7 +50,7 @@ pub(super) async fn run(
 
 async fn follow(context: &mut Context, store: &dyn Store, place: &JobRef) -> Result<ExitCode, CliError> {
     let mut printer = Printer::default();
-    let mut outage = Outage::new();
+    let mut outage = Outage::default();
     let mut seen = store.find(Some(&place.queue), &place.id).await?.into_iter().next();
     loop {
         if let Some((view, logs)) = outage.bridge(look(store, place, seen.as_ref()).await)? {
