@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_core::effects::ProgressSeen;
+use hourhand_core::job::hidden::is_hidden;
 use hourhand_core::job::{JobView, Priority, State};
 use hourhand_core::outcome::{Failure, HistoryEvent, Reason};
 use hourhand_store::{AttemptLog, Disposition, Enqueued};
@@ -19,15 +20,6 @@ use serde::ser::{SerializeMap, Serializer};
 use crate::fleet::waits_out::WaitOut;
 use crate::json::schema;
 use hourhand_client::{Accepted, Spooled};
-
-/// The start of the note on a result that was not kept. Records have it: it must stay as it is.
-pub const UNKEPT: &str = "its result of ";
-
-/// That note, from the message of a `completed` event. The store's notes follow it.
-pub fn unkept_note(event: &HistoryEvent) -> Option<&str> {
-    let message = event.message.as_deref().filter(|_| event.event == "completed")?;
-    message.split("; ").next().filter(|note| note.starts_with(UNKEPT))
-}
 
 /// A list, or a page of one.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -202,7 +194,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
                 Some(Ok(text)) => ResultOut::Text(Some(text)),
                 Some(Err(bytes)) => ResultOut::Bytes(BASE64.encode(bytes)),
             },
-            result_not_kept: view.history.last().and_then(unkept_note),
+            result_not_kept: view.history.last().and_then(HistoryEvent::unkept_result),
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
             history: view.history.iter().map(EventOut::from).collect(),
@@ -254,7 +246,7 @@ impl<'a> From<&'a HistoryEvent> for EventOut<'a> {
             attempt: event.attempt,
             runner: event.runner.as_deref(),
             handler: event.handler.as_deref(),
-            reason: event.reason,
+            reason: event.failure(),
             message: event.message.as_deref(),
         }
     }
@@ -357,8 +349,8 @@ fn rfc3339_us(us: u64) -> String {
 
 /// Serialises pairs as an object, in their order.
 fn pairs<S: Serializer>(pairs: &&[(String, String)], serializer: S) -> Result<S::Ok, S::Error> {
-    let mut map = serializer.serialize_map(Some(pairs.len()))?;
-    for (key, value) in *pairs {
+    let mut map = serializer.serialize_map(None)?;
+    for (key, value) in pairs.iter().filter(|(key, _)| !is_hidden(key)) {
         map.serialize_entry(key, value)?;
     }
     map.end()
