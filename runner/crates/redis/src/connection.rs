@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::StoreError;
 use redis::RedisError;
@@ -267,18 +268,21 @@ impl SharedConnection {
         });
     }
 
-    async fn open(&self) -> Result<Opened, StoreError> {
-        let opening = Arc::<Traffic>::default();
-        *self.newest.lock() = Arc::clone(&opening);
-        match &self.target {
-            Target::One(address) => {
-                let (connection, traffic) = dial(address, &self.keys, &self.place, &opening).await?;
-                Ok(Opened { connection, traffic, address: Arc::clone(address), server: None })
+    /// Boxed, which keeps the futures of all calls small, and quick to compile.
+    fn open(&self) -> BoxFuture<'_, Result<Opened, StoreError>> {
+        Box::pin(async move {
+            let opening = Arc::<Traffic>::default();
+            *self.newest.lock() = Arc::clone(&opening);
+            match &self.target {
+                Target::One(address) => {
+                    let (connection, traffic) = dial(address, &self.keys, &self.place, &opening).await?;
+                    Ok(Opened { connection, traffic, address: Arc::clone(address), server: None })
+                }
+                Target::Found(finder) => {
+                    finder.open(&self.keys, &self.place, self.connect_timeout, &opening).await
+                }
             }
-            Target::Found(finder) => {
-                finder.open(&self.keys, &self.place, self.connect_timeout, &opening).await
-            }
-        }
+        })
     }
 
     /// Drops the live connection if it still has this number.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::{Cause, StoreError};
 use redis::aio::MultiplexedConnection;
@@ -51,16 +52,35 @@ const BEFORE_KEYS: usize = 3;
 /// Most keys of one script. It also needs at least one, by which a service routes it.
 pub(crate) const KEYS_MAX: usize = WORDS_MAX - BEFORE_KEYS - 1;
 
+/// Keys or arguments of a script, as bytes.
+pub(super) fn words(items: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
+    items.iter().map(AsRef::as_ref).collect()
+}
+
 impl SharedConnection {
     /// Runs a script.
-    pub(crate) async fn script(
-        &self,
-        script: &Script,
-        keys: &[impl AsRef<[u8]>],
-        args: &[impl AsRef<[u8]>],
+    ///
+    /// The future is boxed and not generic. Otherwise the compiler checks and builds all of it again for each caller.
+    pub(crate) fn script<'a>(
+        &'a self,
+        script: &'a Script,
+        keys: &'a [impl AsRef<[u8]>],
+        args: &'a [impl AsRef<[u8]>],
         repeat: Repeat,
-    ) -> Result<Value, StoreError> {
-        self.run(script, keys, args, repeat, self.deadline(), false).await.map(|sent| sent.value)
+    ) -> BoxFuture<'a, Result<Value, StoreError>> {
+        self.script_of_words(script, words(keys), words(args), repeat)
+    }
+
+    fn script_of_words<'a>(
+        &'a self,
+        script: &'a Script,
+        keys: Vec<&'a [u8]>,
+        args: Vec<&'a [u8]>,
+        repeat: Repeat,
+    ) -> BoxFuture<'a, Result<Value, StoreError>> {
+        Box::pin(
+            async move { Ok(self.run(script, keys, &args, repeat, self.deadline(), false).await?.value) },
+        )
     }
 
     /// Runs a script with a deadline. Returns the reply with its connection. `lost` is true if the call was sent before and
@@ -68,8 +88,8 @@ impl SharedConnection {
     pub(crate) async fn run(
         &self,
         script: &Script,
-        keys: &[impl AsRef<[u8]>],
-        args: &[impl AsRef<[u8]>],
+        mut keys: Vec<&[u8]>,
+        args: &[&[u8]],
         repeat: Repeat,
         deadline: Monotonic,
         mut lost: bool,
@@ -78,9 +98,8 @@ impl SharedConnection {
         if !self.keys.may_use_gates() {
             self.reach(deadline).await.map_err(|error| after_loss(error, lost))?;
         }
-        let mut permitted: Vec<&[u8]> = keys.iter().map(AsRef::as_ref).collect();
-        self.keys.withhold_gates(&mut permitted);
-        let keys = &permitted;
+        self.keys.withhold_gates(&mut keys);
+        let keys = &keys;
         let packed =
             (BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX).then(|| (script.unpacking(), [pack(args)]));
         let script = packed.as_ref().map_or(script, |(script, _)| script);

@@ -17,7 +17,7 @@ use redis::{Cmd, RedisResult, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::calls::{REPEAT_WITHIN, call};
+use super::calls::{REPEAT_WITHIN, call, words};
 use super::{Repeat, SharedConnection, Target};
 use crate::connection::connect::dial_lone;
 use crate::connection::stream::{Endpoint, Stream};
@@ -167,7 +167,7 @@ impl SharedConnection {
                 }
                 *once = lone_once;
                 let deadline = self.deadline();
-                self.run(script, &small.keys_with(once), args, Repeat::Never, deadline, true)
+                self.run(script, words(&small.keys_with(once)), &words(args), Repeat::Never, deadline, true)
                     .await
                     .map(|sent| sent.value)
             }

@@ -10,7 +10,7 @@ use hourhand_store::{Cause, StoreError};
 use redis::Value;
 use tokio::time::timeout;
 
-use super::calls::Sent;
+use super::calls::{Sent, words};
 use super::errors::store_error;
 use super::{OnceCall, Repeat, SharedConnection, left};
 use crate::RedisStore;
@@ -83,7 +83,7 @@ impl RedisStore {
         let deadline = replicas.connection.deadline();
         let sent = replicas
             .connection
-            .run(script, &call.keys_with(once), args, Repeat::Once, deadline, false)
+            .run(script, words(&call.keys_with(once)), &words(args), Repeat::Once, deadline, false)
             .await?;
         if sent.value == Value::Nil {
             // Nothing was written.
