@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use hourhand::names::Name;
-use hourhand_handlers::versions::pins::{StoredManifest, StoredVersion};
 use hourhand_handlers::versions::pins;
+use hourhand_handlers::versions::pins::{StoredManifest, StoredVersion};
 use hourhand_handlers::{Registry, RegistryConfig, Snapshot, Status, VERSIONS_KEPT, Versions};
 
 use crate::guests::{echo, guest, ok};
