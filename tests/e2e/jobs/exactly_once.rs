@@ -108,14 +108,12 @@ fn many_runners_run_each_job_exactly_once(on: StoreKind) {
     let jobs = here.all_jobs(&["--queue", "nonce", "--state", "completed"]);
     assert_eq!(jobs.len(), count);
     let mut nonces = BTreeSet::new();
-
     for job in &jobs {
         let result: Value = serde_json::from_str(job["result"].as_str().unwrap()).unwrap();
         assert_eq!(result["id"], job["id"]);
         assert_eq!(result["attempt"], 1);
         assert!(nonces.insert(result["nonce"].as_str().unwrap().to_owned()), "a nonce twice");
     }
-
     for runner in &mut runners {
         assert_eq!(runner.stop().code(), Some(0));
     }

@@ -103,7 +103,6 @@ fn each_second_has_one_job_while_runners_and_the_store_come_and_go(on: StoreKind
     eventually("all jobs end", PATIENCE, open);
     let ran = slots(&here, "tick", "completed");
     let (first, last) = (*ran.keys().next().expect("slots"), *ran.keys().last().expect("slots"));
-
     let left_out: Vec<u64> = (first..=last).filter(|slot| !ran.contains_key(slot)).collect();
     assert_eq!(left_out, Vec::<u64>::new(), "slots without a job");
     let mut delays: Vec<u64> = ran.iter().map(|(slot, job)| ms(&job["started_at"]) - slot * 1_000).collect();

@@ -80,7 +80,6 @@ fn a_job_that_was_claimed_before_its_machine_slept_does_not_start_after_it() {
     let args = [&LEASE[..], &["--store", &url]].concat();
     let mut runner = here.runner_made(&args, |command| _ = command.envs(machine.variables()));
     let ask = |target: &str| json!([{"url": server.url(target)}]).to_string();
-
     here.ok(&["enqueue", "fetch", &ask("/before"), "--wait"]);
     // The runner claims the job, and is asleep when the answer comes.
     proxy.hold_replies_from("/once");

@@ -60,7 +60,6 @@ fn an_emptied_store_gets_back_what_runners_have_in_their_hands(on: StoreKind) {
     for id in &fresh {
         here.job_in(id, "completed", PATIENCE);
     }
-
     for runner in [&one, &two] {
         assert!(!runner.log().contains("outcomes rejected"), "{}", runner.log());
     }

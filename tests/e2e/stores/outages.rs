@@ -167,7 +167,6 @@ fn a_runner_that_starts_before_its_store_waits_for_it(on: StoreKind) {
         let log = runner.log();
         (log.contains("store unavailable") && log.contains("handler loaded")).then_some(())
     });
-
     store.bring_back();
     here.job_in("n0", "completed", PATIENCE);
 }
