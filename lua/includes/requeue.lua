@@ -2,7 +2,7 @@
 -- history and logs stay; later logs follow them.
 local sequence = nil
 -- The time of each requeued job's last completion goes into its metadata: see runner/crates/core/src/job/hidden.rs.
-local META_COMPLETED, completions = 'hourhand.completed_us', {}
+local META_COMPLETED, META_UNSURE, completions = 'hourhand.completed_us', 'hourhand.unsure_us', {}
 
 -- The options of a record with this pair in their metadata, and all pairs. Unreadable metadata counts as none.
 local function options_with(options, name, value)
@@ -26,20 +26,30 @@ local function record_rewrite(rid, record)
   end
 end
 
--- The value of META_COMPLETED for a job that is being requeued; nil if the job has this value already.
+-- The pair for the metadata of a job that is being requeued; nil if the job has it already.
 local function completion_of(job)
-  local stored, tail, last = tonumber(meta_value(meta_in(job.options), META_COMPLETED) or ''), job.past.tail, 0
+  local meta, tail, last, index = meta_in(job.options), job.past.tail, 0, 0
+  local stored = tonumber(meta_value(meta, META_COMPLETED) or '')
+  -- Whether the history may have dropped a completion after `last`.
+  local may_be_dropped = job.past.events >= EVENTS_FIRST + EVENTS_LAST
   local length, at = string.match(tail, '^(%d+):()')
   while length do
     local started, took = string.match(tail, '^R%d+\31(%d+)\31(%d+)\31%d+\31[^\31]*\31[^\31]*\31completed\31', at)
-    last = math.max(last, started and started + took or 0)
+    if started then
+      last, may_be_dropped = math.max(last, started + took), may_be_dropped and index < EVENTS_FIRST
+    end
+    index = index + 1
     length, at = string.match(tail, '^(%d+):()', at + length + 1)
   end
-  if last > (stored or 0) then
-    return digits(last)
+  if job.letter == 'c' and (may_be_dropped or last <= (stored or 0)) then
+    -- Edits have pushed the completion out of the history.
+    return { META_COMPLETED, NOW_US }
+  elseif may_be_dropped and job.past.requeued and not stored and not meta_value(meta, META_UNSURE) then
+    return { META_UNSURE, NOW_US }
+  elseif last > (stored or -1) then
+    return { META_COMPLETED, digits(last) }
   end
-  -- A job can be completed here if edits have pushed the completion out of its history.
-  return job.letter == 'c' and NOW_US or not stored and '0' or nil
+  return nil
 end
 
 -- Stages the requeue of a finished or scheduled job.
@@ -81,10 +91,10 @@ local function flush_requeued(edited)
     record_rewrite(edited.rid, edited.record)
   end
   -- Each record is read again, because `flush` may have written the numbers of a batch into it.
-  for rid, completed_us in pairs(completions) do
+  for rid, pair in pairs(completions) do
     local record = redis.call('HGET', JOBS, rid)
     local head, options, at = string.match(record, '^(' .. string.rep('[^\31]*\31', 6) .. ')([^\31]*)()')
-    record_rewrite(rid, head .. options_with(options, META_COMPLETED, completed_us) .. string.sub(record, at))
+    record_rewrite(rid, head .. options_with(options, pair[1], pair[2]) .. string.sub(record, at))
   end
   if sequence then
     redis.call('SET', SEQ, digits(sequence))

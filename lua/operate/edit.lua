@@ -23,6 +23,8 @@
 --- @include requeue
 
 local META_MAX = 4096
+-- The keys that don't count towards it: see runner/crates/core/src/job/hidden.rs.
+local HIDDEN = { ['hourhand.awaited'] = true, ['hourhand.request'] = true, [META_COMPLETED] = true, [META_UNSURE] = true }
 local lanes, _, at = lanes_read(2)
 local message, requeues, payload, name, value = ARGV[at], ARGV[at + 1] ~= '', ARGV[at + 2], ARGV[at + 3], ARGV[at + 4]
 
@@ -34,7 +36,7 @@ local function with_pair(options)
   local new, meta = options_with(options, name, value)
   local bytes = 0
   for _, pair in ipairs(meta) do
-    bytes = bytes + #pair[1] + #pair[2]
+    bytes = bytes + (HIDDEN[pair[1]] and 0 or #pair[1] + #pair[2])
   end
   if bytes > META_MAX then
     error({ err = 'HOURHAND_INVALID meta of ' .. bytes .. ' bytes: expected at most ' .. META_MAX })

@@ -23,7 +23,8 @@ fn a_job_goes_all_the_way_and_its_record_tells_its_life(on: StoreKind) {
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let _runner = here.runner(&[]);
     let payload = r#"{"b":1, "a": [ ] ,"a":2}"#;
-    let enqueued = here.json(&["enqueue", "echo", payload, "--id", "one", "--meta", "tenant=t1"]);
+    let copied = "--meta=hourhand.request=1f.2e";
+    let enqueued = here.json(&["enqueue", "echo", payload, "--id", "one", "--meta", "tenant=t1", copied]);
     assert_eq!(enqueued["id"], "one");
     assert_eq!(enqueued["created"], true);
     let job = here.job_in("one", "completed", PATIENCE);

@@ -260,6 +260,8 @@ macro_rules! conformance {
                 the_marks_of_a_job_outlast_its_history_and_go_with_a_replace;
             operate::hidden:
                 a_requeue_stores_the_last_completion_however_long_the_history
+                a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped
+                the_facts_leave_an_edit_all_the_room_for_metadata
                 a_requeue_changes_nothing_else_in_a_record
                 a_completion_stores_that_its_result_was_not_kept
                 a_copy_keeps_the_facts_of_a_job;

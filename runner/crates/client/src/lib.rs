@@ -3,11 +3,12 @@
 //! A spooled job's age travels with it, measured on this machine, and the store subtracts that from its own time: no two clocks are compared.
 //! Only calls of clients count failures. A runner that is cut off must not keep the clients beside it from a store that they reach.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
-use hourhand_core::job::{NewJob, reserved};
+use hourhand_core::job::{NewJob, hidden, reserved};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::check_batch;
 use hourhand_store::{Disposition, Enqueued, Store, StoreError};
@@ -146,11 +147,16 @@ impl Client {
     /// # Errors
     /// When neither the store nor the spool has taken them.
     pub async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
+        let mut accepted = Cow::Borrowed(jobs);
         for (index, job) in jobs.iter().enumerate() {
-            let refused = |error| StoreError::Invalid(format!("job {index}: {error}"));
-            reserved::check_given(&job.meta, &[]).map_err(refused)?;
+            // Most calls have no hidden key, and need no copy.
+            let checked = match job.meta.iter().any(|(key, _)| hidden::is_hidden(key)) {
+                true => reserved::accept_given(&mut accepted.to_mut()[index].meta, &[]),
+                false => reserved::check_given(&job.meta, &[]),
+            };
+            checked.map_err(|error| StoreError::Invalid(format!("job {index}: {error}")))?;
         }
-        self.enqueue_checked(jobs).await
+        self.enqueue_checked(&accepted).await
     }
 
     /// The same for jobs whose metadata was checked before Hourhand added its own.

@@ -97,6 +97,22 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
 }
 
 #[tokio::test]
+async fn the_hidden_keys_of_copied_metadata_are_dropped() {
+    let world = World::new(Behaviour::Up, 100);
+    let own = vec![("a".to_owned(), "b".to_owned())];
+    let mut copied = NewJob { meta: own.clone(), ..job("2") };
+    hidden::set_awaited(&mut copied);
+    hidden::set_request(&mut copied, "1f.2e");
+    for key in [hidden::META_COMPLETED, hidden::META_UNSURE, hidden::META_UNKEPT] {
+        copied.meta.push((key.to_owned(), "5".to_owned()));
+    }
+    assert_eq!(reserved::check_given(&copied.meta, &[]), Ok(()));
+    world.client.enqueue(&[job("1"), copied]).await.expect("taken");
+    let stored = Vec::from_iter(world.store.jobs.lock().iter().map(|job| job.meta.clone()));
+    assert_eq!(stored, [Vec::new(), own]);
+}
+
+#[tokio::test]
 async fn an_answer_ends_the_count_of_failures_though_nothing_was_drained() {
     let world = World::new(Behaviour::Full, 100);
     world.spooled(NewJob { kind: Name::new("invalid").expect("a name"), ..job("bad") }).await;

@@ -5,7 +5,6 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::job::State;
 use crate::spelled;
 use crate::words;
 
@@ -178,24 +177,10 @@ pub struct HistoryEvent {
     pub runner: Option<String>,
     /// First 12 hex digits of the sha256 of the module that ran it.
     pub handler: Option<String>,
-    /// Why, when it was a failure. A `completed` event has [`Reason::Output`] if its result was too large to keep.
+    /// Why, when it was a failure.
     pub reason: Option<Reason>,
     /// What happened, for people.
     pub message: Option<String>,
-}
-
-impl HistoryEvent {
-    /// Why the attempt failed, if it did.
-    pub fn failure(&self) -> Option<Reason> {
-        self.reason.filter(|_| self.event != State::Completed.as_str())
-    }
-
-    /// The runner's explanation, if this is a completion whose result was not kept.
-    pub fn unkept_result(&self) -> Option<&str> {
-        let is_unkept = self.event == State::Completed.as_str() && self.reason == Some(Reason::Output);
-        // The store may have appended a note of its own.
-        self.message.as_deref().filter(|_| is_unkept)?.split("; ").next()
-    }
 }
 
 /// The end of a text that [`capped`] has cut.

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use hourhand_core::effects::ProgressSeen;
+use hourhand_core::job::hidden::META_UNKEPT;
 use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State};
 use hourhand_core::outcome::{Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome, Reason};
 
@@ -14,7 +15,7 @@ use crate::operate::change::CANCELLING;
 
 /// Separates the parts of an event.
 const UNIT: char = '\u{1f}';
-/// The reason of a completion whose result was not kept. Earlier versions ignore the word, and so show no failure.
+/// The reason of a completion whose result was not kept. It is no [`Reason`], so no version shows a failure.
 const UNKEPT: &str = "unkept";
 /// The most events in a history: the first and the last ones.
 const EVENTS_KEPT: usize = HISTORY_FIRST + HISTORY_LAST;
@@ -33,6 +34,8 @@ pub enum Event {
         outcome: String,
         reason: Option<Reason>,
         message: Option<String>,
+        /// Whether it is a completion whose result was not kept.
+        is_unkept: bool,
     },
     Other {
         attempt: u32,
@@ -140,14 +143,10 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
             runner: runner.to_owned(),
             handler: handler.to_owned(),
             outcome: outcome.to_owned(),
-            reason: match outcome {
-                // Version 0.3 writes no reason, only the note.
-                "completed" if reason == UNKEPT || message.starts_with("its result of ") => {
-                    Some(Reason::Output)
-                }
-                _ => reason.parse().ok(),
-            },
+            reason: reason.parse().ok(),
             message: some(message),
+            // Version 0.3 writes no reason, only the note.
+            is_unkept: outcome == "completed" && (reason == UNKEPT || message.starts_with("its result of ")),
         });
     }
     let parts: Vec<&str> = rest.splitn(6, UNIT).collect();
@@ -317,6 +316,9 @@ fn add_run(view: &mut JobView, event: &Event) {
     }
     let ended_us = started_us.saturating_add(*duration_us);
     view.history.push(entry(ended_us, outcome, *reason, message.clone()));
+    if matches!(event, Event::Run { is_unkept: true, .. }) {
+        view.job.meta.push((META_UNKEPT.to_owned(), ended_us.to_string()));
+    }
     match (outcome.as_str(), reason) {
         ("completed", _) => view.error = None,
         (_, Some(reason)) => {

@@ -114,7 +114,7 @@ async fn the_facts_of_a_job_of_version_0_3_are_read_from_its_events() {
     redis::cmd("HSET").arg(key("past")).arg(&rid).arg(past).exec(&mut client).expect("set");
 
     let seen = view(store, &id).await;
-    assert_eq!(seen.history[2].unkept_result(), Some(note));
+    assert_eq!((seen.job.unkept_result(&seen.history[2]), seen.history[2].reason), (Some(note), None));
     assert_eq!(seen.job.completed_us(&seen.history, u64::MAX), 1_500);
     store.requeue(&[job_ref("a", "one")]).await.expect("requeued");
     assert_eq!(hand.claim_one("a").await.job.completed_us(&[], 0), 1_500);

@@ -1,14 +1,14 @@
 //! The facts that a store keeps with a job for Hourhand's own use.
 
 use bytes::Bytes;
-use hourhand_core::job::hidden::{self, META_COMPLETED};
+use hourhand_core::job::hidden::{self, META_COMPLETED, META_UNSURE};
 use hourhand_core::job::reserved::value;
-use hourhand_core::job::{Job, META_BYTES_MAX, NewJob, OnConflict, Priority};
+use hourhand_core::job::{BatchScope, Job, META_BYTES_MAX, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::{ClaimedJob, Edit, Settled, Store, Verdict};
+use hourhand_store::{ClaimedJob, Edit, Exported, Settled, Store, Verdict};
 
 use crate::conformance::fixture::*;
-use crate::conformance::maintain::copy::copy;
+use crate::conformance::maintain::copy::{begin, copy, export_all, import_all};
 
 async fn requeue(store: &dyn Store) {
     assert_eq!(store.requeue(&[job_ref("a", "1")]).await, Ok(vec![Verdict::Done]));
@@ -78,6 +78,77 @@ pub(crate) async fn a_requeue_stores_the_last_completion_however_long_the_histor
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
+pub(crate) async fn a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped<
+    B: Fixture,
+>(
+    fixture: B,
+) {
+    let other = B::start().await;
+    for (namespace, edits_before, edits_after) in [("kept", 55, 0), ("dropped", 10, 45)] {
+        let (from, to) = (fixture.open(namespace).await, other.open(namespace).await);
+        let (old, store): (&dyn Store, &dyn Store) = (&*from, &*to);
+        let mut hand = Hand::new(old, "s");
+        enqueue_one(old, &job_with_id("a", "1")).await;
+        let mut completions = Vec::new();
+        for edits in [0, edits_before] {
+            fill_history(old, edits).await;
+            let job = hand.claim_one("a").await;
+            completions.push(complete(&hand, &job, None).await);
+            requeue(old).await;
+        }
+        fill_history(old, edits_after).await;
+        let job = hand.claim_one("a").await;
+        hand.settle(&job, dead()).await;
+
+        // The same job as version 0.3 stores it.
+        let source = begin(old, store).await;
+        let mut items = export_all(old).await;
+        for item in &mut items {
+            if let Exported::Job(exported) = item {
+                exported.job.meta.clear();
+            }
+        }
+        import_all(store, &source, &items).await;
+        store.import_done(&source).await.expect("it ends");
+
+        let mut hand = Hand::new(store, "t");
+        requeue(store).await;
+        let job = hand.claim_one("a").await;
+        let life_us = job.job.life_us(&[], 0);
+        if edits_after == 0 {
+            assert_eq!((life_us, stored_us(&job.job)), (completions[1], Some(completions[1])));
+        } else {
+            assert!(life_us > completions[1], "{life_us} {completions:?}");
+            assert_eq!(job.job.completed_us(&[], 0), 0, "a receipt goes by no guess");
+        }
+        hand.settle(&job, dead()).await;
+        pass(store, 3).await;
+        requeue(store).await;
+        let job = hand.claim_one("a").await;
+        assert_eq!(job.job.life_us(&[], 0), life_us, "a dead letter keeps it");
+        assert!(completions.contains(&job.job.completed_us(&[], 0)), "{job:?}");
+
+        let last_us = complete(&hand, &job, None).await;
+        requeue(store).await;
+        assert_eq!(hand.claim_one("a").await.job.life_us(&[], 0), last_us);
+    }
+}
+
+pub(crate) async fn the_facts_leave_an_edit_all_the_room_for_metadata<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let edit = Edit { scope: Some(BatchScope::new(&[1; 32])), ..Edit::default() };
+    let scope = edit.meta_pair().expect("a pair");
+    let own = ("a".to_owned(), "b".repeat(META_BYTES_MAX - 1 - scope.0.len() - scope.1.len()));
+    let keys = ["hourhand.awaited", "hourhand.request", META_COMPLETED, META_UNSURE];
+    for key in keys {
+        let meta = vec![own.clone(), (key.to_owned(), "1".to_owned())];
+        let id = enqueue_one(store, &NewJob { meta: meta.clone(), ..job("a") }).await;
+        assert_eq!(store.edit(&job_ref("a", id.as_str()), &edit, "").await, Ok(Verdict::Done), "{key}");
+        assert_eq!(view(store, &id).await.job.meta, [meta, vec![scope.clone()]].concat());
+    }
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
 pub(crate) async fn a_requeue_changes_nothing_else_in_a_record<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
@@ -117,7 +188,8 @@ pub(crate) async fn a_completion_stores_that_its_result_was_not_kept<B: Fixture>
         complete(&hand, &job, note).await;
         let seen = view(store, &id).await;
         let last = seen.history.last().expect("an event");
-        assert_eq!((last.unkept_result(), last.failure(), &seen.error), (note, None, &None));
+        assert_eq!((seen.job.unkept_result(last), last.reason, &seen.error), (note, None, &None));
+        assert_eq!(seen.job.shown_meta().count(), 0);
     }
 }
 
@@ -138,5 +210,5 @@ pub(crate) async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
     let seen = view(other.store(), &id("1")).await;
     let job = &seen.job;
     assert_eq!((job.is_awaited(), job.request(), stored_us(job)), (true, Some("1f.2e"), Some(completed_us)));
-    assert_eq!(seen.history.last().and_then(|event| event.unkept_result()), Some("too large"));
+    assert_eq!(seen.history.last().and_then(|event| job.unkept_result(event)), Some("too large"));
 }

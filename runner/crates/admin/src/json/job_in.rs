@@ -181,6 +181,12 @@ mod tests {
     }
 
     #[test]
+    fn hidden_keys_are_dropped() {
+        let job = job(r#"{"kind":"k","meta":{"hourhand.request":"1f.2e","a":"b","hourhand.awaited":"1"}}"#);
+        assert_eq!(job.expect("valid").meta, [("a".to_owned(), "b".to_owned())]);
+    }
+
+    #[test]
     fn every_key_counts() {
         let job = job(concat!(
             r#"{"kind":"k","payload":{"a":1},"delay":"1h30m","id":"7","on_conflict":"replace","queue":"q","#,

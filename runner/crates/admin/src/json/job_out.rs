@@ -194,7 +194,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
                 Some(Ok(text)) => ResultOut::Text(Some(text)),
                 Some(Err(bytes)) => ResultOut::Bytes(BASE64.encode(bytes)),
             },
-            result_not_kept: view.history.last().and_then(HistoryEvent::unkept_result),
+            result_not_kept: view.history.last().and_then(|event| view.job.unkept_result(event)),
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
             history: view.history.iter().map(EventOut::from).collect(),
@@ -246,7 +246,7 @@ impl<'a> From<&'a HistoryEvent> for EventOut<'a> {
             attempt: event.attempt,
             runner: event.runner.as_deref(),
             handler: event.handler.as_deref(),
-            reason: event.failure(),
+            reason: event.reason,
             message: event.message.as_deref(),
         }
     }

@@ -236,7 +236,8 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
         return Err(flag("--meta", &format!("expected each key once, got {key:?} twice")));
     }
-    reserved::check_given(&args.meta, &[]).map_err(|e| flag("--meta", &e))?;
+    let mut meta = args.meta.clone();
+    reserved::accept_given(&mut meta, &[]).map_err(|e| flag("--meta", &e))?;
     let mut job = NewJob {
         id: args.id.clone(),
         queue: args.queue.clone().unwrap_or_else(|| kind.clone()),
@@ -244,7 +245,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
         due: due(args.delay.as_deref(), args.at.as_deref())?,
         max_attempts: args.max_attempts,
         timeout_ms: timeout.map_err(|e| flag("--timeout", &e))?,
-        meta: args.meta.clone(),
+        meta,
         source,
         on_conflict: args.on_conflict.unwrap_or_default(),
         ..NewJob::new(kind)

@@ -115,7 +115,7 @@ fn history(out: &mut Out, view: &JobView) {
     }
     let mut table = Table::new(&["at", "event", "attempt", "runner", "handler", "why"]);
     for event in &view.history {
-        let why = match (event.failure(), &event.message) {
+        let why = match (event.reason, &event.message) {
             (Some(reason), Some(message)) => format!("{reason}: {message}"),
             (Some(reason), None) => reason.to_string(),
             (None, message) => message.clone().unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! The facts that Hourhand stores with a job for its own use, each under a key of the job's metadata.
 //!
 //! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions keep it too. Handlers, the
-//! commands and the API don't show these keys, and reject them in a new job. Version 0.3 writes none of them, so each
+//! commands and the API don't show these keys, and drop them from a new job. Version 0.3 writes none of them, so each
 //! reader also knows where that version has the fact.
 
 use super::reserved::value;
@@ -15,15 +15,25 @@ const META_REQUEST: &str = "hourhand.request";
 /// The job's last completion before its last requeue, in microseconds since 1970; 0 if it had none. The stores write it at
 /// each requeue, even beyond [`META_BYTES_MAX`]. Keep in sync with lua/includes/requeue.lua.
 pub const META_COMPLETED: &str = "hourhand.completed_us";
+/// The time of the first requeue that found neither key, and a history that may have dropped a completion. That requeue
+/// writes this in place of [`META_COMPLETED`]: the job may never have completed, so a receipt must not go by it.
+pub const META_UNSURE: &str = "hourhand.unsure_us";
+/// The time of a completion whose result was not kept, once for each. Only a view has it: the stored event has the fact.
+pub const META_UNKEPT: &str = "hourhand.unkept_us";
 
 /// The marks in `source` of `enqueue --wait` and of the doctor's smoke job.
 const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
 /// The start of a request's mark in `source`.
 const REQUEST_MARK: &str = " key:";
 
-/// Whether a key of the metadata is one of these facts.
+/// Whether a key of the metadata is one of these facts. Keep the stored ones in sync with lua/operate/edit.lua.
 pub fn is_hidden(key: &str) -> bool {
-    [META_AWAITED, META_REQUEST, META_COMPLETED].contains(&key)
+    [META_AWAITED, META_REQUEST, META_COMPLETED, META_UNSURE, META_UNKEPT].contains(&key)
+}
+
+/// Whether a requeue has stored what it knew of the job's last completion.
+pub fn has_life(meta: &[(String, String)]) -> bool {
+    meta.iter().any(|(key, _)| key == META_COMPLETED || key == META_UNSURE)
 }
 
 /// Marks `source` as that of a job for which a command waits. The job's record is kept briefly after its end, regardless of retention.
@@ -76,6 +86,20 @@ impl Job {
         let completions = history.iter().filter(|event| event.event == State::Completed.as_str());
         let earlier = completions.map(|event| event.at_us).filter(|at_us| at_us / 1_000 < taken_ms);
         earlier.chain(stored).max().unwrap_or(0)
+    }
+
+    /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that the history may have dropped.
+    pub fn life_us(&self, history: &[HistoryEvent], taken_ms: u64) -> u64 {
+        let unsure = value(&self.meta, META_UNSURE).and_then(|us| us.parse().ok());
+        self.completed_us(history, taken_ms).max(unsure.unwrap_or(0))
+    }
+
+    /// The runner's explanation, if an event in the job's view is a completion whose result was not kept.
+    pub fn unkept_result<'a>(&self, event: &'a HistoryEvent) -> Option<&'a str> {
+        let is_unkept = event.event == State::Completed.as_str()
+            && self.meta.iter().any(|(key, us)| key == META_UNKEPT && us.parse() == Ok(event.at_us));
+        // The store may have appended a note of its own.
+        event.message.as_deref().filter(|_| is_unkept)?.split("; ").next()
     }
 }
 

@@ -1,6 +1,7 @@
 //! The metadata that Hourhand reads itself: each key, its values, and who may set it. The keys that no
 //! user sees are in [`hidden`](super::hidden).
 
+use super::hidden::is_hidden;
 use super::{DELAY_MS_MAX, id_until, key};
 use crate::names::shortened;
 
@@ -76,7 +77,7 @@ pub fn keys() -> impl Iterator<Item = &'static str> {
 }
 
 /// Checks the metadata that a program or a handler gives to a new job. A handler may pass on what its own job has:
-/// that is `inherited`.
+/// that is `inherited`. Hidden keys pass, because [`accept_given`] drops them.
 ///
 /// Stores don't call this: they also take the jobs that Hourhand makes, and those that earlier versions accepted.
 ///
@@ -85,7 +86,7 @@ pub fn keys() -> impl Iterator<Item = &'static str> {
 pub fn check_given(meta: &[(String, String)], inherited: &[(String, String)]) -> Result<(), String> {
     for pair @ (name, value) in meta.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
         match RESERVED.iter().find(|(known, _)| known == name) {
-            _ if inherited.contains(pair) => {}
+            _ if is_hidden(name) || inherited.contains(pair) => {}
             Some((_, SetBy::Anyone(check))) => check(value).map_err(|error| format!("{name}: {error}"))?,
             Some((_, SetBy::Hourhand)) => {
                 return Err(format!("{name}: only Hourhand sets this key: leave it out"));
@@ -94,6 +95,15 @@ pub fn check_given(meta: &[(String, String)], inherited: &[(String, String)]) ->
         }
     }
     Ok(())
+}
+
+/// Like [`check_given`], and drops the hidden keys: they are facts of the job from which the metadata was copied.
+///
+/// # Errors
+/// As [`check_given`].
+pub fn accept_given(meta: &mut Vec<(String, String)>, inherited: &[(String, String)]) -> Result<(), String> {
+    meta.retain(|(name, _)| !is_hidden(name));
+    check_given(meta, inherited)
 }
 
 fn unknown(name: &str) -> String {

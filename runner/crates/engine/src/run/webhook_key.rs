@@ -1,8 +1,7 @@
 //! The key from which a webhook handler makes its `Webhook-Id`.
 
 use hourhand_core::job::State;
-use hourhand_core::job::hidden::META_COMPLETED;
-use hourhand_core::job::reserved::value;
+use hourhand_core::job::hidden::has_life;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
 use hourhand_store::JobRef;
@@ -20,7 +19,7 @@ use crate::shared::active_job::ActiveJob;
 pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
     // An operator's retry moves the due time to the present, so a job that is due since its enqueue has had none.
     let life = match job.due_ms <= job.job.enqueued_ms {
-        true => job.job.completed_us(&[], job.taken_ms),
+        true => job.job.life_us(&[], job.taken_ms),
         false => life_of(executor, job).await?,
     };
     let key = key_of(&executor.served.namespace, &job.job);
@@ -30,7 +29,8 @@ pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
 /// A number that the job has not had before its last completion: the time of that completion, or 0 if there is none.
 ///
 /// A retry by version 0.3 doesn't store that time, and a full history may have dropped it. Then the number is the time of
-/// this claim, because an earlier key would make the application skip the work.
+/// this claim, because an earlier key would make the application skip the work. Nothing shows such a retry
+/// after one that has stored a time, so that time still counts: see docs/operate/upgrade.md.
 async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     let views = tokio::select! {
         views = views_of(executor, job) => views.ok()?,
@@ -38,11 +38,11 @@ async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
     };
     let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
     let is_end = |event: &HistoryEvent| matches!(event.event.parse(), Ok(State::Completed | State::Dead));
-    let is_unknown = value(&job.job.meta, META_COMPLETED).is_none()
+    let is_unknown = !has_life(&job.job.meta)
         && history.len() >= HISTORY_FIRST + HISTORY_LAST
         && !history[HISTORY_FIRST..].iter().any(is_end)
         && was_requeued(executor, job).await?;
-    Some(if is_unknown { job.taken_ms } else { job.job.completed_us(history, job.taken_ms) })
+    Some(if is_unknown { job.taken_ms } else { job.job.life_us(history, job.taken_ms) })
 }
 
 async fn was_requeued(executor: &Executor, job: &ActiveJob) -> Option<bool> {

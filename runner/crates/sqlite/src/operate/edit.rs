@@ -1,6 +1,6 @@
 //! Rewrites the record of a job, for an edit or a requeue. The job's rows in lanes, lines and gates stay as they are.
 
-use hourhand_core::job::hidden::META_COMPLETED;
+use hourhand_core::job::hidden::{META_COMPLETED, META_UNSURE, has_life, is_hidden};
 use hourhand_core::job::reserved::{META_AFTER_BATCH, value};
 use hourhand_core::job::{Job, META_BYTES_MAX, State};
 use hourhand_store::history::letter_of;
@@ -58,15 +58,20 @@ pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Resu
     let mut meta: Vec<(String, String)> =
         text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
     let stored = value(&meta, META_COMPLETED).and_then(|us| us.parse::<u64>().ok());
-    let completed_us = match past.last_completion_us() {
-        at_us if at_us > stored.unwrap_or(0) => at_us,
+    let (last_us, may_be_dropped) = past.last_completion();
+    let is_completed = past.state == letter_of(State::Completed);
+    let (key, at_us) = if is_completed && (may_be_dropped || last_us <= stored.unwrap_or(0)) {
         // Edits have pushed the completion out of the history.
-        _ if past.state == letter_of(State::Completed) => tx.now_us,
-        _ if stored.is_some() => return Ok(()),
-        _ => 0,
+        (META_COMPLETED, tx.now_us)
+    } else if may_be_dropped && past.requeued && !has_life(&meta) {
+        (META_UNSURE, tx.now_us)
+    } else if Some(last_us) > stored {
+        (META_COMPLETED, last_us)
+    } else {
+        return Ok(());
     };
-    meta.retain(|(name, _)| name != META_COMPLETED);
-    meta.push((META_COMPLETED.to_owned(), completed_us.to_string()));
+    meta.retain(|(name, _)| name != key);
+    meta.push((key.to_owned(), at_us.to_string()));
     let text = serde_json::to_string(&meta).map_err(|error| StoreError::Invalid(error.to_string()))?;
     tx.exec("UPDATE jobs SET meta = ?2 WHERE record = ?1", (record, text)).map(drop)
 }
@@ -76,7 +81,8 @@ fn new_meta(mut meta: Vec<(String, String)>, edit: &Edit) -> Result<Option<Strin
     let Some(pair) = edit.meta_pair().filter(|pair| !meta.contains(pair)) else { return Ok(None) };
     meta.retain(|(name, _)| *name != pair.0);
     meta.push(pair);
-    let bytes: usize = meta.iter().map(|(name, value)| name.len() + value.len()).sum();
+    let shown = meta.iter().filter(|(name, _)| !is_hidden(name));
+    let bytes: usize = shown.map(|(name, value)| name.len() + value.len()).sum();
     if bytes > META_BYTES_MAX {
         return Err(StoreError::Invalid(format!("meta of {bytes} bytes: expected at most {META_BYTES_MAX}")));
     }

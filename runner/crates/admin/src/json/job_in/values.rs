@@ -86,7 +86,7 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
         };
         meta.push((key, value));
     }
-    reserved::check_given(&meta, &[]).map_err(|e| format!("meta: {e}"))?;
+    reserved::accept_given(&mut meta, &[]).map_err(|e| format!("meta: {e}"))?;
     Ok(meta)
 }
 

@@ -263,7 +263,7 @@ impl EnqueuedJobs {
         let mut meta = given;
         let own = [META_DEPTH, META_PARENT, reserved::META_RECEIPT, reserved::META_OUTBOX_ROW];
         meta.retain(|(key, _)| !own.contains(&key.as_str()));
-        reserved::check_given(&meta, &self.parent.reserved)?;
+        reserved::accept_given(&mut meta, &self.parent.reserved)?;
         meta.push((META_DEPTH.to_owned(), depth.to_string()));
         meta.push((META_PARENT.to_owned(), self.parent.place.clone()));
         Ok(meta)

@@ -58,6 +58,7 @@ fn a_child_inherits_where_it_comes_from_and_a_guest_cannot_say_otherwise() {
             ("a".to_owned(), "b".to_owned()),
             (META_DEPTH.to_owned(), "0".to_owned()),
             (META_PARENT.to_owned(), "x/y".to_owned()),
+            ("hourhand.awaited".to_owned(), "1".to_owned()),
         ],
         ..child("part")
     };

@@ -1,5 +1,6 @@
 //! Reads and writes the history of a job, and its end: its row in `past`.
 
+use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST};
 use hourhand_store::StoreError;
 use hourhand_store::history::{Event, add_event, netstring, read_event};
 
@@ -159,17 +160,20 @@ impl PastRow {
         self.history = history;
     }
 
-    /// The time of the last completion in the history, in microseconds since 1970; 0 if it has none.
-    pub(crate) fn last_completion_us(&self) -> u64 {
+    /// The time of the last completion in the history, in microseconds since 1970; 0 if it has none. Also whether the
+    /// history may have dropped a later one.
+    pub(crate) fn last_completion(&self) -> (u64, bool) {
         let mut rest = &self.history[..];
-        let events = std::iter::from_fn(|| netstring(&mut rest)).filter_map(read_event);
-        let completions = events.filter_map(|event| match event {
-            Event::Run { outcome, started_us, duration_us, .. } if outcome == "completed" => {
-                Some(started_us.saturating_add(duration_us))
+        let (mut last_us, mut may_be_dropped) = (0, self.events as usize >= HISTORY_FIRST + HISTORY_LAST);
+        for (index, event) in std::iter::from_fn(|| netstring(&mut rest)).map(read_event).enumerate() {
+            if let Some(Event::Run { outcome, started_us, duration_us, .. }) = event
+                && outcome == "completed"
+            {
+                last_us = started_us.saturating_add(duration_us).max(last_us);
+                may_be_dropped &= index < HISTORY_FIRST;
             }
-            _ => None,
-        });
-        completions.max().unwrap_or(0)
+        }
+        (last_us, may_be_dropped)
     }
 
     fn mark(&mut self, word: &str) {

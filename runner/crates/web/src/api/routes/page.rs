@@ -87,7 +87,7 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
         }
         // The store's part may name jobs of other queues that were not enqueued.
         let completed = view.history.iter_mut().filter(|event| event.event == "completed");
-        completed.for_each(|event| event.message = event.unkept_result().map(str::to_owned));
+        completed.for_each(|event| event.message = view.job.unkept_result(event).map(str::to_owned));
         // Why a database was unavailable: that names its server and its user.
         let released = view.history.iter_mut().filter(|event| event.event == "released");
         let of_databases =
@@ -111,7 +111,7 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
         if let Some(progress) = &mut view.progress {
             progress.message = String::new();
         }
-        for event in view.history.iter_mut().filter(|event| event.failure().is_some()) {
+        for event in view.history.iter_mut().filter(|event| event.reason.is_some()) {
             event.message = None;
         }
     }

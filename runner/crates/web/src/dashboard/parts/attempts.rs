@@ -65,7 +65,7 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
                     started_us: start.map(|start| start.at_us),
                     ended_us: Some(event.at_us),
                     outcome,
-                    reason: event.failure(),
+                    reason: event.reason,
                     message: event.message.as_deref(),
                     runner: event.runner.as_deref(),
                     handler: start.and_then(|start| start.handler.as_deref()),
