@@ -128,13 +128,15 @@ mutants-crossings: setup guests ## deliberate faults where features meet: the ra
 
 full: full-$(or $(AREA),all) ## all tests at their full sizes, or one area at length: make full AREA=keys
 
+full-%: export HOURHAND_TEST_FULL = 1
+
 full-all: setup guests
-	HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --no-fail-fast
+	scripts/build/cargo.sh test -q --no-fail-fast
 
 E2E = scripts/build/cargo.sh test -q --test e2e -- --nocapture
 
 full-canaries: setup guests ## 200 simulated ramps of each kind of bad version and 1,000 of equal ones, 100,000 jobs on each store, 100 replays (some ten minutes)
-	HOURHAND_TEST_FULL=1 $(E2E) --test-threads=1 canar replays::
+	$(E2E) --test-threads=1 canar replays::
 
 full-copies: setup guests ## random work on two stores, copies in both directions and backups, against a model: SECONDS=600, or SEED=7 again
 	HOURHAND_TEST_SECONDS=$(SECONDS) HOURHAND_TEST_SEED="$(SEED)" $(E2E) copying_random::
@@ -143,19 +145,19 @@ full-crossings: setup guests ## whole runners with random manifests, jobs and ve
 	HOURHAND_TEST_SECONDS=$(SECONDS) HOURHAND_TEST_SEED="$(SEED)" $(E2E) crossings::random::
 
 full-databases: setup guests ## SQL from handlers on each database with each store: 5,000 jobs while runners are killed, and outages of a minute
-	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 databases::
+	HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 databases::
 
 full-keys: setup guests ## order, limits and rates with four runners that are killed, and a million jobs behind one key (some six minutes)
-	HOURHAND_TEST_FULL=1 $(E2E) --test-threads=1 keys::
+	$(E2E) --test-threads=1 keys::
 
 full-month: setup guests ## a simulated month of mixed use: both stores stop growing, at the size that `hourhand plan` gives (some minutes)
-	HOURHAND_TEST_FULL=1 $(E2E) --test-threads=1 stores::month::
+	$(E2E) --test-threads=1 stores::month::
 
 full-old-projects: setup ## projects in JavaScript and Python as the second release made them still build (some minutes)
 	scripts/build/cargo.sh test -q --test e2e -- --ignored projects::packages::
 
 full-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s
-	HOURHAND_TEST_FULL=1 HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 outbox::
+	HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 outbox::
 
 full-planning: setup guests ## what `hourhand plan` says, beside a minute of the load that it was asked about (some two minutes)
 	$(E2E) --include-ignored --test-threads=1 planning::

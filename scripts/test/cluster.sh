@@ -9,5 +9,5 @@ skips=$(sed -n 's/^[a-z]/--skip three_shards::&/p' tests/stores/conformance/not_
 HOURHAND_TEST_FULL=1 scripts/build/cargo.sh test -q --test stores --features hourhand-store-tests/cluster -- \
     --test-threads=8 one_shard:: three_shards:: $skips
 export HOURHAND_TEST_CLUSTER=1
-scripts/build/cargo.sh test -q --test e2e -- --test-threads=4 on_redis:: \
+scripts/build/cargo.sh test -q --test e2e -- --test-threads=4 on_redis:: on_one_store:: \
     --skip network --skip on_sqlite

@@ -72,8 +72,11 @@ pub enum StoreKind {
 }
 
 impl StoreKind {
-    /// This store, or at full size both.
+    /// This store, or at full size both. `make cluster` tests Redis alone.
     pub fn or_both(self) -> Vec<Self> {
+        if std::env::var_os("HOURHAND_TEST_CLUSTER").is_some() {
+            return vec![Self::Redis];
+        }
         small_or_full(vec![self], vec![Self::Redis, Self::Sqlite])
     }
 
