@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-use hourhand_core::clock::{HostClock, SystemClock};
+use hourhand_core::clock::{HostClock, SystemClock, monotonic};
 use hourhand_store::{Store, Wake};
 
 use crate::conformance::fixture::job;
@@ -12,6 +12,8 @@ use crate::sqlite::child::{Child, is_stopped, run, say};
 use crate::sqlite::support::{PATIENCE, quick_store, tell};
 
 const SIGNALS: usize = 20;
+/// The shortest pause between two polls of a subscriber.
+const POLL_EVERY_US: u64 = 40_000;
 /// How long an idle store is measured.
 const WATCHED: Duration = Duration::from_secs(2);
 
@@ -31,8 +33,22 @@ pub(crate) fn enqueuer(file: &Path, nudges: &Receiver<()>) {
     });
 }
 
-/// Times from the end of an enqueue by another process to its wake-up here, in microseconds.
-async fn delays() -> Vec<u64> {
+/// An enqueue by another process and its wake-up here, in microseconds since the boot.
+#[derive(Debug)]
+struct Signal {
+    asked_us: u64,
+    enqueued_us: u64,
+    arrived_us: u64,
+}
+
+/// Whether two wake-ups came sooner than polling alone can bring them. The second job is enqueued after the first wake-up, so it
+/// would need the next poll.
+fn outran_polling(signals: &[Signal]) -> bool {
+    signals.windows(2).any(|pair| pair[1].arrived_us - pair[0].asked_us < POLL_EVERY_US)
+}
+
+/// Lets another process enqueue one job after the other: at least [`SIGNALS`], and until they are enough.
+async fn signals(are_enough: impl Fn(&[Signal]) -> bool) -> Vec<Signal> {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let store = quick_store(&file);
@@ -40,27 +56,31 @@ async fn delays() -> Vec<u64> {
     assert_eq!(wakes.recv().await, Some(Wake::Missed));
     let mut child = Child::start("enqueuer", &file);
     child.expect("ready");
-    let mut delays = Vec::new();
-    for number in 0..SIGNALS {
+    let (mut signals, until) = (Vec::new(), monotonic() + 4 * PATIENCE);
+    while signals.len() < SIGNALS || !are_enough(&signals) {
+        assert!(monotonic() < until, "not enough after {} signals: {:?}", signals.len(), signals.last());
+        let asked_us = SystemClock.boot_us();
         child.nudge();
         let wake = tokio::time::timeout(PATIENCE, wakes.recv()).await.expect("a wake-up");
         let arrived_us = SystemClock.boot_us();
         let Some(Wake::Due { lane, .. }) = wake else { panic!("{wake:?}") };
-        assert_eq!(lane.kind.as_str(), format!("kind{number}"));
-        let done_us: u64 = child.line().expect("it says when").parse().expect("a time");
-        delays.push(arrived_us.saturating_sub(done_us));
+        assert_eq!(lane.kind.as_str(), format!("kind{}", signals.len()));
+        let enqueued_us = child.line().expect("it says when").parse().expect("a time");
+        signals.push(Signal { asked_us, enqueued_us, arrived_us });
     }
-    delays.sort_unstable();
-    delays
+    signals
 }
 
-fn tell_delays(how: &str, delays: &[u64]) {
-    tell(&format!("{how}: median {} us, slowest {} us", delays[SIGNALS / 2], delays[SIGNALS - 1]));
+fn tell_delays(how: &str, signals: &[Signal]) {
+    let mut delays: Vec<u64> =
+        signals.iter().map(|it| it.arrived_us.saturating_sub(it.enqueued_us)).collect();
+    delays.sort_unstable();
+    tell(&format!("{how}: median {} us, slowest {} us", delays[delays.len() / 2], delays[delays.len() - 1]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_enqueue_by_another_process_wakes() {
-    tell_delays("told by the file system", &delays().await);
+    tell_delays("told by the file system", &signals(outran_polling).await);
 }
 
 /// Disables inotify for this thread and those that it starts.
@@ -89,7 +109,14 @@ fn without_inotify() {
 fn an_enqueue_by_another_process_wakes_without_inotify_too() {
     let listening = std::thread::spawn(|| {
         without_inotify();
-        run(async { tell_delays("without inotify", &delays().await) });
+        run(async {
+            let polled = signals(|_| true).await;
+            assert!(
+                !outran_polling(&polled),
+                "the subscriber polls more often than these tests know: {polled:?}"
+            );
+            tell_delays("without inotify", &polled);
+        });
     });
     listening.join().expect("it wakes");
 }
@@ -121,7 +148,7 @@ pub(crate) fn idler(file: &Path) {
 }
 
 #[test]
-#[ignore = "a measurement of processor time"]
+#[ignore = "a measurement: make cost"]
 fn a_listener_of_an_idle_store_costs_next_to_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut child = Child::start("idler", &folder.path().join("jobs.db"));

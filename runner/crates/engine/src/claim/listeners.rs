@@ -11,6 +11,9 @@ use crate::run::executor::Executor;
 use crate::shared::next_due::NextDue;
 use hourhand_admin::observe::metrics::{Loads, Metrics};
 
+#[cfg(test)]
+mod tests;
+
 /// Turns the store's signals into earlier claims and heartbeats.
 pub(crate) async fn listen_to_store(
     link: Arc<StoreLink>,
