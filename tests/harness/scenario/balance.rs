@@ -5,13 +5,16 @@ use std::fmt;
 
 use serde_json::Value;
 
+use super::faults::sized;
 use super::ledger::{Answer, Excuse, Ledger, Order, Run, Step};
 
 /// A runner prefetches a job up to so long before its due time, in microseconds. A step of the store's clock doesn't stop that job.
 const LOOKED_AHEAD_US: u64 = 200_000;
 /// The clock of a file system goes in ticks.
 const TICK_US: i64 = 10_000;
-
+/// A runner writes outcomes in the order in which it gets them. But a thread may lose the processor between the end of its guest and
+/// that moment, so this many later runs may overtake one. On a busy machine any number may, so this applies only at full size.
+const OVERTAKEN_MAX: usize = 16;
 const SHOWN: usize = 30;
 
 /// What the books say when they balance.
@@ -61,7 +64,10 @@ struct Books<'a> {
     ledger: &'a Ledger,
     excuses: Vec<Excuse>,
     steps: Vec<Step>,
-
+    /// The runs whose results the store holds.
+    stored: Vec<Run>,
+    /// How many later runs of its runner may be stored before an outcome.
+    overtaken_max: usize,
     /// The key and the attempt of each run that the store took back from a lost runner.
     reclaimed: HashSet<(String, u64)>,
     complaints: Vec<String>,
@@ -74,18 +80,19 @@ struct Books<'a> {
 /// With each thing that does not agree.
 #[track_caller]
 pub fn balance(ledger: &Ledger, records: &[Value]) -> Balance {
-    let (balance, complaints) = compare(ledger, records);
+    let (balance, complaints) = compare(ledger, records, sized(usize::MAX, OVERTAKEN_MAX));
     let shown = complaints.iter().take(SHOWN).map(|text| format!("\n  {text}")).collect::<String>();
     assert!(complaints.is_empty(), "{} things do not balance ({balance}):{shown}", complaints.len());
     balance
 }
 
 /// What the books say, and all that does not agree.
-fn compare(ledger: &Ledger, records: &[Value]) -> (Balance, Vec<String>) {
-    let mut books = Books::open(ledger, records);
+fn compare(ledger: &Ledger, records: &[Value], overtaken_max: usize) -> (Balance, Vec<String>) {
+    let all_runs = ledger.runs();
+    let mut books = Books::open(ledger, &all_runs, records, overtaken_max);
     let orders = ledger.orders();
     let mut runs: HashMap<String, Vec<Run>> = HashMap::new();
-    for run in ledger.runs() {
+    for run in all_runs {
         runs.entry(run.key.clone()).or_default().push(run);
     }
     let mut held: HashMap<String, Vec<&Value>> = HashMap::new();
@@ -122,9 +129,10 @@ fn json_in(text: &Value) -> Value {
 }
 
 impl<'a> Books<'a> {
-    fn open(ledger: &'a Ledger, records: &[Value]) -> Self {
-        let mut reclaimed = HashSet::new();
+    fn open(ledger: &'a Ledger, runs: &[Run], records: &[Value], overtaken_max: usize) -> Self {
+        let (mut nonces, mut reclaimed) = (HashSet::new(), HashSet::new());
         for record in records {
+            nonces.extend(json_in(&record["result"])["nonce"].as_str().map(str::to_owned));
             let history = record["history"].as_array().into_iter().flatten();
             let reclaims = history.filter(|event| event["event"] == "reclaimed");
             reclaimed.extend(reclaims.filter_map(|event| Some((key_of(record), event["attempt"].as_u64()?))));
@@ -133,7 +141,8 @@ impl<'a> Books<'a> {
             ledger,
             excuses: ledger.excuses(),
             steps: ledger.steps(),
-
+            stored: runs.iter().filter(|run| nonces.contains(&run.nonce)).cloned().collect(),
+            overtaken_max,
             reclaimed,
             complaints: ledger.complaints(),
             balance: Balance::default(),
@@ -271,7 +280,7 @@ impl<'a> Books<'a> {
         let end_us = run.end.as_ref().map_or(next.start_us, |(at, _)| *at);
         let took_it = |fault: &Excuse| {
             fault.from_us <= end_us && run.start_us <= fault.to_us
-                || fault.from_us <= next.start_us && self.was_reclaimed(run)
+                || fault.from_us <= next.start_us && self.was_unwritten(run, end_us, fault.from_us)
         };
         // Or the next one's runner had claimed the job first, and was stopped before it could begin.
         let held_up = |fault: &Excuse| {
@@ -284,6 +293,17 @@ impl<'a> Books<'a> {
 
     fn faults(&self, runner: &str) -> impl Iterator<Item = &Excuse> {
         self.excuses.iter().filter(move |fault| fault.runner == runner)
+    }
+
+    /// Whether the outcome of a run still waited for its turn when a fault hit its runner: the store took this attempt back, and the
+    /// runner had not gone on to write later outcomes.
+    fn was_unwritten(&self, run: &Run, end_us: u64, fault_us: u64) -> bool {
+        let overtook = |other: &&Run| {
+            other.runner == run.runner
+                && other.start_us > end_us
+                && other.end.as_ref().is_some_and(|(at, _)| *at < fault_us)
+        };
+        self.was_reclaimed(run) && self.stored.iter().filter(overtook).count() <= self.overtaken_max
     }
 
     fn was_reclaimed(&self, run: &Run) -> bool {

@@ -63,13 +63,30 @@ impl Scene {
         scene
     }
 
+    /// So many more jobs ran on a runner in this span. The store has their results, or has given them up with their runners.
+    fn others_ran(&mut self, count: usize, runner: &str, (start_us, end_us): (u64, u64), stored: bool) {
+        for _ in 0..count {
+            let key = format!("b{}", self.records.len());
+            self.ledger.enter([Order { key: key.clone(), ..self.ledger.orders().remove(0) }]);
+            let path = self.ledger.dir().join(format!("{key}~1~{runner}~{start_us}~{key}~{key}"));
+            std::fs::write(path, format!("done {end_us}")).expect("written");
+            let (payload, result) = (json!({"key": key}).to_string(), json!({"nonce": key}).to_string());
+            self.records.push(match stored {
+                true => json!({"id": key, "payload": payload, "state": "completed", "result": result}),
+                false => {
+                    json!({"id": key, "payload": payload, "state": "dead", "error": {"reason": "lost"}, "crashes": 3})
+                }
+            });
+        }
+    }
+
     fn fault(&self, runner: &str, at_us: u64) {
         self.ledger.excuse(runner, at_us, at_us + 10_000);
     }
 
     #[track_caller]
     fn fails_with(&self, part: &str) {
-        let (_, complaints) = compare(&self.ledger, &self.records);
+        let (_, complaints) = compare(&self.ledger, &self.records, OVERTAKEN_MAX);
         assert!(complaints.iter().any(|text| text.contains(part)), "{complaints:?}");
     }
 }
@@ -125,6 +142,23 @@ fn a_kill_does_not_excuse_a_run_whose_outcome_was_stored_or_whose_job_was_releas
 }
 
 #[test]
+fn a_kill_does_not_excuse_a_runner_that_left_an_outcome_behind_and_wrote_later_ones() {
+    let mut scene = Scene::ran_twice("reclaimed", 1);
+    scene.fault("0.1", 1_500_000);
+    let later = (1_300_000, 1_400_000);
+    scene.others_ran(OVERTAKEN_MAX, "0.1", later, true);
+    // None of these shows that the runner had got past the outcome before the fault.
+    scene.others_ran(1, "0.2", later, true);
+    scene.others_ran(1, "0.1", later, false);
+    scene.others_ran(1, "0.1", (1_150_000, 1_400_000), true);
+    scene.others_ran(1, "0.1", (1_300_000, 1_600_000), true);
+    let (balance, complaints) = compare(&scene.ledger, &scene.records, OVERTAKEN_MAX);
+    assert_eq!((balance.again, complaints), (1, Vec::<String>::new()));
+    scene.others_ran(1, "0.1", later, true);
+    scene.fails_with("a ran again without a reason");
+}
+
+#[test]
 fn a_cut_excuses_only_older_jobs_whose_end_it_may_have_taken() {
     let scene = Scene::ran_twice("enqueued", 0);
     scene.ledger.cut(800_000, 900_000);
@@ -176,8 +210,10 @@ fn a_stepped_clock_is_the_one_that_counts() {
     let order = Order { delay_ms: 1_000, ..scene.ledger.orders().remove(0) };
     // It is due at 2 s.
     let is_early = |(from_us, to_us), offset_us, start_us| {
-        let mut books =
-            Books { steps: vec![Step { from_us, to_us, offset_us }], ..Books::open(&scene.ledger, &[]) };
+        let mut books = Books {
+            steps: vec![Step { from_us, to_us, offset_us }],
+            ..Books::open(&scene.ledger, &[], &[], 0)
+        };
         let [key, runner, nonce, id] = Default::default();
         books.never_early(&order, &[Run { key, attempt: 1, runner, nonce, id, start_us, end: None }]);
         !books.complaints.is_empty()
