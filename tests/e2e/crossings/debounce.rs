@@ -152,20 +152,23 @@ fn dispositions(site: &Site, jobs: &[NewJob]) -> Vec<Disposition> {
 fn an_event_changes_a_prefetched_job_by_every_way(kind: StoreKind) {
     let backing = kind.start();
     let site = Site::new(&backing, &["echo"]);
-    for (id, words, result) in [
-        ("replace", "--on-conflict replace", "replaced"),
-        ("reschedule", "--on-conflict reschedule", "rescheduled"),
-        ("spool", "--on-conflict replace --spool", "replaced"),
-    ]
-    .into_iter()
-    // With the spool, the whole recall has one second, so it needs a quiet machine.
-    .take(small_or_full(2, 3))
-    {
-        assert_eq!(
-            site.while_prefetched(id, || site.enqueue(&format!("{id} new --id {id} {words}"))),
-            result
-        );
-        assert_eq!(site.view(id).state, State::Ready);
+    for (id, words, result, payload) in [
+        ("replace", "--on-conflict replace", "replaced", "new"),
+        ("reschedule", "--on-conflict reschedule", "rescheduled", ""),
+        ("spool", "--on-conflict replace --spool", "replaced", "new"),
+    ] {
+        site.while_prefetched(id, || {
+            let answer = site.enqueue(&format!("{id} new --id {id} {words}"));
+            // With the spool, the whole recall has one second. After that, the event reaches the job by a drain.
+            if id == "spool" && answer == "spooled" {
+                let drains = || site.here.run(&["spool", "drain"]).status.success().then_some(());
+                eventually("the spool is drained", PATIENCE, drains);
+            } else {
+                assert_eq!(answer, result);
+            }
+        });
+        let job = site.view(id);
+        assert_eq!((job.state, &job.job.payload[..]), (State::Ready, payload.as_bytes()), "{id}");
     }
 
     let events = [

@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 
 use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
 use crate::harness::hourhand::Hourhand;
-use crate::harness::size::small_or_full;
-use crate::harness::waiting::PATIENCE;
+use crate::harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     children_come_with_the_completion_and_say_where_from
@@ -133,11 +132,17 @@ fn jobs_that_read_and_write_the_same_entry_lose_nothing(on: StoreKind) {
     // All at once, so that they are in each other's way.
     let line = format!("{}\n", json!({"kind": "reach", "payload": {"strict": true, "steps": steps}}));
     std::fs::write(here.dir.path().join("jobs.ndjson"), line.repeat(JOBS)).unwrap();
-    here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
-    here.counts("reach", "all end", PATIENCE, |q| q["completed"] == JOBS);
-    let jobs = here.all_jobs(&["--queue", "reach"]);
+    let mut count = 0;
+    let jobs = eventually("two jobs are in each other's way", PATIENCE, || {
+        here.ok(&["enqueue", "--ndjson", "jobs.ndjson"]);
+        count += JOBS;
+        here.counts("reach", "all end", PATIENCE, |q| q["completed"] == count);
+        let jobs = here.all_jobs(&["--queue", "reach"]);
+        // Without a conflict, a job has three events.
+        jobs.iter().any(|job| job["history"].as_array().unwrap().len() > 3).then_some(jobs)
+    });
     let seen: BTreeSet<u64> = jobs.iter().map(|job| answers(job)[1].as_u64().unwrap()).collect();
-    assert_eq!(seen, (1..=JOBS as u64).collect(), "each saw what the one before had left");
+    assert_eq!(seen, (1..=count as u64).collect(), "each saw what the one before had left");
     for job in &jobs {
         assert_eq!(
             (&job["attempt"], &job["error"]),
@@ -145,11 +150,7 @@ fn jobs_that_read_and_write_the_same_entry_lose_nothing(on: StoreKind) {
             "a conflict costs no attempt: {job:#}"
         );
     }
-    let again: usize =
-        jobs.iter().map(|job| job["history"].as_array().unwrap().len().saturating_sub(3)).sum();
-    println!("{again} events beyond the usual");
-    assert!(again > 0 || small_or_full(true, false), "no two were in each other's way: nothing was tried");
-    assert_eq!(n(&here), json!(JOBS));
+    assert_eq!(n(&here), json!(count));
 }
 
 fn what_is_counted_blindly_adds_up_over_runners(on: StoreKind) {

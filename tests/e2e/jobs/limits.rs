@@ -15,6 +15,9 @@ on_one_store! {
         memory_that_all_guests_share_is_waited_for_and_not_fought_over;
 }
 
+/// The shortest time between two claims of a kind that was refused memory: the runner's `ONE_EVERY`.
+const CLAIM_EVERY_MS: i64 = 100;
+
 fn fails(here: &Hourhand, kind: &str, payload: &str, timeout: &str) -> Value {
     let id = format!("bad-{kind}-{}", payload.len());
     here.ok(&["enqueue", kind, payload, "--id", &id, "--max-attempts", "1", "--timeout", timeout]);
@@ -62,12 +65,22 @@ fn memory_that_all_guests_share_is_waited_for_and_not_fought_over(on: StoreKind)
     here.counts("grow", "all have grown", PATIENCE, |q| q["completed"] == count);
     println!("{:?} of CPU for {count} guests of {mib} MiB", runner.cpu() - cpu);
     let jobs = here.all_jobs(&["--queue", "grow", "--state", "completed"]);
-    let released =
-        |job: &Value| job["history"].as_array().unwrap().iter().filter(|e| e["event"] == "released").count();
-    let most = jobs.iter().map(released).max().unwrap();
-    assert!(jobs.iter().all(|job| job["attempt"] == 1), "a memory limit uses no attempt");
-    // A refused kind pauses for a time, so this count holds only on a quiet machine.
-    assert!(most <= small_or_full(usize::MAX, 10), "a job was claimed in vain {most} times");
+    for job in &jobs {
+        assert_eq!(job["attempt"], 1, "a memory limit uses no attempt: {job:#}");
+        let releases = job["history"].as_array().unwrap().iter().filter(|event| event["event"] == "released");
+        let at_ms = |event: &Value| {
+            event["at"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_millisecond()
+        };
+        let times: Vec<i64> = releases.map(at_ms).collect();
+        let span_ms = times.last().zip(times.first()).map_or(0, |(last, first)| last - first);
+        // Two claims may come before the first refusal, one at the start of the span, and one is for rounding.
+        let most = (span_ms / CLAIM_EVERY_MS + 4).min(small_or_full(i64::MAX, 10));
+        assert!(
+            times.len() as i64 <= most,
+            "it was claimed in vain {} times in {span_ms} ms: {job:#}",
+            times.len()
+        );
+    }
 }
 
 fn half_a_runner_of_spinning_guests_starves_nobody(on: StoreKind) {

@@ -19,13 +19,13 @@ const KEEP: [&str; 4] = ["--completed-count", "none", "--completed-bytes", "none
 
 on_both_stores! {
     each_second_has_one_job_while_runners_and_the_store_come_and_go
+    what_is_deleted_comes_again_and_an_idle_runner_ends
 }
 
 on_one_store! {
     Redis:
         a_change_moves_the_job_that_waits
-        a_slot_runs_once_while_its_schedule_changes
-        what_is_deleted_comes_again_and_an_idle_runner_ends;
+        a_slot_runs_once_while_its_schedule_changes;
     Sqlite:
         missed_slots_are_made_up_as_the_schedule_says
         a_job_that_has_not_started_in_time_is_cancelled;

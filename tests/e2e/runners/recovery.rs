@@ -12,14 +12,14 @@ use crate::harness::waiting::{PATIENCE, eventually};
 on_both_stores! {
     the_jobs_of_a_killed_runner_run_again_after_its_lease
     a_stopped_runner_cannot_settle_what_another_took
+    a_runner_whose_registration_was_deleted_recovers_all_the_same
 }
 
 on_one_store! {
     Redis:
         a_short_lease_counts_for_others_with_a_long_one
         a_job_that_ends_in_order_now_and_then_outlives_any_number_of_kills
-        a_live_twin_of_the_same_name_is_not_robbed
-        a_runner_whose_registration_was_deleted_recovers_all_the_same;
+        a_live_twin_of_the_same_name_is_not_robbed;
     Sqlite:
         a_long_lease_counts_for_others_with_a_short_one
         a_restart_on_the_same_host_takes_its_jobs_back_at_once

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::commands::cli::{check, text};
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
+use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::gate::Gate;
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis;
@@ -17,11 +17,7 @@ use crate::harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
     a_blocked_store_takes_nobodys_jobs_away
-}
-
-on_one_store! {
-    Redis:
-        a_runner_that_starts_before_its_store_waits_for_it;
+    a_runner_that_starts_before_its_store_waits_for_it
 }
 
 #[test]
@@ -143,14 +139,14 @@ fn a_restart_of_the_store_under_load_loses_nothing() {
 
 fn a_blocked_store_takes_nobodys_jobs_away(on: StoreKind) {
     let store = on.start();
-    // With the usual lease, which the block outlasts.
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let gate = Gate::new(&here);
-    let _runners = [here.runner(&[]), here.runner(&[])];
+    // The block outlasts the lease, and a stall of a busy machine doesn't.
+    let _runners = [(); 2].map(|()| here.runner(&["--lease", "15s"]));
     gate.enqueue(&["--id", "long"]);
     gate.started(1);
     load(&here, 20, 6_000);
-    store.block(Duration::from_secs(8));
+    store.block(Duration::from_secs(18));
     all_once(&here, 20);
     gate.open();
     let long = here.job_in("long", "completed", PATIENCE);

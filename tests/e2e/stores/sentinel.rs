@@ -132,17 +132,15 @@ fn a_primary_that_is_replaced_under_load_is_left() {
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
     let runner = here.runner(&[]);
     let (acknowledged, over) = (Acknowledged::default(), AtomicBool::new(false));
-    let before = watched.servers[0].port();
+    let old = &watched.servers[0];
+    // The old primary takes writes until the sentinel demotes it, some ten seconds after the fail-over. Here that never happens, so
+    // the runner has to leave by itself.
+    at_redis::command(old, &["ACL", "SETUSER", "default", "-replicaof", "-slaveof"]);
     std::thread::scope(|scope| {
         scope.spawn(|| acknowledged.enqueue_until(&here, &over));
         eventually("there is load", PATIENCE, || (acknowledged.count() > 3).then_some(()));
         watched.fail_over();
-        watched.wait_for_another(before);
-        // For some ten seconds the old one does not know yet, and takes whatever it is given.
-        here.ok(&["enqueue", "nonce", "null", "--id", "switched"]);
-        here.job_in("switched", "completed", PATIENCE);
-        let role = info(&watched.servers[0], "replication").contains("role:master");
-        println!("the old primary still takes itself for one: {role}");
+        watched.wait_for_another(old.port());
         let so_far = acknowledged.count();
         eventually("enqueues are taken again", PATIENCE, || {
             (acknowledged.count() > so_far + 2).then_some(())
@@ -150,9 +148,9 @@ fn a_primary_that_is_replaced_under_load_is_left() {
         over.store(true, Ordering::Relaxed);
     });
     works_on(&here, &runner, watched.primary().expect("a primary"), 1);
-    eventually("nobody listens to the old one", PATIENCE, || {
-        (listeners(&watched.servers[0]) == 0).then_some(())
-    });
+    eventually("nobody listens to the old one", PATIENCE, || (listeners(old) == 0).then_some(()));
+    let role = info(old, "replication");
+    assert!(role.contains("role:master"), "the old primary still takes itself for one: {role}");
     here.counts("nonce", "all end", PATIENCE, |q| {
         q["scheduled"] == 0 && q["ready"] == 0 && q["running"] == 0
     });

@@ -11,7 +11,7 @@ use hourhand::clock::monotonic;
 use crate::commands::cli::{check, text};
 use crate::commands::lost_replies::{losing, run_at};
 use crate::harness::api::runner_with_api;
-use crate::harness::backing::{StoreKind, on_both_stores, on_one_store};
+use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::at_redis::{await_command, command};
 use crate::harness::servers::proxy::Proxy;
@@ -21,11 +21,7 @@ use crate::harness::waiting::PATIENCE;
 
 on_both_stores! {
     what_was_spooled_comes_in_order_with_its_id_and_its_time
-}
-
-on_one_store! {
-    Sqlite:
-        a_drain_that_is_killed_again_and_again_brings_each_job_once;
+    a_drain_that_is_killed_again_and_again_brings_each_job_once
 }
 
 /// A call that has waited for the store has taken at least this long.

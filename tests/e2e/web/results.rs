@@ -123,6 +123,11 @@ fn begin(api: &Api, path: &str) -> TcpStream {
     stream
 }
 
+/// Waits for an answer or for the end of the connection.
+fn has_answer(stream: &TcpStream) -> bool {
+    stream.peek(&mut [0]).is_ok_and(|read| read > 0)
+}
+
 #[test]
 fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() {
     let store = StoreKind::Sqlite.start();
@@ -166,7 +171,7 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
     let may_be_over = began.elapsed() >= Duration::from_secs(25);
     let may_be_cut = stopping.elapsed() >= Duration::from_secs(2);
     let last_answer = |stream: &mut TcpStream| {
-        let has_one = stream.peek(&mut [0]).is_ok_and(|read| read > 0);
+        let has_one = has_answer(stream);
         assert!(has_one || may_be_cut, "no answer");
         has_one.then(|| Answer::read(stream))
     };
@@ -178,4 +183,13 @@ fn waiting_requests_are_bounded_leave_room_for_others_and_end_with_the_runner() 
             "it has not waited to the end: {answer:?}"
         );
     }
+    // A busy machine can cut all of those answers, or stop a runner before it has read a request. It doesn't do so every time.
+    eventually("a runner that stops answers a waiting request", SOON, || {
+        let (mut runner, local) = runner_with_api(&here, &[]);
+        let mut waits = begin(&local, "/v1/jobs/x/result?wait=25s");
+        job(&local.get("/v1/jobs/x"), 200, "scheduled");
+        assert!(runner.stop().success());
+        let answer = has_answer(&waits).then(|| Answer::read(&mut waits));
+        answer.filter(|answer| answer.status == 202 && answer.head.contains("retry-after: 1"))
+    });
 }

@@ -46,11 +46,19 @@ pub fn await_command(redis: &RedisServer, text: &str, within: Duration) {
     command(redis, &["PING"]);
 }
 
-/// Lets a script keep the server busy for so long, and ends it.
+/// Lets a script keep the server busy for so long, and ends it. The script uses a whole core, so the server is stopped in the
+/// middle of a long span.
 pub fn block(redis: &RedisServer, span: Duration) {
+    let busy = span.min(Duration::from_secs(8));
     std::thread::scope(|scope| {
         scope.spawn(|| block_until_killed(redis));
-        std::thread::sleep(span);
+        std::thread::sleep(busy / 2);
+        if span > busy {
+            redis.signal(libc::SIGSTOP);
+            std::thread::sleep(span - busy);
+            redis.signal(libc::SIGCONT);
+        }
+        std::thread::sleep(busy / 2);
         command(redis, &["SCRIPT", "KILL"]);
     });
 }

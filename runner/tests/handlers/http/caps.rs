@@ -169,8 +169,15 @@ async fn a_timeout_bounds_a_request_with_all_its_redirects() {
     let ran = run(&grants(&[&at], LOOPBACK), ask(600)).await;
     assert_eq!(ran.error(), "TimedOut", "{}", ran.log);
     assert!(ran.got()[0]["text"].as_str().unwrap().contains("600 ms"), "{}", ran.got());
-    assert!(server.seen().len() <= 2, "the time was over at the second step: {:?}", server.seen().len());
     assert_eq!(run(&grants(&[&at], LOOPBACK), ask(30_000)).await.got()[0]["body"], "arrived");
+    // The timeout ends a redirected request in the middle: this one hangs until the client leaves.
+    let hangs =
+        Web::start(|seen| if seen.target == "/0" { Reply::redirect("/1") } else { Reply::Stall(Vec::new()) });
+    let asks = json!([{"url": hangs.url("/0"), "redirects": 5, "timeout_ms": 600}]);
+    let ran = run(&grants(&[&hangs.url("")], LOOPBACK), asks).await;
+    assert_eq!(ran.error(), "TimedOut", "{}", ran.log);
+    assert!(ran.got()[0]["text"].as_str().unwrap().contains("600 ms"), "{}", ran.got());
+    hangs.wait_until_left();
 }
 
 #[tokio::test]
