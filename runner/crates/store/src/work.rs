@@ -3,6 +3,7 @@
 pub(crate) mod claim;
 pub mod continuity;
 pub(crate) mod enqueued;
+pub mod heartbeats_of_0_3;
 pub mod logs;
 pub mod recovery;
 pub(crate) mod retention;

@@ -181,9 +181,14 @@ pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<Liv
     live
 }
 
+/// The number of the format of [`Short`]. The reports of 0.3 have none.
+const FORMAT: u32 = 2;
+
 /// A report in a heartbeat.
 #[derive(Serialize, Deserialize)]
 struct Short {
+    #[serde(default)]
+    format: u32,
     /// The versions of the kinds, separated by commas. An empty one repeats the one before.
     versions: String,
     /// The kinds whose source is not the [`usual`] one.
@@ -253,6 +258,7 @@ impl Report {
         let sources = versions.iter().filter(|(_, serving)| serving.source != usual(release.as_ref()));
         let sources = sources.map(|(kind, serving)| (kind.clone(), serving.source)).collect();
         let short = Short {
+            format: FORMAT,
             versions: names.join(","),
             sources,
             trials,
@@ -272,6 +278,7 @@ impl Report {
     /// The report of a session; `None` if it has none that can be read.
     pub fn read(seen: &SessionSeen, reports: &Reports) -> Option<Self> {
         let Short {
+            format: _,
             versions: names,
             sources,
             trials,
@@ -307,8 +314,13 @@ impl Report {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use hourhand_store::Registered;
+    use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
+    use hourhand_store::work::session::said;
+
     use super::*;
     use crate::fleet::database_wait::DatabaseState;
+    use crate::fleet::outbox_report::Culprit;
     use crate::samples::{name, session};
 
     /// A live runner of these kinds.
@@ -332,6 +344,27 @@ pub(crate) mod tests {
         let kinds = |seen: SessionSeen| seen.info.expect("info").kinds;
         let found: Vec<_> = with_runnable_kinds(&[down, well], &reports).into_iter().map(kinds).collect();
         assert_eq!(found, [&["b", "c"].map(name)[..], &["a", "b", "c"].map(name)]);
+    }
+
+    #[test]
+    fn databases_and_outboxes_survive_a_heartbeat_of_0_3() {
+        let obstacle = Some((Culprit::Store, "full".to_owned()));
+        let outbox = OutboxReport { is_readable: true, waited_ms: 9, refused: Some(2), obstacle };
+        let databases =
+            vec![wait("shop", DatabaseState::Unavailable, &["a"]), wait("logs", DatabaseState::Busy, &["b"])];
+        let report = Report { databases, outboxes: [(name("shop"), outbox)].into(), ..Report::default() };
+        let (seen, peers, json) = (session(&[], 0), OlderPeers::default(), report.clone().write().1);
+        let adapted = || {
+            let mut info = seen.info.clone().expect("info");
+            peers.adapt(&mut info, &json);
+            info
+        };
+        let of_0_3 = RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).expect("JSON");
+        let mut all = Registered::default();
+        all.add(seen.clone(), &said(&adapted(), Some(&*of_0_3), None).expect("text"));
+        assert_eq!(Report::read(&seen, &all.reports), Some(report));
+        peers.note(all.sessions.iter(), &[(seen.session.clone(), json.clone())].into());
+        assert_eq!(Some(adapted()), seen.info, "its own report is not one of 0.3");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use hourhand_core::clock::monotonic;
+use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
 use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use serde_json::value::RawValue;
@@ -19,6 +20,7 @@ use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
 use hourhand_admin::config::RunSettings;
 use hourhand_admin::fleet::report::{Report, with_runnable_kinds};
+use hourhand_admin::json::stats_out::is_live;
 use hourhand_admin::observe::status::Reporter;
 
 /// The data about schedules in the last heartbeat reply. Times are on the store's clock, in milliseconds since 1970.
@@ -42,6 +44,7 @@ pub(crate) struct Heartbeat {
     reporter: Arc<Reporter>,
     pub(crate) share: Arc<FleetShare>,
     pub(crate) rollback: RollbackGuard,
+    older_peers: OlderPeers,
     /// The store's identity. A store that has lost its identity gets a new one.
     store_name: watch::Sender<String>,
     /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
@@ -93,6 +96,7 @@ impl Heartbeat {
             reporter,
             share: Arc::new(FleetShare::new(settings.share)),
             rollback: RollbackGuard::default(),
+            older_peers: OlderPeers::default(),
             store_name: watch::Sender::new(store_name),
             sending: tokio::sync::Mutex::default(),
             schedules: watch::Sender::default(),
@@ -117,7 +121,8 @@ impl Heartbeat {
         let before = self.rollback.watermark();
         let lanes = self.next_due.lanes().watch_next();
         let asked = monotonic();
-        let (info, report) = self.info();
+        let (mut info, report) = self.info();
+        self.older_peers.adapt(&mut info, &report);
         let said = (&info, Some(&*report));
         let (pulse, reports) =
             self.link.store.exchange_reports(&self.session.id, said, before.beat, &lanes).await?;
@@ -129,6 +134,7 @@ impl Heartbeat {
         self.share.look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
         self.answered.notify_waiters();
         let now_ms = pulse.now_us / 1_000;
+        self.older_peers.note(pulse.sessions.iter().filter(|seen| is_live(seen, now_ms)), &reports);
         let about = (&self.session.id, &info);
         self.next_due.lanes().turns.learn(self.link.store.clone(), about, &fleet, now_ms);
         // A period that ends in the future is from before the store's clock was set back.

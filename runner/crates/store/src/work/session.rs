@@ -9,6 +9,7 @@ use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::heartbeats_of_0_3;
 use crate::{Away, StoreError};
 
 /// The default lease: how long a runner may miss heartbeats before other runners reclaim its jobs.
@@ -214,8 +215,11 @@ impl Registered {
         #[derive(Deserialize)]
         struct Reported {
             report: Box<RawValue>,
+            #[serde(default)]
+            broken: Vec<BrokenModule>,
         }
-        if let Ok(Reported { report }) = serde_json::from_str(said) {
+        if let Ok(Reported { report, broken }) = serde_json::from_str(said) {
+            let report = heartbeats_of_0_3::completed(&report, &broken).unwrap_or(report);
             self.reports.insert(seen.session.clone(), report);
         }
         self.sessions.push(seen);
@@ -227,8 +231,7 @@ impl SessionSeen {
     pub fn heard(session: SessionId, beat: u64, beat_ms: u64, said: &str) -> Self {
         let mut heard: Option<Heard> = serde_json::from_str(said).ok();
         if let Some(Heard { info, .. }) = &mut heard {
-            // Runners of 0.3 list their databases among the modules. The name of a module has no slash.
-            info.broken.retain(|module| !module.kind.starts_with("database/"));
+            heartbeats_of_0_3::remove_entries(info);
         }
         let lease_ms = heard.as_ref().map_or(0, |heard| heard.lease_ms);
         Self { session, beat, beat_ms, info: heard.map(|heard| heard.info), lease_ms }
@@ -261,18 +264,5 @@ mod tests {
         assert_eq!((seen.lease(), seen.info), (Some(LEASE_UNSAID), Some(info)));
         assert_eq!(heard("{").lease(), Some(LEASE_UNSAID), "who beats has a lease");
         assert_eq!(SessionSeen::heard(SessionId("s".into()), 0, 0, "").lease(), None);
-    }
-
-    #[test]
-    fn the_databases_of_a_runner_of_0_3_are_no_broken_modules() {
-        let said = r#"{"name": "host:7", "host": "host", "pid": 7, "version": "0.3.0", "started_ms": 1,
-            "concurrency": 128, "running": 0, "held": 0, "kinds": ["a", "b"], "stopping": false, "broken": [
-            {"kind": "database", "error": "no export"}, {"kind": "database/shop/unavailable/a,b", "error": "down"},
-            {"kind": "database/shop/outbox", "error": "{}"}]}"#;
-        let info = SessionSeen::heard(SessionId("s".into()), 1, 0, said).info.expect("info");
-        assert_eq!(
-            info.broken,
-            [BrokenModule { kind: "database".to_owned(), error: "no export".to_owned() }]
-        );
     }
 }

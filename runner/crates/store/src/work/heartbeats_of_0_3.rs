@@ -1,0 +1,223 @@
+//! Translates between the heartbeats of version 0.3 and later ones, so that both versions work in one fleet.
+//!
+//! A report of 0.3 has no `format`, `databases` or `outboxes`. That version lists the last two among the broken modules,
+//! whose names have no slash:
+//!
+//! | `kind` | `error` |
+//! |---|---|
+//! | `database/NAME/STATE/KIND,KIND` | the cause |
+//! | `database/NAME/outbox` | an `Outbox` as JSON |
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use hourhand_core::names::Name;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Map, Value, json};
+
+use crate::{BrokenModule, Reports, RunnerInfo, SessionSeen};
+
+const PREFIX: &str = "database/";
+
+/// The fields of a report that 0.3 has as entries.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Fields {
+    databases: Vec<Wait>,
+    outboxes: BTreeMap<Name, Outbox>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Wait {
+    database: Name,
+    state: String,
+    kinds: Vec<Name>,
+    message: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Outbox {
+    is_readable: bool,
+    waited_ms: u64,
+    refused: Option<u64>,
+    obstacle: Option<(String, String)>,
+}
+
+impl Fields {
+    /// `None` for a real module, and for an entry that 0.3 can't have written.
+    fn add(&mut self, entry: &BrokenModule) -> Option<()> {
+        let parts: Vec<&str> = entry.kind.strip_prefix(PREFIX)?.split('/').collect();
+        let database = Name::new(parts[0]).ok()?;
+        match parts[1..] {
+            ["outbox"] => _ = self.outboxes.insert(database, serde_json::from_str(&entry.error).ok()?),
+            [state @ ("unavailable" | "busy"), kinds] => {
+                let kinds = kinds.split(',').filter_map(|kind| Name::new(kind).ok()).collect();
+                let (state, message) = (state.to_owned(), entry.error.clone());
+                self.databases.push(Wait { database, state, kinds, message });
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+fn is_of_0_3(report: &RawValue) -> bool {
+    #[derive(Deserialize)]
+    struct Numbered {
+        format: Option<u32>,
+    }
+    matches!(serde_json::from_str(report.get()), Ok(Numbered { format: None }))
+}
+
+/// Leaves only the real modules in the heartbeat of any version.
+pub(super) fn remove_entries(info: &mut RunnerInfo) {
+    info.broken.retain(|module| !module.kind.starts_with(PREFIX));
+}
+
+/// A report of 0.3 with the entries of its heartbeat as fields. `None` if the report is complete as it is.
+pub(super) fn completed(report: &RawValue, broken: &[BrokenModule]) -> Option<Box<RawValue>> {
+    let mut fields = Fields::default();
+    if broken.iter().filter_map(|entry| fields.add(entry)).count() == 0 || !is_of_0_3(report) {
+        return None;
+    }
+    let mut report: Map<String, Value> = serde_json::from_str(report.get()).ok()?;
+    report.insert("databases".to_owned(), json!(fields.databases));
+    report.insert("outboxes".to_owned(), json!(fields.outboxes));
+    to_raw_value(&report).ok()
+}
+
+/// Adapts a runner's heartbeats to the runners of 0.3 in its fleet. It assumes that there are some until the first reply.
+#[derive(Debug, Default)]
+pub struct OlderPeers {
+    are_absent: AtomicBool,
+}
+
+impl OlderPeers {
+    /// Takes in the live sessions of a heartbeat's reply. Runners of 0.1 and 0.2 have no report, and need no entries.
+    pub fn note<'a>(&self, live: impl Iterator<Item = &'a SessionSeen>, reports: &Reports) {
+        let mut reports = live.filter_map(|seen| reports.get(&seen.session));
+        self.are_absent.store(!reports.any(|report| is_of_0_3(report)), SeqCst);
+    }
+
+    /// Repeats the databases and outbox tables of `report` as entries of `info`, if a runner of 0.3 may read them.
+    pub fn adapt(&self, info: &mut RunnerInfo, report: &RawValue) {
+        if self.are_absent.load(SeqCst) {
+            return;
+        }
+        let Fields { databases, outboxes } = serde_json::from_str(report.get()).unwrap_or_default();
+        for Wait { database, state, kinds, message } in databases {
+            let kinds = Vec::from_iter(kinds.iter().map(Name::as_str)).join(",");
+            let kind = format!("{PREFIX}{database}/{state}/{kinds}");
+            info.broken.push(BrokenModule { kind, error: message });
+        }
+        for (database, outbox) in outboxes {
+            let error = serde_json::to_string(&outbox).expect("numbers and texts are JSON");
+            info.broken.push(BrokenModule { kind: format!("{PREFIX}{database}/outbox"), error });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::work::session::said;
+    use crate::{Registered, SessionId};
+
+    /// A real module, and the entries as 0.3 writes them.
+    const ENTRIES: [(&str, &str); 5] = [
+        ("database", "no export"),
+        ("database/shop/unavailable/a,b", "down"),
+        ("database/logs/busy/outbox", "all in use"),
+        ("database/spare/unavailable/", "down too"),
+        (
+            "database/shop/outbox",
+            r#"{"is_readable":false,"waited_ms":31000,"refused":null,"obstacle":["database","down"]}"#,
+        ),
+    ];
+
+    /// The report that has the same as [`ENTRIES`].
+    fn report(format: Option<u32>) -> Value {
+        let mut report = json!({"versions": "1+2,", "follows": 7, "databases": [
+            {"database": "shop", "state": "unavailable", "kinds": ["a", "b"], "message": "down"},
+            {"database": "logs", "state": "busy", "kinds": ["outbox"], "message": "all in use"},
+            {"database": "spare", "state": "unavailable", "kinds": [], "message": "down too"},
+        ], "outboxes": {
+            "shop": {"is_readable": false, "waited_ms": 31000, "refused": null, "obstacle": ["database", "down"]},
+        }});
+        if let Some(format) = format {
+            report["format"] = format.into();
+        }
+        report
+    }
+
+    fn report_of_0_3() -> Value {
+        json!({"versions": "1+2,", "follows": 7})
+    }
+
+    fn raw(report: &Value) -> Box<RawValue> {
+        to_raw_value(report).expect("JSON")
+    }
+
+    fn info(entries: &[(&str, &str)]) -> RunnerInfo {
+        let broken: Vec<_> =
+            entries.iter().map(|(kind, error)| json!({"kind": kind, "error": error})).collect();
+        let info = json!({"name": "host:7", "host": "host", "pid": 7, "version": "0.3.0", "started_ms": 1,
+            "concurrency": 128, "running": 0, "held": 0, "kinds": ["a", "b"], "stopping": false, "broken": broken});
+        serde_json::from_str(&info.to_string()).expect("info")
+    }
+
+    /// What a store returns after this heartbeat.
+    fn stored(entries: &[(&str, &str)], report: Option<&Value>) -> Registered {
+        let text = said(&info(entries), report.map(raw).as_deref(), None).expect("text");
+        let mut all = Registered::default();
+        all.add(SessionSeen::heard(SessionId("s".into()), 1, 1, &text), &text);
+        all
+    }
+
+    /// The report that readers get. They must see only the real module.
+    fn read(entries: &[(&str, &str)], report: &Value) -> Value {
+        let Registered { sessions, reports } = stored(entries, Some(report));
+        assert_eq!(sessions[0].info, Some(info(&ENTRIES[..1])));
+        serde_json::from_str(reports[&sessions[0].session].get()).expect("JSON")
+    }
+
+    #[test]
+    fn entries_of_0_3_are_read_as_fields_of_its_report() {
+        assert_eq!(read(&ENTRIES, &report_of_0_3()), report(None));
+        assert_eq!(read(&ENTRIES[..1], &report_of_0_3()), report_of_0_3());
+    }
+
+    #[test]
+    fn entries_beside_a_later_report_are_ignored() {
+        assert_eq!(read(&ENTRIES, &report(Some(2))), report(Some(2)));
+        assert_eq!(read(&ENTRIES[..2], &report(Some(2))), report(Some(2)));
+    }
+
+    #[test]
+    fn a_damaged_entry_spoils_no_other() {
+        let damaged = [("database/", ""), ("database/logs/outbox", "{}"), ("database/shop/asleep/a", "")];
+        assert_eq!(read(&[&damaged[..], &ENTRIES[..]].concat(), &report_of_0_3()), report(None));
+    }
+
+    #[test]
+    fn entries_are_written_at_first_and_while_a_runner_of_0_3_is_live() {
+        let (peers, own) = (OlderPeers::default(), report(Some(2)));
+        let written = || {
+            let mut info = info(&ENTRIES[..1]);
+            peers.adapt(&mut info, &raw(&own));
+            info
+        };
+        let beside = |other: Registered, live: usize| {
+            peers.note(other.sessions.iter().take(live), &other.reports);
+            written()
+        };
+        let (with, without) = (info(&ENTRIES), info(&ENTRIES[..1]));
+        assert_eq!(written(), with, "before the first reply");
+        assert_eq!(beside(stored(&ENTRIES, Some(&own)), 1), without, "a later version that writes entries");
+        assert_eq!(beside(stored(&[], Some(&report_of_0_3())), 1), with);
+        assert_eq!(beside(stored(&[], None), 1), without, "0.1 or 0.2");
+        assert_eq!(beside(stored(&ENTRIES, Some(&report_of_0_3())), 1), with);
+        assert_eq!(beside(stored(&ENTRIES, Some(&report_of_0_3())), 0), without, "0.3, but not live");
+    }
+}
