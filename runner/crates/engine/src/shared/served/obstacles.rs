@@ -70,11 +70,13 @@ impl FleetLimit {
         // A slow first job is no pace yet.
         let used_us = used_us + LASTS.as_micros() as f64 / 2.0 * self.weight(self.since, now);
         let passed_us = self.window().as_micros() as f64 * (1.0 - self.weight(self.since, now));
+        // A pace shows only after a whole interval.
+        let is_early = now < self.since + Duration::from_micros(self.interval_us().unwrap_or(0));
         LimitUse {
             places: self.limits.concurrency,
             running: self.running,
             interval_us: self.interval_us(),
-            percent: (100.0 * used_us / passed_us.max(1.0)).min(100.0) as u32,
+            percent: if is_early { 100 } else { (100.0 * used_us / passed_us.max(1.0)).min(100.0) as u32 },
             met_ms: self.met.filter(|(_, until)| now < *until + LASTS).map(|(met_ms, _)| met_ms),
         }
     }
@@ -122,6 +124,10 @@ impl MetObstacles {
             if wait_us == 0 {
                 known.met = known.met.map(|(met_ms, until)| (met_ms, until.min(now)));
                 continue;
+            }
+            if known.since == now && !known.is_idle {
+                // The first job waits for an earlier start, which counts too.
+                known.starts = known.starts.max(1.0);
             }
             if known.met.is_none_or(|(_, until)| until + LASTS <= now) {
                 self.new_limit.notify_one();
@@ -215,5 +221,37 @@ mod tests {
         assert_eq!(seen(500, AFTER_A_PAUSE, 15), Some((true, 100)));
         assert_eq!(seen(500, 500, 20), None);
         assert_eq!(seen(3_600_000, 3_600_000, 3_000), Some((true, 100)));
+    }
+
+    #[test]
+    fn a_slow_rate_is_in_full_use_while_jobs_wait_for_a_start_before_an_idle_time() {
+        let kind = Limits { concurrency: None, rate: Some(Rate { interval_us: 3_600_000_000, burst: 1 }) };
+        let fleet = Some(FleetLimits { kind, ..FleetLimits::default() });
+        let lanes = [LaneClaim { fleet, ..LaneClaim::new(Lane { queue: name("q"), kind: name("k") }, 1) }];
+        let (met, start) = (MetObstacles::default(), monotonic());
+        let claim = |at_s: u64, next_s: Option<u64>| {
+            let now_us = (NOW + at_s * 1_000) * 1_000;
+            let heads = vec![LaneHead { due_ms: next_s.map(|s| NOW + s * 1_000), suspect_ms: None }];
+            let claimed = Claimed {
+                jobs: Vec::new(),
+                now_us,
+                answered_us: now_us,
+                next_due_ms: None,
+                heads,
+                damaged: 0,
+                beat: 1,
+            };
+            met.claimed(&lanes, &claimed, || start + Duration::from_secs(at_s));
+        };
+        let count_start = || met.met.lock().fleet.values_mut().for_each(|known| known.starts += 1.0);
+        let percent = |at_s: u64| met.at(start + Duration::from_secs(at_s)).fleet[&name("k")].percent;
+        claim(0, None);
+        count_start();
+        claim(3, Some(3_600));
+        claim(6, Some(3_600));
+        assert_eq!([9, 60, 3_599].map(percent), [100; 3]);
+        claim(3_600, Some(7_200));
+        count_start();
+        assert_eq!([3_610, 7_199].map(percent), [100, 95]);
     }
 }
