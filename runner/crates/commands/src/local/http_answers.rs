@@ -225,8 +225,8 @@ fn reply(said: &ResponseTable) -> Result<Response<Bytes>, String> {
         response.headers_mut().insert(http::header::CONTENT_TYPE, json);
     }
     for (name, value) in &said.headers {
-        let value =
-            HeaderValue::from_str(value).map_err(|_| format!("headers: {value:?} is not a header value"))?;
+        let value = HeaderValue::from_bytes(value.as_bytes())
+            .map_err(|_| format!("headers: {value:?} is not a header value"))?;
         response.headers_mut().insert(header_name(name)?, value);
     }
     Ok(response)

@@ -89,7 +89,7 @@ pub(super) fn request(webhook: &Webhook, message: &Message, now_ms: u64) -> http
             request = request.header(AUTHORIZATION, format!("Basic {}", BASE64_STANDARD.encode(login)));
         }
         (Format::Alertmanager, Some(token)) => {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"))
+            request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes())
         }
         _ => {}
     }

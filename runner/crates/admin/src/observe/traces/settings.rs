@@ -199,7 +199,9 @@ fn pairs(text: &str) -> Option<Vec<(String, String)>> {
 fn headers(text: &str) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in pairs(text)? {
-        headers.try_insert(HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?).ok()?;
+        headers
+            .try_insert(HeaderName::try_from(name).ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?)
+            .ok()?;
     }
     Some(headers)
 }

@@ -251,7 +251,8 @@ fn fields(headers: &[(String, String)]) -> Result<HeaderMap, Fault> {
     let mut fields = HeaderMap::with_capacity(headers.len() + 4);
     for (name, value) in headers {
         let invalid = || Fault::Invalid(format!("{name:?} and its value are no header field"));
-        let (Ok(field), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+        let (Ok(field), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
+        else {
             return Err(invalid());
         };
         if DEFAULT_FORBIDDEN_HEADERS.contains(&field) {

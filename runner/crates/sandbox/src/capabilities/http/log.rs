@@ -226,7 +226,8 @@ impl Exchange {
                 let mut response = Response::new(answer.body.bytes());
                 *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
                 for (name, value) in answer.headers {
-                    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
+                    if let (Ok(name), Ok(value)) =
+                        (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
                     {
                         response.headers_mut().append(name, value);
                     }

@@ -176,7 +176,7 @@ impl Post<'_> {
             .extension(self.to.signature(self.id, &self.body));
         let further = self.to.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         for (name, value) in further.chain(self.traceparent.map(|value| ("traceparent", value))) {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
         let body = Full::new(self.body).map_err(|never| match never {}).boxed_unsync();
         let request = request.body(Outgoing::new(body, io))?;

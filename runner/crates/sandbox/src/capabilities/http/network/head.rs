@@ -106,7 +106,7 @@ fn inject(job: &JobRequests, target: &Target, headers: &mut HeaderMap) -> Result
         for injection in secret.injections.iter().filter(|injection| target.is(&injection.to)) {
             let value = injection.format.replace("{}", &secret.value.0);
             let header = HeaderName::try_from(injection.header.as_str()).ok();
-            let (Some(header), Ok(mut value)) = (header, HeaderValue::try_from(value)) else {
+            let (Some(header), Ok(mut value)) = (header, HeaderValue::from_bytes(value.as_bytes())) else {
                 // The value is never shown.
                 let (name, header) = (&secret.name, &injection.header);
                 let why = format!("the secret {name} does not fit into the header {header}");
