@@ -252,7 +252,8 @@ impl OutboxDrainer {
         refused.retain(|(seq, _)| rows.binary_search_by_key(seq, |row| row.seq).is_ok());
 
         drain.hold().await?;
-        let sent_ms = mark.advance(store, drain.began_ms, offset_ms).await?;
+        let newest_ms = rows.iter().map(Row::inserted_ms).fold(oldest_ms, u64::max);
+        let sent_ms = mark.advance(store, drain.began_ms, offset_ms, newest_ms).await?;
         for (seq, why) in &refused {
             drain.refuse(*seq, why).await?;
         }

@@ -31,6 +31,9 @@ struct Entry {
     before_ms: u64,
     /// What was added to a time of the database to get one of the store.
     offset_ms: i64,
+    /// When its newest row was inserted. That can be after `sent_ms`, which is the time before the rows were read.
+    #[serde(default)]
+    newest_ms: u64,
 }
 
 /// The mark of one table. Batches write to two keys in turn. So an entry that was written just after a loss doesn't hide the
@@ -59,7 +62,7 @@ impl Mark {
     /// The offset between the clocks for a batch whose oldest row is from `oldest_ms`. Measurements jitter. The offset falls by
     /// no more than the time since the last batch, so that a later row never gets an earlier time.
     pub(super) fn offset_ms(&self, measured_ms: i64, oldest_ms: u64) -> i64 {
-        let gap_ms = oldest_ms.saturating_sub(self.entry.sent_ms).cast_signed();
+        let gap_ms = oldest_ms.saturating_sub(self.entry.sent_ms.max(self.entry.newest_ms)).cast_signed();
         self.entry.offset_ms.saturating_sub(gap_ms).clamp(measured_ms, measured_ms + OFFSET_EXCESS_MS_MAX)
     }
 
@@ -69,9 +72,11 @@ impl Mark {
         store: &dyn HandlerState,
         now_ms: u64,
         offset_ms: i64,
+        newest_ms: u64,
     ) -> Result<u64, StoreError> {
         let before_ms = self.entry.sent_ms;
-        let entry = Entry { sent_ms: now_ms.max(before_ms.saturating_add(1)), before_ms, offset_ms };
+        let entry =
+            Entry { sent_ms: now_ms.max(before_ms.saturating_add(1)), before_ms, offset_ms, newest_ms };
         let key = OutboxMark(&self.database, self.next_key);
         own::write(store, key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
         Ok(entry.sent_ms)
@@ -141,7 +146,8 @@ mod tests {
     use super::*;
 
     fn mark(entries: [(u64, u64); 2]) -> Mark {
-        let entries = entries.map(|(sent_ms, before_ms)| Entry { sent_ms, before_ms, offset_ms: 50 });
+        let entries =
+            entries.map(|(sent_ms, before_ms)| Entry { sent_ms, before_ms, offset_ms: 50, newest_ms: 0 });
         Mark::of(entries, Name::new("shop").expect("a name"))
     }
 
@@ -167,5 +173,13 @@ mod tests {
             offsets.map(|(measured, oldest)| mark.offset_ms(measured, oldest)),
             [70, 50, 30, 3, -4_000]
         );
+    }
+
+    #[test]
+    fn a_row_gets_no_earlier_time_than_one_that_was_inserted_while_the_last_batch_began() {
+        let mut mark = mark([(0, 0), (1_000, 0)]);
+        mark.entry.newest_ms = 1_015;
+        // That row got the time 1,015 + 50.
+        assert_eq!(1_020 + mark.offset_ms(3, 1_020), 1_065);
     }
 }
