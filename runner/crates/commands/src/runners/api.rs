@@ -130,7 +130,7 @@ fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, 
     let method = args.method.clone().unwrap_or(if args.data.is_some() { Method::POST } else { Method::GET });
     let mut request = Request::builder().method(method).uri(&args.path).header(HOST, "localhost");
     if let Some(token) = token {
-        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes());
     }
     if args.data.is_some() {
         request = request.header(CONTENT_TYPE, "application/json");
