@@ -122,7 +122,9 @@ fn read_by_compiler(library: &str) -> Vec<String> {
     let rules = fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     // Each file has a rule of its own, without prerequisites. Only the lints read clippy.toml.
     let files = rules.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.strip_suffix(':'));
-    files.filter(|file| !file.ends_with("clippy.toml")).map(|file| file.replace("\\ ", " ")).collect()
+    let files = files.filter(|file| !file.ends_with("clippy.toml")).map(|file| file.replace("\\ ", " "));
+    // Build scripts write these during the build.
+    files.filter(|file| !Path::new(file).starts_with(deps.with_file_name("build"))).collect()
 }
 
 /// The files of the source that the Dockerfile's build reads, by the paths under which it opens them.
