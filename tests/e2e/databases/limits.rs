@@ -202,7 +202,7 @@ fn the_wait_for_a_connection_outlasts_the_timeout(shop: &Shop) {
     });
 }
 
-/// So many jobs write, and so many read. Each keeps a connection for 150 ms. `meanwhile` is called once they are enqueued.
+/// Runs jobs that write and jobs that read. Each keeps a connection for 150 ms. `meanwhile` is called once they are enqueued.
 fn more_jobs_than_connections(
     shop: &Shop,
     name: &str,

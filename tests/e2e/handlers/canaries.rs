@@ -81,7 +81,7 @@ pub(crate) fn canary_in(here: &Hourhand, state: &str) -> Value {
     })
 }
 
-/// Gives a runner rounds of so many jobs, until it decides about its canary. Returns the canary.
+/// Gives a runner rounds of `jobs` jobs, until it decides about its canary. Returns the canary.
 #[track_caller]
 fn decided_after_jobs(here: &Hourhand, runner: &Runner, jobs: usize) -> Value {
     let is_decided = || ["canary aborted", "canary promoted"].iter().any(|line| runner.log().contains(line));

@@ -19,7 +19,7 @@ use crate::harness::scenario::dice::{Dice, soaked};
 use crate::harness::waiting::eventually;
 
 const SOON: Duration = Duration::from_secs(120);
-/// A manifest has so many attempts more than its mark, so that a job shows which manifest it ran with.
+/// A manifest allows this number of attempts plus its mark, so that a job shows which manifest it ran with.
 const ATTEMPTS: u32 = 100;
 
 /// Version `n` of a module. No other process has compiled it.

@@ -25,7 +25,7 @@ pub const STEP_MINUTES: u64 = 10;
 pub const STEPS_KEPT: u64 = 7 * 24 * 60 / STEP_MINUTES;
 /// Bytes of the kinds that have their own line in a step. The step's other lines take at most 1,100 more.
 pub const STEP_KINDS_BYTES_MAX: usize = 7_000;
-/// [`OpenAlerts`] with so many alerts take none about dead letters. The others always have room: there are few of them.
+/// Once [`OpenAlerts`] has this many alerts, it takes no more about dead letters. Alerts of other sorts are few, and always fit.
 pub const ALERTS_MAX: usize = 100;
 
 /// A reserved bucket that is in use.
