@@ -18,28 +18,37 @@ use super::outbox_report::OutboxReport;
 use crate::json::schema;
 use crate::json::stats_out::is_live;
 
-/// What one runner serves.
-#[derive(Debug, Clone, Default, PartialEq)]
+/// What one runner serves. A heartbeat has it as a [`Short`].
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// The version of each kind that it serves.
+    #[serde(skip)]
     pub versions: BTreeMap<Name, Serving>,
     /// The candidates that it has loaded, one for each module.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trials: Vec<Trial>,
     /// The first few files that don't load, although another version of their module serves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<Refused>,
     /// The first few schedules that it rejects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<RejectedSchedule>,
     /// `Some` exactly if it takes its handlers from the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseReport>,
     /// The first few notes on what the handlers of its release ask for and don't get.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// The version of the canaries' record that it follows.
     pub follows: u64,
     /// What keeps it from starting due jobs.
+    #[serde(default, skip_serializing_if = "Obstacles::is_empty")]
     pub obstacles: Obstacles,
     /// The databases that its kinds wait for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<DatabaseWait>,
     /// The outbox tables that it drains, by database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outboxes: BTreeMap<Name, OutboxReport>,
 }
 
@@ -191,26 +200,11 @@ struct Short {
     format: u32,
     /// The versions of the kinds, separated by commas. An empty one repeats the one before.
     versions: String,
-    /// The kinds whose source is not the [`usual`] one.
+    /// The kinds whose source is not the [usual](Report::usual_source) one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     sources: BTreeMap<Name, Source>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    trials: Vec<Trial>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    refused: Vec<Refused>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    schedules: Vec<RejectedSchedule>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    release: Option<ReleaseReport>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    notes: Vec<String>,
-    follows: u64,
-    #[serde(default, skip_serializing_if = "Obstacles::is_empty")]
-    obstacles: Obstacles,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    databases: Vec<DatabaseWait>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    outboxes: BTreeMap<Name, OutboxReport>,
+    #[serde(flatten)]
+    rest: Report,
 }
 
 /// The sessions, each without the kinds whose databases are unavailable to its runner. Each runner calls this after every
@@ -232,83 +226,36 @@ pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &Reports) -> Vec<S
     sessions
 }
 
-fn usual(release: Option<&ReleaseReport>) -> Source {
-    if release.is_some() { Source::Release } else { Source::Directory }
-}
-
 impl Report {
     /// The kinds and the report of a heartbeat. Each is useless with those of another moment.
-    pub fn write(self) -> (Vec<Name>, Box<RawValue>) {
-        let Self {
-            versions,
-            trials,
-            refused,
-            schedules,
-            release,
-            notes,
-            follows,
-            obstacles,
-            databases,
-            outboxes,
-        } = self;
+    pub fn write(mut self) -> (Vec<Name>, Box<RawValue>) {
+        let versions = std::mem::take(&mut self.versions);
         let (mut names, mut before) = (Vec::new(), "");
         for Serving { version, .. } in versions.values() {
             names.push(if std::mem::replace(&mut before, version) == version { "" } else { version });
         }
-        let sources = versions.iter().filter(|(_, serving)| serving.source != usual(release.as_ref()));
+        let sources = versions.iter().filter(|(_, serving)| serving.source != self.usual_source());
         let sources = sources.map(|(kind, serving)| (kind.clone(), serving.source)).collect();
-        let short = Short {
-            format: FORMAT,
-            versions: names.join(","),
-            sources,
-            trials,
-            refused,
-            schedules,
-            release,
-            notes,
-            follows,
-            obstacles,
-            databases,
-            outboxes,
-        };
+        let short = Short { format: FORMAT, versions: names.join(","), sources, rest: self };
         let json = serde_json::value::to_raw_value(&short).expect("names and numbers are JSON");
         (versions.into_keys().collect(), json)
     }
 
     /// The report of a session; `None` if it has none that can be read.
     pub fn read(seen: &SessionSeen, reports: &Reports) -> Option<Self> {
-        let Short {
-            format: _,
-            versions: names,
-            sources,
-            trials,
-            refused,
-            schedules,
-            release,
-            notes,
-            follows,
-            obstacles,
-            databases,
-            outboxes,
-        } = serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
-        let (mut names, mut version, mut versions) = (names.split(','), "", BTreeMap::new());
+        let Short { versions, sources, rest: mut report, .. } =
+            serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
+        let (mut names, mut version) = (versions.split(','), "");
         for kind in &seen.info.as_ref()?.kinds {
             version = Some(names.next()?).filter(|name| !name.is_empty()).unwrap_or(version);
-            let source = sources.get(kind).copied().unwrap_or(usual(release.as_ref()));
-            versions.insert(kind.clone(), Serving { version: version.to_owned(), source });
+            let source = sources.get(kind).copied().unwrap_or(report.usual_source());
+            report.versions.insert(kind.clone(), Serving { version: version.to_owned(), source });
         }
-        Some(Self {
-            versions,
-            trials,
-            refused,
-            schedules,
-            release,
-            notes,
-            follows,
-            obstacles,
-            databases,
-            outboxes,
-        })
+        Some(report)
+    }
+
+    fn usual_source(&self) -> Source {
+        if self.release.is_some() { Source::Release } else { Source::Directory }
     }
 }
 
