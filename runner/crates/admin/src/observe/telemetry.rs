@@ -20,7 +20,6 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 mod log_thread;
 
-pub use hourhand_core::throttled::Throttled;
 pub use log_thread::{flush, write_last};
 
 /// How a process writes its log.

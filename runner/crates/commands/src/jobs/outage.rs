@@ -7,7 +7,7 @@ use hourhand_core::clock::{self, Monotonic};
 use hourhand_store::StoreError;
 
 use crate::print::output::{note, plain};
-use hourhand_admin::observe::telemetry::Throttled;
+use hourhand_core::throttled::Throttled;
 
 /// How long a command waits for an unavailable store.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);

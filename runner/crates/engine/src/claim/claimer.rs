@@ -25,7 +25,7 @@ use crate::shared::lanes::Window;
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
 use hourhand_admin::observe::status::ClaimHealth;
-use hourhand_admin::observe::telemetry::Throttled;
+use hourhand_core::throttled::Throttled;
 
 /// Minimum and maximum of the prefetch look-ahead, in milliseconds.
 const LOOK_AHEAD_MS: (u64, u64) = (2, 100);

@@ -21,7 +21,7 @@ use crate::shared::active_job::ActiveJob;
 use crate::shared::gathering::{self, Gathering};
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::observe::telemetry::Throttled;
+use hourhand_core::throttled::Throttled;
 
 /// A lane is barred once the store has refused this many of its outcomes.
 const REFUSED_MAX: usize = 10;

@@ -14,7 +14,7 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::RunEnd;
 use parking_lot::Mutex;
 
-use hourhand_admin::observe::telemetry::Throttled;
+use hourhand_core::throttled::Throttled;
 
 /// How long a kind is short after a refusal.
 const SHORT_FOR: Duration = Duration::from_secs(5);
