@@ -7,6 +7,7 @@ use std::fmt::Display;
 
 use hourhand_core::job::{BLOCKED, JobView, State};
 use hourhand_core::names::Name;
+use hourhand_core::spelled;
 
 use crate::{StoreError, served_kind};
 
@@ -98,25 +99,17 @@ pub(super) const LIMIT_MAX: usize = 1_000;
 /// Bytes of payload after which a page ends.
 pub const PAGE_BYTES: usize = 4 << 20;
 
-/// The parts of a listing, in order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    Waiting,
-    Running,
-    Finished,
+spelled! {
+    /// The parts of a listing, in order, each with its letter in a cursor.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Phase {
+        Waiting = "w",
+        Running = "r",
+        Finished = "f",
+    }
 }
 
 impl Phase {
-    const ALL: [Self; 3] = [Self::Waiting, Self::Running, Self::Finished];
-
-    fn letter(self) -> &'static str {
-        match self {
-            Self::Waiting => "w",
-            Self::Running => "r",
-            Self::Finished => "f",
-        }
-    }
-
     fn next(self) -> Option<Self> {
         match self {
             Self::Waiting => Some(Self::Running),
@@ -140,7 +133,7 @@ pub fn begin<T>(query: &ListQuery, read: impl Fn(&str) -> Option<T>) -> Result<O
     let parse = |cursor: &str| {
         let mut parts = cursor.splitn(3, ':');
         let (phase, number, rest) = (parts.next()?, parts.next()?, parts.next()?);
-        let phase = Phase::ALL.into_iter().find(|p| p.letter() == phase)?;
+        let phase = Phase::ALL.into_iter().find(|p| p.as_str() == phase)?;
         let after = if number.is_empty() { None } else { Some((exact_number(number)?, read(rest)?)) };
         Some((phase, after))
     };
@@ -157,8 +150,8 @@ pub fn begin<T>(query: &ListQuery, read: impl Fn(&str) -> Option<T>) -> Result<O
 /// The cursor of the next page: after `last` in the same phase, or at the next phase. `None` at the end.
 pub fn cursor_behind<T: Display>(phase: Phase, last: Option<(u64, T)>, query: &ListQuery) -> Option<String> {
     match last {
-        Some((number, rest)) => Some(format!("{}:{number}:{rest}", phase.letter())),
-        None => next_phase(phase, query).map(|next| format!("{}::", next.letter())),
+        Some((number, rest)) => Some(format!("{phase}:{number}:{rest}")),
+        None => next_phase(phase, query).map(|next| format!("{next}::")),
     }
 }
 
@@ -166,7 +159,7 @@ pub fn cursor_behind<T: Display>(phase: Phase, last: Option<(u64, T)>, query: &L
 pub fn reached(cursor: &str) -> Option<(Phase, u64)> {
     let mut parts = cursor.split(':');
     let letter = parts.next()?;
-    let phase = [Phase::Waiting, Phase::Finished].into_iter().find(|phase| phase.letter() == letter)?;
+    let phase = [Phase::Waiting, Phase::Finished].into_iter().find(|phase| phase.as_str() == letter)?;
     Some((phase, exact_number(parts.next()?)?))
 }
 

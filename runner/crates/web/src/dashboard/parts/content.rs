@@ -1,5 +1,6 @@
 //! Shows payloads and results as text, JSON, a picture or bytes, whichever they are.
 
+use hourhand_core::spelled;
 use hourhand_store::JobRef;
 use maud::{Markup, PreEscaped, html};
 
@@ -33,23 +34,14 @@ pub(crate) fn plain_text(bytes: &[u8]) -> Option<&str> {
     text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\r' | '\t')).then_some(text)
 }
 
-/// How to show bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
-    Picture,
-    Json,
-    Text,
-    Hex,
-}
-
-impl Form {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Picture => "picture",
-            Self::Json => "JSON",
-            Self::Text => "text",
-            Self::Hex => "hex",
-        }
+spelled! {
+    /// How to show bytes.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    enum Form {
+        Picture = "picture",
+        Json = "JSON",
+        Text = "text",
+        Hex = "hex",
     }
 }
 
@@ -92,13 +84,13 @@ fn forms(bytes: &[u8], what: &str, page: &str, path: &str, chosen: Option<&str>)
         (Form::Hex, true),
     ];
     let fitting: Vec<Form> = fits.into_iter().filter(|(_, fits)| *fits).map(|(form, _)| form).collect();
-    let form = fitting.iter().copied().find(|form| Some(form.word()) == chosen).unwrap_or(fitting[0]);
-    let label = format!("The {what} as {}", form.word());
+    let form = fitting.iter().copied().find(|form| Some(form.as_str()) == chosen).unwrap_or(fitting[0]);
+    let label = format!("The {what} as {form}");
     html! {
         nav.tabs aria-label=(format!("Show the {what} as")) {
             @for other in &fitting {
-                a href=(format!("{page}&{what}={}#{what}", other.word())) aria-current=[(*other == form).then_some("true")] {
-                    (other.word())
+                a href=(format!("{page}&{what}={other}#{what}")) aria-current=[(*other == form).then_some("true")] {
+                    (other)
                 }
             }
         }

@@ -1,10 +1,9 @@
 //! Makes tokens, and defines what the store keeps of each: its rights and the hash of its secret.
 
-use std::fmt;
 use std::io;
 
-use hourhand_core::hex;
 use hourhand_core::names::Name;
+use hourhand_core::{hex, spelled};
 use hourhand_store::StoredToken;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -14,34 +13,22 @@ use super::{LOCAL, START, key};
 /// Random bytes of a secret.
 const SECRET_BYTES: usize = 32;
 
-/// What a token allows. A runner rejects a token with a role that it doesn't know.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// Enqueue jobs
-    Enqueue,
-    /// Cancel and reschedule jobs
-    Cancel,
-    /// Wait for jobs, and see their results and errors
-    Result,
-    /// Look at jobs, queues, runners and metrics
-    Read,
-    /// Everything but deploying
-    Admin,
-    /// Deploy handlers to the runners that take them from the store, and roll back
-    Deploy,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Enqueue => "enqueue",
-            Self::Cancel => "cancel",
-            Self::Result => "result",
-            Self::Read => "read",
-            Self::Admin => "admin",
-            Self::Deploy => "deploy",
-        })
+spelled! {
+    /// What a token allows. A runner rejects a token with a role that it doesn't know.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+    pub enum Role: Serialize, Deserialize {
+        /// Enqueue jobs
+        Enqueue = "enqueue",
+        /// Cancel and reschedule jobs
+        Cancel = "cancel",
+        /// Wait for jobs, and see their results and errors
+        Result = "result",
+        /// Look at jobs, queues, runners and metrics
+        Read = "read",
+        /// Everything but deploying
+        Admin = "admin",
+        /// Deploy handlers to the runners that take them from the store, and roll back
+        Deploy = "deploy",
     }
 }
 
