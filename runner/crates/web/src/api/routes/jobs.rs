@@ -65,9 +65,21 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
 async fn apply(call: Call, change: Change) -> Result<Answer, Problem> {
     let opened = call.store()?;
     let (queue, id) = or_ended(&call, place_to_change(&call).await).await?;
-    let ids = [id];
+    let answer = change_as(call.caller()?, &*opened.store, change, &id, queue.as_ref()).await?;
+    call.api.status.ends.signal(std::slice::from_ref(&id));
+    Answer::json(StatusCode::OK, &answer)
+}
+
+/// Changes one job for this caller. A change that wasn't made is a problem.
+pub(crate) async fn change_as<'a>(
+    caller: &Caller,
+    store: &dyn Operate,
+    change: Change,
+    id: &'a JobId,
+    queue: Option<&Name>,
+) -> Result<act::Answer<'a>, Problem> {
     let (mut answers, ended) =
-        act::act(&*opened.store, change, &call.caller()?.source(), &ids, queue.as_ref()).await;
+        act::act(store, change, &caller.source(), std::slice::from_ref(id), queue).await;
     let answer = answers.pop();
     if let Err(error) = ended {
         // It may have been done: the answer says so.
@@ -78,10 +90,8 @@ async fn apply(call: Call, change: Change) -> Result<Answer, Problem> {
         let (result, state) = (answer.result(), answer.state);
         return Err(Problem::from(answer.into_error()).because(result, state));
     }
-    call.api.status.ends.signal(&ids);
-    let caller = call.caller()?;
-    tracing::info!(token = %caller.name, id = %ids[0], done = answer.result(), "a job was changed over HTTP");
-    Answer::json(StatusCode::OK, &answer)
+    tracing::info!(token = %caller.name, %id, done = answer.result(), "a job was changed over HTTP");
+    Ok(answer)
 }
 
 pub(crate) async fn reschedule(call: Call) -> Result<Answer, Problem> {

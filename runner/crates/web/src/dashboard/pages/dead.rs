@@ -17,6 +17,7 @@ use crate::api::call::Answer;
 use crate::api::routes::filter::Filter;
 use crate::api::{OpenedStore, Problem};
 use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{counted, cut_link, failure, job_link, link, number, time};
 use crate::dashboard::visit::{Visit, dead_letters, lead_to};
@@ -239,18 +240,15 @@ fn row(
                         @if all.reached_ms.is_none() { input type="hidden" name="count" value=(group.count); }
                         button.small name="action" value="retry" { "Retry " (how_many) } " "
                         button.small.bad type="button" popovertarget=(id) { "Delete " (how_many) "…" }
-                        div id=(id) popover role="dialog" aria-labelledby=(format!("{id}-title")) {
-                            h2 id=(format!("{id}-title")) { "Delete " (how_many) "?" }
+                        @let text = html! {
                             p { "Payloads and logs of " b { (kind) } " with this error are deleted. This can’t be undone." }
                             @if !example.held.is_empty() {
                                 p.bad { (holds) (related::held(&example.held)) " After the delete, waiting jobs start." }
                             }
                             p.dim { "Jobs that died after this page was loaded stay." }
-                            p.row {
-                                button.bad name="action" value="delete" { "Delete " (how_many) } " "
-                                button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { "Keep" }
-                            }
-                        }
+                        };
+                        @let action = html! { button.bad name="action" value="delete" { "Delete " (how_many) } };
+                        (question(&id, &format!("Delete {how_many}?"), text, action, "Keep"))
                     }
                 }
             }

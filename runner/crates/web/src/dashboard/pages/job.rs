@@ -9,20 +9,20 @@ use maud::{Markup, html};
 
 use super::jobs::state_of;
 use crate::api::call::Answer;
-use crate::api::routes::jobs::edit_as;
+use crate::api::routes::jobs::{change_as, edit_as};
 use crate::api::routes::page::{check_job, hide, hide_runners};
 use crate::api::{OpenedStore, Problem};
 use crate::dashboard::form::Mark;
 use crate::dashboard::parts::content::{self, plain_text};
 use crate::dashboard::parts::fields::{self, Fields, Wrong};
 use crate::dashboard::parts::frame::{Frame, note};
+use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{duration_us, exact_time, from_now, full_time, job_link, link};
 use crate::dashboard::parts::{attempts, related, timeline};
 use crate::dashboard::visit::{Visit, lead_to};
 use hourhand_admin::fleet::delay::Delay;
 use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
 use hourhand_admin::json::stats_out::is_live;
-use hourhand_admin::operate::exit::ExitCode;
 use hourhand_admin::operate::find::what_waits;
 use hourhand_admin::operate::{act, find};
 
@@ -189,14 +189,8 @@ fn buttons(visit: &Visit, place: &JobRef, view: &JobView) -> Markup {
             @if !view.state.is_finished() { button name="action" value="cancel" { "Cancel" } }
             @if view.state != State::Running {
                 button.bad type="button" popovertarget="ask-delete" { "Delete…" }
-                div #ask-delete popover role="dialog" aria-labelledby="ask-delete-title" {
-                    h2 #ask-delete-title { "Delete this job?" }
-                    p { "Its payload, result and logs are deleted too. This can’t be undone." }
-                    p.row {
-                        button.bad name="action" value="delete" { "Delete" } " "
-                        button type="button" popovertarget="ask-delete" popovertargetaction="hide" autofocus { "Keep it" }
-                    }
-                }
+                @let text = html! { p { "Its payload, result and logs are deleted too. This can’t be undone." } };
+                (question("ask-delete", "Delete this job?", text, html! { button.bad name="action" value="delete" { "Delete" } }, "Keep it"))
             }
         }
     }
@@ -270,10 +264,9 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
             format!("{id} has changed since this page was loaded, and is {state} now: nothing was done");
         return Err(Problem::new(http::StatusCode::CONFLICT, detail));
     }
-    let (by, retention) = (visit.caller().source(), visit.dashboard.api.retention.finished);
     let change = match visit.field("action").unwrap_or_default() {
         "retry" => Change::Requeue,
-        "cancel" => Change::Cancel(retention),
+        "cancel" => Change::Cancel(visit.dashboard.api.retention.finished),
         "delete" => Change::Delete,
         "run-now" => {
             // A new due time would put a job that has become due behind the others.
@@ -300,17 +293,7 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         }
         other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
     };
-    let ids = [place.id.clone()];
-    let (mut answers, ended) = act::act(&*opened.store, change, &by, &ids, Some(&place.queue)).await;
-    let answer = answers.pop();
-    if let Err(error) = ended {
-        return Err(answer.map_or(error.clone(), |answer| error.and(&answer.message)).into());
-    }
-    let answer = answer.ok_or_else(|| Problem::unavailable("the store returned no answer"))?;
-    if answer.code != ExitCode::Done {
-        return Err(answer.into_error().into());
-    }
-    tracing::info!(token = %visit.caller().name, id = %place.id, done = answer.result(), "a job was changed over HTTP");
+    let answer = change_as(visit.caller(), &*opened.store, change, &place.id, Some(&place.queue)).await?;
     if change == Change::Delete {
         return Ok(note(&visit, "The job is deleted", &answer.message));
     }

@@ -10,6 +10,7 @@ use crate::api::call::Answer;
 use crate::api::routes::schedules::{own, within};
 use crate::dashboard::form::Mark;
 use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{full_time, job_link, link, number};
 use crate::dashboard::visit::{Visit, lead_to};
 use hourhand_admin::json::schedule_out::{BrokenSchedule, left_out_words};
@@ -181,14 +182,8 @@ pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record
             }
             @if is_added {
                 button.small.bad type="button" popovertarget=(id) { "Remove…" }
-                div id=(id) popover role="dialog" aria-labelledby=(format!("{id}-title")) {
-                    h2 id=(format!("{id}-title")) { "Remove " (name) "?" }
-                    p { "Its jobs that have not started are deleted too. This can’t be undone." }
-                    p.row {
-                        button.bad name="action" value="remove" { "Remove" } " "
-                        button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { "Keep" }
-                    }
-                }
+                @let text = html! { p { "Its jobs that have not started are deleted too. This can’t be undone." } };
+                (question(&id, &format!("Remove {name}?"), text, html! { button.bad name="action" value="remove" { "Remove" } }, "Keep"))
             }
         }
     }

@@ -9,6 +9,7 @@ use crate::api::access::tokens::Role;
 use crate::api::call::Answer;
 use crate::api::routes::canaries::{decide, may_decide};
 use crate::dashboard::parts::frame::note;
+use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{counted, link, number, time};
 use crate::dashboard::visit::{Visit, lead_to};
 use hourhand_admin::operate::canaries::{CanaryOut, Decision};
@@ -185,16 +186,9 @@ fn buttons(visit: &Visit, canary: &CanaryOut) -> Markup {
 
 /// A button that names the result of its action, and asks first.
 fn asking(id: &str, action: &str, label: &str, subject: &str, result: &str) -> Markup {
-    let title = format!("title-{id}");
     html! {
         button type="button" popovertarget=(id) { (label) "…" }
-        div id=(id) popover role="dialog" aria-labelledby=(title) {
-            h2 id=(title) { (label) " " (subject) "?" }
-            p { (result) }
-            p.row {
-                button.main name="action" value=(action) { (label) } " "
-                button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { "Close" }
-            }
-        }
+        @let action = html! { button.main name="action" value=(action) { (label) } };
+        (question(id, &format!("{label} {subject}?"), html! { p { (result) } }, action, "Close"))
     }
 }

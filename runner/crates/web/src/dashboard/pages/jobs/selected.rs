@@ -7,6 +7,7 @@ use maud::{Markup, html};
 use super::List;
 use crate::api::{OpenedStore, Problem};
 use crate::dashboard::form::Mark;
+use crate::dashboard::parts::question::question;
 use crate::dashboard::visit::Visit;
 use hourhand_admin::operate::bulk::order::{Listed, change_step, steps};
 use hourhand_admin::operate::bulk::{Action, is_superseded, superseded_text};
@@ -23,14 +24,8 @@ pub(super) fn buttons(list: &List, for_all: &Markup) -> Markup {
             button.bad type="button" popovertarget="ask-delete" { "Delete…" }
             (for_all)
         }
-        div #ask-delete popover role="dialog" aria-labelledby="ask-delete-title" {
-            h2 #ask-delete-title { "Delete the selected jobs?" }
-            p { "Their payloads, results and logs are deleted too. This can’t be undone." }
-            p.row {
-                button.bad name="action" value="delete" { "Delete" } " "
-                button type="button" popovertarget="ask-delete" popovertargetaction="hide" autofocus { "Keep them" }
-            }
-        }
+        @let text = html! { p { "Their payloads, results and logs are deleted too. This can’t be undone." } };
+        (question("ask-delete", "Delete the selected jobs?", text, html! { button.bad name="action" value="delete" { "Delete" } }, "Keep them"))
     }
 }
 
