@@ -12,11 +12,11 @@ use hourhand_core::names::Name;
 use hourhand_handlers::manifest::OperatorSettings;
 use hourhand_sandbox::Proxy;
 use hourhand_store::{LEASE_MIN, Retention};
+pub use hourhand_util::problems::Problems;
 use hourhand_util::units::{self, limit, whole};
 
 use crate::observe::telemetry;
 pub use crate::observe::telemetry::{LogFormat, LogSettings};
-pub use hourhand_util::problems::Problems;
 
 pub mod alerts;
 pub mod deploy;

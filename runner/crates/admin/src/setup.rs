@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use hourhand_client::{Spool, SpoolOptions};
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore, is_cluster};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
@@ -12,7 +13,6 @@ use hourhand_store::{Store, StoreError};
 use hourhand_util::secret_source;
 
 use crate::config::{Problems, SpoolSettings, StoreSettings};
-use hourhand_client::{Spool, SpoolOptions};
 
 /// The store that the settings name. A Redis need not be there yet; the file of an embedded store is made
 /// when it is missing.

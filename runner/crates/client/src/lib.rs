@@ -10,12 +10,12 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::job::{NewJob, hidden, reserved};
 use hourhand_core::names::JobId;
+pub use hourhand_sqlite::spool::{Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest};
 use hourhand_store::checks::check_batch;
 use hourhand_store::{Disposition, Enqueued, Store, StoreError};
 use parking_lot::RwLock;
 
 use self::deliver::{EnqueueStore, ReplyTime, deliver, pending};
-pub use hourhand_sqlite::spool::{Spool, SpoolDeleted, SpoolEntry, SpoolError, SpoolOptions, SpoolRest};
 
 mod deliver;
 mod drain;

@@ -1,5 +1,6 @@
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use hourhand_core::clock::HostClock;
 use hourhand_core::job::{Due, OnConflict};

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use hourhand_store::{Store, StoreError};
-
-use super::print::output::{Out, note};
 use hourhand_admin::config::layers::FILE_DEFAULT;
 use hourhand_admin::config::machine::Machine;
 use hourhand_admin::config::{Layers, NAMESPACE_DEFAULT, SpoolSettings, StoreSettings};
 use hourhand_admin::operate::exit::CliError;
 use hourhand_admin::setup;
 use hourhand_client::Client;
+use hourhand_store::{Store, StoreError};
+
+use super::print::output::{Out, note};
 
 /// The settings, the output and the machine of a command.
 pub struct Context {

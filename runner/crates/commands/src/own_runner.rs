@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::names::Name;
+use hourhand_engine::{Runner, RunnerEvents, RunnerHandle};
 use hourhand_handlers::{Registry, Status};
 
 use super::runners::run::code_of;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::operate::exit::CliError;
-use hourhand_engine::{Runner, RunnerEvents, RunnerHandle};
 
 /// A runner in this process. Dropping it stops the runner, and waits until it has ended.
 pub struct OwnRunner {

@@ -1,8 +1,7 @@
 //! Signals that ask a long command to stop, so that it can clean up.
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
 use hourhand_admin::operate::exit::CliError;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// SIGINT (Ctrl-C), SIGTERM, and SIGHUP unless `nohup` has started the command.
 pub struct Stop {

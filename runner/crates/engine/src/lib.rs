@@ -9,6 +9,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
+use hourhand_admin::config::{RunSettings, machine};
+use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_admin::observe::traces;
+use hourhand_admin::setup;
 use hourhand_core::names::Name;
 use hourhand_store::Store;
 use hourhand_util::loop_monitor::LoopMonitor;
@@ -24,10 +28,6 @@ use self::process::systemd::{Reported, ServiceManager};
 use self::process::{reload, starting};
 use self::releases::release_keeper::ReleaseKeeper;
 use self::wiring::{Core, Loops};
-use hourhand_admin::config::{RunSettings, machine};
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::observe::traces;
-use hourhand_admin::setup;
 
 mod canaries;
 mod claim;

@@ -10,9 +10,13 @@ mod request;
 mod send;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::fleet::outbox_report::Culprit;
+use hourhand_admin::observe::metrics::{OutboxWatch, RowCounts};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_sql::Settings;
@@ -29,9 +33,6 @@ use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_health::RetryDelay;
 use crate::liveness::store_link::StoreLink;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::fleet::outbox_report::Culprit;
-use hourhand_admin::observe::metrics::{OutboxWatch, RowCounts};
 
 /// With the counts and the deletions, an idle runner stays below ten reads a second. A notification would be quicker, but
 /// PostgreSQL commits transactions with one only in turn.

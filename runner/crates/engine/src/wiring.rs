@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::FutureExt;
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_admin::observe::traces::Tracer;
+use hourhand_client::Spool;
 use hourhand_store::Store;
 use hourhand_util::loop_monitor::LoopMonitor;
 use parking_lot::Mutex;
@@ -51,10 +55,6 @@ use super::upkeep::pruner::prune;
 use super::upkeep::rescuer::Rescuer;
 use super::upkeep::session_lock::SessionLock;
 use super::upkeep::spool_drainer::SpoolDrainer;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::observe::traces::Tracer;
-use hourhand_client::Spool;
 
 /// The parts of a runner that have state. Each loop gets only those that it needs.
 pub(super) struct Core {

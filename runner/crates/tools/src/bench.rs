@@ -6,6 +6,10 @@
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+use hourhand_commands::print::output::note;
+use hourhand_commands::stop::Stop;
 use hourhand_store::maintain::examination::Facts;
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -18,10 +22,6 @@ pub(super) use self::plan::Sizes;
 pub(super) use self::report::{DEBUG_BUILD, number};
 use self::site::Site;
 use super::bench::args::{BenchArgs, Part};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::note;
-use hourhand_commands::stop::Stop;
 
 pub mod args;
 mod budget;

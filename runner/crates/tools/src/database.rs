@@ -1,13 +1,12 @@
 //! `database`: prints what the application's databases need. It never connects.
 
 use clap::{Subcommand, ValueEnum};
-use hourhand_core::names::Name;
-use hourhand_sql::{Dialect, outbox, receipts};
-use serde_json::json;
-
 use hourhand_admin::config;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
+use hourhand_core::names::Name;
+use hourhand_sql::{Dialect, outbox, receipts};
+use serde_json::json;
 
 const DIALECTS: [(&str, Dialect); 5] = [
     ("postgres", Dialect::Postgres),

@@ -3,6 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
+use hourhand_commands::context::Context;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::release::{self, Change, Upload};
 use hourhand_sandbox::Format;
@@ -11,9 +14,6 @@ use hourhand_util::units;
 pub(crate) use self::answers::Made;
 use self::driver::{Order, drive};
 use self::steps::Steps;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
-use hourhand_commands::context::Context;
 
 mod answers;
 mod driver;

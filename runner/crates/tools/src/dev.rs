@@ -18,11 +18,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use hourhand_handlers::{Snapshot, Status};
-use hourhand_sandbox::JobLog;
-use hourhand_store::{ClaimedJob, Settlement};
-
-use super::dev::args::DevArgs;
+use builder::Said;
 use hourhand_admin::config::RunSettings;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::{Context, store_flags};
@@ -31,11 +27,14 @@ use hourhand_commands::print::output::note;
 use hourhand_commands::runners::dashboard::ANY_PORT;
 use hourhand_commands::runners::run::{beside, code_of};
 use hourhand_engine::{Runner, RunnerEnd, RunnerEvents, RunnerHandle};
+use hourhand_handlers::{Snapshot, Status};
+use hourhand_sandbox::JobLog;
+use hourhand_store::{ClaimedJob, Settlement};
 use hourhand_web::api::Certificate;
-
-use builder::Said;
 use install::{HandlersFolder, own_folder};
 use screen::{Begun, News, Screen, Served};
+
+use super::dev::args::DevArgs;
 
 /// The directory for all files of `dev`, below the working directory.
 const FOLDER: &str = ".hourhand";

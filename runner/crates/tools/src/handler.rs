@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use hourhand_core::names::Name;
-
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
+use hourhand_core::names::Name;
 
 mod canary;
 mod check;

@@ -1,16 +1,16 @@
 //! `plan`: measures the cost of a job on this machine, and estimates the store and runner capacity that a load needs.
 
 use clap::Args;
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_commands::context::Context;
+use hourhand_commands::print::table::Table;
 use hourhand_store::Retention;
 use hourhand_util::units;
 use serde::Serialize;
 
 use self::needs::{Costs, Load, Need, Setting, needs};
 use super::bench::{self, Measurement, Sizes};
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::table::Table;
 
 mod needs;
 

@@ -8,17 +8,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::config::{DeploySettings, HttpSettings, RetentionSettings};
+use hourhand_admin::observe::metrics::MetricsPage;
+use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_client::{Client, Spool};
 use hourhand_store::Store;
 use hourhand_store::store_view::StoreView;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 
 use self::access::{limits, origin, sign_in, tokens};
-use hourhand_admin::config::{DeploySettings, HttpSettings, RetentionSettings};
-use hourhand_admin::observe::metrics::MetricsPage;
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::observe::verdict::Verdicts;
-use hourhand_client::{Client, Spool};
 
 pub mod access;
 pub(crate) mod body;
@@ -39,8 +39,7 @@ mod tls;
 pub use access::tokens::LocalToken;
 #[doc(hidden)]
 pub use access::tokens::is_readable_token;
-pub use connections::reached_here;
-pub use connections::serve;
+pub use connections::{reached_here, serve};
 pub use problem::Problem;
 pub(crate) use routes::router;
 pub use tls::Certificate;

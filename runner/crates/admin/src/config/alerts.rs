@@ -4,8 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use hourhand_core::spelled;
-use hourhand_core::words;
+use hourhand_core::{spelled, words};
 use hourhand_sandbox::Proxy;
 use hourhand_sandbox::grants::SecretText;
 use hourhand_util::{file, text};

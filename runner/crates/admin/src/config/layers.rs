@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use hourhand_handlers::manifest::OperatorSettings;
-use hourhand_handlers::manifest::operator;
+use hourhand_handlers::manifest::{OperatorSettings, operator};
 use hourhand_util::document::{Document, sort_of};
 use hourhand_util::{file, text};
 use toml::de::DeValue;

@@ -169,10 +169,11 @@ fn due(delay: Option<&str>, at: Option<&str>, now_ms: u64) -> Result<Due, String
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD as BASE64;
     use hourhand_core::job::{OnConflict, PAYLOAD_BYTES_MAX, Priority};
+
+    use super::*;
 
     const NOW: u64 = 1_790_000_000_000;
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use hourhand_client::{Accepted, Spooled};
 use hourhand_core::effects::ProgressSeen;
 use hourhand_core::job::hidden::is_hidden;
 use hourhand_core::job::{JobView, Priority, State};
@@ -19,7 +20,6 @@ use serde::ser::{SerializeMap, Serializer};
 
 use crate::fleet::waits_out::WaitOut;
 use crate::json::schema;
-use hourhand_client::{Accepted, Spooled};
 
 /// A list, or a page of one.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -1,12 +1,12 @@
 //! Why a job was not enqueued, or may not have been.
 
+use hourhand_client::EnqueueError;
 use hourhand_core::job::{NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::{Enqueued, FindJobs, StoreError};
 
 use super::exit::CliError;
 use super::find::state_word;
-use hourhand_client::EnqueueError;
 
 /// The error of a failed call, with what it means for the job.
 pub fn unsure(error: EnqueueError, job: &NewJob) -> CliError {

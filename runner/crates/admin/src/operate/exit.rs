@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use hourhand_client::{EnqueueError, SpoolError};
 use hourhand_store::StoreError;
 
 use crate::config::Problems;
-use hourhand_client::{EnqueueError, SpoolError};
 
 /// Exit codes of every command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

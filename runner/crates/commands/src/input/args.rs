@@ -4,12 +4,11 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use clap::Args;
+use hourhand_admin::operate::exit::{CliError, flag};
+use hourhand_admin::operate::since::Since;
 use hourhand_core::clock;
 use hourhand_core::job::Due;
 use hourhand_util::units;
-
-use hourhand_admin::operate::exit::{CliError, flag};
-use hourhand_admin::operate::since::Since;
 
 /// A part of a list.
 #[derive(Debug, Args)]
@@ -64,8 +63,9 @@ pub(crate) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, CliError
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::names::Name;
+
+    use super::*;
 
     #[test]
     fn an_empty_filter_is_none() {

@@ -7,9 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_core::job::PAYLOAD_BYTES_MAX;
-
 use hourhand_admin::operate::exit::CliError;
+use hourhand_core::job::PAYLOAD_BYTES_MAX;
 
 /// Reads the payload from `PAYLOAD` (text, `@FILE` or `-`) or from `--payload-file`. Without either it is empty.
 ///
@@ -62,8 +61,9 @@ fn too_large(shown: &str, got: &str) -> CliError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_admin::operate::exit::ExitCode;
+
+    use super::*;
 
     #[test]
     fn bytes_arrive_as_they_are() {

@@ -1,16 +1,16 @@
 //! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
 
+use hourhand_admin::config::SpoolSettings;
+use hourhand_admin::operate::act::{Answer, act};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::spooled::check_sent;
+use hourhand_admin::setup;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Change, Store};
 
 use super::listing;
 use crate::context::Context;
 use crate::print::output::note;
-use hourhand_admin::config::SpoolSettings;
-use hourhand_admin::operate::act::{Answer, act};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::spooled::check_sent;
-use hourhand_admin::setup;
 
 /// Makes a change to the jobs with these ids, and prints an answer for each, in the same order.
 pub(crate) async fn run(

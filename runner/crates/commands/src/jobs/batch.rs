@@ -1,15 +1,15 @@
 //! `batch`: lists, shows and deletes batches.
 
 use clap::Subcommand;
+use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::operate::batches::{Reach, sort};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 use super::listing::PAGE_MAX;
 use crate::context::Context;
 use crate::print::output::plain;
 use crate::print::table::Table;
-use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::batches::{Reach, sort};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 /// Commands of `batch`.
 #[derive(Debug, Subcommand)]

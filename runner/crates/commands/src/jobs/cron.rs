@@ -1,6 +1,12 @@
 //! `cron`: lists, adds, changes and removes schedules, and prints when they fire.
 
 use clap::{Args, Subcommand};
+use hourhand_admin::json::job_out::EnqueuedOut;
+use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleOut, SchedulesOut, slots};
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::schedules::listed::Listed;
+use hourhand_admin::operate::schedules::slot_jobs::{follow_next, piling_up};
+use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{Record, Schedule, Spent, Times, Wanted};
@@ -11,12 +17,6 @@ use crate::context::Context;
 use crate::input::payload;
 use crate::print::output::{note, plain};
 use crate::print::table::Table;
-use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleOut, SchedulesOut, slots};
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
-use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::slot_jobs::{follow_next, piling_up};
-use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
 
 mod check;
 

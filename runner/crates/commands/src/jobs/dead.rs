@@ -6,6 +6,10 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
+use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms, superseded_text};
+use hourhand_admin::operate::dead::{Group, OTHER, coarse_group, error_group};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::search::Wanted;
 use hourhand_core::job::{JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Change, ListQuery};
@@ -18,10 +22,6 @@ use crate::context::Context;
 use crate::input::args::{PageArgs, filter, since};
 use crate::print::output::note;
 use crate::print::table::Table;
-use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms, superseded_text};
-use hourhand_admin::operate::dead::{Group, OTHER, coarse_group, error_group};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::search::Wanted;
 
 /// Commands of `dead`.
 #[derive(Debug, Subcommand)]
@@ -277,8 +277,9 @@ async fn change(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_admin::samples::sample;
+
+    use super::*;
 
     #[test]
     fn dead_letters_are_counted_by_day_kind_and_error() {

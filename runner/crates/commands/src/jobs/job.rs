@@ -6,23 +6,22 @@ use std::slice;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use hourhand_core::job::JobView;
-use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Edit, ListQuery, Operate};
-
-use super::action;
-use super::listing;
-use crate::context::Context;
-use crate::input::args::{PageArgs, due, filter, since};
-use crate::input::payload;
-use crate::print::output::note;
-use crate::print::show;
 use hourhand_admin::config;
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what_waits};
 use hourhand_admin::operate::search::Wanted;
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_store::{Change, Edit, ListQuery, Operate};
+
+use super::{action, listing};
+use crate::context::Context;
+use crate::input::args::{PageArgs, due, filter, since};
+use crate::input::payload;
+use crate::print::output::note;
+use crate::print::show;
 
 mod logs;
 mod replay;

@@ -3,14 +3,14 @@
 //! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
 //! continues from there.
 
+use hourhand_admin::json::job_out::{JobOut, List};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::search::Wanted;
 use hourhand_store::{FindJobs, ListQuery};
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::print::show::{job_row, job_table};
-use hourhand_admin::json::job_out::{JobOut, List};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::search::Wanted;
 
 /// Most items in one page of a store.
 pub(crate) const PAGE_MAX: u64 = 1_000;

@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use hourhand_core::clock::{self, Monotonic};
+use hourhand_core::throttled::Throttled;
 use hourhand_store::StoreError;
 
 use crate::print::output::{note, plain};
-use hourhand_core::throttled::Throttled;
 
 /// How long a command waits for an unavailable store.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);

@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use clap::{Args, Subcommand, ValueEnum};
+use hourhand_admin::config;
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::observe::verdict::words::{listed, span};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_core::names::Name;
 use hourhand_sql::Error;
 use hourhand_sql::outbox::{self, Row, State};
@@ -14,11 +18,6 @@ use super::listing::PAGE_MAX;
 use crate::context::Context;
 use crate::print::output::note;
 use crate::print::table::Table;
-use hourhand_admin::config;
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::observe::verdict::words::listed;
-use hourhand_admin::observe::verdict::words::span;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 /// The characters of a job in a list for people.
 const JOB_SHOWN: usize = 200;

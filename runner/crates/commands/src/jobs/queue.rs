@@ -1,6 +1,10 @@
 //! `queue`: lists, pauses, resumes and purges queues.
 
 use clap::Subcommand;
+use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::queues::{PausedOut, QueueDetails, details, look, pause, resume, unknown};
+use hourhand_admin::operate::schedules::renew;
 use hourhand_core::names::Name;
 use hourhand_store::{Counted, Registered, Store};
 use serde::Serialize;
@@ -10,10 +14,6 @@ use crate::context::Context;
 use crate::print::confirm::confirm;
 use crate::print::output::{Out, note};
 use crate::print::table::Table;
-use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::queues::{PausedOut, QueueDetails, details, look, pause, resume, unknown};
-use hourhand_admin::operate::schedules::renew;
 
 /// Commands of `queue`.
 #[derive(Debug, Subcommand)]
@@ -200,10 +200,11 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::print::output::tests::captured;
     use hourhand_admin::samples::{NOW, counts};
     use hourhand_util::units::rfc3339;
+
+    use super::*;
+    use crate::print::output::tests::captured;
 
     #[test]
     fn a_paused_queue_without_runners_has_notes() {

@@ -4,6 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Subcommand;
+use hourhand_admin::config::{SpoolSettings, StoreSettings};
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
+use hourhand_client::{Client, DrainError, Drained, Spool, SpoolDeleted, SpoolEntry, SpoolRest};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::StoreError;
 use hourhand_util::units::rfc3339;
@@ -14,11 +19,6 @@ use crate::context::Context;
 use crate::input::args::filter;
 use crate::print::output::{note, plain};
 use crate::print::table::Table;
-use hourhand_admin::config::{SpoolSettings, StoreSettings};
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
-use hourhand_client::{Client, DrainError, Drained, Spool, SpoolDeleted, SpoolEntry, SpoolRest};
 
 /// The pause between two attempts while another process is draining.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

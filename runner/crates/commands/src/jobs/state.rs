@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_core::effects::{BucketSeen, RESERVED_PREFIX, StateEntry, StateValue, is_reserved};
 use hourhand_core::names::Name;
 use hourhand_store::records::own::Bucket;
@@ -20,7 +21,6 @@ use crate::print::confirm::confirm;
 use crate::print::output::note;
 use crate::print::show::bytes_shown;
 use crate::print::table::Table;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 /// Commands of `state`.
 #[derive(Debug, Subcommand)]

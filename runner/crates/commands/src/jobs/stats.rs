@@ -1,5 +1,8 @@
 //! `stats`: counts of all queues, the runners, and the problems.
 
+use hourhand_admin::json::stats_out::{StatsOut, by_attention};
+use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 use serde::Serialize;
 
 use super::queue::queue_table;
@@ -7,9 +10,6 @@ use crate::context::Context;
 use crate::print::output::note;
 use crate::print::problems::ProblemsOut;
 use crate::runners::runner::runner_table;
-use hourhand_admin::json::stats_out::{StatsOut, by_attention};
-use hourhand_admin::observe::verdict::Verdicts;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 #[derive(Serialize)]
 struct Answer<'a> {

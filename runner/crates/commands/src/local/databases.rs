@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args;
+use hourhand_admin::operate::exit::{CliError, flag};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Reason, RunEnd, capped};
 use hourhand_sandbox::JobLog;
@@ -21,7 +22,6 @@ use super::load::LoadedHandlers;
 use super::sql_answers::{self, SqlAnswer, one_line};
 use crate::context::Context;
 use crate::print::output::note;
-use hourhand_admin::operate::exit::{CliError, flag};
 
 const FLAG: &str = "--database";
 /// The variable with the values of the flag, one on each line.

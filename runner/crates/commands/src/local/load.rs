@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::{config, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_handlers::{Handler, Registry, RegistryConfig, Snapshot, Status, is_webhook, served_stem};
@@ -13,9 +15,6 @@ use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Format, Proxy, Sandbox, SandboxCo
 use tempfile::TempDir;
 
 use crate::context::Context;
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::setup;
 
 /// A module and its manifest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

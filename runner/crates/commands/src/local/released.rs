@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_admin::config::DeploySettings;
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::releases::list;
 use hourhand_handlers::Registry;
 use hourhand_handlers::release::{
     Contents, FetchError, Fetcher, ModuleFiles, Place, Release, check_signature, files,
@@ -9,9 +12,6 @@ use hourhand_handlers::release::{
 use hourhand_store::Store;
 
 use crate::print::output::{note, plain};
-use hourhand_admin::config::DeploySettings;
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::operate::releases::list;
 
 fn fetcher<'a>(store: &'a dyn Store, settings: &'a DeploySettings) -> Fetcher<'a> {
     Fetcher { store, at_hand: None, keys: &settings.keys, bytes_max: settings.bytes }

@@ -1,5 +1,6 @@
 //! The outcome of a trial as text and as JSON.
 
+use hourhand_admin::json::job_out::ms_of_us;
 use hourhand_core::effects::Progress;
 use hourhand_core::job::{Due, NewJob};
 use hourhand_core::outcome::{Outcome, RESULT_KEPT_BYTES};
@@ -9,7 +10,6 @@ use serde_json::{Map, Value, json};
 use super::trial::Trial;
 use super::{brief, content, span, state};
 use crate::print::output::{Out, plain};
-use hourhand_admin::json::job_out::ms_of_us;
 
 /// Most characters of a payload, a statement, a result or a value on a line.
 const SHOWN_MAX: usize = 400;

@@ -9,6 +9,7 @@ use hourhand_core::effects::Progress;
 use hourhand_core::job::{MAX_ATTEMPTS_MAX, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{Outcome, RunEnd};
+use hourhand_engine::{Attempt, backoff_fact, outcome_of};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{GuestJob, HostAccess, JobLog, RunId, Sandbox, Scrub, StopSignal};
 
@@ -16,7 +17,6 @@ use super::databases::{RealDatabases, TrialDatabases};
 use super::http_answers::{AnswerTable, Answers};
 use super::sql_answers::{SqlAnswer, one_line};
 use super::state::{self, Entries, LocalServices};
-use hourhand_engine::{Attempt, backoff_fact, outcome_of};
 
 /// The random value at which jitter is zero, so that the printed backoff has none.
 const NO_JITTER: f64 = 0.5;

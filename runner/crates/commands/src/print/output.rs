@@ -10,12 +10,11 @@ use std::ffi::OsString;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsRawFd;
 
-use hourhand_util::terminal::{escaped, escaped_json};
-use serde::Serialize;
-
 use hourhand_admin::config::store::redacted;
 use hourhand_admin::observe::telemetry;
 use hourhand_admin::operate::exit::CliError;
+use hourhand_util::terminal::{escaped, escaped_json};
+use serde::Serialize;
 
 /// The answer of a command, on its way to stdout.
 pub struct Out {

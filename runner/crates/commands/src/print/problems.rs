@@ -1,9 +1,9 @@
 //! The list of problems, as `stats` and the doctor show it.
 
+use hourhand_admin::observe::verdict::{Problem, Verdict};
 use serde::Serialize;
 
 use super::output::{Out, plain};
-use hourhand_admin::observe::verdict::{Problem, Verdict};
 
 /// The keys that both commands have.
 #[derive(Debug, Default, Serialize)]

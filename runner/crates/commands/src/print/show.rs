@@ -1,12 +1,12 @@
 //! Jobs as text: a row of a list, all details, or the outcome in one line.
 
+use hourhand_admin::fleet::waits_out::WaitOut;
+use hourhand_admin::json::job_out::{duration_us, finished_us, ms_of_us};
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_util::units::rfc3339;
 
 use super::output::{Out, plain};
 use super::table::Table;
-use hourhand_admin::fleet::waits_out::WaitOut;
-use hourhand_admin::json::job_out::{duration_us, finished_us, ms_of_us};
 
 /// Most characters shown of a payload or a result; `--json` prints all.
 const TEXT_SHOWN_MAX: usize = 400;
@@ -161,11 +161,11 @@ pub(crate) fn relative(ms: u64, now_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use hourhand_admin::samples::sample;
+    use hourhand_core::effects::ProgressSeen;
 
     use super::*;
     use crate::print::output::tests::captured;
-    use hourhand_admin::samples::sample;
-    use hourhand_core::effects::ProgressSeen;
 
     #[test]
     fn everything_about_a_job_is_shown() {

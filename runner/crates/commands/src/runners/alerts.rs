@@ -1,13 +1,13 @@
 //! `alerts test`: sends one message to the webhook, as a runner would. It needs no store.
 
 use clap::Subcommand;
+use hourhand_admin::config::AlertSettings;
+use hourhand_admin::observe::alerts::{self, Answer};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 use serde_json::json;
 
 use crate::context::Context;
 use crate::print::output::note;
-use hourhand_admin::config::AlertSettings;
-use hourhand_admin::observe::alerts::{self, Answer};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 /// Commands of `alerts`.
 #[derive(Debug, Subcommand)]

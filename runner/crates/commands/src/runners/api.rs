@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use hourhand_admin::config::http::HttpAddress;
+use hourhand_admin::config::{self, HttpSettings};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_web::api::{LocalToken, pinned, reached_here};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -18,10 +22,6 @@ use tokio::time::timeout;
 
 use crate::context::Context;
 use crate::print::output::note;
-use hourhand_admin::config::http::HttpAddress;
-use hourhand_admin::config::{self, HttpSettings};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_web::api::{LocalToken, pinned, reached_here};
 
 mod listener;
 pub mod remote;

@@ -3,10 +3,9 @@
 use std::future::Future;
 use std::thread;
 
+use hourhand_admin::operate::exit::CliError;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-
-use hourhand_admin::operate::exit::CliError;
 
 /// The background thread. Dropping it stops the tasks and joins the thread.
 pub struct Beside {

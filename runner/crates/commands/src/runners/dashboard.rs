@@ -4,21 +4,21 @@ use std::io::{self, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use hourhand_admin::config::http::HttpAddress;
+use hourhand_admin::config::{self, HttpSettings, StoreSettings};
+use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_client::Client;
 use hourhand_store::store_view::StoreView;
+use hourhand_web::api::access::sign_in::mark_of;
+use hourhand_web::api::{Api, Certificate, LocalToken, reached_here};
+use hourhand_web::dashboard;
 
 use super::api::sign_in_link;
 use super::beside::Beside;
 use crate::context::{Context, store_flags};
 use crate::print::output::note;
 use crate::stop::Stop;
-use hourhand_admin::config::http::HttpAddress;
-use hourhand_admin::config::{self, HttpSettings, StoreSettings};
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_client::Client;
-use hourhand_web::api::access::sign_in::mark_of;
-use hourhand_web::api::{Api, Certificate, LocalToken, reached_here};
-use hourhand_web::dashboard;
 
 /// Port 0 on localhost: the system picks a free port.
 pub const ANY_PORT: HttpAddress = HttpAddress::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));

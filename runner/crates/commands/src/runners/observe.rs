@@ -5,6 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::json::stats_out::is_served;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::{Registry, RegistryConfig};
@@ -15,10 +19,6 @@ use crate::context::Context;
 use crate::local::load::{load, sandbox};
 use crate::local::released;
 use crate::stop::Stop;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::json::stats_out::is_served;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
 
 /// How often it reports. Runners report their runs every 5 s.
 const REPORT_EVERY: Duration = Duration::from_secs(10);

@@ -2,12 +2,6 @@
 
 use std::sync::Arc;
 
-use hourhand_store::store_view::StoreView;
-use hourhand_store::{Store, StoreError};
-
-use super::beside::Beside;
-use super::dashboard::announce;
-use crate::context::{Context, store_flags};
 use hourhand_admin::config::{Problems, RunSettings, SpoolSettings};
 use hourhand_admin::observe::alerts;
 use hourhand_admin::observe::status::RunnerStatus;
@@ -15,8 +9,14 @@ use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::setup;
 use hourhand_client::Client;
 use hourhand_engine::{Reread, Runner, RunnerEnd, RunnerHandle};
+use hourhand_store::store_view::StoreView;
+use hourhand_store::{Store, StoreError};
 use hourhand_web::api::{Api, Certificate, LocalToken};
 use hourhand_web::dashboard;
+
+use super::beside::Beside;
+use super::dashboard::announce;
+use crate::context::{Context, store_flags};
 
 /// Runs a runner until it ends.
 pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, CliError> {

@@ -1,16 +1,16 @@
 //! `runner`: lists runners.
 
 use clap::Subcommand;
+use hourhand_admin::fleet::differences::Difference;
+use hourhand_admin::json::stats_out::{RunnerOut, runners};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::queues::look;
 use hourhand_core::names::Name;
 use hourhand_store::Counted;
 
 use crate::context::Context;
 use crate::print::output::{Out, plain};
 use crate::print::table::Table;
-use hourhand_admin::fleet::differences::Difference;
-use hourhand_admin::json::stats_out::{RunnerOut, runners};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::queues::look;
 
 /// Commands of `runner`.
 #[derive(Debug, Subcommand)]
@@ -71,9 +71,10 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
 
 #[cfg(test)]
 mod tests {
+    use hourhand_admin::samples::{NOW, session};
+
     use super::*;
     use crate::print::output::tests::captured;
-    use hourhand_admin::samples::{NOW, session};
 
     #[test]
     fn a_runner_that_went_silent_is_shown_as_such() {

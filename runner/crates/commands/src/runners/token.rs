@@ -1,18 +1,18 @@
 //! `token`: adds, lists and revokes tokens of the HTTP API.
 
 use clap::Subcommand;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_store::StoredToken;
 use hourhand_util::units::rfc3339;
+use hourhand_web::api::access::tokens::{NewToken, Rights, Role, StoredRecord, check_name};
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::jobs::listing;
 use crate::print::output::note;
 use crate::print::table::Table;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_web::api::access::tokens::{NewToken, Rights, Role, StoredRecord, check_name};
 
 /// Commands of `token`.
 #[derive(Debug, Subcommand)]

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::config::AlertSettings;
+use hourhand_admin::observe::alerts;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_store::store_view::StoreView;
 
 use crate::context::Context;
 use crate::stop::Stop;
-use hourhand_admin::config::AlertSettings;
-use hourhand_admin::observe::alerts;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 /// Watches until a signal.
 pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {

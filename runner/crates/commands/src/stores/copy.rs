@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use hourhand_admin::config::StoreSettings;
+use hourhand_admin::observe::alerts;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
 use hourhand_core::clock::monotonic;
 use hourhand_store::maintain::copy::{self, CANARY, Past, Plan, SCHEDULE, Survey, TOKEN, Terms, Transfer};
 use hourhand_store::{Counted, ExportJobs, Maintain, Retention, Store, StoreError};
@@ -16,10 +20,6 @@ use self::report::{Named, Report};
 use self::runner_watch::{RunnerWatch, has_live_runner, leases};
 use crate::context::{Context, open_or_create};
 use crate::print::output::{note, plain};
-use hourhand_admin::config::StoreSettings;
-use hourhand_admin::observe::alerts;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
 
 mod records;
 mod releases;

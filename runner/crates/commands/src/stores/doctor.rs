@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
 use hourhand_core::names::Name;
 use hourhand_store::maintain::examination::{Facts, Value};
 use hourhand_store::{Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError};
@@ -16,9 +19,6 @@ use self::smoke::SmokeOut;
 use crate::context::Context;
 use crate::print::output::{Out, note, plain};
 use crate::print::problems::ProblemsOut;
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::verdict::Verdicts;
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
 
 mod databases;
 mod directories;

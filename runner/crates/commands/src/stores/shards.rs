@@ -1,13 +1,13 @@
 //! `shards`: spreads a namespace over the nodes of a Redis Cluster.
 
 use clap::Subcommand;
+use hourhand_admin::config::StoreSettings;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::setup;
 use hourhand_core::names::Name;
 
 use crate::context::Context;
 use crate::print::table::Table;
-use hourhand_admin::config::StoreSettings;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
 
 /// Commands of `shards`.
 #[derive(Debug, Subcommand)]

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::observe::status::Reporter;
+use hourhand_admin::operate::fleet;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_handlers::Trial;
@@ -24,8 +26,6 @@ use crate::liveness::store_link::StoreLink;
 use crate::run::executor::Executor;
 use crate::shared::served::Served;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::observe::status::Reporter;
-use hourhand_admin::operate::fleet;
 
 /// How often running canaries are judged.
 const JUDGE_EVERY: Duration = Duration::from_secs(2);

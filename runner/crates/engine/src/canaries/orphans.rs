@@ -6,12 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hourhand_admin::fleet::report::LiveRunner;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::{Canaries, Canary, State, Versions};
 use hourhand_handlers::{Snapshot, Trial};
-
-use hourhand_admin::fleet::report::LiveRunner;
 
 /// How long the runners must agree before a canary begins again or ends.
 const AGREED_FOR: Duration = Duration::from_secs(4);

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::observe::status::ClaimHealth;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
+use hourhand_core::throttled::Throttled;
 use hourhand_store::{
     BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, Lane, LaneClaim, StoreError,
 };
@@ -19,13 +21,10 @@ use crate::liveness::store_health::RetryDelay;
 use crate::liveness::store_link::StoreLink;
 use crate::run::executor::Executor;
 use crate::shared::gathering::{self, Gathering};
-use crate::shared::in_flight::InFlight;
-use crate::shared::in_flight::Room;
+use crate::shared::in_flight::{InFlight, Room};
 use crate::shared::lanes::Window;
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::observe::status::ClaimHealth;
-use hourhand_core::throttled::Throttled;
 
 /// Minimum and maximum of the prefetch look-ahead, in milliseconds.
 const LOOK_AHEAD_MS: (u64, u64) = (2, 100);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::json::stats_out::serving;
 use hourhand_core::names::Name;
 use hourhand_store::{ClaimedJob, KindMinute, RunnerInfo, SessionId, SessionSeen};
 use hourhand_util::loop_monitor::MonitoredLoop;
@@ -15,7 +16,6 @@ use parking_lot::Mutex;
 
 use crate::liveness::store_link::StoreLink;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::json::stats_out::serving;
 
 /// How often the runs of the fleet are read.
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -146,8 +146,9 @@ pub(crate) async fn follow_fleet(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_admin::samples::{NOW, name, session};
+
+    use super::*;
 
     #[test]
     fn a_limit_holds_for_kinds_that_an_unlimited_runner_serves_and_grows_with_the_runs_of_all() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::observe::metrics::{Loads, Metrics};
 use hourhand_store::Wake;
 use hourhand_util::loop_monitor::MonitoredLoop;
 
@@ -9,7 +10,6 @@ use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_link::StoreLink;
 use crate::run::executor::Executor;
 use crate::shared::next_due::NextDue;
-use hourhand_admin::observe::metrics::{Loads, Metrics};
 
 #[cfg(test)]
 mod tests;

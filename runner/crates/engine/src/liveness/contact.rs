@@ -5,7 +5,8 @@
 //!
 //! Times come from the boot clock, which counts sleep: after a suspend the monotonic clock shows no gap.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_core::clock::{BootTime, boot_time};

@@ -2,8 +2,13 @@
 //! sends one every second.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::fleet::report::{Report, with_runnable_kinds};
+use hourhand_admin::json::stats_out::is_live;
+use hourhand_admin::observe::status::Reporter;
 use hourhand_core::clock::monotonic;
 use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
 use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};
@@ -18,10 +23,6 @@ use crate::claim::fleet_share::FleetShare;
 use crate::shared::in_flight::InFlight;
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::fleet::report::{Report, with_runnable_kinds};
-use hourhand_admin::json::stats_out::is_live;
-use hourhand_admin::observe::status::Reporter;
 
 /// The data about schedules in the last heartbeat reply. Times are on the store's clock, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, Default)]

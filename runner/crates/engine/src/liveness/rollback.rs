@@ -3,7 +3,8 @@
 //! A restore is exclusive: it waits for claims and settles in progress, and new ones wait for it. Otherwise it would recreate
 //! jobs that were settled meanwhile, and miss jobs that were claimed.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_store::batch::calls;
 use hourhand_store::work::continuity::{Continuity, RollbackDetector, Watermark};

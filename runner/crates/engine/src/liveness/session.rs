@@ -1,7 +1,8 @@
 //! The session of a runner, which its leases belong to: its id, its lease tokens, and the claims whose
 //! replies were lost.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_store::SessionId;
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::observe::metrics::Metrics;
+use hourhand_admin::observe::status::{Ends, RunnerStatus};
 use hourhand_core::clock::{ClockTracker, Monotonic, StoreClock, monotonic};
 use hourhand_store::Store;
 use parking_lot::Mutex;
@@ -9,8 +11,6 @@ use parking_lot::Mutex;
 use super::store_health::StoreHealth;
 use crate::schedules::slot_runs::SlotRuns;
 use crate::shared::run_counts::RunCounts;
-use hourhand_admin::observe::metrics::Metrics;
-use hourhand_admin::observe::status::{Ends, RunnerStatus};
 
 pub(crate) struct StoreLink {
     pub(crate) store: Arc<dyn Store>,

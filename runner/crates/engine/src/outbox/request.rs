@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand_admin::json::job_in::{self, Target};
+use hourhand_client::due_on_arrival;
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::hex;
 use hourhand_core::job::reserved::{self, META_EXPIRES, META_OUTBOX_ROW};
@@ -11,9 +13,6 @@ use hourhand_core::outcome::HistoryEvent;
 use hourhand_sandbox::grants::kind_covers;
 use hourhand_sql::outbox::{Outbox, Row};
 use sha2::{Digest, Sha256};
-
-use hourhand_admin::json::job_in::{self, Target};
-use hourhand_client::due_on_arrival;
 
 /// The longest `job`, in bytes. The largest payload fits in base64, with the largest metadata.
 pub(super) const ROW_BYTES_MAX: usize = 2 << 20;

@@ -3,6 +3,10 @@
 use std::collections::{HashMap, HashSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use hourhand_admin::json::job_in::Target;
+use hourhand_admin::operate::act::change_released_all;
+use hourhand_admin::operate::enqueue::conflict;
+use hourhand_client::prefetched;
 use hourhand_core::job::{Due, Job, JobView, NewJob, OnConflict, id_until};
 use hourhand_core::names::{JobId, Name};
 use hourhand_sql::outbox::{Drain, Outbox};
@@ -11,10 +15,6 @@ use hourhand_store::{BATCH_MAX, Cause, Change, Disposition, JobRef, Retention, S
 
 use super::Stop;
 use super::request::{Action, Request, check, source};
-use hourhand_admin::json::job_in::Target;
-use hourhand_admin::operate::act::change_released_all;
-use hourhand_admin::operate::enqueue::conflict;
-use hourhand_client::prefetched;
 
 /// The calls of the store that are under way at once.
 const CALLS_AT_ONCE: usize = 32;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::config::machine::Machine;
+use hourhand_admin::config::{self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings};
+use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_client::Spool;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
 use crate::shared::served::Served;
-use hourhand_admin::config::machine::Machine;
-use hourhand_admin::config::{self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings};
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_client::Spool;
 
 /// The sources of a runner's settings, kept for rereading.
 pub struct Reread {

@@ -4,6 +4,10 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::observe::metrics::Metrics;
+use hourhand_admin::observe::status::{ClaimHealth, RunnerStatus};
+use hourhand_admin::setup;
 use hourhand_core::hex;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::{FOLLOW, Registry, RegistryConfig, Versions};
@@ -15,10 +19,6 @@ use super::systemd::ServiceManager;
 use crate::liveness::store_health::{RetryDelay, StoreHealth};
 use crate::upkeep::leases;
 use crate::upkeep::session_lock::GoneSessions;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::observe::metrics::Metrics;
-use hourhand_admin::observe::status::{ClaimHealth, RunnerStatus};
-use hourhand_admin::setup;
 
 /// The largest module that is taken, in bytes.
 const MODULE_BYTES_MAX: u64 = 64 << 20;

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::config::DeploySettings;
+use hourhand_admin::fleet::report::{Progress, ReleaseReport};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_handlers::Status;
 use hourhand_handlers::release::{self, Contents, FetchError, Fetched, Fetcher, Prepared, Release};
@@ -14,8 +16,6 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::own_copy::OwnCopy;
 use crate::liveness::store_health::RetryDelay;
 use crate::shared::served::Served;
-use hourhand_admin::config::DeploySettings;
-use hourhand_admin::fleet::report::{Progress, ReleaseReport};
 
 /// The first and the longest pause before the current release is loaded again after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));

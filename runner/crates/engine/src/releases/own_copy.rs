@@ -10,12 +10,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
+use hourhand_admin::config::RunSettings;
 use hourhand_handlers::release::{File, FileHash, Release, Releases, Set, Sets};
 use hourhand_handlers::sha256_of;
 use hourhand_util::own_dir;
 use parking_lot::Mutex;
-
-use hourhand_admin::config::RunSettings;
 
 const LIST_FILE: &str = "releases.json";
 /// The most copies for other stores in the cache directory, and their size together in bytes.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::config::RunSettings;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{File, FileHash, Release, Releases, files};
@@ -18,7 +19,6 @@ use super::own_copy::OwnCopy;
 use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_link::StoreLink;
 use crate::shared::served::Served;
-use hourhand_admin::config::RunSettings;
 
 /// The pause after the store has refused a restore.
 const REFUSED_FOR: Duration = Duration::from_secs(30);

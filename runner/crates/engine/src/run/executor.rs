@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::observe::traces::Tracer;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
@@ -24,14 +25,11 @@ use crate::liveness::session::Session;
 use crate::liveness::store_link::StoreLink;
 use crate::settle::completer::Outcomes;
 use crate::settle::dead_letters::DeadLetterLog;
-use crate::shared::active_job::ActiveJob;
-use crate::shared::active_job::StateReader;
-use crate::shared::in_flight::Due;
-use crate::shared::in_flight::InFlight;
+use crate::shared::active_job::{ActiveJob, StateReader};
+use crate::shared::in_flight::{Due, InFlight};
 use crate::shared::memory_pressure::{MemoryPressure, Room};
 use crate::shared::record_policy::RecordPolicy;
 use crate::shared::served::Served;
-use hourhand_admin::observe::traces::Tracer;
 
 /// A job that has a slot.
 pub(crate) type Slot = (Arc<Executor>, Arc<ActiveJob>);

@@ -151,7 +151,8 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Drop for Place<
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::SeqCst;
     use std::time::Duration;
 
     use tokio::sync::{mpsc, oneshot};

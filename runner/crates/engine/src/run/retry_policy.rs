@@ -91,8 +91,9 @@ pub(crate) fn unkept(end: &RunEnd, attempt: Attempt) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::outcome::Reason;
+
+    use super::*;
 
     fn attempt(number: u32, max: u32) -> Attempt {
         let backoff = Backoff { base_ms: 1_000, max_ms: 60_000, jitter: 0.0 };

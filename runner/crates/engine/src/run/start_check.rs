@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::operate::schedules::slot_jobs::{has_run, job_of};
 use hourhand_core::job::{BatchScope, State};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason};
@@ -14,7 +15,6 @@ use tokio::runtime::Handle;
 
 use crate::liveness::heartbeat::Heartbeat;
 use crate::shared::active_job::ActiveJob;
-use hourhand_admin::operate::schedules::slot_jobs::{has_run, job_of};
 
 /// A schedule's job that starts later than this, in milliseconds, may have fallen due while no runner was alive.
 const LATE_MS: u64 = 250;

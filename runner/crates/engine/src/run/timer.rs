@@ -84,9 +84,10 @@ fn run(shared: &Shared, monitored: &MonitoredLoop, fire: impl Fn(u64)) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::mpsc;
     use std::time::Duration;
+
+    use super::*;
 
     #[test]
     fn tokens_fire_in_order_of_time_and_never_early() {

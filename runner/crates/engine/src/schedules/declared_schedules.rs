@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use hourhand_admin::operate::schedules::slot_jobs::follow;
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::names::Name;
 use hourhand_handlers::Status;
@@ -25,7 +26,6 @@ use self::log::{log_changes, log_surprises};
 use super::schedule_keeper::write;
 use crate::liveness::heartbeat::SchedulesSeen;
 use crate::shared::served::Served;
-use hourhand_admin::operate::schedules::slot_jobs::follow;
 
 mod log;
 

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hourhand_admin::operate::schedules::listed::why;
+use hourhand_admin::operate::schedules::slot_jobs::{jobs_of, piling_up};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{CLOCK_MS, Record, unseen};
@@ -19,12 +21,9 @@ use hourhand_store::{
 use hourhand_util::loop_monitor::MonitoredLoop;
 
 use super::declared_schedules::DeclaredSchedules;
-use crate::liveness::heartbeat::Heartbeat;
-use crate::liveness::heartbeat::SchedulesSeen;
+use crate::liveness::heartbeat::{Heartbeat, SchedulesSeen};
 use crate::liveness::store_link::StoreLink;
 use crate::shared::shutdown::Shutdown;
-use hourhand_admin::operate::schedules::listed::why;
-use hourhand_admin::operate::schedules::slot_jobs::{jobs_of, piling_up};
 
 /// Delay before the end of a schedule's job is recorded, so that jobs which end together share one write.
 const NOTE_AFTER: Duration = Duration::from_millis(200);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
+use hourhand_core::throttled::Throttled;
 use hourhand_store::batch::calls;
 use hourhand_store::{Settled, Settlement, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
@@ -21,7 +22,6 @@ use crate::shared::active_job::ActiveJob;
 use crate::shared::gathering::{self, Gathering};
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
-use hourhand_core::throttled::Throttled;
 
 /// A lane is barred once the store has refused this many of its outcomes.
 const REFUSED_MAX: usize = 10;

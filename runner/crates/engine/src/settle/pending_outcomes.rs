@@ -160,12 +160,12 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-
-    use super::*;
     use hourhand_core::clock::monotonic;
     use hourhand_core::effects::Effects;
     use hourhand_core::names::Name;
     use hourhand_store::{BATCH_MAX, IdMemory, Lease, Retention, SessionId};
+
+    use super::*;
 
     fn ended(token: u64, children: usize, child_bytes: usize) -> PendingOutcome {
         let kind = Name::new("k").unwrap();

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hourhand_admin::fleet::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
+use hourhand_admin::observe::metrics::DatabaseSample;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_sql::Usage;
 
 use super::served::Served;
-use hourhand_admin::fleet::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
-use hourhand_admin::observe::metrics::DatabaseSample;
 
 impl Served {
     /// The databases that kinds wait for.

@@ -5,9 +5,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
+use hourhand_admin::observe::metrics::Slots;
 use hourhand_core::names::Name;
 use hourhand_sandbox::Stop;
 use hourhand_store::{ClaimedJob, Settlement};
@@ -15,7 +17,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::active_job::ActiveJob;
-use hourhand_admin::observe::metrics::Slots;
 
 #[cfg(test)]
 mod tests;

@@ -6,15 +6,15 @@
 //! pause now and then for a kind that has long been short.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::RunEnd;
-use parking_lot::Mutex;
-
 use hourhand_core::throttled::Throttled;
+use parking_lot::Mutex;
 
 /// How long a kind is short after a refusal.
 const SHORT_FOR: Duration = Duration::from_secs(5);

@@ -1,7 +1,8 @@
 //! Wakes the claimer when there may be something to claim, and holds the lanes that it claims from.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use hourhand_store::{Lane, Pulse, Store, StoreError};
 use parking_lot::{Mutex, MutexGuard};

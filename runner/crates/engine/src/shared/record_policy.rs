@@ -1,14 +1,13 @@
 //! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by the handler's manifest.
 
 use bytes::Bytes;
+use hourhand_admin::config::RunSettings;
 use hourhand_core::clock;
 use hourhand_core::job::Job;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
 use hourhand_sandbox::has_made_id;
 use hourhand_store::{ClaimedJob, IdMemory, Lane, Lease, Retention, RunFacts, Settlement};
-
-use hourhand_admin::config::RunSettings;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecordPolicy {
@@ -87,10 +86,11 @@ impl RecordPolicy {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::effects::META_PARENT;
     use hourhand_core::job::Priority;
     use hourhand_core::names::{JobId, Name};
+
+    use super::*;
 
     #[test]
     fn ids_that_people_chose_are_remembered_and_made_ones_are_not() {

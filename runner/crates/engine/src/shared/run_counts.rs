@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hourhand_admin::observe::run_history;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_store::records::minutes::{CanaryCount, MINUTES_KEPT, OTHERS};
@@ -19,7 +21,6 @@ use super::shutdown::Shutdown;
 use crate::canaries::runs::CanaryRuns;
 use crate::liveness::session::Session;
 use crate::liveness::store_link::StoreLink;
-use hourhand_admin::observe::run_history;
 
 /// How often new counts are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
@@ -184,9 +185,10 @@ pub(crate) async fn report_runs(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::outcome::Outcome;
     use hourhand_store::{IdMemory, Lane, Lease, Retention, RunFacts};
+
+    use super::*;
 
     fn settlement(kind: &str, handler: &str) -> Settlement {
         let name = Name::new(kind).expect("a name");

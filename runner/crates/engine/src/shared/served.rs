@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use hourhand_admin::config::RunSettings;
 use hourhand_core::names::Name;
 use hourhand_handlers::{Handler, Registry};
 use hourhand_sql::Databases;
@@ -10,7 +11,6 @@ use hourhand_store::Lane;
 use tokio::sync::Notify;
 
 use crate::canaries::known::KnownCanaries;
-use hourhand_admin::config::RunSettings;
 
 mod databases;
 mod obstacles;

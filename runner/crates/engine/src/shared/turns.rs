@@ -9,10 +9,9 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use hourhand_admin::json::stats_out::is_live;
 use hourhand_core::names::Name;
 use hourhand_store::{Lane, RunnerInfo, SessionId, SessionSeen, WakeSignals};
-
-use hourhand_admin::json::stats_out::is_live;
 
 /// Claims are not staggered if at most this many other runners serve the kind.
 const SMALL: usize = 7;
@@ -89,13 +88,14 @@ fn number(session: &SessionId) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use std::sync::atomic::AtomicBool;
+    use std::sync::atomic::Ordering::Relaxed;
 
+    use hourhand_admin::samples::{NOW, name, session};
+    use hourhand_store::Wake;
     use tokio::sync::mpsc;
 
     use super::*;
-    use hourhand_admin::samples::{NOW, name, session};
-    use hourhand_store::Wake;
 
     /// A fake that, when enabled, signals the heads of all lanes except those of the queue `silent`.
     #[derive(Default)]

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use hourhand_admin::observe::metrics::Metrics;
 use hourhand_store::{
     BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SettleJobs, Settlement, Store,
     StoreError,
@@ -10,7 +11,6 @@ use hourhand_store::{
 use crate::settle::dead_letters::log_lost;
 use crate::shared::record_policy::RecordPolicy;
 use crate::shared::served::Served;
-use hourhand_admin::observe::metrics::Metrics;
 
 /// Every lease in the store, page by page. Bounded by the slots of the fleet.
 pub(crate) async fn all(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, StoreError> {

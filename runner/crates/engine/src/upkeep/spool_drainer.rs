@@ -1,9 +1,11 @@
 //! Sends the jobs that wait in the spool of this machine to the store, while that is available.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use hourhand_client::{Client, DrainError, Spool, SpoolError};
 use hourhand_core::clock::monotonic;
 use hourhand_store::StoreError;
 use hourhand_util::loop_monitor::MonitoredLoop;
@@ -12,7 +14,6 @@ use tokio::sync::watch;
 use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_link::StoreLink;
 use crate::shared::shutdown::Shutdown;
-use hourhand_client::{Client, DrainError, Spool, SpoolError};
 
 /// Longest interval between checks of the spool directory. It is also checked after each heartbeat reply, which shows that the
 /// store is available. Without a spool file, that check is the whole cost.

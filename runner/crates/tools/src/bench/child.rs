@@ -5,11 +5,12 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
+
 use super::Bench;
 use super::plan::Measured;
 use super::site::World;
 use super::tally::until;
-use hourhand_admin::operate::exit::CliError;
 
 /// How long the runner may take to start serving.
 const READY_WITHIN: Duration = Duration::from_secs(60);

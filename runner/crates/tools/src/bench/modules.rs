@@ -129,8 +129,9 @@ fn number(mut value: usize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_sandbox::{Sandbox, SandboxConfig};
+
+    use super::*;
 
     #[test]
     fn each_module_loads_and_a_mark_makes_it_another() {

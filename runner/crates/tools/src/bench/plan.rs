@@ -3,16 +3,15 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_core::names::Name;
-
-use crate::bench::args::{BenchArgs, Part};
 use hourhand_admin::operate::exit::{CliError, flag};
 use hourhand_commands::context::Context;
 use hourhand_commands::input::payload;
 use hourhand_commands::local::load::{Artifact, LoadedHandlers, check_module};
 use hourhand_commands::no_op::NO_OP;
+use hourhand_core::names::Name;
 
 use super::dice::Dice;
+use crate::bench::args::{BenchArgs, Part};
 
 /// The kind of the built-in handlers.
 const KIND: &str = "bench";

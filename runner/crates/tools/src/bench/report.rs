@@ -1,5 +1,7 @@
 //! Prints the benchmark's report: the figures, and the machine, store and settings that they depend on.
 
+use hourhand_commands::print::output::Out;
+use hourhand_commands::print::table::Table;
 use hourhand_sqlite::Durability;
 use hourhand_store::maintain::examination::{self, Facts};
 use serde::ser::SerializeMap;
@@ -11,8 +13,6 @@ use super::figures::{self, Measurement, Row};
 use super::machine::MachineOut;
 use super::plan::Plan;
 use crate::bench::args::Part;
-use hourhand_commands::print::output::Out;
-use hourhand_commands::print::table::Table;
 
 /// The warning under the figures of a debug build.
 pub(crate) const DEBUG_BUILD: &str = "this is a debug build: its figures say nothing of a release build";

@@ -7,8 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::config::{RunSettings, StoreSettings, StoreUrl};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::setup;
+use hourhand_commands::context::Context;
+use hourhand_commands::own_runner::OwnRunner;
+use hourhand_commands::print::output::note;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
+use hourhand_engine::RunnerEvents;
 use hourhand_handlers::manifest::OperatorSettings;
 use hourhand_redis::{RedisOptions, RedisStore};
 use hourhand_store::checks::random_text;
@@ -17,13 +24,6 @@ use hourhand_store::{Store, StoreError};
 use tempfile::TempDir;
 
 use super::plan::{Measured, Plan};
-use hourhand_admin::config::{RunSettings, StoreSettings, StoreUrl};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::setup;
-use hourhand_commands::context::Context;
-use hourhand_commands::own_runner::OwnRunner;
-use hourhand_commands::print::output::note;
-use hourhand_engine::RunnerEvents;
 
 /// How long jobs may take to end once their runner stops.
 const GRACE: Duration = Duration::from_secs(1);

@@ -1,20 +1,20 @@
 //! Records the runs of a benchmark's jobs, and waits for them to complete.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::State;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Failure, Outcome};
+use hourhand_engine::RunnerEvents;
 use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, CountJobs, FindJobs, ListQuery, Operate, QueueCounts, Settlement};
 use parking_lot::Mutex;
-
-use hourhand_admin::operate::exit::CliError;
-use hourhand_engine::RunnerEvents;
 
 /// The interval for polling the store. Each poll takes some of the store's time.
 const LOOK_EVERY: Duration = Duration::from_millis(20);

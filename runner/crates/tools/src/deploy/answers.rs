@@ -1,12 +1,11 @@
 //! What `deploy` prints: the result of a change, and the list of releases.
 
-use hourhand_handlers::release::Changes;
-use indicatif::HumanBytes;
-use serde::Serialize;
-
 use hourhand_admin::operate::releases::list::{Listing, ModuleOut, ReleaseOut};
 use hourhand_commands::print::output::{Out, note, plain};
 use hourhand_commands::print::table::Table;
+use hourhand_handlers::release::Changes;
+use indicatif::HumanBytes;
+use serde::Serialize;
 
 /// A change that every live runner serves.
 #[derive(Debug, Serialize)]

@@ -4,6 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hourhand_admin::config;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::releases::{
+    self, Begin, Begun, MissingFile, RESTORED_WITHIN, RunnerProgress, RunnerState, Stage,
+};
+use hourhand_commands::context::Context;
+use hourhand_commands::jobs::outage::Outage;
+use hourhand_commands::local::load;
+use hourhand_commands::print::output::{note, plain};
+use hourhand_commands::stop::Stop;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_handlers::release::files::PUT_BYTES_MAX;
 use hourhand_handlers::release::{Change, FileHash, SLOT_LEASE_MS, Upload};
@@ -15,16 +25,6 @@ use tokio::time::{sleep, timeout};
 use super::answers::{Made, in_short};
 use super::screen::Screen;
 use super::steps::Steps;
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::releases::{
-    self, Begin, Begun, MissingFile, RESTORED_WITHIN, RunnerProgress, RunnerState, Stage,
-};
-use hourhand_commands::context::Context;
-use hourhand_commands::jobs::outage::Outage;
-use hourhand_commands::local::load;
-use hourhand_commands::print::output::{note, plain};
-use hourhand_commands::stop::Stop;
 
 /// The pause between two looks at the runners or the slot, and between two tries of a step.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -5,11 +5,10 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use hourhand_handlers::release::PrivateKey;
-use serde_json::json;
-
 use hourhand_admin::operate::exit::{CliError, flag};
 use hourhand_commands::print::output::{Out, note};
+use hourhand_handlers::release::PrivateKey;
+use serde_json::json;
 
 /// The most that is read of a key's file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 << 10;

@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
+use hourhand_commands::print::output::{note, plain};
 use hourhand_core::clock::{Monotonic, monotonic};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-
-use hourhand_commands::print::output::{note, plain};
 
 /// The time between two lines of one phase in a log.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);

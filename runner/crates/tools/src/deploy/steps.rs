@@ -4,10 +4,6 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hourhand_handlers::release::FileHash;
-use hourhand_store::Store;
-use http::Method;
-
 use hourhand_admin::config::DeploySettings;
 use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
 use hourhand_admin::operate::exit::CliError;
@@ -16,6 +12,9 @@ use hourhand_admin::operate::releases::{self, Begin, Begun, Progress};
 use hourhand_commands::context::Context;
 use hourhand_commands::runners::api::given_token;
 use hourhand_commands::runners::api::remote::Remote;
+use hourhand_handlers::release::FileHash;
+use hourhand_store::Store;
+use http::Method;
 
 /// Where the steps of [`releases`] are made.
 pub(super) enum Steps {

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
+use hourhand_admin::json::job_out::ms_of_us;
+use hourhand_commands::local::project::{BuildError, BuildStop, Project};
 use hourhand_core::clock::{self, Monotonic};
 use parking_lot::Mutex;
 
@@ -13,8 +15,6 @@ use super::install::HandlersFolder;
 use super::screen::News;
 use super::sources::{FILES_MAX, LastBuild, Next, Sources};
 use super::watch::Watch;
-use hourhand_admin::json::job_out::ms_of_us;
-use hourhand_commands::local::project::{BuildError, BuildStop, Project};
 
 /// A project and its files.
 struct Watched {

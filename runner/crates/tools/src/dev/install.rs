@@ -7,9 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hourhand_sandbox::Format;
-
 use hourhand_commands::local::load::Artifact;
+use hourhand_sandbox::Format;
 
 /// The file that a session locks in its directory.
 const SESSION: &str = ".session";

@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use hourhand_admin::json::job_out::ms_of_us;
+use hourhand_commands::local::brief;
+use hourhand_commands::local::report::{outcome_parts, outcome_words};
+use hourhand_commands::print::output::{Out, plain};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::outcome::Outcome;
 use hourhand_sandbox::JobLog;
 use hourhand_store::Settlement;
 use serde_json::{Value, json};
-
-use hourhand_admin::json::job_out::ms_of_us;
-use hourhand_commands::local::brief;
-use hourhand_commands::local::report::{outcome_parts, outcome_words};
-use hourhand_commands::print::output::{Out, plain};
 
 /// Most characters of a result on a line.
 const RESULT_SHOWN_MAX: usize = 300;

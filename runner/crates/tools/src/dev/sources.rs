@@ -156,8 +156,9 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
 
-    use super::*;
     use hourhand_core::clock;
+
+    use super::*;
 
     struct Project {
         dir: tempfile::TempDir,

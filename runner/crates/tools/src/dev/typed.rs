@@ -6,9 +6,9 @@ use std::sync::mpsc::Sender;
 use bytes::Bytes;
 use hourhand_core::job::{NewJob, PAYLOAD_BYTES_MAX};
 use hourhand_core::names::Name;
+use hourhand_engine::Parts;
 
 use super::screen::News;
-use hourhand_engine::Parts;
 
 /// Longest line, in bytes: a payload and a kind.
 const LINE_BYTES_MAX: u64 = PAYLOAD_BYTES_MAX as u64 + 1_024;

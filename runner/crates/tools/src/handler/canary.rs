@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use hourhand_core::clock::monotonic;
-use hourhand_core::names::Name;
-use hourhand_store::Store;
-
 use hourhand_admin::operate::canaries::{self, CanaryOut, Decided, Decision};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::fleet;
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::{Out, note, plain};
 use hourhand_commands::print::table::Table;
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_store::Store;
 
 /// How long to wait until a runner has loaded the candidate.
 const LOADED_WITHIN: Duration = Duration::from_secs(15);

@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use hourhand_admin::config;
+use hourhand_admin::json::grants_out::{GrantsOut, LimitsOut, in_short};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+use hourhand_commands::print::output::{Out, note, plain};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Effective, Operator};
 use hourhand_handlers::survey::Survey;
@@ -11,12 +16,6 @@ use hourhand_handlers::{FileCheck, RegistryConfig, Versions, check_file};
 use hourhand_sandbox::grants::SecretText;
 use hourhand_sandbox::{Asks, Build, Form, Format, HandlerMetadata, Role};
 use serde::Serialize;
-
-use hourhand_admin::config;
-use hourhand_admin::json::grants_out::{GrantsOut, LimitsOut, in_short};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::{Out, note, plain};
 
 /// The answer of `handler check`.
 #[derive(Debug, Serialize)]

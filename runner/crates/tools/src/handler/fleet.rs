@@ -6,18 +6,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_core::clock::monotonic;
-use hourhand_core::names::Name;
-use hourhand_handlers::canary::Canaries;
-use hourhand_handlers::which_serves::Source;
-use hourhand_store::{Store, StoreError};
-
 use hourhand_admin::config::StoreSettings;
 use hourhand_admin::fleet::differences::elsewhere;
 use hourhand_admin::fleet::report::LiveRunner;
 use hourhand_admin::operate::fleet::live;
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::{note, plain};
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_handlers::canary::Canaries;
+use hourhand_handlers::which_serves::Source;
+use hourhand_store::{Store, StoreError};
 
 /// How long the store has for an answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);

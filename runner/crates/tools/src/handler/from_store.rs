@@ -4,6 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hourhand_admin::config::{self, DeploySettings};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::releases::list;
+use hourhand_admin::setup;
+use hourhand_commands::context::Context;
+use hourhand_commands::local::{load, released};
+use hourhand_commands::print::output::{note, plain};
 use hourhand_core::names::Name;
 use hourhand_handlers::release::{Change, Module, Place, Release, Releases, Sets};
 use hourhand_handlers::versions::version::VersionKey;
@@ -15,13 +22,6 @@ use super::fleet::Fleet;
 use super::pin::PinnedOut;
 use super::versions::{self, VersionOut};
 use crate::deploy;
-use hourhand_admin::config::{self, DeploySettings};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::releases::list;
-use hourhand_admin::setup;
-use hourhand_commands::context::Context;
-use hourhand_commands::local::{load, released};
-use hourhand_commands::print::output::{note, plain};
 
 /// The word for a directory's counterpart in tables.
 const PLACE: &str = "deploy";

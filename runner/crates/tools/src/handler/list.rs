@@ -4,11 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{PinStatus, RegistryConfig, Snapshot, Versions};
-use hourhand_util::units::rfc3339;
-
-use super::fleet::Fleet;
 use hourhand_admin::config;
 use hourhand_admin::json::grants_out::in_short;
 use hourhand_admin::json::handler_out::HandlerOut;
@@ -18,6 +13,11 @@ use hourhand_commands::jobs::listing;
 use hourhand_commands::local::load::load;
 use hourhand_commands::print::output::{note, plain};
 use hourhand_commands::print::table::Table;
+use hourhand_handlers::which_serves::Source;
+use hourhand_handlers::{PinStatus, RegistryConfig, Snapshot, Versions};
+use hourhand_util::units::rfc3339;
+
+use super::fleet::Fleet;
 
 /// Loads the handlers directory and lists its handlers.
 pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {

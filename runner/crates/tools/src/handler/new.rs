@@ -11,15 +11,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use hourhand_core::names::Name;
-use serde_json::json;
-
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::note;
-
+use hourhand_core::names::Name;
 use names::Names;
 use sdk::Sdk;
+use serde_json::json;
 use template::{Lang, Values, files};
 
 /// Flags of `handler new`.

@@ -6,6 +6,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+use hourhand_commands::print::output::{note, plain};
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::FoundVersion;
 use hourhand_handlers::versions::pins::{self, StoredVersion};
@@ -16,9 +19,6 @@ use serde::Serialize;
 
 use super::fleet::FOLLOW_WITHIN;
 use super::versions::ModuleVersions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::print::output::{note, plain};
 
 /// The answer of the three commands.
 #[derive(Debug, Serialize)]

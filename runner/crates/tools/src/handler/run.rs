@@ -4,23 +4,20 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::Outcome;
-use hourhand_util::text;
-use hourhand_util::units;
-use serde_json::Value;
-
 use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
 use hourhand_commands::context::Context;
 use hourhand_commands::input::args::meta;
 use hourhand_commands::input::payload;
 use hourhand_commands::local::databases::DatabaseArgs;
-use hourhand_commands::local::http_answers;
 use hourhand_commands::local::load::{Artifact, LoadedHandlers, check_module};
-use hourhand_commands::local::report;
 use hourhand_commands::local::state::{self, Entries};
 use hourhand_commands::local::trial::{self, TrialJob};
+use hourhand_commands::local::{http_answers, report};
 use hourhand_commands::print::output::note;
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outcome::Outcome;
+use hourhand_util::{text, units};
+use serde_json::Value;
 
 /// Flags of `handler run`.
 #[derive(Debug, Args)]

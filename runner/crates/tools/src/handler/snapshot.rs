@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use hourhand_handlers::RegistryConfig;
-use hourhand_sandbox::{SnapshotError, sha256_of};
-use hourhand_util::own_dir;
-
 use hourhand_admin::config;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::local::load;
 use hourhand_commands::print::output::note;
+use hourhand_handlers::RegistryConfig;
+use hourhand_sandbox::{SnapshotError, sha256_of};
+use hourhand_util::own_dir;
 
 /// How long an engine may take to load a program.
 const LOADING_MAX: Duration = Duration::from_secs(120);

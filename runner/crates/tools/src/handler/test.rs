@@ -6,9 +6,9 @@ mod compare;
 
 use std::path::{Path, PathBuf};
 
+use case::Case;
 use clap::Args;
-use serde_json::{Value, json};
-
+use compare::{Difference, differences};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::local::databases::{DatabaseArgs, RealDatabases};
@@ -18,9 +18,7 @@ use hourhand_commands::local::report;
 use hourhand_commands::local::trial::{self, Trial};
 use hourhand_commands::print::output::{Out, note, plain};
 use hourhand_commands::print::table::Table;
-
-use case::Case;
-use compare::{Difference, differences};
+use serde_json::{Value, json};
 
 /// Flags of `handler test`.
 #[derive(Debug, Args)]

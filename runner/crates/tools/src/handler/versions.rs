@@ -4,6 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hourhand_admin::config;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+use hourhand_commands::jobs::listing;
+use hourhand_commands::print::output::{note, plain};
+use hourhand_commands::print::table::Table;
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::{Survey, SurveyedName};
 use hourhand_handlers::versions::history::History;
@@ -15,12 +21,6 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::fleet::Fleet;
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_commands::context::Context;
-use hourhand_commands::jobs::listing;
-use hourhand_commands::print::output::{note, plain};
-use hourhand_commands::print::table::Table;
 
 /// The module that serves a kind, with its versions.
 pub(super) struct ModuleVersions<'a> {

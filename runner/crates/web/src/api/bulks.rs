@@ -1,9 +1,11 @@
 //! Changes of many jobs that run in this process, while the dashboard and the API show how far they are.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use hourhand_admin::operate::bulk::{Action, Counts, change_all, was_retrying, was_there};
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{JobView, State};
 use hourhand_store::{Change, ListQuery, Operate};
@@ -16,7 +18,6 @@ use super::query::Query;
 use super::routes::filter::Filter;
 use super::routes::page::{check_filter, hide};
 use super::{Api, Problem};
-use hourhand_admin::operate::bulk::{Action, Counts, change_all, was_retrying, was_there};
 
 /// How often the token that started a change is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use hourhand_admin::config::http::HttpAddress;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -25,7 +26,6 @@ use super::dispatch::Dispatch;
 use super::patient::Patient;
 use super::places::{Place, Places};
 use super::{Api, Certificate, REQUESTS_MAX, WAITING_MAX};
-use hourhand_admin::config::http::HttpAddress;
 
 /// Largest head of a request, and largest read buffer of a connection, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;

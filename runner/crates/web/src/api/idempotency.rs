@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use hourhand_client::{ANSWER_WITHIN, Accepted};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::hex;
 use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, hidden, id_until};
@@ -21,7 +22,6 @@ use tokio::time::timeout;
 use super::Problem;
 use super::access::tokens::Caller;
 use super::call::Answer;
-use hourhand_client::{ANSWER_WITHIN, Accepted};
 
 pub(super) const HEADER: &str = "Idempotency-Key";
 const KEY_BYTES_MAX: usize = 255;

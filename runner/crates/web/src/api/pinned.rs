@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::config::http::TlsFiles;
 use hourhand_core::tls::Policy;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_rustls::TlsConnector;
-
-use hourhand_admin::config::http::TlsFiles;
 
 /// Connects to the server that has this certificate.
 ///

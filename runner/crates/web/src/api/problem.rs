@@ -1,15 +1,14 @@
 //! Errors of the API: `application/problem+json` (RFC 9457).
 
 use axum::body::Body;
+use hourhand_admin::json::schema;
+use hourhand_admin::operate::exit::{CliError, ExitCode, Refusal};
+use hourhand_client::EnqueueError;
 use hourhand_store::StoreError;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Response, StatusCode};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use hourhand_admin::json::schema;
-use hourhand_admin::operate::exit::{CliError, ExitCode, Refusal};
-use hourhand_client::EnqueueError;
 
 /// Bytes that stay of the start, and of the end, of a long detail. Errors quote their input, which may have megabytes.
 const DETAIL_ENDS: usize = 500;

@@ -8,14 +8,6 @@ use axum::body::Body;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request};
 use axum::routing::{MethodFilter, on};
-use http::{Method, StatusCode};
-
-use super::access::sign_in;
-use super::access::tokens::Role;
-use super::call::{Answer, Call, answer};
-use super::openapi::choices::{Document, EnqueueAnswer, NewJobs, Unfinished};
-use super::openapi::schemas::{SchemaOf, of, page_of};
-use super::{Api, Problem, openapi};
 use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
 use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
 use hourhand_admin::json::handler_out::HandlerOut;
@@ -29,6 +21,14 @@ use hourhand_admin::operate::queues::{PausedOut, QueueDetails};
 use hourhand_admin::operate::releases::list::Listing;
 use hourhand_admin::operate::releases::{Begin, Begun, Progress};
 use hourhand_admin::operate::schedules::ScheduleAnswer;
+use http::{Method, StatusCode};
+
+use super::access::sign_in;
+use super::access::tokens::Role;
+use super::call::{Answer, Call, answer};
+use super::openapi::choices::{Document, EnqueueAnswer, NewJobs, Unfinished};
+use super::openapi::schemas::{SchemaOf, of, page_of};
+use super::{Api, Problem, openapi};
 
 pub(crate) mod batches;
 pub(crate) mod bulk;

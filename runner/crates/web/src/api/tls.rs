@@ -5,14 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use hourhand_admin::config::http::TlsFiles;
 use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
-
-use hourhand_admin::config::http::TlsFiles;
 
 /// The files are looked at again after so long.
 const LOOK_EVERY: Duration = Duration::from_secs(60);

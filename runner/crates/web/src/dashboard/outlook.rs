@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::json::stats_out::{attention, serving};
+use hourhand_admin::observe::verdict::Verdict;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_store::store_view::Seen;
 use parking_lot::Mutex;
-
-use hourhand_admin::json::stats_out::{attention, serving};
-use hourhand_admin::observe::verdict::Verdict;
 
 /// Readings are compared over at least this time, once pages have been open for so long.
 const COMPARED_AFTER: Duration = Duration::from_secs(30);

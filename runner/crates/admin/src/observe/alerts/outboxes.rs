@@ -139,9 +139,10 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::clock::monotonic;
+
     use super::*;
     use crate::samples::name;
-    use hourhand_core::clock::monotonic;
 
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
     /// open alert after each report.

@@ -111,10 +111,11 @@ impl LateQueues {
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::clock::monotonic;
+
     use super::*;
     use crate::observe::verdict::tests::late_by;
     use crate::samples::name;
-    use hourhand_core::clock::monotonic;
 
     /// How late the queue is at each look, ten seconds apart, and whether it is found.
     fn found(late_s: &[u64]) -> Vec<bool> {

@@ -49,8 +49,9 @@ impl DueTogether {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::clock::monotonic;
+
+    use super::*;
 
     #[test]
     fn jobs_of_one_millisecond_count_over_several_claims_and_are_forgotten_after_two_minutes() {

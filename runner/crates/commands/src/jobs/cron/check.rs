@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use hourhand_admin::config;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{SCHEDULES_FILE, Schedule};
@@ -11,8 +13,6 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::print::output::{note, plain};
 use crate::print::table::Table;
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
 
 #[derive(Serialize)]
 struct CheckOut<'a> {

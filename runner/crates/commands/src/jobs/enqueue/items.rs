@@ -4,10 +4,9 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
+use hourhand_admin::json::fields::cause;
 use hourhand_util::text::TextReader;
 use serde::de::IgnoredAny;
-
-use hourhand_admin::json::fields::cause;
 
 /// Longest job, in bytes. A payload of 1 MiB fits in base64, with all other keys.
 const ITEM_BYTES_MAX: usize = 4 << 20;

@@ -4,14 +4,14 @@
 
 use std::io::Read;
 
+use hourhand_admin::json::job_in;
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::job::NewJob;
 use hourhand_store::batch::CallSize;
 use hourhand_util::text::{not_utf8, pasted};
 use serde::de::IgnoredAny;
 
 use super::items::Items;
-use hourhand_admin::json::job_in;
-use hourhand_admin::operate::exit::CliError;
 
 /// Consecutive jobs of one source.
 #[derive(Debug, Default)]
@@ -138,8 +138,9 @@ pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
 mod tests {
     use std::io;
 
-    use super::*;
     use hourhand_store::BATCH_MAX;
+
+    use super::*;
 
     fn reading(eager: bool) -> Reading {
         Reading { shown: "f".to_owned(), from_line: 1, now_ms: 0, source: String::new(), eager }

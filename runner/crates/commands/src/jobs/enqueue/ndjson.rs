@@ -9,6 +9,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use hourhand_admin::json::job_out::EnqueuedOut;
+use hourhand_admin::operate;
+use hourhand_admin::operate::enqueue::conflict_text;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_client::{Accepted, Client, EnqueueError};
 use hourhand_core::clock;
 use hourhand_core::job::NewJob;
 use hourhand_core::names::Name;
@@ -22,11 +27,6 @@ use super::remarks::{last_job_text, other_batch, warn_unserved};
 use super::{InBatch, WithLast};
 use crate::context::{Context, client};
 use crate::print::output::{note, plain};
-use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::operate;
-use hourhand_admin::operate::enqueue::conflict_text;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_client::{Accepted, Client, EnqueueError};
 
 /// Most conflicts that are printed. The others are only counted.
 const CONFLICTS_NAMED: u64 = 10;

@@ -1,5 +1,8 @@
 //! Notes on stderr about enqueued jobs.
 
+use hourhand_admin::json::job_out::EnqueuedOut;
+use hourhand_admin::json::stats_out;
+use hourhand_client::Accepted;
 use hourhand_core::job::{NewJob, State};
 use hourhand_core::names::Name;
 use hourhand_store::checks::lasting_record;
@@ -7,9 +10,6 @@ use hourhand_store::{Counted, Counts, Disposition, Enqueued, JobIds, Store};
 use hourhand_util::units::rfc3339;
 
 use crate::print::output::{note, plain};
-use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::json::stats_out;
-use hourhand_client::Accepted;
 
 /// Explains why a finished job with the same id kept a job from being enqueued, and how to run it again.
 pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueued) -> String {

@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hourhand_admin::json::job_out::LogOut;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::find::find;
+use hourhand_admin::operate::follow::find_same;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{AttemptLog, JobRef, Store, StoreError};
@@ -11,10 +15,6 @@ use crate::context::Context;
 use crate::jobs::listing;
 use crate::jobs::outage::Outage;
 use crate::print::output::Out;
-use hourhand_admin::json::job_out::LogOut;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::find::find;
-use hourhand_admin::operate::follow::find_same;
 
 /// The pause between two reads.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

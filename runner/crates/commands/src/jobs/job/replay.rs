@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args;
+use hourhand_admin::config::{self, DeploySettings};
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::find::find;
 use hourhand_core::clock::monotonic;
 use hourhand_core::effects::{Progress, StateFound};
 use hourhand_core::names::Name;
@@ -28,9 +31,6 @@ use crate::local::load::{Artifact, LoadedHandlers, check_module};
 use crate::local::project::Project;
 use crate::local::released;
 use crate::print::output::{Out, note, plain};
-use hourhand_admin::config::{self, DeploySettings};
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
-use hourhand_admin::operate::find::find;
 
 /// Arguments of `job replay`.
 #[derive(Debug, Args)]

@@ -1,6 +1,9 @@
 //! Calls the HTTP API at a URL, with the token in `HOURHAND_TOKEN`. The token `local` never goes there.
 
 use bytes::Bytes;
+use hourhand_admin::config;
+use hourhand_admin::config::store::redacted;
+use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
 use hourhand_sandbox::OwnClient;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -11,9 +14,6 @@ use url::{Host, Url};
 use super::{ANSWER_WITHIN, exit_code, given_token, unavailable};
 use crate::context::Context;
 use crate::print::output::note;
-use hourhand_admin::config;
-use hourhand_admin::config::store::redacted;
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
 
 /// The largest answer, in bytes.
 const ANSWER_BYTES_MAX: usize = 16 << 20;

@@ -3,13 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::clock::monotonic;
 use hourhand_store::{
     LEASE_DEFAULT, LeaseSeen, Page, ReclaimJobs, RunnerSessions, SessionId, SessionSeen, Work,
 };
 
 use crate::print::output::note;
-use hourhand_admin::operate::exit::CliError;
 
 /// How long the source is watched for heartbeats. There is one per second.
 const WATCH: Duration = Duration::from_millis(2_500);

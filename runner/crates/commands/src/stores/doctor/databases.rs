@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hourhand_admin::config::DeploySettings;
+use hourhand_admin::observe::verdict::words::listed;
+use hourhand_admin::{config, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Operator};
 use hourhand_sql::{Access, Databases, Settings, UrlSource};
@@ -13,9 +16,6 @@ use serde::Serialize;
 use super::outboxes;
 use crate::context::Context;
 use crate::local::released;
-use hourhand_admin::config::DeploySettings;
-use hourhand_admin::observe::verdict::words::listed;
-use hourhand_admin::{config, setup};
 
 /// The names of these checks.
 const CHECKS: [&str; 1] = ["database"];

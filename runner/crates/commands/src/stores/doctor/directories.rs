@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use hourhand_admin::config;
 use hourhand_store::{Finding, Severity};
 use hourhand_util::own_dir;
+use hourhand_web::api::LocalToken;
 
 use crate::context::Context;
-use hourhand_admin::config;
-use hourhand_web::api::LocalToken;
 
 pub(super) const CHECKS: [&str; 2] = ["cache-dir", "state-dir"];
 const CACHE: &str = CHECKS[0];

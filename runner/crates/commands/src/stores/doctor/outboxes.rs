@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::fleet::outbox_report::{STUCK_AFTER, refused_rows};
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::observe::verdict::{self, Problem};
 use hourhand_sql::outbox::{State, Table};
 use hourhand_sql::{Error, Settings};
 use hourhand_store::{Finding, Severity};
 
 use super::databases::finding;
-use hourhand_admin::fleet::outbox_report::{STUCK_AFTER, refused_rows};
-use hourhand_admin::observe::verdict::words::span;
-use hourhand_admin::observe::verdict::{self, Problem};
 
 /// The names of these checks.
 const CHECKS: [&str; 4] = ["outbox", "outbox-wait", "outbox-refused", "outbox-slow"];

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_admin::fleet::differences::some;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{Release, files};
 use hourhand_store::maintain::examination::Facts;
 use hourhand_store::{Finding, Severity, Store, StoreError};
-
-use hourhand_admin::fleet::differences::some;
 
 /// The names of these checks.
 const CHECKS: [&str; 1] = ["release"];

@@ -1,5 +1,6 @@
 //! The doctor's answer as text.
 
+use hourhand_admin::observe::verdict::State;
 use hourhand_sql::Access;
 use hourhand_store::maintain::examination::Value;
 use hourhand_store::maintain::finding::REPAIR;
@@ -11,7 +12,6 @@ use super::databases::DatabaseOut;
 use super::smoke::SmokeOut;
 use crate::print::output::{Out, plain};
 use crate::print::table::Table;
-use hourhand_admin::observe::verdict::State;
 
 pub(super) fn print(out: &mut Out, said: &DoctorOut) {
     print_found(out, said);
@@ -109,9 +109,10 @@ fn smoke_line(smoke: &SmokeOut) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hourhand_store::maintain::examination::Facts;
+
     use super::*;
     use crate::print::output::tests::captured;
-    use hourhand_store::maintain::examination::Facts;
 
     fn said(items: Vec<Finding>, server: Facts) -> String {
         let (mut out, captured) = captured(false, None);

@@ -7,6 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hourhand_admin::json::job_out::duration_us;
+use hourhand_admin::json::stats_out::is_lane_served;
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::find::removed_job;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{Due, JobView, NewJob, State, hidden};
 use hourhand_core::names::Name;
@@ -20,10 +24,6 @@ use serde::Serialize;
 use self::own::SmokeRunner;
 use crate::context::Context;
 use crate::stop::Stop;
-use hourhand_admin::json::job_out::duration_us;
-use hourhand_admin::json::stats_out::is_lane_served;
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::operate::find::removed_job;
 
 mod own;
 
@@ -312,11 +312,12 @@ async fn forget_left_behind(store: &dyn Operate, kind: &Name) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_admin::operate::exit::ExitCode;
     use hourhand_core::names::JobId;
     use hourhand_redis::{RedisOptions, RedisStore};
     use hourhand_sqlite::{SqliteOptions, SqliteStore};
+
+    use super::*;
 
     fn lost() -> StoreError {
         StoreError::Unreachable("no answer in time".to_owned())

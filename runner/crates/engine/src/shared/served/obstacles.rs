@@ -4,14 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hourhand_admin::fleet::report::{LimitUse, Obstacles};
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_store::{Claimed, LaneClaim, Limits, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use hourhand_admin::fleet::report::{LimitUse, Obstacles};
 
 /// How long a limit counts as met after it was last seen. A claimer that waits for one looks once a second.
 const LASTS: Duration = Duration::from_secs(3);
@@ -179,11 +178,11 @@ impl MetObstacles {
 
 #[cfg(test)]
 mod tests {
+    use hourhand_admin::samples::{NOW, name};
     use hourhand_core::clock::monotonic;
     use hourhand_store::{FleetLimits, Lane, LaneHead, Rate};
 
     use super::*;
-    use hourhand_admin::samples::{NOW, name};
 
     /// With this wait, a second claim follows just before the look.
     const AFTER_A_PAUSE: u64 = 15_000;

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use hourhand_admin::fleet::report::{Progress, Refused, RejectedSchedule, ReleaseReport, Report, Serving};
+use hourhand_admin::observe::status::NotReady;
 use hourhand_core::names::{NAME_BYTES_MAX, Name};
 use hourhand_core::outcome::capped;
 use hourhand_handlers::versions::candidate::stable_stem;
@@ -13,8 +15,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Served;
-use hourhand_admin::fleet::report::{Progress, Refused, RejectedSchedule, ReleaseReport, Report, Serving};
-use hourhand_admin::observe::status::NotReady;
 
 /// Most files of each list of those that don't load: all runners read the lists once a second.
 const FILES_MAX: usize = 10;

@@ -62,8 +62,9 @@ impl Dropped {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::clock::monotonic;
+
+    use super::*;
 
     fn pruned(totals: &[(&str, u64)], round: bool) -> Pruned {
         let dead_dropped = totals.iter().map(|(queue, n)| (queue.parse().expect("a name"), *n)).collect();

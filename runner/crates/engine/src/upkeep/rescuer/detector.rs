@@ -116,9 +116,10 @@ impl LostSessionDetector {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_admin::samples::session;
     use hourhand_core::clock::boot_time;
+
+    use super::*;
 
     const LEASE_MS: u64 = 5_000;
 

@@ -1,12 +1,12 @@
 //! Measures the room that the log and the journal of an attempt take in the store.
 
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::job::Due;
 use hourhand_store::{ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaim, LogWrite, SessionId};
 
 use crate::bench::Bench;
 use crate::bench::figures::Figures;
-use hourhand_admin::operate::exit::CliError;
 
 /// The number of jobs. Large sizes reduce it to `BYTES` in total.
 const JOBS: usize = 4_000;

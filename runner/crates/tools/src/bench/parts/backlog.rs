@@ -1,5 +1,6 @@
 //! Measures how a backlog of scheduled jobs affects throughput: the same load on an empty store and a full one, interleaved.
 
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::job::Due;
 
 use super::throughput::drain;
@@ -7,7 +8,6 @@ use crate::bench::Bench;
 use crate::bench::figures::Figures;
 use crate::bench::load::FAR;
 use crate::bench::site::World;
-use hourhand_admin::operate::exit::CliError;
 
 pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     let (jobs, backlog) = (bench.plan.jobs, bench.plan.backlog);

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
+use hourhand_commands::no_op::NO_OP;
 use hourhand_core::job::Due;
 use hourhand_store::IdMemory;
 
@@ -14,8 +16,6 @@ use crate::bench::figures::Figures;
 use crate::bench::load::{FAR, Load};
 use crate::bench::plan::Measured;
 use crate::bench::tally::completed;
-use hourhand_admin::operate::exit::CliError;
-use hourhand_commands::no_op::NO_OP;
 
 /// The number of jobs for measuring bytes. Large payloads reduce it to `BYTES` in total, but not below `JOBS_MIN`.
 const JOBS: usize = 10_000;

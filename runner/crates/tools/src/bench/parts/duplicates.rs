@@ -4,16 +4,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::job::Due;
 
-use crate::bench::Bench;
 use crate::bench::dice::Dice;
 use crate::bench::figures::Figures;
 use crate::bench::load::Load;
-use crate::bench::modules;
 use crate::bench::plan::Measured;
 use crate::bench::tally::{Run, Tally, completed};
-use hourhand_admin::operate::exit::CliError;
+use crate::bench::{Bench, modules};
 
 /// Due times are spread at random over this many milliseconds, from the seed.
 const SPREAD_MS: u64 = 2_000;
@@ -66,8 +65,9 @@ fn judge(runs: &[Run], jobs: usize) -> Figures {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::clock::monotonic;
+
+    use super::*;
 
     #[test]
     fn a_job_or_a_nonce_that_is_there_twice_counts_and_so_does_a_job_that_is_not_there() {

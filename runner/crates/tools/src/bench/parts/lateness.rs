@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
 use hourhand_store::Counted;
@@ -11,7 +12,6 @@ use crate::bench::Bench;
 use crate::bench::figures::{Figures, at};
 use crate::bench::site::World;
 use crate::bench::tally::{Tally, counts, until};
-use hourhand_admin::operate::exit::CliError;
 
 /// The number of jobs for the idle runner, and the interval between their due times in milliseconds.
 const IDLE_JOBS: usize = 1_000;

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
 
-use crate::bench::Bench;
 use crate::bench::child::ChildRunner;
 use crate::bench::figures::Figures;
 use crate::bench::load::{FAR, Load};
-use crate::bench::modules;
 use crate::bench::plan::Measured;
 use crate::bench::tally::{completed, counts};
-use hourhand_admin::operate::exit::CliError;
+use crate::bench::{Bench, modules};
 
 /// The number of concurrent jobs, each with its own sandbox memory.
 const SLOTS: u32 = 1_000;

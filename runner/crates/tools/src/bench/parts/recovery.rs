@@ -5,19 +5,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
+use hourhand_commands::own_runner::OwnRunner;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
 use hourhand_handlers::Registry;
 
-use crate::bench::Bench;
 use crate::bench::child::ChildRunner;
 use crate::bench::figures::Figures;
 use crate::bench::load::Load;
-use crate::bench::modules;
 use crate::bench::plan::Measured;
 use crate::bench::tally::{Tally, counts, until};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_commands::own_runner::OwnRunner;
+use crate::bench::{Bench, modules};
 
 /// The number of running jobs when the runner is killed, unless it has fewer slots.
 const JOBS: u32 = 64;

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
+use hourhand_commands::own_runner::OwnRunner;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
 
-use crate::bench::Bench;
 use crate::bench::figures::Figures;
 use crate::bench::load::Load;
-use crate::bench::modules;
 use crate::bench::plan::Measured;
 use crate::bench::tally::{Tally, counts, until};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_commands::own_runner::OwnRunner;
+use crate::bench::{Bench, modules};
 
 /// How many times a handler is installed in each round.
 const DROPS: u32 = 3;

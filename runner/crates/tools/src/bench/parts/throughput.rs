@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::operate::exit::CliError;
+use hourhand_commands::print::output::note;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
 
@@ -10,8 +12,6 @@ use crate::bench::Bench;
 use crate::bench::figures::Figures;
 use crate::bench::site::World;
 use crate::bench::tally::{Counter, counts};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_commands::print::output::note;
 
 /// The time limit for enqueueing jobs one by one: on a slow disk each call may take milliseconds.
 const ONE_BY_ONE: Duration = Duration::from_secs(2);

@@ -157,8 +157,9 @@ fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::names::Name;
+
+    use super::*;
 
     #[test]
     fn a_project_builds_its_own_handler() {

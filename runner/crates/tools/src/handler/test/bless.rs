@@ -2,13 +2,13 @@
 
 use std::fmt::Write;
 
+use hourhand_commands::local::report::{child_value, outcome_parts};
+use hourhand_commands::local::trial::Trial;
+use hourhand_commands::local::{content, span, state};
 use serde_json::Value;
 
 use super::case::Case;
 use super::compare::differences;
-use hourhand_commands::local::report::{child_value, outcome_parts};
-use hourhand_commands::local::trial::Trial;
-use hourhand_commands::local::{content, span, state};
 
 /// The text of the case with a new table `[expect]`. The rest is unchanged.
 ///

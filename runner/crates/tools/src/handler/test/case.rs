@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use bytes::Bytes;
+use hourhand_commands::local::http_answers::{self, AnswerTable, Answers};
+use hourhand_commands::local::trial::TrialJob;
+use hourhand_commands::local::{content, sql_answers, state};
 use hourhand_core::job::PAYLOAD_BYTES_MAX;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Reason;
@@ -12,11 +15,6 @@ use hourhand_util::text::pasted_at;
 use hourhand_util::units;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-
-use hourhand_commands::local::content;
-use hourhand_commands::local::http_answers::{self, AnswerTable, Answers};
-use hourhand_commands::local::trial::TrialJob;
-use hourhand_commands::local::{sql_answers, state};
 
 /// A test case.
 #[derive(Debug, Clone)]

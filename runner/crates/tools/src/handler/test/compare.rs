@@ -1,15 +1,15 @@
 //! Compares the results of a case with the expected ones.
 
+use hourhand_commands::local::report::{child_value, outcome_parts, outcome_words};
+use hourhand_commands::local::sql_answers::{fits, one_line};
+use hourhand_commands::local::trial::Trial;
+use hourhand_commands::local::{content, span, state};
 use hourhand_core::job::Due;
 use hourhand_util::units;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::case::Expect;
-use hourhand_commands::local::report::{child_value, outcome_parts, outcome_words};
-use hourhand_commands::local::sql_answers::{fits, one_line};
-use hourhand_commands::local::trial::Trial;
-use hourhand_commands::local::{content, span, state};
 
 /// A result that is not as expected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -25,8 +25,7 @@ mod record;
 
 pub(crate) use caller::Caller;
 pub use local::LocalToken;
-pub use record::is_readable_token;
-pub use record::{NewToken, Rights, Role, StoredRecord, check_name, secret};
+pub use record::{NewToken, Rights, Role, StoredRecord, check_name, is_readable_token, secret};
 
 /// What every token begins with.
 const START: &str = "hh_";

@@ -1,14 +1,14 @@
 //! Routes of batches. A bound token reaches only its own.
 
+use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::operate::batches::{Reach, sort};
 use hourhand_store::{BatchSeen, Page};
 use http::StatusCode;
 
 use crate::api::Problem;
 use crate::api::access::tokens::Caller;
 use crate::api::call::{Answer, Call};
-use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::batches::{Reach, sort};
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     let (caller, opened) = (call.caller()?, call.store()?);

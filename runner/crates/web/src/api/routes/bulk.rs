@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand_admin::json::schema;
+use hourhand_admin::operate::bulk::{cutoff_ms, superseded_text};
 use hourhand_util::units::{instant_ms, rfc3339};
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -13,8 +15,6 @@ use super::result;
 use crate::api::Problem;
 use crate::api::bulks::Order;
 use crate::api::call::{Answer, Call};
-use hourhand_admin::json::schema;
-use hourhand_admin::operate::bulk::{cutoff_ms, superseded_text};
 
 /// How long a request waits for the end, unless it has `wait`.
 const WAIT: Duration = Duration::from_secs(20);

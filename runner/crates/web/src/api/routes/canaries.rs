@@ -1,5 +1,8 @@
 //! Routes of canaries, and who may decide what.
 
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::json::schema;
+use hourhand_admin::operate::canaries::{self, Decision};
 use hourhand_core::names::Name;
 use hourhand_store::Store;
 use http::StatusCode;
@@ -11,9 +14,6 @@ use super::releases::body;
 use crate::api::Problem;
 use crate::api::access::tokens::{Caller, Role};
 use crate::api::call::{Answer, Call};
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::json::schema;
-use hourhand_admin::operate::canaries::{self, Decision};
 
 /// Identifies the canary that a decision is about.
 #[derive(Deserialize, JsonSchema)]

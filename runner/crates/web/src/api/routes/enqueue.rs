@@ -1,5 +1,13 @@
 //! `POST /v1/jobs`.
 
+use hourhand_admin::json::fields::cause;
+use hourhand_admin::json::job_in;
+use hourhand_admin::json::job_out::{EnqueuedOut, List};
+use hourhand_admin::observe::traces::TraceContext;
+use hourhand_admin::operate::enqueue::{conflict, unsure};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::follow::{Followed, make_awaited};
+use hourhand_client::Accepted;
 use hourhand_core::clock::{self, Monotonic};
 use hourhand_core::job::NewJob;
 use hourhand_store::{BATCH_MAX, Disposition, Enqueued, FindJobs};
@@ -12,14 +20,6 @@ use crate::api::access::tokens::{Caller, Role};
 use crate::api::call::{Answer, Call};
 use crate::api::idempotency::{self, Keyed};
 use crate::api::{Api, Problem};
-use hourhand_admin::json::fields::cause;
-use hourhand_admin::json::job_in;
-use hourhand_admin::json::job_out::{EnqueuedOut, List};
-use hourhand_admin::observe::traces::TraceContext;
-use hourhand_admin::operate::enqueue::{conflict, unsure};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::operate::follow::{Followed, make_awaited};
-use hourhand_client::Accepted;
 
 pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
     let until = result::until(&call)?;

@@ -1,12 +1,12 @@
 //! The jobs that the parameters of a request select, for lists and for changes of many jobs alike.
 
+use hourhand_admin::operate::search::{WAITING, Wanted};
+use hourhand_admin::operate::since::Since;
 use hourhand_core::job::{BLOCKED, State};
 use hourhand_store::{CountJobs, ListQuery};
 
 use crate::api::Problem;
 use crate::api::query::Query;
-use hourhand_admin::operate::search::{WAITING, Wanted};
-use hourhand_admin::operate::since::Since;
 
 /// Which jobs a request is about.
 #[derive(Clone)]

@@ -1,6 +1,13 @@
 //! Routes of jobs.
 
 use bytes::Bytes;
+use hourhand_admin::json::job_in;
+use hourhand_admin::json::job_out::{List, LogOut};
+use hourhand_admin::operate::act;
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::find::{self, ambiguous, removed_jobs, what_waits};
+use hourhand_admin::operate::spooled::check_sent;
+use hourhand_client::SpoolEntry;
 use hourhand_core::clock;
 use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::{JobId, Name};
@@ -12,13 +19,6 @@ use super::page::{check_job, hide, hide_runners, of_jobs, shown};
 use crate::api::access::tokens::Caller;
 use crate::api::call::{Answer, Call};
 use crate::api::{Problem, idempotency};
-use hourhand_admin::json::job_in;
-use hourhand_admin::json::job_out::{List, LogOut};
-use hourhand_admin::operate::act;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::find::{self, ambiguous, removed_jobs, what_waits};
-use hourhand_admin::operate::spooled::check_sent;
-use hourhand_client::SpoolEntry;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     of_jobs(&call, &call.query).await

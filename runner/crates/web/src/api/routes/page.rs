@@ -1,5 +1,9 @@
 //! Pages of jobs, within the bounds of the caller.
 
+use hourhand_admin::fleet::waits_out::WaitOut;
+use hourhand_admin::json::job_out::{JobOut, List};
+use hourhand_admin::operate::find::no_job;
+use hourhand_admin::operate::search::{FoundJobs, Wanted, search, search_each};
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::{BatchScope, Job, JobView, Key};
 use hourhand_store::ListQuery;
@@ -10,10 +14,6 @@ use crate::api::access::tokens::Caller;
 use crate::api::call::{Answer, Call};
 use crate::api::query::Query;
 use crate::api::{Api, Problem};
-use hourhand_admin::fleet::waits_out::WaitOut;
-use hourhand_admin::json::job_out::{JobOut, List};
-use hourhand_admin::operate::find::no_job;
-use hourhand_admin::operate::search::{FoundJobs, Wanted, search, search_each};
 
 /// What a bound caller sees in place of the name of a runner.
 pub(crate) const A_RUNNER: &str = "a runner";

@@ -1,13 +1,13 @@
 //! Routes of queues.
 
+use hourhand_admin::json::job_out::List;
+use hourhand_admin::operate::queues::{self, PausedOut, details, look, unknown};
 use hourhand_core::names::Name;
 use hourhand_store::Counted;
 use http::StatusCode;
 
 use crate::api::Problem;
 use crate::api::call::{Answer, Call};
-use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::queues::{self, PausedOut, details, look, unknown};
 
 /// Queues in order of name. They are read at most once a second for all callers.
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {

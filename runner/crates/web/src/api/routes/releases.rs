@@ -2,13 +2,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
+use hourhand_admin::operate::releases::{self, Begin, Begun};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 
 use crate::api::Problem;
 use crate::api::call::{Answer, Call};
-use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
-use hourhand_admin::operate::releases::{self, Begin, Begun};
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     Answer::json(StatusCode::OK, &releases::list::all(&*call.store()?.store).await?)

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use hourhand_admin::json::job_out::JobOut;
+use hourhand_admin::operate::find::{removed_jobs, removed_text, what_waits};
+use hourhand_admin::operate::follow::Followed;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
@@ -17,9 +20,6 @@ use super::page::{check_job, hide, hide_runners};
 use crate::api::access::tokens::Caller;
 use crate::api::call::{Answer, Call};
 use crate::api::{Problem, WAITING_MAX};
-use hourhand_admin::json::job_out::JobOut;
-use hourhand_admin::operate::find::{removed_jobs, removed_text, what_waits};
-use hourhand_admin::operate::follow::Followed;
 
 /// The longest wait, from the start of the request. It leaves time for the answer within the request's timeout.
 const WAIT_MAX: Duration = Duration::from_secs(25);

@@ -1,13 +1,13 @@
 //! Routes of runners, their handlers and their metrics.
 
-use http::StatusCode;
-
-use crate::api::Problem;
-use crate::api::call::{Answer, Call};
 use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::json::job_out::List;
 use hourhand_admin::json::stats_out;
 use hourhand_admin::observe::metrics::CONTENT_TYPE;
+use http::StatusCode;
+
+use crate::api::Problem;
+use crate::api::call::{Answer, Call};
 
 pub(crate) async fn handlers(call: Call) -> Result<Answer, Problem> {
     if !call.api.status.runs_jobs {

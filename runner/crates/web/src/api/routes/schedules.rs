@@ -1,5 +1,11 @@
 //! Routes of schedules.
 
+use hourhand_admin::json::job_out::EnqueuedOut;
+use hourhand_admin::json::schedule_out::{self, ScheduleDetails, ScheduleOut, SchedulesOut};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::schedules::listed::Listed;
+use hourhand_admin::operate::schedules::slot_jobs::follow_next;
+use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{Origin, Record, Schedule};
@@ -9,12 +15,6 @@ use super::page::A_RUNNER;
 use crate::api::access::tokens::Caller;
 use crate::api::call::{Answer, Call};
 use crate::api::{Problem, idempotency};
-use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::json::schedule_out::{self, ScheduleDetails, ScheduleOut, SchedulesOut};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::slot_jobs::follow_next;
-use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
 
 /// Schedules in order of name.
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {

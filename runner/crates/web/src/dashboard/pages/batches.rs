@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand_admin::operate::batches::{Reach, sort};
+use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
 use hourhand_store::{BatchSeen, BatchState, LAST_JOBS_SHOWN, ListQuery, Page};
 use maud::{Markup, html};
 
@@ -15,8 +17,6 @@ use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::related::linked_job;
 use crate::dashboard::parts::text::{RETENTION, exact_time, from_now, jobs, link, number};
 use crate::dashboard::visit::Visit;
-use hourhand_admin::operate::batches::{Reach, sort};
-use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
 
 pub(crate) const LIST: &[&str] = &["prefix", "cursor"];
 pub(crate) const ONE: &[&str] = &["name", "jobs", "cursor"];

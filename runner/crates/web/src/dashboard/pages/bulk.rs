@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hourhand_admin::operate::bulk::superseded_text;
 use hourhand_core::clock::wall_ms;
 use http::StatusCode;
 use maud::{Markup, html};
@@ -12,7 +13,6 @@ use crate::api::call::Answer;
 use crate::api::query::Query;
 use crate::dashboard::parts::text::{from_now, jobs, link, number};
 use crate::dashboard::visit::{Visit, lead_to};
-use hourhand_admin::operate::bulk::superseded_text;
 
 /// Starts an order, and leads to its progress on the page with this path and query.
 pub(super) fn start(visit: &Visit, order: Order, path: &str, query: &Query) -> Result<Answer, Problem> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hourhand_admin::observe::run_history::RunHistory;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_store::records::minutes::OTHERS;
@@ -21,7 +22,6 @@ use crate::dashboard::parts::charts::{of_range, within};
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::text::{full_time, link, number};
 use crate::dashboard::visit::Visit;
-use hourhand_admin::observe::run_history::RunHistory;
 
 mod sums;
 

@@ -3,6 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use hourhand_admin::operate::bulk::{Action, cutoff_ms};
+use hourhand_admin::operate::dead::{Group, OTHER, error_group, headline};
+use hourhand_admin::operate::search::Wanted;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::{JobView, State};
 use hourhand_core::names::Name;
@@ -21,9 +24,6 @@ use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{counted, cut_link, failure, job_link, link, number, time};
 use crate::dashboard::visit::{Visit, dead_letters, lead_to};
-use hourhand_admin::operate::bulk::{Action, cutoff_ms};
-use hourhand_admin::operate::dead::{Group, OTHER, error_group, headline};
-use hourhand_admin::operate::search::Wanted;
 
 pub(crate) const QUERY: &[&str] = &["queue", "kind", "bulk"];
 

@@ -3,6 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hourhand_admin::fleet::differences::{Sides, by_kind, some};
+use hourhand_admin::fleet::report::{LiveRunner, live};
+use hourhand_admin::json::grants_out::in_short;
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::operate::canaries::{self, CanaryOut};
+use hourhand_admin::operate::releases::list;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::State;
 use hourhand_handlers::which_serves::Source;
@@ -17,12 +23,6 @@ use crate::dashboard::outlook::broken_modules;
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::text::{counted, from_now, link, number, size};
 use crate::dashboard::visit::Visit;
-use hourhand_admin::fleet::differences::{Sides, by_kind, some};
-use hourhand_admin::fleet::report::{LiveRunner, live};
-use hourhand_admin::json::grants_out::in_short;
-use hourhand_admin::observe::verdict::words::span;
-use hourhand_admin::operate::canaries::{self, CanaryOut};
-use hourhand_admin::operate::releases::list;
 
 mod versions;
 

@@ -1,6 +1,11 @@
 //! One job: its life, attempts with their logs, payload and result, and what one can do with it.
 
 use bytes::Bytes;
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
+use hourhand_admin::json::stats_out::is_live;
+use hourhand_admin::operate::find::what_waits;
+use hourhand_admin::operate::{act, find};
 use hourhand_core::job::{Due, JobView, Key, State};
 use hourhand_store::{Change, JobRef};
 use http::HeaderValue;
@@ -20,11 +25,6 @@ use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{duration_us, exact_time, from_now, full_time, job_link, link};
 use crate::dashboard::parts::{attempts, related, timeline};
 use crate::dashboard::visit::{Visit, lead_to};
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
-use hourhand_admin::json::stats_out::is_live;
-use hourhand_admin::operate::find::what_waits;
-use hourhand_admin::operate::{act, find};
 
 pub(crate) const QUERY: &[&str] = &["queue", "id", "payload", "result"];
 /// Those of the pages with the bytes of a payload or result.

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
 use hourhand_core::job::{JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::operate::listing::Phase;
@@ -17,7 +18,6 @@ use crate::api::routes::page::{found, hide};
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::text::{RETENTION, clock_time, link, time};
 use crate::dashboard::visit::Visit;
-use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
 
 mod all;
 mod filters;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hourhand_admin::observe::verdict::words::span;
 use hourhand_core::job::KEY_BYTES_MAX;
 use hourhand_core::names::Name;
 use hourhand_store::operate::keys::by_backlog;
@@ -18,7 +19,6 @@ use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::related::{key_link, linked_job};
 use crate::dashboard::parts::text::{cut_link, jobs, link, number};
 use crate::dashboard::visit::Visit;
-use hourhand_admin::observe::verdict::words::span;
 
 pub(crate) const LIST: &[&str] = &["queue", "key"];
 pub(crate) const ONE: &[&str] = &["queue", "kind", "key"];

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
+use hourhand_client::Accepted;
 use hourhand_core::hex;
 use hourhand_core::job::{Due, NewJob, OnConflict};
 use hourhand_store::checks::random_text;
@@ -20,7 +21,6 @@ use crate::dashboard::parts::fields::{self, Fields, Wrong, typed};
 use crate::dashboard::parts::frame::{Frame, note};
 use crate::dashboard::parts::text::{job_link, link};
 use crate::dashboard::visit::{Visit, lead_to};
-use hourhand_client::Accepted;
 
 pub(crate) const QUERY: &[&str] = &["kind", "queue"];
 

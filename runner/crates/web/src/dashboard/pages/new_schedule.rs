@@ -1,5 +1,8 @@
 //! The form that adds a schedule. It shows when the schedule would fire before it adds it, and never replaces one.
 
+use hourhand_admin::json::schedule_out::slots;
+use hourhand_admin::operate::exit::ExitCode;
+use hourhand_admin::operate::schedules;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{Origin, Record, Schedule, Spent, Wanted};
@@ -15,9 +18,6 @@ use crate::dashboard::parts::fields::{self, Fields, Wrong, typed};
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::text::link;
 use crate::dashboard::visit::{Visit, lead_to};
-use hourhand_admin::json::schedule_out::slots;
-use hourhand_admin::operate::exit::ExitCode;
-use hourhand_admin::operate::schedules;
 
 /// How many times the preview has.
 const NEXT: usize = 5;

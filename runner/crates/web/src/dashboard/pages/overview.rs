@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::json::stats_out::is_live;
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::observe::verdict::{State, Verdict};
+use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
 use hourhand_store::SessionSeen;
@@ -18,11 +23,6 @@ use crate::dashboard::parts::charts;
 use crate::dashboard::parts::frame::{Frame, dead_count, title};
 use crate::dashboard::parts::text::{clock_time, from_now, link, number};
 use crate::dashboard::visit::{Visit, lead_to};
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::json::stats_out::is_live;
-use hourhand_admin::observe::verdict::words::span;
-use hourhand_admin::observe::verdict::{State, Verdict};
-use hourhand_admin::operate::queues;
 
 mod problems;
 

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
+use hourhand_admin::json::job_out::duration_us as ran_for;
+use hourhand_admin::json::schedule_out::{ScheduleDetails, SlotOut};
+use hourhand_admin::json::stats_out::is_lane_served;
+use hourhand_admin::operate::schedules::listed::Listed;
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{Missed, Overlap, Record, Schedule, Times, slot_id};
@@ -20,10 +24,6 @@ use crate::dashboard::parts::content::exact;
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::text::{duration_us, job_link, last_error, link};
 use crate::dashboard::visit::Visit;
-use hourhand_admin::json::job_out::duration_us as ran_for;
-use hourhand_admin::json::schedule_out::{ScheduleDetails, SlotOut};
-use hourhand_admin::json::stats_out::is_lane_served;
-use hourhand_admin::operate::schedules::listed::Listed;
 
 /// How many past times the page looks up.
 const RUNS: usize = 10;

@@ -1,5 +1,10 @@
 //! The page of schedules: when each fires in plain words, how it ended last, and buttons to run, pause or remove it.
 
+use hourhand_admin::json::schedule_out::{BrokenSchedule, left_out_words};
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::schedules;
+use hourhand_admin::operate::schedules::listed::Listed;
+use hourhand_admin::operate::schedules::slot_jobs::follow_next;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{Origin, Record, Schedule, Times, slot_id};
 use hourhand_store::JobRef;
@@ -13,11 +18,6 @@ use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{full_time, job_link, link, number};
 use crate::dashboard::visit::{Visit, lead_to};
-use hourhand_admin::json::schedule_out::{BrokenSchedule, left_out_words};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::operate::schedules;
-use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::slot_jobs::follow_next;
 
 pub(crate) const QUERY: &[&str] = &["name"];
 /// Schedules on the page. A search finds the others.

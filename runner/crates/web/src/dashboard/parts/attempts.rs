@@ -188,9 +188,10 @@ fn tail(text: &str) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_admin::samples::sample;
     use hourhand_core::outcome::HistoryEvent;
+
+    use super::*;
 
     fn event(at_us: u64, event: &str, attempt: u32) -> HistoryEvent {
         let (runner, handler, reason, message) = (None, None, None, None);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_admin::json::stats_out::serving;
 use hourhand_core::clock;
 use hourhand_core::job::Due;
 use hourhand_core::names::Name;
@@ -11,7 +12,6 @@ use maud::{Markup, html};
 use crate::api::Problem;
 use crate::api::call::Answer;
 use crate::dashboard::visit::Visit;
-use hourhand_admin::json::stats_out::serving;
 
 /// Most kinds that a field suggests.
 const SUGGESTED: usize = 500;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::reserved::{META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY};
 use hourhand_core::job::{Job, JobView, Key, State};
@@ -10,8 +12,6 @@ use hourhand_store::{KeyRef, KeySeen, Operate};
 use maud::{Markup, html};
 
 use super::text::{counted, jobs, link};
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::fleet::waits_out::WaitOut;
 
 /// The address of a key's page. Only a limit key has a kind.
 pub(crate) fn key_link(queue: &Name, kind: Option<&Name>, key: &str) -> String {

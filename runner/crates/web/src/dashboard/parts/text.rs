@@ -3,6 +3,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use hourhand_admin::observe::verdict::words::span;
+use hourhand_admin::operate::dead::headline;
 use hourhand_core::job::JobView;
 use hourhand_store::JobRef;
 use hourhand_util::units::rfc3339;
@@ -10,8 +12,6 @@ use maud::{Markup, html};
 use url::form_urlencoded;
 
 use crate::api::access::tokens::Caller;
-use hourhand_admin::observe::verdict::words::span;
-use hourhand_admin::operate::dead::headline;
 
 /// Times that are longer ago have their date.
 const CLOCK_ALONE_MS: u64 = 12 * 3_600_000;
@@ -157,8 +157,9 @@ pub(crate) fn job_link(path: &str, job: &JobRef) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use hourhand_core::names::{JobId, Name};
+
+    use super::*;
 
     #[test]
     fn numbers_have_thin_spaces() {

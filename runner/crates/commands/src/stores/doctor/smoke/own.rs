@@ -6,6 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use hourhand_admin::config::RunSettings;
+use hourhand_admin::operate::exit::CliError;
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::OperatorSettings;
 use tempfile::TempDir;
@@ -13,8 +15,6 @@ use tempfile::TempDir;
 use crate::context::Context;
 use crate::no_op::NO_OP;
 use crate::own_runner::OwnRunner;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::operate::exit::CliError;
 
 /// How long its jobs may take to end once it stops.
 const GRACE: Duration = Duration::from_secs(1);
@@ -72,10 +72,11 @@ mod tests {
     use std::collections::BTreeMap;
     use std::ffi::OsString;
 
-    use super::*;
-    use crate::print::output::Out;
     use hourhand_admin::config::Layers;
     use hourhand_admin::config::machine::Machine;
+
+    use super::*;
+    use crate::print::output::Out;
 
     #[test]
     fn the_operators_spool_is_not_drained() {

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hourhand_admin::observe::run_history::{RunHistory, STEP, outcomes, steps};
 use hourhand_store::KindMinute;
 use hourhand_store::records::minutes::OTHERS;
 use hourhand_store::store_view::LastHour;
 
 use crate::dashboard::parts::charts::Bar;
-use hourhand_admin::observe::run_history::{RunHistory, STEP, outcomes, steps};
 
 /// Kinds in the table, and in the filter.
 const KINDS_MAX: usize = 1_000;

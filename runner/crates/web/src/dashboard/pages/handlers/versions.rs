@@ -1,5 +1,8 @@
 //! Canaries and releases: how a new version does, and the buttons that decide which version serves.
 
+use hourhand_admin::operate::canaries::{CanaryOut, Decision};
+use hourhand_admin::operate::releases::list::Listing;
+use hourhand_admin::operate::releases::roll_back;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::State;
 use maud::{Markup, html};
@@ -12,9 +15,6 @@ use crate::dashboard::parts::frame::note;
 use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{counted, link, number, time};
 use crate::dashboard::visit::{Visit, lead_to};
-use hourhand_admin::operate::canaries::{CanaryOut, Decision};
-use hourhand_admin::operate::releases::list::Listing;
-use hourhand_admin::operate::releases::roll_back;
 
 /// The last decisions about a canary.
 const EVENTS_SHOWN: usize = 5;

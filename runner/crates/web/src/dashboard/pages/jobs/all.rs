@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use hourhand_admin::operate::bulk::{Action, cutoff_ms};
+use hourhand_admin::operate::search::Wanted;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::State;
 use hourhand_store::{Counted, ListQuery};
@@ -17,8 +19,6 @@ use crate::api::routes::filter::Filter;
 use crate::api::routes::page::found;
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::text::jobs;
-use hourhand_admin::operate::bulk::{Action, cutoff_ms};
-use hourhand_admin::operate::search::Wanted;
 
 /// How long the jobs are counted one by one.
 const COUNT_FOR: Duration = Duration::from_secs(1);

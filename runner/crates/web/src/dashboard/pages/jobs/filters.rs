@@ -1,5 +1,6 @@
 //! The form that filters a list, and the tabs of states with their counts.
 
+use hourhand_admin::operate::search::Wanted;
 use hourhand_core::job::State;
 use hourhand_core::names::Name;
 use hourhand_store::{Counts, ListQuery, QueueCounts};
@@ -9,7 +10,6 @@ use super::List;
 use crate::api::access::tokens::Caller;
 use crate::api::routes::filter::Filter;
 use crate::dashboard::parts::text::{link, number};
-use hourhand_admin::operate::search::Wanted;
 
 /// Times to choose from.
 const SINCE: [(&str, &str); 5] =

@@ -1,5 +1,7 @@
 //! Changes the jobs that are selected in a list.
 
+use hourhand_admin::operate::bulk::order::{Listed, change_step, steps};
+use hourhand_admin::operate::bulk::{Action, is_superseded, superseded_text};
 use hourhand_core::job::State;
 use hourhand_store::{Change, JobRef, Verdict};
 use maud::{Markup, html};
@@ -9,8 +11,6 @@ use crate::api::{OpenedStore, Problem};
 use crate::dashboard::form::Mark;
 use crate::dashboard::parts::question::question;
 use crate::dashboard::visit::Visit;
-use hourhand_admin::operate::bulk::order::{Listed, change_step, steps};
-use hourhand_admin::operate::bulk::{Action, is_superseded, superseded_text};
 
 /// The buttons for the selected jobs, beside the links for all jobs of the filter.
 pub(super) fn buttons(list: &List, for_all: &Markup) -> Markup {

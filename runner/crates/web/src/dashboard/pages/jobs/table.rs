@@ -1,5 +1,7 @@
 //! The rows of a list of jobs.
 
+use hourhand_admin::json::job_out::finished_us;
+use hourhand_admin::operate::search::PAYLOAD_START;
 use hourhand_core::job::{JobView, Key, Priority, State};
 use hourhand_store::JobRef;
 use maud::{Markup, html};
@@ -8,8 +10,6 @@ use super::{List, Section, state_of};
 use crate::api::access::tokens::Caller;
 use crate::dashboard::form::Mark;
 use crate::dashboard::parts::text::{cut_link, duration_us, from_now, job_link, last_error, time};
-use hourhand_admin::json::job_out::finished_us;
-use hourhand_admin::operate::search::PAYLOAD_START;
 
 /// One table for all sections, so that their columns line up.
 pub(super) fn table(list: &List, sections: &[Section], now_ms: u64) -> Markup {

@@ -1,12 +1,12 @@
 //! The top of the overview: the verdict, as far as the viewer may see it.
 
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::observe::verdict::{Problem, State, Verdict};
 use hourhand_store::QueueCounts;
 use maud::{Markup, html};
 
 use crate::api::access::tokens::Caller;
 use crate::dashboard::parts::text::{link, number};
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::verdict::{Problem, State, Verdict};
 
 /// Problems that are always in view, and those behind "more".
 const OPEN_MAX: usize = 8;
