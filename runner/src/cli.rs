@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::pin::{Pin, pin};
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use hourhand_admin::config::{self, LogFormat, LogSettings};
@@ -290,6 +291,13 @@ fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
 
 /// Runs an async command to its end.
 fn finish(command: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCode, CliError> {
+    finish_pinned(pin!(command))
+}
+
+/// Not generic, so that Tokio's scheduler is compiled once, and not for each command.
+fn finish_pinned(
+    command: Pin<&mut dyn Future<Output = Result<ExitCode, CliError>>>,
+) -> Result<ExitCode, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -136,7 +136,9 @@ impl Database {
     ) -> Result<T, StoreError> {
         let shared = Arc::clone(&self.shared);
         let (answer, answered) = oneshot::channel();
-        tokio::task::spawn_blocking(move || drop(answer.send(shared.read(work))));
+        // Boxed, so that Tokio's task is compiled once, and not for each read.
+        let read: Box<dyn FnOnce() + Send> = Box::new(move || drop(answer.send(shared.read(work))));
+        tokio::task::spawn_blocking(read);
         self.wait(answered).await
     }
 
