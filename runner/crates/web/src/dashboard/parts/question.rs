@@ -4,12 +4,25 @@ use maud::{Markup, html};
 
 /// The dialog that a button with `popovertarget=(id)` opens. `keep` is the label that closes it without `action`.
 pub(crate) fn question(id: &str, title: &str, text: Markup, action: Markup, keep: &str) -> Markup {
-    let title_id = format!("{id}-title");
+    // A prefix, because `id` can end with a user's name, and any suffix could make it that of another dialog.
+    let title_id = format!("title-{id}");
     html! {
         div id=(id) popover role="dialog" aria-labelledby=(title_id) {
             h2 id=(title_id) { (title) }
             (text)
             p.row { (action) " " button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { (keep) } }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_heading_takes_the_id_of_another_dialog() {
+        let dialog = |id| question(id, "Remove?", html! {}, html! {}, "Keep").into_string();
+        let page = dialog("remove-nightly") + &dialog("remove-nightly-title");
+        assert_eq!(page.matches(r#" id="remove-nightly-title""#).count(), 1, "{page}");
     }
 }
