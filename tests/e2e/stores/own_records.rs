@@ -8,7 +8,7 @@ use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 
 on_both_stores! {
-    no_command_touches_a_reserved_bucket_and_a_copy_brings_the_outbox_marks
+    no_command_changes_a_reserved_bucket_and_a_copy_brings_the_outbox_marks
 }
 
 /// The bucket, a key, the purpose in the refusal, and whether a copy brings the entry.
@@ -17,11 +17,12 @@ const ENTRIES: [(&str, &str, &str, bool); 5] = [
     ("hourhand.alerts", "12345678", "open alerts", false),
     ("hourhand.charts", "alerts/12345678", "charts", false),
     ("hourhand.releases", "ab/0", "releases", false),
-    // A handler of 0.3 may have used it.
-    ("hourhand.other", "key", "Hourhand's own records", true),
+    (OF_A_HANDLER, "key", "Hourhand's own records", true),
 ];
+/// A handler of 0.3 may have used it, so it can be read.
+const OF_A_HANDLER: &str = "hourhand.other";
 
-fn no_command_touches_a_reserved_bucket_and_a_copy_brings_the_outbox_marks(on: StoreKind) {
+fn no_command_changes_a_reserved_bucket_and_a_copy_brings_the_outbox_marks(on: StoreKind) {
     let (from, to) = (on.start(), StoreKind::Sqlite.start());
     from.make();
     let (here, io) = (Hourhand::new(&from.url(), &[]), Runtime::new().expect("a runtime"));
@@ -30,13 +31,9 @@ fn no_command_touches_a_reserved_bucket_and_a_copy_brings_the_outbox_marks(on: S
         let value = json!({format!("s/{bucket}"): {}}).to_string();
         io.block_on(async { from.open().set_state(&name(bucket), key, value.as_bytes()).await })
             .expect("set");
-        for args in [
-            &["delete", bucket, "--yes"][..],
-            &["delete", bucket, key],
-            &["set", bucket, key, "x"],
-            &["get", bucket, key],
-            &["list", bucket],
-        ] {
+        let writes = [&["delete", bucket, "--yes"][..], &["delete", bucket, key], &["set", bucket, key, "x"]];
+        let reads = [&["get", bucket, key][..], &["list", bucket]];
+        for args in writes.into_iter().chain(reads.into_iter().filter(|_| bucket != OF_A_HANDLER)) {
             let refused = here.run(&[&["state"], args].concat());
             let has_reason =
                 String::from_utf8_lossy(&refused.stderr).contains(&format!("reserved for {purpose}"));
@@ -44,10 +41,17 @@ fn no_command_touches_a_reserved_bucket_and_a_copy_brings_the_outbox_marks(on: S
         }
     }
     here.ok(&["state", "set", "hourhand", "key", "x"]);
+    let mut listed = here.json(&["state", "list"])["items"].as_array().expect("buckets").clone();
+    listed.sort_by_key(|bucket| bucket["bytes"].as_u64());
     assert_eq!(
-        here.json(&["state", "list"])["items"],
-        json!([{"bucket": "hourhand", "entries": 1, "bytes": 4}])
+        listed,
+        [
+            json!({"bucket": "hourhand", "entries": 1, "bytes": 4}),
+            json!({"bucket": OF_A_HANDLER, "entries": 1, "bytes": 26})
+        ]
     );
+    assert_eq!(here.json(&["state", "get", OF_A_HANDLER, "key"])["value"], r#"{"s/hourhand.other":{}}"#);
+    assert_eq!(here.json(&["state", "list", OF_A_HANDLER])["items"][0]["key"], "key");
 
     let copy = here.run(&["store", "copy", "--from", &from.url(), "--to", &to.url()]);
     let notes = String::from_utf8_lossy(&copy.stderr);

@@ -91,11 +91,13 @@ impl<'a> EntryOut<'a> {
 
 /// Runs `state`.
 pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, CliError> {
+    // A handler of 0.3 may have filled a bucket with a reserved name. That one can still be read.
+    let writes = matches!(command, StateCommand::Set { .. } | StateCommand::Delete { .. });
     if let StateCommand::List { bucket: Some(bucket) }
     | StateCommand::Get { bucket, .. }
     | StateCommand::Set { bucket, .. }
     | StateCommand::Delete { bucket, .. } = command
-        && is_reserved(bucket)
+        && (Bucket::named(bucket).is_some() || writes && is_reserved(bucket))
     {
         let purpose = Bucket::named(bucket).map_or("Hourhand's own records", Bucket::purpose);
         return Err(CliError::usage(format!(
@@ -148,7 +150,7 @@ async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result
         bytes: u64,
     }
     let mut buckets = Page::all(|cursor| store.buckets(cursor)).await?;
-    buckets.retain(|seen| !is_reserved(&seen.bucket));
+    buckets.retain(|seen| Bucket::named(&seen.bucket).is_none());
     if context.out.json() {
         let out = |BucketSeen { bucket, entries, bytes }| BucketOut { bucket, entries, bytes };
         listing::whole(context, buckets.into_iter().map(out).collect());
