@@ -170,7 +170,7 @@ full-schedules: setup guests ## a schedule of seconds on both stores, while runn
 
 ##@ Benchmarks
 
-bench-check: setup guests ## whether a job takes more core time than before your work: BEFORE=release, a commit or a binary (some five minutes after the builds)
+bench-check: setup guests ## whether a job takes more core time than before your work: BEFORE=release, a commit or a binary (some ten minutes after the builds)
 	@scripts/build/setup.sh peers
 	$(if $(HOURHAND_BIN),,$(MAKE) build)
 	@before=$$(scripts/bench/earlier.sh "$(BEFORE)") && scripts/bench/peers/compare_builds.py "$$before" "$(or $(HOURHAND_BIN),target/release/hourhand)" \
