@@ -20,10 +20,14 @@ use crate::harness::waiting::{PATIENCE, eventually};
 /// Far longer than a test: only the sleep makes a runner lose touch.
 const LEASE: [&str; 2] = ["--lease", "10m"];
 
+fn store_of(redis: &RedisServer) -> RedisStore {
+    let namespace = Name::new("hourhand").expect("a name");
+    RedisStore::connect(&redis.url(), &namespace, RedisOptions::default()).expect("a URL")
+}
+
 /// What other runners do once they have seen no heartbeat for the lease.
 async fn take_over(redis: &RedisServer) {
-    let namespace = Name::new("hourhand").expect("a name");
-    let store = RedisStore::connect(&redis.url(), &namespace, RedisOptions::default()).expect("a URL");
+    let store = store_of(redis);
     let leases = store.leases(None).await.expect("leases").items;
     assert_eq!(leases.len(), 1, "the runner has the job");
     store.reclaim(&leases, Retention::DEAD).await.expect("reclaimed");
@@ -70,6 +74,20 @@ fn a_job_makes_no_call_after_its_machine_has_slept() {
 
 #[test]
 fn a_job_that_was_claimed_before_its_machine_slept_does_not_start_after_it() {
+    a_claim_is_answered_after_a_heartbeat(|machine, runner, meanwhile| machine.sleeps(runner, meanwhile));
+}
+
+/// No clock shows such a pause: only the store tells the runner that it was declared lost.
+#[test]
+fn a_job_that_was_claimed_before_its_machine_was_paused_does_not_start_after_it() {
+    a_claim_is_answered_after_a_heartbeat(|_, runner, meanwhile| {
+        runner.signal(libc::SIGSTOP);
+        meanwhile();
+        runner.signal(libc::SIGCONT);
+    });
+}
+
+fn a_claim_is_answered_after_a_heartbeat(stands_still: fn(&SleepyMachine, &Runner, &dyn Fn())) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
@@ -85,12 +103,16 @@ fn a_job_that_was_claimed_before_its_machine_slept_does_not_start_after_it() {
     proxy.hold_replies_from("/once");
     here.ok(&["enqueue", "fetch", &ask("/once"), "--id", "x"]);
     eventually("the job is claimed", PATIENCE, || proxy.holds_replies().then_some(()));
-    machine.sleeps(&runner, || {
+    stands_still(&machine, &runner, &|| {
         runtime.block_on(take_over(&redis));
         here.ok(&["run", "--handlers", "handlers", "--state-dir", "other", "--until-idle"]);
         assert_eq!(here.job("x")["state"], "completed");
-        proxy.hold(false, false);
+        proxy.let_other_connections_pass();
     });
+    let beat = || runtime.block_on(async { Some(store_of(&redis).sessions().await.ok()?.first()?.beat) });
+    let first = eventually("the runner is back", PATIENCE, beat);
+    eventually("it has read the answer to that heartbeat", PATIENCE, || beat().filter(|beat| *beat > first));
+    proxy.hold(false, false);
     // It claims this one after it has got that answer, or has given it up. The stop waits for all that has started.
     here.ok(&["enqueue", "fetch", &ask("/after"), "--wait"]);
     assert!(runner.stop().success());

@@ -44,6 +44,9 @@ struct Orders {
     decide: Mutex<Option<Decide>>,
     /// The first reply with this text is held back, with all later ones.
     held_reply: Mutex<Option<&'static str>>,
+    /// The connection of that reply, and whether the others are let go.
+    held_connection: AtomicUsize,
+    others_pass: AtomicBool,
     /// The connections whose next reply is lost.
     doomed: Mutex<Vec<usize>>,
     replies: AtomicU64,
@@ -146,6 +149,11 @@ impl Proxy {
         *self.orders.held_reply.lock().expect("no panic") = Some(text);
     }
 
+    /// From now on only the connection of that reply is held back.
+    pub(crate) fn let_other_connections_pass(&self) {
+        self.orders.others_pass.store(true, SeqCst);
+    }
+
     /// Whether what comes from the server is held back.
     pub(crate) fn holds_replies(&self) -> bool {
         self.orders.held[FROM_SERVER].load(SeqCst)
@@ -204,9 +212,15 @@ impl Orders {
         }
     }
 
-    fn notice_reply(&self, reply: &[u8]) {
+    fn is_held(&self, direction: usize, connection: usize) -> bool {
+        let passes = self.others_pass.load(SeqCst) && connection != self.held_connection.load(SeqCst);
+        self.held[direction].load(SeqCst) && !passes
+    }
+
+    fn notice_reply(&self, reply: &[u8], connection: usize) {
         let is_in = |text: &mut &str| reply.windows(text.len()).any(|bytes| bytes == text.as_bytes());
         if self.held_reply.lock().expect("no panic").take_if(is_in).is_some() {
+            self.held_connection.store(connection, SeqCst);
             self.held[FROM_SERVER].store(true, SeqCst);
         }
     }
@@ -280,7 +294,7 @@ async fn pass_on(
             if direction == TO_SERVER && size > 0 {
                 orders.notice(&buffer[..size], number);
             } else {
-                orders.notice_reply(&buffer[..size]);
+                orders.notice_reply(&buffer[..size], number);
             }
             last = orders.arrival(size, last);
             if size == 0 || under_way.send((last, buffer[..size].to_vec())).await.is_err() {
@@ -294,7 +308,7 @@ async fn pass_on(
     let write = async {
         while let Some((at, piece)) = arriving.recv().await {
             tokio::time::sleep_until(at.into()).await;
-            while orders.held[direction].load(SeqCst) {
+            while orders.is_held(direction, number) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
             let mute = direction == FROM_SERVER && number < orders.mute_below.load(SeqCst);

@@ -143,7 +143,10 @@ impl Heartbeat {
         self.schedules.send_replace(SchedulesSeen { now_ms, wake_ms: pulse.schedules_ms, away });
         self.canaries.send_if_modified(|known| std::mem::replace(known, pulse.canaries) != pulse.canaries);
         let _ = self.started_ms.compare_exchange(0, pulse.now_us / 1_000, SeqCst, SeqCst);
-        let forgotten = || self.session.contact.set_doubtful(!self.in_flight.is_empty());
+        let forgotten = || {
+            self.session.distrust_claims();
+            self.session.contact.set_doubtful(!self.in_flight.is_empty());
+        };
         if let Some(why) = self.rollback.check(before, &pulse, forgotten) {
             let identity = self.rollback.restore(&*self.link.store, &self.in_flight, why, monitored).await?;
             self.store_name.send_if_modified(|known| {

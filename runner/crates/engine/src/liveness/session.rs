@@ -22,6 +22,8 @@ pub(crate) struct Session {
     lost_claims: AtomicU64,
     /// How many of the lost claims are known to have left no lease behind.
     audited_claims: AtomicU64,
+    /// Lower tokens are of claims that began before contact was last regained.
+    trusted_from: AtomicU64,
 }
 
 impl Session {
@@ -33,6 +35,7 @@ impl Session {
             claiming_from: AtomicU64::new(NO_CLAIM),
             lost_claims: AtomicU64::new(0),
             audited_claims: AtomicU64::new(0),
+            trusted_from: AtomicU64::new(0),
         }
     }
 
@@ -61,6 +64,18 @@ impl Session {
     /// Whether the claim that used this token has ended.
     pub(crate) fn has_claimed(&self, token: u64) -> bool {
         token < self.claiming_from.load(SeqCst) && token < self.next_token()
+    }
+
+    /// Keeps the jobs of all claims so far from starting. Call it before lost contact counts as regained: the reply to a claim
+    /// may still be on its way, with jobs that other runners have taken over.
+    pub(crate) fn distrust_claims(&self) {
+        self.trusted_from.fetch_max(self.next_token(), SeqCst);
+    }
+
+    /// Whether contact has lasted since the claim that used this token.
+    pub(crate) fn may_start(&self, token: u64) -> bool {
+        // In this order: claims are distrusted before contact is regained.
+        !self.contact.is_lost() && token >= self.trusted_from.load(SeqCst)
     }
 
     /// Records that the store may hold a lease of this session for a job that is not in flight here.

@@ -56,7 +56,7 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
     let version = executor.served.version_for(job);
     match version {
         // The store rejects the release if another runner has the job. Otherwise the job can be claimed again.
-        _ if executor.session.contact.is_lost() => executor.policy.release(job),
+        _ if !executor.session.may_start(job.token()) => executor.policy.release(job),
         Some(version) => run_on(executor, job, version).await,
         None => executor.policy.release(job),
     }

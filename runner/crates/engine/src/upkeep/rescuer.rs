@@ -119,6 +119,7 @@ impl Rescuer {
             self.look_at_leases(&pulse, before, Vec::new()).await?;
         }
         if was_expired || self.session.contact.is_doubtful() {
+            self.session.distrust_claims();
             // Walk again, so that jobs which other runners took over are stopped before calls and claims resume.
             self.walk(&pulse).await?;
             self.session.contact.set_doubtful(false);
