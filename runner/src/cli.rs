@@ -265,7 +265,7 @@ fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
         Command::State(command) => finish(state::run(context, command)),
         Command::Handler(command) => finish(handler::run(context, command)),
         Command::Deploy(args) => finish(deploy::run(context, args)),
-        Command::Database(command) => database::run(context, command),
+        Command::Database(command) => finish(database::run(context, command)),
         Command::Runner(command) => finish(runner::run(context, command)),
         Command::Token(command) => finish(token::run(context, command)),
         Command::Api(args) => finish(api::run(context, args)),

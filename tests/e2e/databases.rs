@@ -1,6 +1,7 @@
 //! SQL from handlers, on real databases.
 
 mod crossings;
+mod differential;
 mod isolation;
 mod limits;
 mod mysql;
@@ -10,6 +11,7 @@ mod replays;
 mod scripts;
 mod settings;
 pub(crate) mod shop;
+mod site;
 mod sqlite;
 mod testing;
 mod tls;

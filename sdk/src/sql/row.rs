@@ -1,6 +1,7 @@
 //! From a row to what serde reads.
 
 use std::any::type_name;
+use std::collections::BTreeSet;
 use std::vec;
 
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
@@ -104,6 +105,12 @@ impl<'de> Deserializer<'de> for Row<'_> {
     type Error = Mismatch;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+        let mut names = BTreeSet::new();
+        if let Some(Column { name, .. }) = self.columns.iter().find(|column| !names.insert(&column.name)) {
+            return Err(de::Error::custom(format_args!(
+                "two columns have the name {name:?}: rename one with AS"
+            )));
+        }
         visitor.visit_map(self)
     }
 

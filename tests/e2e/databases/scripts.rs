@@ -1,66 +1,21 @@
 //! `.sql` files as handlers: their values and failures on each database, and their versions.
 
-use std::fs::{self, File};
+use std::fs;
 use std::process::Command;
-use std::time::SystemTime;
 
-use hourhand_handlers::sha256_of;
 use hourhand_sql::Dialect;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::shop::{PATIENCE, failure, result};
+use super::site::{MANIFEST, Site};
 use crate::harness::api::runner_with_api;
-use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::guests::guest;
-use crate::harness::hourhand::{Hourhand, Runner};
-use crate::harness::servers::database::{Database, DatabaseKind};
+use crate::harness::hourhand::Runner;
+use crate::harness::servers::database::DatabaseKind;
 use crate::harness::waiting::eventually;
 use crate::web::dashboard::Browser;
 
 const MANUAL: &str = include_str!("../../../docs/handlers/sql.md");
-const MANIFEST: &str = "record = 'all'\nretry = { attempts = 1 }\n[allow]\nsql = { shop = 'write' }\n";
-
-struct Site {
-    here: Hourhand,
-    db: Database,
-    _store: Backing,
-}
-
-impl Site {
-    fn new(kind: DatabaseKind) -> Self {
-        let (store, db) = (StoreKind::Sqlite.start(), kind.start());
-        db.sql(
-            "create table orders (id bigint primary key, state varchar(100), total decimal(37, 2), note text);
-            insert into orders values (7, 'unpaid', 12.5, null), (8, 'paid', 3.25, null);",
-        );
-        let here = Hourhand::patient(&store.url(), &[]);
-        fs::write(here.dir.path().join("hourhand.toml"), db.settings()).unwrap();
-        Self { here, db, _store: store }
-    }
-
-    /// Moves a file in. It is old, so a runner reads it at once.
-    fn file(&self, name: &str, bytes: impl AsRef<[u8]>) {
-        let staged = self.here.handlers().join(".staged");
-        fs::write(&staged, bytes).unwrap();
-        File::options().write(true).open(&staged).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        fs::rename(staged, self.here.handlers().join(name)).unwrap();
-    }
-
-    /// Deploys a handler with its manifest. Returns its hash.
-    fn put(&self, stem: &str, text: impl AsRef<[u8]>) -> String {
-        self.file(&format!("{stem}.toml"), MANIFEST);
-        self.file(&format!("{stem}.sql"), &text);
-        sha256_of(text.as_ref())
-    }
-
-    /// Runs a job to its end.
-    fn job(&self, kind: &str, payload: &str) -> Value {
-        let id = self.here.ok(&["enqueue", kind, payload]);
-        eventually("the job ends", PATIENCE, || {
-            Some(self.here.job(id.trim())).filter(|job| !job["finished_at"].is_null())
-        })
-    }
-}
 
 fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     let site = Site::new(kind);
@@ -85,9 +40,7 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
             "select :a is null",
             "type of :a: give the placeholder a type, as in :name::text",
         ),
-        Dialect::Sqlite => {
-            ("| SQLite | `", "select @a", "expected a key of the payload, such as :id, and got @a")
-        }
+        Dialect::Sqlite => ("| SQLite | `", "create view seen as select :a", "parameters are not allowed"),
         Dialect::Mysql => ("| MySQL, MariaDB | `", "update orders set total = :a", "'(:a)'"),
     };
     site.put("misnamed", misnamed);
@@ -267,7 +220,7 @@ fn a_new_project_passes_its_case_and_check_names_what_is_wrong() {
     let checked = here.json(&["handler", "check", "order.close/order.close.sql"]);
     assert_eq!((&checked["form"], &checked["kinds"]), (&json!("sql"), &json!(["order.close"])));
 
-    site.put("large", "select * from orders");
+    site.put("large", "delete from orders returning *");
     site.file("large.toml", format!("output = '64B'\n{MANIFEST}"));
     let large = here.run(&["handler", "run", "handlers/large.sql", "--database", "shop"]);
     let said = String::from_utf8_lossy(&large.stdout);

@@ -223,6 +223,18 @@ impl Database {
         }
     }
 
+    /// All its definitions and rows, apart from receipts. For MariaDB, those of the database `archive` too.
+    pub fn dump(&self) -> String {
+        let dump = match self.kind.dialect() {
+            Dialect::Postgres => output_of(postgres::dumper(&self.home, self.server_port), ""),
+            Dialect::Mysql => output_of(mariadb::dumper(&self.home), ""),
+            Dialect::Sqlite => output_of(self.client(), ".dump"),
+        };
+        // pg_dump makes up a key for `\restrict`.
+        let is_kept = |line: &&str| !line.contains("hourhand_receipts") && !line.contains("restrict ");
+        dump.lines().filter(is_kept).collect::<Vec<_>>().join("\n")
+    }
+
     /// What its running servers have logged.
     pub fn log(&self) -> String {
         self.server.iter().chain(&self.pooler).map(Process::log).collect()

@@ -5,3 +5,4 @@ pub(crate) mod module_path;
 pub(crate) mod read;
 pub(crate) mod scan;
 pub mod watch;
+pub(crate) mod writers;

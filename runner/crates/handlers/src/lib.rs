@@ -32,6 +32,7 @@ pub mod which_serves;
 
 pub use directory::file_check::{FileCheck, check_file};
 pub use files::module_path::is_webhook;
+pub use files::writers::is_open_for_writing;
 pub use hourhand_sandbox::sha256_of;
 pub use registry::{FOLLOW, Registry, RegistryConfig, RegistryError};
 pub use snapshot::{Handler, HandlerStatus, PinStatus, Snapshot, Status, Trial};

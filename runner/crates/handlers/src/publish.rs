@@ -283,13 +283,15 @@ pub(crate) fn agree(
     // A stored version may have another format than the file in the directory.
     let path = &path.with_extension(format.extension());
     let kinds = manifest::kinds(served_stem(&stem), declared, manifest).map_err(said)?;
-    let effective = file_check::effective_of(format, &stem, &kinds, declared, manifest, operator);
+    let effective =
+        file_check::effective_of(format, &stem, &kinds, declared, manifest, operator).map_err(said)?;
+    file_check::review(version.module.script(), &effective)?;
     let handler = |(kind, mut effective): (Name, manifest::Effective)| {
         let notes = std::mem::take(&mut effective.notes);
         effective.limits.memory_bytes = effective.limits.memory_bytes.min(sandbox.memory_bytes_max());
         (Handler::new(&kind, path, version, effective), notes)
     };
-    let handlers: Vec<_> = effective.map_err(said)?.into_iter().map(handler).collect();
+    let handlers: Vec<_> = effective.into_iter().map(handler).collect();
     version.kinds = handlers.iter().map(|(handler, _)| handler.kind.clone()).collect();
     version.handlers = handlers.into();
     Ok(())

@@ -28,7 +28,7 @@ use crate::canary::Canaries;
 use crate::directory::manifest_file;
 use crate::directory::when_to_load::SCAN_PAUSE;
 use crate::files::loader::{self, LoadOrder, Task};
-use crate::files::scan::{self, ScannedName};
+use crate::files::scan::{ScannedName, Scanner};
 use crate::files::watch::Watch;
 use crate::release::load::{Contents, Prepared, prepare};
 use crate::versions::history_file::was_webhook;
@@ -90,6 +90,7 @@ pub(crate) struct Shared {
     generation: tokio::sync::watch::Sender<u64>,
     settled: tokio::sync::watch::Sender<bool>,
     schedules_file: Mutex<SchedulesFile>,
+    scanner: Scanner,
     schedules: tokio::sync::watch::Sender<Arc<FileSchedules>>,
 }
 
@@ -99,9 +100,11 @@ impl Registry {
     /// # Errors
     /// [`RegistryError`] when the directory is missing or cannot be read.
     pub fn start(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Result<Self, RegistryError> {
-        let first = scan::scan(&config.dir, &|stem| was_webhook(config.versions.as_ref(), stem))
+        let scanner = Scanner::default();
+        let first = scanner
+            .scan(&config.dir, &|stem| was_webhook(config.versions.as_ref(), stem))
             .map_err(|source| RegistryError::Folder { dir: config.dir.clone(), source })?;
-        let shared = Arc::new(Shared::new(config, sandbox));
+        let shared = Arc::new(Shared { scanner, ..Shared::new(config, sandbox) });
         if let Some(versions) = &shared.config.versions {
             for stem in versions.stems().unwrap_or_default() {
                 let promotions = versions.promotions(&stem);
@@ -229,6 +232,7 @@ impl Drop for Watching {
 impl Shared {
     fn new(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Self {
         Self {
+            scanner: Scanner::default(),
             directory: Mutex::new(Directory::new(config.module_bytes_max, config.follow, config.stands_in)),
             config,
             sandbox,
@@ -270,11 +274,11 @@ impl Shared {
         hinted: &Receiver<()>,
         orders: &Orders,
     ) {
-        let mut watch = Watch::new(&self.config, hint.clone());
+        let mut watch = Watch::new(&self.config, hint.clone(), Arc::clone(&self.scanner.writers));
         let mut is_readable = true;
         loop {
             let mut next_check = self.directory.lock().next_check(clock::monotonic());
-            if self.schedules_file.lock().is_open() {
+            if self.schedules_file.lock().is_open() || self.scanner.writers.are_at_work() {
                 next_check = Some(next_check.unwrap_or(SOON).min(SOON));
             }
             let wait = next_check.map_or(self.config.scan_every, |due| due.min(self.config.scan_every));
@@ -287,7 +291,7 @@ impl Shared {
             // A network file system may block for any time.
             let blocked = monitored.blocked_on_os();
             watch.follow();
-            let scanned = scan::scan(&self.config.dir, &|stem| self.was_webhook(stem));
+            let scanned = self.scanner.scan(&self.config.dir, &|stem| self.was_webhook(stem));
             drop(blocked);
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
             match scanned {
@@ -336,7 +340,8 @@ impl Shared {
             }
         }
         let blocked = monitored.map(MonitoredLoop::blocked_on_os);
-        let schedules = self.schedules_file.lock().look(&self.config.dir, clock::monotonic());
+        let schedules =
+            self.schedules_file.lock().look(&self.config.dir, &self.scanner.writers, clock::monotonic());
         drop(blocked);
         if let Some(schedules) = schedules {
             self.schedules.send_replace(schedules);

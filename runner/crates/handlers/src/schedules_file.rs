@@ -16,6 +16,7 @@ use toml::de::DeValue;
 
 use super::manifest::MANIFEST_BYTES_MAX;
 use crate::files::scan::{FileId, PathState};
+use crate::files::writers::{BEING_WRITTEN, Writers};
 use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted};
 
 /// The debounce delay: the file is read once it has been unchanged for this long, because it may still be being written.
@@ -83,14 +84,22 @@ impl SchedulesFile {
     }
 
     /// Returns the file's contents if a new read is due. Blocking.
-    pub(crate) fn look(&mut self, dir: &Path, now: Monotonic) -> Option<Arc<FileSchedules>> {
+    pub(crate) fn look(
+        &mut self,
+        dir: &Path,
+        writers: &Writers,
+        now: Monotonic,
+    ) -> Option<Arc<FileSchedules>> {
         let path = dir.join(SCHEDULES_FILE);
-        let state = PathState::at(&path);
+        let mut state = PathState::at(&path);
+        writers.check(&path, &mut state, self.seen.is_none());
         let at_start = self.seen.is_none() && state != PathState::Missing;
         if self.seen.as_ref() != Some(&state) {
             (self.seen, self.since) = (Some(state.clone()), now);
         }
-        let patience = if state == PathState::Missing { GONE_FOR } else { LEFT_ALONE };
+        let is_written = matches!(&state, PathState::Unreadable(why) if why == BEING_WRITTEN);
+        let at_start = at_start && !is_written;
+        let patience = if state == PathState::Missing || is_written { GONE_FOR } else { LEFT_ALONE };
         if self.read.as_ref() == Some(&state) || !at_start && now.duration_since(self.since) < patience {
             return None;
         }
@@ -227,6 +236,7 @@ fn json(value: &DeValue<'_>) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files::writers::{BEING_WRITTEN, Writers};
     use crate::schedule::{Missed, Overlap};
 
     #[test]

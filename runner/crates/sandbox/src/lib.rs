@@ -31,7 +31,6 @@ use self::limits::ticker::Ticker;
 use self::limits::{engine, kernel};
 use self::module::cache::CodeCache;
 use self::module::load::{Entry, Loader};
-use self::module::script::Script;
 
 pub use attempt::log::JobLog;
 pub use attempt::run::{GuestJob, RunReport};
@@ -51,7 +50,7 @@ pub use module::handler_metadata::{Asks, HandlerMetadata};
 pub use module::inspect::{INTERFACE_VERSION, Inspection, check_sections, declared_in, inspect};
 pub use module::load::{Build, LoadError, Module, sha256_of};
 pub use module::module_info::{Form, Role};
-pub use module::script::{SCRIPT_BYTES_MAX, check_script};
+pub use module::script::{SCRIPT_BYTES_MAX, Script, check_script};
 pub use module::snapshot::{Prepared, SnapshotError};
 pub use scrub::Scrub;
 pub use trace::{Attribute, OpenSpan, Span, Trace, TraceContext};

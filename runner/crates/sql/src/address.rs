@@ -1,11 +1,13 @@
 //! The URL of a database.
 
 mod parse;
+mod spellings;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use hourhand_core::spelled;
 
@@ -44,6 +46,36 @@ pub struct Server {
     pub(crate) tls: Tls,
     /// The defaults, for MySQL.
     pub(crate) postgres: PostgresOptions,
+    pub(crate) connect_timeout: Option<Duration>,
+    /// The further hosts of a list.
+    pub(crate) others: Vec<Server>,
+}
+
+impl Server {
+    /// The hosts to try, in groups: a connection goes to the first group in which one answers.
+    pub(crate) fn groups(&self) -> Vec<Vec<Self>> {
+        let targets = match self.postgres.target {
+            Target::PreferStandby => vec![Target::Standby, Target::Any],
+            target => vec![target],
+        };
+        let with = |server: &Self, target| Self {
+            postgres: PostgresOptions { target, ..server.postgres.clone() },
+            others: Vec::new(),
+            ..server.clone()
+        };
+        targets
+            .into_iter()
+            .map(|target| [self].into_iter().chain(&self.others).map(|it| with(it, target)).collect())
+            .collect()
+    }
+
+    /// The name of its host or the path of its socket, its port, and the database.
+    pub fn place(&self) -> (String, Option<u16>, Option<&str>) {
+        match &self.host {
+            Host::Tcp(host) => (host.clone(), Some(self.port), self.database.as_deref()),
+            Host::Socket(path) => (path.display().to_string(), None, self.database.as_deref()),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -65,6 +97,10 @@ pub(crate) struct Tls {
     pub(crate) authorities: Option<PathBuf>,
     /// The PEM files of the client's certificate and of its key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    /// Whether the mode is `VerifyFull` only because the URL names none.
+    pub(crate) is_default: bool,
+    /// `sslnegotiation=direct`.
+    pub(crate) is_direct: bool,
 }
 
 /// As in libpq, from weakest to strongest.
@@ -100,10 +136,37 @@ pub(crate) struct PostgresOptions {
     pub(crate) channel_binding: ChannelBinding,
     /// Arguments for the server's process, such as `-c search_path=shop`.
     pub(crate) options: Option<String>,
-    /// The only schema of the search path.
-    pub(crate) schema: Option<String>,
+    pub(crate) search_path: Option<String>,
+    pub(crate) target: Target,
     /// Whether the URL declares a pooler.
     pub(crate) is_pooled: bool,
+}
+
+/// `target_session_attrs`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Target {
+    #[default]
+    Any,
+    ReadWrite,
+    ReadOnly,
+    Primary,
+    Standby,
+    PreferStandby,
+}
+
+impl Target {
+    /// Why such a server is not the target.
+    pub(crate) fn refusal(self, is_standby: bool, is_read_only: bool) -> Option<&'static str> {
+        match self {
+            Self::ReadWrite if is_read_only => {
+                Some("it is read-only, and target_session_attrs is read-write")
+            }
+            Self::ReadOnly if !is_read_only => Some("it takes writes, and target_session_attrs is read-only"),
+            Self::Primary if is_standby => Some("it is a standby, and target_session_attrs is primary"),
+            Self::Standby if !is_standby => Some("it is no standby, and target_session_attrs asks for one"),
+            _ => None,
+        }
+    }
 }
 
 /// Whether a login by SCRAM proves that both ends see the same TLS connection.
@@ -121,15 +184,25 @@ impl Address {
     /// # Errors
     /// What was expected. The message does not quote the password.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let (scheme, rest) = text.trim().split_once(':').unwrap_or_default();
-        match (scheme.to_ascii_lowercase().as_str(), rest.strip_prefix("//")) {
-            ("postgres" | "postgresql" | "postgis", Some(rest)) => {
-                parse::server(Dialect::Postgres, rest).map(Self::Postgres)
+        let text = text.trim();
+        let (scheme, rest) = text.strip_prefix("jdbc:").unwrap_or(text).split_once(':').unwrap_or_default();
+        let scheme = scheme.to_ascii_lowercase();
+        // SQLAlchemy names its driver, and so does Doctrine.
+        let (scheme, has_driver) =
+            scheme.split_once('+').map_or((&*scheme, false), |(scheme, _)| (scheme, true));
+        let scheme = ["pdo-", "pdo_"].iter().find_map(|pdo| scheme.strip_prefix(pdo)).unwrap_or(scheme);
+        match (scheme, rest.strip_prefix("//")) {
+            ("postgres" | "postgresql" | "postgis" | "pgsql", Some(rest)) => {
+                parse::server(Dialect::Postgres, rest, has_driver).map(Self::Postgres)
             }
-            ("mysql" | "mariadb" | "mysql2" | "trilogy", Some(rest)) => {
-                parse::server(Dialect::Mysql, rest).map(Self::Mysql)
+            ("mysql" | "mariadb" | "mysql2" | "mysqli" | "trilogy", Some(rest)) => {
+                parse::server(Dialect::Mysql, rest, has_driver).map(Self::Mysql)
+            }
+            ("sqlite", Some(path)) if has_driver => {
+                parse::file(path.strip_prefix('/').unwrap_or(path)).map(Self::Sqlite)
             }
             ("sqlite" | "sqlite3", path) => parse::file(path.unwrap_or(rest)).map(Self::Sqlite),
+            ("file", path) => parse::file_of_prisma(path.unwrap_or(rest)).map(Self::Sqlite),
             _ => Err("expected a URL that starts with postgres://, mysql://, mariadb:// or sqlite:".into()),
         }
     }
@@ -143,15 +216,20 @@ impl Address {
         }
     }
 
+    /// Its server, or the first of a list. `None` for a file.
+    pub fn server(&self) -> Option<&Server> {
+        if let Self::Postgres(server) | Self::Mysql(server) = self { Some(server) } else { None }
+    }
+
     /// The `sslmode` that applies, as libpq names it. `None` for a file.
     pub fn ssl_mode(&self) -> Option<&'static str> {
-        let (Self::Postgres(server) | Self::Mysql(server)) = self else { return None };
+        let server = self.server()?;
         SslMode::NAMES.iter().find(|(_, mode)| *mode == server.tls.mode).map(|(name, _)| *name)
     }
 
     /// Whether the URL has a password.
     pub fn has_password(&self) -> bool {
-        matches!(self, Self::Postgres(server) | Self::Mysql(server) if server.password.is_some())
+        self.server().is_some_and(|server| server.password.is_some())
     }
 }
 
@@ -163,9 +241,10 @@ impl fmt::Display for Address {
         };
         let (scheme, user) = (self.dialect().as_str(), &server.user);
         let database = server.database.as_deref().unwrap_or_default();
+        let others: String = server.others.iter().map(|other| format!(",{other}")).collect();
         match server.host {
-            Host::Tcp(_) => write!(f, "{scheme}://{user}@{server}/{database}"),
-            Host::Socket(_) => write!(f, "{scheme}://{user}@/{database}?socket={server}"),
+            Host::Tcp(_) => write!(f, "{scheme}://{user}@{server}{others}/{database}"),
+            Host::Socket(_) => write!(f, "{scheme}://{user}@/{database}?socket={server}{others}"),
         }
     }
 }

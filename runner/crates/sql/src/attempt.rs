@@ -1,24 +1,23 @@
 //! The statements of one attempt: their connections and transactions, and the end of those.
 
+mod statements;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::names::Name;
 use tokio::sync::Mutex;
 
-use crate::database::{Database, Databases};
-use crate::driver::Query;
-use crate::mask::masked;
+use crate::database::{Database, Databases, in_time};
+use crate::driver::Caller;
 use crate::pool::{Seat, Usage};
 use crate::receipts::{self, Receipt};
-use crate::rules::{STATEMENTS_MAX, after_failure, too_many_statements};
-use crate::statement::Control;
 use crate::transaction::Transaction;
-use crate::{Access, Bounds, CallError, DbError, Error, Grant, Peer, Rows, Statement, Verdict};
+use crate::{Access, Grant, Listener, Verdict};
 
-/// How often a statement with a transaction of its own is tried, if it has surely changed nothing.
-const TRIES: usize = 5;
 /// A timeout uses no attempt if the job has waited for connections for more than its time divided by this number.
 const WAITING_PART: u32 = 10;
 
@@ -47,6 +46,8 @@ pub struct Attempt {
     rank: u64,
     /// `None` in a rehearsal.
     job: Option<Arc<dyn Job>>,
+    listener: Listener,
+    has_committed: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -54,6 +55,12 @@ pub struct Attempt {
 struct State {
     /// One at most, except in a rehearsal.
     transactions: Vec<Transaction>,
+    /// The connections of statements that commit by themselves. Without a session, each is here for one statement.
+    sessions: Vec<(Arc<Database>, Seat)>,
+    /// The databases in which all further statements share a session.
+    with_session: Vec<Name>,
+    /// See [`Caller::counts_as_client`].
+    counts_as_client: bool,
     statements: u32,
     /// Whether a database has answered a statement.
     has_answers: bool,
@@ -67,7 +74,17 @@ struct State {
 impl State {
     /// How long a statement waits for a connection: two attempts could each hold the one that the other one waits for.
     fn patience(&self) -> Option<Duration> {
-        self.transactions.first().map(|held| held.database.settings().idle_timeout / 2)
+        let held =
+            self.transactions.iter().map(|it| &it.database).chain(self.sessions.iter().map(|it| &it.0));
+        held.map(|database| database.settings().idle_timeout / 2).next()
+    }
+
+    /// Resets the sessions, and ends a statement that was left running.
+    async fn end_sessions(&mut self) {
+        for (_, mut seat) in self.sessions.drain(..) {
+            drop(in_time(seat.rollback()).await);
+            seat.clean_up().await;
+        }
     }
 }
 
@@ -81,9 +98,10 @@ impl Attempt {
         databases: &Arc<Databases>,
         grants: &[Grant],
         job: Arc<dyn Job>,
+        listener: Listener,
         may_have_run: bool,
     ) -> Result<Self, Verdict> {
-        let attempt = Self { job: Some(job), ..Self::rehearsal(Arc::clone(databases)) };
+        let attempt = Self { job: Some(job), ..Self::rehearsal(Arc::clone(databases), listener) };
         let mut state = State::default();
         for grant in grants {
             let Some(database) = grant.settings.as_ref().map(|settings| databases.get(settings)) else {
@@ -108,15 +126,22 @@ impl Attempt {
     }
 
     /// An attempt that can only roll back, for tests of a handler. It has no receipt, and `autocommit` doesn't commit.
-    pub fn rehearsal(databases: Arc<Databases>) -> Self {
-        Self { rank: databases.next_rank(), databases, job: None, state: Mutex::default() }
+    pub fn rehearsal(databases: Arc<Databases>, listener: Listener) -> Self {
+        let (rank, has_committed) = (databases.next_rank(), AtomicBool::new(false));
+        Self { rank, databases, job: None, listener, has_committed, state: Mutex::default() }
+    }
+
+    /// Whether a statement with the grant `autocommit` may have written. A repetition of the job would write again.
+    pub fn has_committed(&self) -> bool {
+        self.has_committed.load(Relaxed)
     }
 
     /// Ends a rehearsal. Returns why it could not have committed, if so.
     pub async fn roll_back(&self) -> Option<String> {
         let mut state = std::mem::take(&mut *self.state.lock().await);
+        state.end_sessions().await;
         for transaction in &mut state.transactions {
-            state.verdict = state.verdict.or(transaction.check().err());
+            state.verdict = state.verdict.or(transaction.try_commit().await.err());
             transaction.roll_back().await;
         }
         match state.verdict? {
@@ -131,6 +156,7 @@ impl Attempt {
     /// Why the job does not complete with this outcome.
     pub async fn commit(&self, outcome: &[u8]) -> Result<(), Verdict> {
         let mut state = std::mem::take(&mut *self.state.lock().await);
+        state.end_sessions().await;
         let mut result = state.verdict.map_or(Ok(()), Err);
         for transaction in &mut state.transactions {
             if result.is_ok() {
@@ -150,6 +176,7 @@ impl Attempt {
     /// Rolls back after the run was stopped from outside.
     pub async fn stop(&self) -> Option<Verdict> {
         let mut state = self.state.lock().await;
+        state.end_sessions().await;
         for transaction in &mut state.transactions {
             transaction.roll_back().await;
         }
@@ -219,133 +246,13 @@ impl Attempt {
             if let Some(trouble) = database.trouble(access) {
                 return Err(Verdict::waits(database, &trouble));
             }
+            let (listener, counts_as_client) = (self.listener.clone(), state.counts_as_client);
+            seat.caller = Caller { listener, counts_as_client, is_trial: self.job.is_none() };
             match database.connect(&mut seat).await {
                 Ok(_) => return Ok(seat),
                 Err(trouble) if database.makes_do(&trouble) => {}
                 Err(trouble) => return Err(Verdict::unavailable(database, &trouble)),
             }
         }
-    }
-
-    /// Runs a statement in a transaction of its own.
-    async fn alone(
-        &self,
-        database: &Arc<Database>,
-        access: Access,
-        query: Query<'_>,
-        state: &mut State,
-    ) -> Result<Result<Rows, Error>, Verdict> {
-        let (is_read_only, mut tries) = (access == Access::Read, 0);
-        loop {
-            let mut seat = self.connected(database, access, state.patience(), state).await?;
-            self.check_lease()?;
-            let answer = seat.alone(query, is_read_only).await;
-            tries += 1;
-            match answer {
-                Err(Error::Conflict(_)) if tries < TRIES => {}
-                Err(Error::Broken(_)) if tries < TRIES && is_read_only => {}
-                answer => return Verdict::unless_own(database, answer),
-            }
-        }
-    }
-
-    /// Runs a statement in the attempt's transaction.
-    async fn in_transaction(
-        &self,
-        database: &Arc<Database>,
-        (access, control): (Access, Control),
-        query: Query<'_>,
-        state: &mut State,
-    ) -> Result<Result<Rows, Error>, Verdict> {
-        let known = state.transactions.iter().position(|it| Arc::ptr_eq(&it.database, database));
-        let index = match known {
-            Some(index) => index,
-            None => {
-                let seat = self.connected(database, access, state.patience(), state).await?;
-                state.transactions.push(Transaction::new(Arc::clone(database), seat, None));
-                state.transactions.len() - 1
-            }
-        };
-        let transaction = &mut state.transactions[index];
-        if access == Access::Autocommit {
-            // A rehearsal, in which a failed statement must not spoil the others.
-            let own = |text| Query { text, parameters: &[], ..query };
-            drop(transaction.run(own("savepoint hourhand")).await?);
-            let answer = transaction.run(query).await?;
-            if answer.is_err() && transaction.is_open() {
-                drop(transaction.run(own("rollback to savepoint hourhand")).await?);
-            }
-            return Ok(answer);
-        }
-        if let Some(error) = &transaction.spoiled_by
-            && !(control == Control::RollbackToSavepoint && transaction.is_open())
-        {
-            return Ok(Err(Error::Invalid(after_failure(error))));
-        }
-        let answer = transaction.run(query).await?;
-        if answer.is_ok() {
-            transaction.spoiled_by = None;
-        }
-        Ok(answer)
-    }
-
-    async fn answer(
-        &self,
-        database: &Arc<Database>,
-        access: Access,
-        (statement, bounds): (Statement<'_>, Bounds),
-        state: &mut State,
-    ) -> Result<Result<Rows, Error>, Verdict> {
-        let dialect = database.dialect().map_err(|trouble| Verdict::unavailable(database, &trouble))?;
-        state.statements += 1;
-        if state.statements > STATEMENTS_MAX {
-            return Ok(Err(Error::Limit(too_many_statements())));
-        }
-        let control = match statement.control(dialect, access) {
-            Ok(control) => control,
-            Err(refusal) => return Ok(Err(Error::Invalid(refusal))),
-        };
-        let text = statement.text_for(dialect);
-        let query = Query { text: &text, parameters: statement.parameters, bounds };
-        if access == Access::Write || access == Access::Autocommit && self.job.is_none() {
-            self.in_transaction(database, (access, control), query, state).await
-        } else {
-            self.alone(database, access, query, state).await
-        }
-    }
-}
-
-#[async_trait]
-impl Peer for Attempt {
-    async fn run(&self, grant: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError> {
-        let Some(database) = grant.settings.as_ref().map(|settings| self.databases.get(settings)) else {
-            return Err(CallError::Invalid(format!("there is no database {} here", grant.name)));
-        };
-        let state = &mut *self.state.lock().await;
-        state.unanswered = Some((Arc::clone(&database), grant.access));
-        let answer = self.answer(&database, grant.access, (statement, bounds), state).await;
-        (state.unanswered, state.has_answers) = (None, true);
-        let error = match answer {
-            Ok(Ok(rows)) => return Ok(rows),
-            // The server has ended the statement at the job's deadline. The job's timeout follows.
-            Ok(Err(_)) | Err(Verdict::Again(_)) if monotonic() >= bounds.deadline => {
-                std::future::pending().await
-            }
-            Ok(Err(Error::Failed(error))) => {
-                CallError::Failed(DbError { message: masked(&error.message, statement.parameters), ..error })
-            }
-            Ok(Err(Error::Limit(message))) => CallError::Limit(message),
-            Ok(Err(error)) => CallError::Invalid(error.to_string()),
-            Err(verdict) => {
-                state.verdict = Some(verdict);
-                return Err(CallError::Ends);
-            }
-        };
-        // Whatever the error is: the handler's other writes would be incomplete without this one.
-        let transaction = state.transactions.iter_mut().find(|it| Arc::ptr_eq(&it.database, &database));
-        if let Some(transaction) = transaction.filter(|_| grant.access == Access::Write) {
-            transaction.spoiled_by.get_or_insert_with(|| error.to_string());
-        }
-        Err(error)
     }
 }

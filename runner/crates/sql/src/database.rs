@@ -1,6 +1,6 @@
 //! A database as one process sees it: its pool, and whether jobs must wait for it.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::driver::{self, CONNECT_TIME_MAX, Query};
 use crate::pool::{Pool, Seat, Usage};
-use crate::{Access, Bounds, Dialect, Error, Rows, Settings, Trouble, Value, Verdict};
+use crate::{Access, Address, Bounds, Dialect, Error, Excess, Rows, Settings, Trouble, Value, Verdict};
 
 /// The connections to a server, unless the operator sets another number. A SQLite file has one writer at a time.
 const CONNECTIONS_DEFAULT: usize = 10;
@@ -70,12 +70,17 @@ pub struct Database {
     settings: Arc<Settings>,
     pool: Arc<Pool>,
     health: Mutex<Health>,
+    /// The place of the host that answered last, in the URL's list.
+    host: AtomicUsize,
 }
 
 #[derive(Default)]
 struct Health {
-    /// `None` until the URL has been read.
-    dialect: Option<Dialect>,
+    /// The URL as it was last read.
+    address: Option<Arc<Address>>,
+    /// Those of the newest connection.
+    caveat: Option<String>,
+    is_pooled: Option<bool>,
     /// The most access that has been asked for. Trouble with more is ignored.
     wanted: Option<Access>,
     trouble: Option<Trouble>,
@@ -87,7 +92,8 @@ struct Health {
 
 impl Database {
     pub(crate) fn new(settings: Arc<Settings>) -> Self {
-        let database = Self { settings, pool: Pool::new(1), health: Mutex::default() };
+        let database =
+            Self { settings, pool: Pool::new(1), health: Mutex::default(), host: AtomicUsize::new(0) };
         drop(database.address());
         database
     }
@@ -118,16 +124,34 @@ impl Database {
     /// # Errors
     /// When its URL cannot be read.
     pub fn dialect(&self) -> Result<Dialect, Trouble> {
-        let known = self.health.lock().dialect;
-        known.map_or_else(|| self.address().map(|address| address.dialect()), Ok)
+        self.known_address().map(|address| address.dialect())
     }
 
-    fn address(&self) -> Result<crate::Address, Trouble> {
-        let address = self.settings.address().map_err(Trouble::down)?;
+    /// Its URL, as it was last read.
+    ///
+    /// # Errors
+    /// When that cannot be read.
+    pub fn known_address(&self) -> Result<Arc<Address>, Trouble> {
+        let known = self.health.lock().address.clone();
+        known.map_or_else(|| self.address(), Ok)
+    }
+
+    fn address(&self) -> Result<Arc<Address>, Trouble> {
+        let address = Arc::new(self.settings.address().map_err(Trouble::down)?);
         let default = if address.dialect() == Dialect::Sqlite { 1 } else { CONNECTIONS_DEFAULT };
         self.pool.resize(self.settings.connections.map_or(default, |count| count as usize));
-        self.health.lock().dialect = Some(address.dialect());
+        self.health.lock().address = Some(Arc::clone(&address));
         Ok(address)
+    }
+
+    /// What an operator must know about the server, and what to do. `None` before the first connection.
+    pub fn caveat(&self) -> Option<String> {
+        self.health.lock().caveat.clone()
+    }
+
+    /// Whether its connections go through a pooler. `None` before the first one.
+    pub(crate) fn is_pooled(&self) -> Option<bool> {
+        self.health.lock().is_pooled
     }
 
     /// Notes that a handler has this access. True if none had as much before.
@@ -138,7 +162,7 @@ impl Database {
         *wanted != before
     }
 
-    /// Checks whether this access works, and changes nothing.
+    /// Checks whether this access works, with the statements that its jobs send. Changes nothing.
     ///
     /// # Errors
     /// The cause, and what to do.
@@ -147,7 +171,8 @@ impl Database {
         let receipts = access == Access::Write && self.settings.receipts;
         loop {
             let is_new = self.connect(&mut seat).await?;
-            let error = match tokio::time::timeout(CONNECT_TIME_MAX, seat.check(receipts)).await {
+            let error = match tokio::time::timeout(CONNECT_TIME_MAX, probe(&mut seat, access, receipts)).await
+            {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(Error::Unavailable(trouble))) if trouble.from > access => return Ok(()),
                 Ok(Err(Error::Unavailable(trouble))) => {
@@ -171,7 +196,7 @@ impl Database {
     /// After an attempt has run out of time without an answer: whether the server takes a login, or why the attempt
     /// doesn't count. This connects beside the pool, whose connections may all wait for the same server.
     pub(crate) async fn takes_a_login(self: &Arc<Self>) -> Result<bool, Verdict> {
-        let connecting = async { driver::connect(&self.address()?, &self.settings).await };
+        let connecting = async { driver::connect(&*self.address()?, &self.settings, &self.host).await };
         match tokio::time::timeout(SILENCE_MAX, connecting).await {
             Ok(Ok(connection)) => {
                 tokio::spawn(connection.close());
@@ -217,7 +242,10 @@ impl Database {
         if seat.reuse().await {
             return Ok(false);
         }
-        seat.put(driver::connect(&self.address()?, &self.settings).await?);
+        let connection = driver::connect(&*self.address()?, &self.settings, &self.host).await?;
+        let mut health = self.health.lock();
+        (health.caveat, health.is_pooled) = (connection.caveat(), Some(connection.is_pooled()));
+        seat.put(connection);
         Ok(true)
     }
 
@@ -287,6 +315,26 @@ async fn recheck(database: Weak<Database>) {
     }
 }
 
+async fn probe(seat: &mut Seat, access: Access, receipts: bool) -> Result<(), Error> {
+    let query = Query { text: "select 1", parameters: &[], bounds: own_bounds() };
+    seat.alone(query, true).await?;
+    seat.check(receipts).await?;
+    if access == Access::Read {
+        return Ok(());
+    }
+    let committed = async {
+        seat.begin(None, query).await?;
+        seat.commit(None).await
+    };
+    committed.await.map_err(|error| match error {
+        Error::Unavailable(_) => error,
+        _ => Error::Unavailable(Trouble {
+            from: Access::Autocommit,
+            message: format!("cannot commit: {error}"),
+        }),
+    })
+}
+
 /// Runs a statement of the runner itself.
 pub(crate) async fn own(
     seat: &mut Seat,
@@ -299,7 +347,11 @@ pub(crate) async fn own(
 }
 
 pub(crate) fn own_bounds() -> Bounds {
-    Bounds { deadline: monotonic() + OWN_STATEMENT_TIME_MAX, bytes_max: crate::receipts::OUTCOME_BYTES_MAX }
+    Bounds {
+        deadline: monotonic() + OWN_STATEMENT_TIME_MAX,
+        bytes_max: crate::receipts::OUTCOME_BYTES_MAX,
+        excess: Excess::Refused,
+    }
 }
 
 /// Gives up on a call of the runner itself that the server does not answer.

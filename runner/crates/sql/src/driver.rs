@@ -1,11 +1,14 @@
 //! What each driver does. Pool, retries and the rules of an attempt are the same for all, and are not here.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
 
 use crate::receipts::Receipt;
-use crate::{Address, Bounds, Error, Rows, Settings, Trouble, Value, mysql, postgres, sqlite};
+use crate::{
+    Address, Bounds, Dialect, Error, Listener, Rows, Settings, Trouble, Value, mysql, postgres, sqlite,
+};
 
 /// How long connecting and logging in may take, and how long ending a connection may take.
 pub(crate) const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -21,13 +24,45 @@ pub struct Query<'a> {
     pub bounds: Bounds,
 }
 
-/// One connection. Whenever a call leaves no transaction open, the session is as new: no setting, role, lock, cursor or
-/// temporary table is left. After a future was dropped, the only call is [`Self::close`].
+/// Whom a connection serves.
+#[derive(Clone, Default)]
+pub struct Caller {
+    /// Gets the server's notices and warnings.
+    pub listener: Listener,
+    /// Whether MySQL's `ROW_COUNT()` must leave out rows that keep their values, as in its own client.
+    pub counts_as_client: bool,
+    /// Whether its transactions are never committed.
+    pub is_trial: bool,
+}
+
+/// One connection. Whenever a call leaves no transaction open, except [`Self::in_session`], the session is as new: no
+/// setting, role, lock, cursor or temporary table is left. After a future was dropped, the only call is [`Self::close`].
 #[async_trait]
 pub trait Connection: Send {
     /// Whether another call may follow. False after [`Error::Broken`], after an answer that was not read to its end, and
     /// if the server is known to have closed it. Never waits.
     fn is_usable(&mut self) -> bool;
+
+    /// Comes before each other call.
+    fn serve(&mut self, _: &Caller) {}
+
+    /// Whether a pooler may give each transaction another session of the server.
+    fn is_pooled(&self) -> bool {
+        false
+    }
+
+    /// What an operator must know about the server, although it works.
+    fn caveat(&self) -> Option<String> {
+        None
+    }
+
+    /// False if the last statement has surely not reached the server.
+    fn has_sent(&self) -> bool {
+        true
+    }
+
+    /// Runs a statement that commits by itself, as in the server's own client. The session lasts until [`Self::rollback`].
+    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error>;
 
     /// Runs a statement in a transaction of its own. After [`Error::Limit`], it has changed nothing.
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error>;
@@ -53,7 +88,12 @@ pub trait Connection: Send {
     /// is open afterwards. Only after [`Error::Broken`] is it unknown whether the transaction has committed.
     async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error>;
 
-    /// Rolls back, also if no transaction is open.
+    /// Fails if a deferred constraint would fail the commit. Changes nothing.
+    async fn try_commit(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Rolls back, also if no transaction is open, and ends the session.
     async fn rollback(&mut self) -> Result<(), Error>;
 
     /// Checks that the server answers and takes writes. With `receipts`, also that their table is there, has
@@ -67,11 +107,41 @@ pub trait Connection: Send {
     async fn close(self: Box<Self>);
 }
 
-/// Connects and logs in.
+/// Connects and logs in. `first_tried` is the place in a list of hosts at which to begin.
 ///
 /// # Errors
 /// The cause, and what to do.
-pub async fn connect(address: &Address, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
+pub async fn connect(
+    address: &Address,
+    settings: &Settings,
+    first_tried: &AtomicUsize,
+) -> Result<Box<dyn Connection>, Trouble> {
+    let Some(first) = address.server() else { return connect_once(address, settings).await };
+    let mut failures = Vec::new();
+    for group in first.groups() {
+        // A host that is down costs its timeout, so the next connection begins with the one that has answered.
+        let start = first_tried.load(Relaxed) % group.len();
+        for index in (start..group.len()).chain(0..start) {
+            let of_dialect =
+                if address.dialect() == Dialect::Mysql { Address::Mysql } else { Address::Postgres };
+            match connect_once(&of_dialect(group[index].clone()), settings).await {
+                Ok(connection) => {
+                    first_tried.store(index, Relaxed);
+                    return Ok(connection);
+                }
+                Err(trouble) => failures.push(trouble.message),
+            }
+        }
+    }
+    let mut message = failures.join("; ");
+    if first.tls.is_default && message.contains("TLS") {
+        message +=
+            " (the URL has no sslmode: here that means verify-full, while other clients default to prefer)";
+    }
+    Err(Trouble::down(message))
+}
+
+async fn connect_once(address: &Address, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
     let connecting = async {
         match address {
             Address::Postgres(server) => postgres::connect(server, settings).await,
@@ -79,6 +149,8 @@ pub async fn connect(address: &Address, settings: &Settings) -> Result<Box<dyn C
             Address::Sqlite(path) => sqlite::connect(path, settings).await,
         }
     };
-    let silent = || format!("cannot connect: no answer within {} s", CONNECT_TIME_MAX.as_secs());
-    tokio::time::timeout(CONNECT_TIME_MAX, connecting).await.unwrap_or_else(|_| Err(Trouble::down(silent())))
+    let most = address.server().and_then(|server| server.connect_timeout).unwrap_or(CONNECT_TIME_MAX);
+    let to = address.server().map(|server| format!(" to {server}")).unwrap_or_default();
+    let silent = || format!("cannot connect{to}: no answer within {} s", most.as_secs());
+    tokio::time::timeout(most, connecting).await.unwrap_or_else(|_| Err(Trouble::down(silent())))
 }

@@ -7,7 +7,7 @@ use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use serde::{Deserialize, Serialize};
 
-use crate::{Bounds, CallError, Rows, Settings, Statement};
+use crate::{Bounds, CallError, Dialect, Rows, Settings, Statement};
 
 spelled! {
     /// How a handler uses a database. Each one needs more of the server than the one before.
@@ -36,6 +36,11 @@ pub struct Grant {
 /// Answers the statements of one attempt: real databases, or recorded answers.
 #[async_trait]
 pub trait Peer: Send + Sync {
+    /// The kind of the grant's database, if this peer has a database for it.
+    fn dialect(&self, _: &Grant) -> Option<Dialect> {
+        None
+    }
+
     /// Runs a statement. The future may be dropped at any point, which ends the statement.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
             Value::Null | Value::Boolean(_) => {}
             Value::Integer(number) => find(&number.to_string()),
             Value::Real(number) => find(&number.to_string()),
-            Value::Text(text) => find(text),
+            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => find(text),
             Value::Json(text) => {
                 find(text);
                 // The server may quote one element of it.

@@ -1,13 +1,15 @@
 //! The driver for MySQL and MariaDB.
 //!
 //! Each use of a connection begins with one message that sets the session up, and ends with a reset, which also rolls
-//! back. Only the driver's own statements are sent as text, with their values as hexadecimal literals.
+//! back. Statements without parameters may be sent as text. The driver's own have their values as hexadecimal literals.
 
 mod answer;
 mod errors;
 mod login;
+mod setup;
 mod times;
 mod values;
+mod warnings;
 mod words;
 
 use std::time::Duration;
@@ -19,12 +21,14 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use tokio::time::{timeout, timeout_at};
 
+pub(crate) use self::errors::NO_LOCAL_FILES;
 use self::errors::{DUPLICATE, NO_SAVEPOINT, ended, of_outcome, of_receipts, of_setup, past_deadline};
-use self::words::Verb;
+use self::setup::{Commits, Facts};
+pub(crate) use self::words::fits_in_transaction;
 use crate::address::Server;
-use crate::driver::{CONNECT_TIME_MAX, Connection, Query};
+use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::receipts::{self, Key, Receipt};
-use crate::{ANSWER_BYTES_MAX, Access, Error, Rows, Settings, Trouble};
+use crate::{ANSWER_BYTES_MAX, Access, Error, Level, Rows, Settings, Trouble, Value};
 
 /// The largest statement, and the largest row that is read into memory.
 const PACKET_BYTES_MAX: usize = ANSWER_BYTES_MAX + (1 << 20);
@@ -32,10 +36,8 @@ const PACKET_BYTES_MAX: usize = ANSWER_BYTES_MAX + (1 << 20);
 const PACKET_BYTES_SPARE: usize = 256;
 /// The largest outcome that is sent as a literal, which is twice as long and saves a round trip.
 const LITERAL_BYTES_MAX: usize = 16 << 10;
-/// The longest timeout that both servers take, in seconds.
-const SECONDS_MAX: u64 = 2_000_000;
-/// A completion type that the server or a handler has set does not apply.
-const COMMIT: &str = "commit and no chain no release";
+/// In such a transaction, a procedure cannot commit. MySQL has temporary tables there only with this setting.
+const BEGIN_TRIAL: &str = "/*!80029 , xa_detach_on_prepare = off */; xa start";
 
 struct Mysql {
     /// `None` after it was closed.
@@ -43,9 +45,21 @@ struct Mysql {
     server: Server,
     /// Tells the session from one with the same id on another server, after a restart or behind a balancer.
     mark: Vec<String>,
-    is_mariadb: bool,
-    packet_max: usize,
+    facts: Facts,
     idle_timeout: Duration,
+    caller: Caller,
+    /// See [`Caller::counts_as_client`].
+    counts_as_client: bool,
+    is_read_only: bool,
+    /// Whether the session's time zone is surely UTC.
+    is_in_utc: bool,
+    /// Whether statements commit by themselves, and no reset has followed.
+    is_in_session: bool,
+    /// Whether the session may have something that a reset keeps: another default database, or a role.
+    has_traces: bool,
+    has_sent: bool,
+    /// The number of warnings that the last statement had, and its parameters.
+    unread: Option<(u16, Vec<Value>)>,
     /// Whether `begin` has opened a transaction, and no reset has followed.
     is_open: bool,
     /// Whether the server may be running a statement whose answer will not be read.
@@ -54,33 +68,35 @@ struct Mysql {
     is_in_call: bool,
     /// Whether the connection must not be used again.
     is_spent: bool,
-    /// Whether a statement of the driver has followed the handler's last one.
-    has_lost_row_count: bool,
+    /// The function whose value a statement of the driver has changed since the handler's last one.
+    lost: Option<&'static str>,
     /// Whether the session is set up for polls, and no reset has followed.
     is_polling: bool,
 }
 
 pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
-    let mut conn = login::login(server).await?;
+    let mut conn = login::login(server, false).await?;
     let cannot = |error| Trouble::down(format!("cannot connect to {server}: {error}"));
-    let facts = strings(&mut conn, "select @@max_allowed_packet, @@version").await.map_err(cannot)?;
     let id = conn.id();
     Ok(Box::new(Mysql {
+        facts: Facts::read(&mut conn, settings).await.map_err(cannot)?,
         mark: mark(&mut conn, id).await,
         conn: Some(conn),
         server: server.clone(),
-        is_mariadb: facts.iter().any(|fact| fact.contains("MariaDB")),
-        packet_max: facts
-            .first()
-            .and_then(|max| max.parse().ok())
-            .unwrap_or(usize::MAX)
-            .min(PACKET_BYTES_MAX),
         idle_timeout: settings.idle_timeout,
+        caller: Caller::default(),
+        counts_as_client: false,
+        is_read_only: false,
+        is_in_utc: true,
+        is_in_session: false,
+        has_traces: false,
+        has_sent: false,
+        unread: None,
         is_open: false,
         is_running: false,
         is_in_call: false,
         is_spent: false,
-        has_lost_row_count: false,
+        lost: None,
         is_polling: false,
     }))
 }
@@ -123,29 +139,12 @@ impl Mysql {
         Ok(self.conn()?.query_drop(text).await?)
     }
 
-    /// The statements that set the session up. The driver ends a statement at its deadline. The server's own limits
-    /// come a second later, for a runner that has died: at its limit, MySQL ends some selects without an error.
-    fn setup(&self, deadline: Monotonic, is_read_only: bool) -> String {
-        let left = (deadline.saturating_duration_since(monotonic()).as_secs() + 2).min(SECONDS_MAX);
-        let idle = self.idle_timeout.as_millis().div_ceil(1000).clamp(1, SECONDS_MAX.into());
-        let limit = match self.is_mariadb {
-            true => format!("max_statement_time = {left}"),
-            false => format!("max_execution_time = {left}000"),
-        };
-        format!(
-            "set names utf8mb4, autocommit = 0, time_zone = '+00:00', wait_timeout = {idle}, \
-             net_write_timeout = {idle}, innodb_lock_wait_timeout = {left}, lock_wait_timeout = {left}, {limit}; \
-             set session transaction isolation level read committed{}",
-            if is_read_only { ", read only" } else { "" }
-        )
-    }
-
     /// Begins a call. Outside a transaction, a statement that `needs_transaction` would commit by itself.
     fn enter(&mut self, needs_transaction: bool) -> Result<(), Error> {
         if !self.is_usable() || needs_transaction && !self.is_open {
             return Err(closed());
         }
-        self.is_in_call = true;
+        (self.is_in_call, self.has_sent) = (true, false);
         Ok(())
     }
 
@@ -159,10 +158,14 @@ impl Mysql {
         // The library closes its socket after an error of its own, which leaves the server at work.
         let is_cut = self.conn.as_ref().is_some_and(Conn::is_disconnected);
         self.is_running |= is_cut && !matches!(result, Err(Error::Broken(_)));
-        if self.is_running || self.is_spent {
+        let ends =
+            ends || !self.is_in_session && matches!(result, Err(Error::Conflict(_) | Error::HasReceipt));
+        if self.is_running || self.is_spent || ends && self.has_traces {
             self.disconnect().await;
-        } else if ends || matches!(result, Err(Error::Conflict(_) | Error::HasReceipt)) {
-            (self.is_open, self.has_lost_row_count, self.is_polling) = (false, false, false);
+        } else if ends {
+            (self.is_open, self.is_in_session, self.is_read_only, self.is_polling) =
+                (false, false, false, false);
+            (self.lost, self.unread) = (None, None);
             let reset = timeout(CONNECT_TIME_MAX, self.conn()?.reset()).await;
             if !matches!(reset, Ok(Ok(true))) {
                 self.disconnect().await;
@@ -186,14 +189,20 @@ impl Mysql {
     }
 
     async fn open(&mut self, receipt: Option<Receipt<'_>>, deadline: Monotonic) -> Result<(), Error> {
+        let trial =
+            || format!(" {BEGIN_TRIAL} {}; savepoint hourhand", hex_literal(&receipts::key_of_a_check()));
+        // A compatible server may lack XA.
+        if self.caller.is_trial && self.set_up(deadline, Commits::Together, &trial()).await.is_ok() {
+            return Ok(());
+        }
         // The savepoint ends with the transaction, also if a procedure then begins another.
-        let begin = format!("{}; start transaction", self.setup(deadline, false));
         let Some(receipt) = receipt else {
-            return self.send(&format!("{begin}; savepoint hourhand")).await.map_err(of_setup);
+            let begin = "; start transaction; savepoint hourhand";
+            return self.set_up(deadline, Commits::Together, begin).await.map_err(of_setup);
         };
-        let text = format!("{begin}; {}; savepoint hourhand", insert(receipt));
+        let begin = format!("; start transaction; {}; savepoint hourhand", insert(receipt));
         loop {
-            match self.send(&text).await {
+            match self.set_up(deadline, Commits::Together, &begin).await {
                 // If an attempt rolls back while two others wait for its key, these deadlock.
                 Err(Error::Conflict(_)) => {}
                 Err(Error::Failed(error)) if error.code == DUPLICATE => return Err(Error::HasReceipt),
@@ -206,14 +215,17 @@ impl Mysql {
         let update = |value: &str| {
             format!("update hourhand_receipts set outcome = {value} where job_key = {}", hex_literal(key))
         };
-        if outcome.len() + PACKET_BYTES_SPARE > self.packet_max {
+        if let (true, Some(database)) = (self.has_traces, &self.server.database) {
+            self.send(&format!("use `{}`", database.replace('`', "``"))).await?;
+        }
+        if outcome.len() + PACKET_BYTES_SPARE > self.facts.packet_max {
             return Err(Error::Limit(format!(
                 "the job's result and new jobs take {} bytes in its receipt: expected at most {}, by the server's \
                  max_allowed_packet or the runner's limit",
                 outcome.len(),
-                self.packet_max.saturating_sub(PACKET_BYTES_SPARE)
+                self.facts.packet_max.saturating_sub(PACKET_BYTES_SPARE)
             )));
-        } else if outcome.len() <= LITERAL_BYTES_MAX.min(self.packet_max / 4) {
+        } else if outcome.len() <= LITERAL_BYTES_MAX.min(self.facts.packet_max / 4) {
             self.send(&update(&hex_literal(outcome))).await.map_err(of_outcome)?;
         } else {
             self.conn()?
@@ -230,9 +242,9 @@ impl Mysql {
         }
     }
 
-    /// `before` is empty, or a statement with its semicolon.
+    /// `before` is empty, or a statement with its semicolon. The reset that follows makes `completion_type` harmless.
     async fn send_commit(&mut self, before: &str) -> Result<(), Error> {
-        self.send(&format!("{before}{COMMIT}")).await.map_err(|error| match error {
+        self.send(&format!("{before}commit")).await.map_err(|error| match error {
             Error::Failed(error) if error.code == NO_SAVEPOINT => ended(),
             // MySQL defers no constraint. So it was interrupted or has failed inside, and may have committed.
             Error::Failed(error) => Error::Broken(format!("the commit has no result: {error}")),
@@ -241,8 +253,7 @@ impl Mysql {
     }
 
     async fn probe(&mut self, receipts: bool) -> Result<(), Error> {
-        let setup = self.setup(monotonic() + CONNECT_TIME_MAX, false);
-        self.send(&setup).await.map_err(of_setup)?;
+        self.set_up(monotonic() + CONNECT_TIME_MAX, Commits::Together, "").await?;
         let flags =
             strings(self.conn()?, "select @@read_only, @@innodb_read_only").await.map_err(of_setup)?;
         if flags.iter().any(|flag| flag != "0" && flag != "OFF") {
@@ -262,10 +273,7 @@ impl Mysql {
             let why = format!("expected the engine InnoDB, which has transactions, and got {engine:?}");
             return Err(Error::Unavailable(receipts::unusable(why)));
         }
-        // A key of its own, so that checks do not wait for each other.
-        let mut key = Key::default();
-        key[..4].copy_from_slice(&self.conn()?.id().to_be_bytes());
-        let insert = insert(Receipt { key: &key, job: "" });
+        let insert = insert(Receipt { key: &receipts::key_of_a_check(), job: "" });
         self.send(&insert).await.map_err(of_receipts)?;
         match self.send(&insert).await {
             Err(Error::Failed(error)) if error.code == DUPLICATE => Ok(()),
@@ -277,7 +285,7 @@ impl Mysql {
 
 /// Ends a session from a second connection. The server would notice a closed socket only when it has an answer.
 async fn kill(server: Server, id: u32, expected: Vec<String>) {
-    let Ok(mut conn) = login::login(&server).await else { return };
+    let Ok(mut conn) = login::login(&server, false).await else { return };
     if mark(&mut conn, id).await == expected {
         let _ = conn.query_drop(format!("kill {id}")).await;
     }
@@ -290,14 +298,39 @@ impl Connection for Mysql {
         !self.is_in_call && self.conn.is_some()
     }
 
-    async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        let verb = if is_read_only { words::in_transaction(query.text)? } else { words::verb(query.text) };
+    fn serve(&mut self, caller: &Caller) {
+        self.caller.clone_from(caller);
+    }
+
+    fn caveat(&self) -> Option<String> {
+        self.facts.caveat.clone()
+    }
+
+    fn has_sent(&self) -> bool {
+        self.has_sent
+    }
+
+    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
         self.enter(false)?;
-        // A reset keeps the default database and the role.
-        self.is_spent = verb == Verb::Other;
         let work = async {
-            self.send(&self.setup(query.bounds.deadline, is_read_only)).await.map_err(of_setup)?;
-            self.answer(query, verb, false).await
+            if !self.is_in_session {
+                self.is_read_only = is_read_only;
+                self.set_up(query.bounds.deadline, Commits::Each, "").await?;
+                self.is_in_session = true;
+            }
+            self.answer(query).await
+        };
+        let result = timeout_at(query.bounds.deadline.into(), work).await.ok();
+        self.leave(result, false).await
+    }
+
+    async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+        self.enter(false)?;
+        self.is_read_only = is_read_only;
+        let work = async {
+            self.set_up(query.bounds.deadline, Commits::Together, "").await?;
+            let rows = self.answer(query).await?;
+            self.log_warnings("").await.map(|()| rows)
         };
         let mut result = timeout_at(query.bounds.deadline.into(), work).await.ok();
         if !is_read_only
@@ -323,7 +356,6 @@ impl Connection for Mysql {
     }
 
     async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {
-        words::in_transaction(first.text)?;
         self.enter(false)?;
         let deadline = first.bounds.deadline;
         let opened = timeout_at(deadline.into(), self.open(receipt, deadline)).await.ok();
@@ -333,15 +365,15 @@ impl Connection for Mysql {
     }
 
     async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
-        let verb = words::in_transaction(query.text)?;
         self.enter(true)?;
-        let result = timeout_at(query.bounds.deadline.into(), self.answer(query, verb, true)).await.ok();
+        let result = timeout_at(query.bounds.deadline.into(), self.answer(query)).await.ok();
         self.leave(result, false).await
     }
 
     async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
         self.enter(true)?;
         let work = async {
+            self.log_warnings("").await?;
             if let Some((receipt, outcome)) = outcome {
                 self.write_outcome(receipt.key, outcome).await?;
             }
@@ -357,7 +389,23 @@ impl Connection for Mysql {
             return Ok(());
         }
         self.enter(false)?;
-        self.leave(Some(Ok(())), true).await
+        let work = async {
+            self.log_warnings("").await?;
+            // Only this shows a write to a table without transactions. A procedure may have ended the savepoint.
+            if self.is_open
+                && self.send("rollback to hourhand").await.is_ok()
+                && self.conn()?.get_warnings() > 0
+            {
+                self.caller.listener.log(
+                    Level::Warning,
+                    "writes to a table without transactions were not rolled back",
+                    &[],
+                );
+            }
+            Ok(())
+        };
+        let result = work.await;
+        self.leave(Some(result), true).await
     }
 
     async fn check(&mut self, receipts: bool) -> Result<(), Error> {

@@ -12,12 +12,12 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 
 pub use self::drain::Drain;
-use self::text::Text;
 pub use self::text::schema;
+use self::text::{READ_ONLY, Text};
 use crate::database::{Database, in_time, own, own_bounds};
 use crate::driver::Query;
 use crate::pool::Seat;
-use crate::{Error, Rows, Settings, Value};
+use crate::{Error, Rows, Settings, Trouble, Value};
 
 /// The most bytes of a job that come with its row.
 const START_BYTES: usize = 8 << 10;
@@ -87,7 +87,8 @@ pub struct Table(Database);
 impl Table {
     /// The table of this database. It connects when it is used.
     pub fn new(settings: Arc<Settings>) -> Self {
-        Self(Database::new(settings))
+        // In a zone with summer time, MySQL's conversions of times are ambiguous for an hour.
+        Self(Database::new(Arc::new(Settings { time_zone: None, ..Arc::unwrap_or_clone(settings) })))
     }
 
     /// The settings of its database.
@@ -97,6 +98,10 @@ impl Table {
 
     /// Logs out, so that the server logs no aborted connection.
     pub async fn close(self) {
+        self.disconnect().await;
+    }
+
+    async fn disconnect(&self) {
         let mut seat = self.0.seat(0).await;
         seat.reuse().await;
         seat.disconnect().await;
@@ -138,6 +143,13 @@ impl Table {
     /// Those of a driver, as for all that follow.
     pub async fn oldest(&self) -> Result<Option<Duration>, Error> {
         let ms = self.poll(Text::oldest).await?;
+        if ms == Some(READ_ONLY) {
+            // After a failover, only a new connection reaches the new primary.
+            self.disconnect().await;
+            return Err(Error::Unavailable(Trouble::down(
+                "the server is read-only: name a server that takes writes",
+            )));
+        }
         Ok(ms.map(|ms| Duration::from_millis(u64::try_from(ms).unwrap_or(0))))
     }
 

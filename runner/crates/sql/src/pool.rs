@@ -9,7 +9,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::driver::{CONNECT_TIME_MAX, Connection, Query};
+use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::receipts::Receipt;
 use crate::{Error, Rows, Trouble};
 
@@ -146,7 +146,7 @@ impl Pool {
             state.busy += 1;
             drop(state);
             // If the receiver is gone, the dropped seat goes to the next one.
-            drop(sender.send(Seat { pool: Arc::clone(self), connection: None, is_clean: true }));
+            drop(sender.send(Seat::empty(Arc::clone(self))));
         }
     }
 
@@ -169,11 +169,21 @@ async fn close(connection: Box<dyn Connection>) {
 pub(crate) struct Seat {
     pool: Arc<Pool>,
     connection: Option<Box<dyn Connection>>,
-    /// No call is running, and no transaction is open.
+    /// No call is running, and no transaction or session is open.
     is_clean: bool,
+    pub(crate) caller: Caller,
 }
 
 impl Seat {
+    fn empty(pool: Arc<Pool>) -> Self {
+        Self { pool, connection: None, is_clean: true, caller: Caller::default() }
+    }
+
+    /// See [`Connection::has_sent`].
+    pub(crate) fn has_sent(&self) -> bool {
+        self.connection.as_ref().is_some_and(|connection| connection.has_sent())
+    }
+
     /// Makes sure that it has a clean connection, if it or the pool has one.
     pub(crate) async fn reuse(&mut self) -> bool {
         while !(self.is_clean && self.is_usable()) {
@@ -199,7 +209,18 @@ impl Seat {
         self.is_clean = false;
         let is_usable = self.is_usable();
         let closed = || Error::Broken("the connection was closed".to_owned());
-        self.connection.as_mut().filter(|_| is_usable).ok_or_else(closed)
+        let connection = self.connection.as_mut().filter(|_| is_usable).ok_or_else(closed)?;
+        connection.serve(&self.caller);
+        Ok(connection)
+    }
+
+    pub(crate) async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+        let answer = self.connection()?.in_session(query, is_read_only).await;
+        self.note(answer)
+    }
+
+    pub(crate) async fn try_commit(&mut self) -> Result<(), Error> {
+        self.connection()?.try_commit().await
     }
 
     pub(crate) async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
@@ -286,7 +307,7 @@ impl Drop for Seat {
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     drop(state);
                     // The seat stays taken until the server has ended the statement.
-                    let seat = Self { pool, connection: None, is_clean: true };
+                    let seat = Self::empty(pool);
                     runtime.spawn(async move { (close(connection).await, seat).0 });
                     return;
                 }

@@ -20,16 +20,21 @@ use postgres_protocol::message::frontend;
 
 use self::flight::{Failure, Reply, Role, Session, Status, Step};
 use self::login::Backend;
-use self::steps::{PROBE, RECEIPT_CHECKS, Scope};
+use self::steps::{PROBE, Scope};
 use self::types::Types;
 use crate::address::Server;
-use crate::driver::{CONNECT_TIME_MAX, Connection, Query};
+use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::receipts::{self, Receipt};
-use crate::statement::first_words;
-use crate::{ANSWER_BYTES_MAX, Access, Bounds, Dialect, Error, Rows, Settings, Trouble, Value};
+use crate::{
+    ANSWER_BYTES_MAX, Access, Bounds, Dialect, Error, Excess, Rows, Settings, Statement, TimeZone, Trouble,
+    Value,
+};
 
 /// The first words of statements that may need to run outside a transaction block.
-const UNWRAPPED: [&str; 8] = ["vacuum", "call", "do", "create", "drop", "alter", "reindex", "cluster"];
+const UNWRAPPED: &str = "vacuum analyze call do create drop alter reindex cluster";
+/// The SQLSTATEs of a parameter whose type the server cannot infer, and of one for which it may have inferred another.
+const UNTYPED: [&str; 3] = ["42P18", "42P08", "42725"];
+const MISTYPED: [&str; 4] = ["42883", "42804", "22007", "22008"];
 
 struct Postgres {
     session: Session,
@@ -44,6 +49,10 @@ struct Postgres {
     /// `Null` for that of the login.
     search_path: Value,
     application_name: Value,
+    /// `Null` for that of the login.
+    time_zone: Value,
+    /// Whether the reset waits for the rollback, also between transactions.
+    is_in_session: bool,
     /// From the beginning of a transaction until the session has been reset.
     needs_reset: bool,
     /// Whether the transaction was begun for writing.
@@ -65,16 +74,33 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
     let is_pooled =
         server.postgres.is_pooled || !reply.rows.values.contains(&Value::Integer(backend.process.into()));
     session.prepared.is_allowed = !is_pooled;
-    let quoted = |schema: &String| Value::Text(format!("\"{}\"", schema.replace('"', "\"\"")));
+    let is = |index: usize| reply.rows.values.get(index) == Some(&Value::Boolean(true));
+    if let Some(why) = server.postgres.target.refusal(is(3), is(4)) {
+        frontend::terminate(&mut session.wire.output);
+        drop(session.wire.flush().await);
+        return Err(down(why.to_owned()));
+    }
+    let time_zone = match &settings.time_zone {
+        None | Some(TimeZone::Server) => Value::Null,
+        Some(TimeZone::Named(name)) => Value::Text(name.clone()),
+        // As in POSIX, the sign after the name counts to the west.
+        Some(TimeZone::Offset(offset)) => Value::Text(format!(
+            "<{offset}>{}{}",
+            if offset.starts_with('+') { '-' } else { '+' },
+            &offset[1..]
+        )),
+    };
     Ok(Box::new(Postgres {
         session,
         backend,
         types: Types::default(),
         is_pooled,
-        can_watch_client: reply.rows.values.contains(&Value::Boolean(true)),
+        can_watch_client: is(2),
         is_serializable: reply.rows.values.contains(&Value::Text("serializable".to_owned())),
         idle_timeout: settings.idle_timeout,
-        search_path: server.postgres.schema.as_ref().map_or(Value::Null, quoted),
+        search_path: server.postgres.search_path.clone().map_or(Value::Null, Value::Text),
+        time_zone,
+        is_in_session: false,
         application_name: Value::Text(login::application_name(server).to_owned()),
         needs_reset: false,
         asks_to_write: false,
@@ -83,24 +109,21 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
 }
 
 fn own_bounds() -> Bounds {
-    Bounds { deadline: monotonic() + CONNECT_TIME_MAX, bytes_max: ANSWER_BYTES_MAX }
+    Bounds { deadline: monotonic() + CONNECT_TIME_MAX, bytes_max: ANSWER_BYTES_MAX, excess: Excess::Refused }
 }
 
-fn starts_with(text: &str, words: &[&str]) -> bool {
-    let first = first_words(Dialect::Postgres, text).next().unwrap_or_default();
-    words.iter().any(|word| first.eq_ignore_ascii_case(word))
+fn starts_with(text: &str, words: &str) -> bool {
+    Statement::of(text).starts_with(Dialect::Postgres, words)
 }
 
 /// Whether a statement surely returns no rows. Then no limit can fail it, so the commit need not wait for its answer.
 fn returns_nothing(text: &str) -> bool {
-    starts_with(text, &["insert", "update", "delete", "merge"])
+    starts_with(text, "insert update delete merge")
         && !text.as_bytes().windows(9).any(|word| word.eq_ignore_ascii_case(b"returning"))
 }
 
 fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
-    let why = if starts_with(text, &["copy"]) {
-        "COPY is not supported: use INSERT or SELECT".to_owned()
-    } else if text.contains('\0') {
+    let why = if text.contains('\0') {
         "expected a statement without zero bytes".to_owned()
     } else if parameters.len() > u16::MAX.into() {
         format!(
@@ -121,7 +144,7 @@ fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
 
 impl Postgres {
     /// The meaning of an error of the server.
-    fn classify(&mut self, Failure { role, mut error, may_be_stale }: Failure) -> Error {
+    fn classify(&mut self, Failure { role, mut error, may_be_stale, has_parameters }: Failure) -> Error {
         let unavailable = |from, message| Error::Unavailable(Trouble { from, message });
         match (error.sqlstate.as_str(), role) {
             ("40001" | "40P01", _) | ("57014" | "55P03", Role::Receipt) => Error::Conflict(error),
@@ -139,11 +162,22 @@ impl Postgres {
             ("22012", Role::Outcome) => {
                 Error::Invalid("a statement has deleted the job's receipt".to_owned())
             }
-            ("42P18" | "42P08" | "42725", _) => {
-                error.message += ": give the placeholder a type, as in $n::text";
+            (sqlstate, _) => {
+                error.message += match sqlstate {
+                    _ if UNTYPED.contains(&sqlstate) => ": give the placeholder a type, as in $n::text",
+                    _ if has_parameters && MISTYPED.contains(&sqlstate) => {
+                        ": the server infers the types of parameters, so cast one in an expression, as in $n::int or $n::timestamptz"
+                    }
+                    "22P02" if has_parameters && error.message.contains("json") => {
+                        ": for a JSON string, write to_jsonb($n::text)"
+                    }
+                    "08P01" if has_parameters && error.message.ends_with("requires 0") => {
+                        ": this statement takes no parameters"
+                    }
+                    _ => "",
+                };
                 Error::Failed(error)
             }
-            _ => Error::Failed(error),
         }
     }
 
@@ -174,10 +208,7 @@ impl Postgres {
         if !query.parameters.iter().any(values::is_list) {
             return Ok(query.parameters.into());
         }
-        let steps = [
-            self.setup(Role::Own, Scope::Transaction, query.bounds.deadline),
-            Step::unnamed(Role::Described, query.text, query.parameters),
-        ];
+        let steps = [Step::unnamed(Role::Described, query.text, query.parameters)];
         let reply = self.session.fly(&steps, None).await?;
         let types = self.accept(reply)?.parameter_types;
         let adapted = self.types.adapt(&mut self.session, (query.parameters, &types), query.bounds).await?;
@@ -241,7 +272,8 @@ impl Postgres {
 
     async fn rows(&mut self, reply: Reply, bounds: Bounds) -> Result<Rows, Error> {
         let reply = self.accept(reply)?;
-        if reply.command == "COMMIT" || self.needs_reset && self.session.status == Status::Idle {
+        let is_between = self.is_in_session || !self.needs_reset;
+        if reply.command == "COMMIT" || !is_between && self.session.status == Status::Idle {
             self.is_retired = true;
             return Err(Error::Invalid(
                 "the statement has ended the transaction, which only the runner may do".to_owned(),
@@ -292,8 +324,43 @@ impl Connection for Postgres {
         !self.is_retired && self.session.unanswered == 0 && !self.session.wire.has_ended()
     }
 
+    fn serve(&mut self, caller: &Caller) {
+        self.session.listener.clone_from(&caller.listener);
+    }
+
+    fn is_pooled(&self) -> bool {
+        self.is_pooled
+    }
+
+    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+        // Another client of the pooler would get what the statement leaves.
+        if self.is_pooled {
+            return self.alone(query, is_read_only).await;
+        }
+        refuse_unsendable(query.text, query.parameters)?;
+        if !self.is_in_session {
+            let mut steps = self.opening(is_read_only, Scope::Session, query.bounds.deadline);
+            steps.push(Step::unnamed(Role::Commit, "commit", &[]));
+            let reply = self.session.fly(&steps, None).await?;
+            let opened = self.accept(reply);
+            self.or_roll_back(opened).await?;
+            self.session.prepared.forget();
+            self.is_in_session = true;
+        }
+        let mut steps = vec![Step::unnamed(Role::Statement, query.text, self.parameters(query).await?)];
+        if is_read_only {
+            steps.insert(0, Step::unnamed(Role::Own, "begin read only", &[]));
+            steps.push(Step::unnamed(Role::Commit, "commit", &[]));
+        }
+        let reply = self.session.fly(&steps, Some(query.bounds)).await?;
+        if self.session.status != Status::Idle {
+            self.session.fly(&[Step::unnamed(Role::Reset, "rollback", &[])], None).await?;
+        }
+        self.rows(reply, query.bounds).await
+    }
+
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        let result = match !is_read_only && starts_with(query.text, &UNWRAPPED) {
+        let result = match !is_read_only && starts_with(query.text, UNWRAPPED) {
             true => self.unwrapped(query).await,
             false => self.first((is_read_only, true), None, query).await,
         };
@@ -321,12 +388,7 @@ impl Connection for Postgres {
     async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
         refuse_unsendable(query.text, query.parameters)?;
         let parameters = self.parameters(query).await?;
-        let mut steps = Vec::new();
-        // An aborted transaction takes nothing but a rollback.
-        if self.session.status == Status::Open {
-            steps.push(self.setup(Role::Own, Scope::Transaction, query.bounds.deadline));
-        }
-        steps.push(Step::unnamed(Role::Statement, query.text, parameters));
+        let steps = [Step::unnamed(Role::Statement, query.text, parameters)];
         let reply = self.session.fly(&steps, Some(query.bounds)).await?;
         self.rows(reply, query.bounds).await
     }
@@ -345,7 +407,14 @@ impl Connection for Postgres {
         result
     }
 
+    async fn try_commit(&mut self) -> Result<(), Error> {
+        let steps = ["savepoint hourhand", "set constraints all immediate", "rollback to savepoint hourhand"];
+        let reply = self.session.fly(&steps.map(|text| Step::unnamed(Role::Own, text, &[])), None).await?;
+        self.accept(reply).map(drop)
+    }
+
     async fn rollback(&mut self) -> Result<(), Error> {
+        self.is_in_session = false;
         if !self.needs_reset {
             return Ok(());
         }
@@ -362,7 +431,7 @@ impl Connection for Postgres {
     async fn check(&mut self, receipts: bool) -> Result<(), Error> {
         let mut steps = self.opening(false, Scope::Transaction, own_bounds().deadline);
         if receipts {
-            steps.extend(RECEIPT_CHECKS.map(|text| Step::unnamed(Role::Outcome, text, &[])));
+            steps.extend(self.receipt_checks());
         }
         let failure = self.session.fly(&steps, None).await?.failure;
         self.rollback().await?;
@@ -373,7 +442,9 @@ impl Connection for Postgres {
         Err(match self.classify(failure) {
             Error::Unavailable(trouble) => Error::Unavailable(trouble),
             _ if self.session.is_read_only => self.read_only(),
-            error if role == Role::Outcome => Error::Unavailable(receipts::unusable(error)),
+            error if matches!(role, Role::Receipt | Role::Outcome) => {
+                Error::Unavailable(receipts::unusable(error))
+            }
             error => Error::Unavailable(Trouble::down(error.to_string())),
         })
     }

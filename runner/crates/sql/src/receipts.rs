@@ -1,6 +1,8 @@
 //! The table `hourhand_receipts`. A row shows that a job has written, and has the job's outcome.
 
-use crate::{Access, Database, Databases, Dialect, Error, Trouble, Value};
+use std::sync::Arc;
+
+use crate::{Access, Database, Databases, Dialect, Error, Trouble, Value, Verdict};
 
 /// The largest outcome in a receipt, in bytes.
 pub(crate) const OUTCOME_BYTES_MAX: usize = 64 << 20;
@@ -17,6 +19,11 @@ pub struct Receipt<'a> {
     pub key: &'a Key,
     /// The column `job`, which names the job in ASCII.
     pub job: &'a str,
+}
+
+/// A random key, so that checks do not wait for each other.
+pub(crate) fn key_of_a_check() -> Key {
+    ring::rand::generate(&ring::rand::SystemRandom::new()).map(|key| key.expose()).unwrap_or_default()
 }
 
 /// The statements that create the table.
@@ -84,6 +91,38 @@ pub(crate) fn select(dialect: Dialect) -> String {
 pub(crate) fn delete(dialect: Dialect) -> String {
     let (key, outcome) = (placeholder(dialect, 1), placeholder(dialect, 2));
     format!("delete from hourhand_receipts where job_key = {key} and outcome = {outcome}")
+}
+
+/// The key that the job with this `alias` had at its first attempt, for a job whose key can change. A row of its own
+/// has it in place of an outcome.
+///
+/// # Errors
+/// Why the job cannot start.
+pub async fn first_key(
+    databases: &Databases,
+    database: &Arc<Database>,
+    alias: &Key,
+    now: Receipt<'_>,
+) -> Result<Key, Verdict> {
+    if let Some(trouble) = database.trouble(Access::Write) {
+        return Err(Verdict::waits(database, &trouble));
+    }
+    let dialect = database.dialect().map_err(|trouble| Verdict::unavailable(database, &trouble))?;
+    let insert = match dialect {
+        Dialect::Postgres => "values ($1, $2, $3) on conflict do nothing",
+        Dialect::Mysql => "values (?, ?, ?) on duplicate key update job = job",
+        Dialect::Sqlite => "values (?, ?, ?) on conflict do nothing",
+    };
+    let insert = format!("insert into hourhand_receipts (job_key, job, outcome) {insert}");
+    let row = [Value::Bytes(alias.to_vec()), Value::Text(now.job.to_owned()), Value::Bytes(now.key.to_vec())];
+    let failed = |error| Verdict::of_receipt(database, error);
+    database.query(databases, &insert, &row, false).await.map_err(failed)?;
+    let mut rows = database.query(databases, &select(dialect), &row[..1], true).await.map_err(failed)?;
+    Ok(if let Some(Value::Bytes(key)) = rows.values.pop() {
+        key.try_into().unwrap_or(*now.key)
+    } else {
+        *now.key
+    })
 }
 
 /// The receipts that are older than `keep_receipts`.

@@ -24,8 +24,49 @@ pub struct Settings {
     pub keep_receipts: Duration,
     /// How long a transaction may wait for its next statement.
     pub idle_timeout: Duration,
+    /// The time zone of its sessions; `None` for UTC in MySQL, and for the server's in PostgreSQL.
+    pub time_zone: Option<TimeZone>,
     /// Whether runners drain its outbox table, and how.
     pub outbox: Option<Outbox>,
+}
+
+/// The setting `time_zone`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TimeZone {
+    /// The zone that the server gives to a new session.
+    Server,
+    /// An offset from UTC, such as `+08:00`.
+    Offset(String),
+    /// A name such as `Asia/Shanghai`. It has no quote and no backslash.
+    Named(String),
+}
+
+impl TimeZone {
+    /// UTC.
+    pub fn utc() -> Self {
+        Self::Offset("+00:00".to_owned())
+    }
+
+    /// Reads the setting.
+    ///
+    /// # Errors
+    /// What was expected.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let is_in_name = |c: char| c.is_ascii_alphanumeric() || "/_+-".contains(c);
+        match text.to_ascii_lowercase().as_bytes() {
+            b"server" => Ok(Self::Server),
+            b"utc" => Ok(Self::utc()),
+            [b'+' | b'-', b'0' | b'1', b'0'..=b'9', b':', b'0'..=b'5', b'0'..=b'9'] => {
+                Ok(Self::Offset(text.into()))
+            }
+            [b'a'..=b'z', ..] if text.contains('/') && text.chars().all(is_in_name) => {
+                Ok(Self::Named(text.into()))
+            }
+            _ => Err(format!(
+                "expected \"server\", \"UTC\", an offset such as \"+08:00\" or a name such as \"Asia/Shanghai\", got {text:?}"
+            )),
+        }
+    }
 }
 
 /// The source of a URL. It is read again for each new connection.
@@ -66,6 +107,7 @@ impl Settings {
             receipts: true,
             keep_receipts: Duration::from_secs(2 * 86_400),
             idle_timeout: Duration::from_secs(10),
+            time_zone: None,
             outbox: None,
         }
     }

@@ -3,6 +3,7 @@
 mod errors;
 mod guard;
 mod session;
+mod times;
 mod values;
 
 use std::path::Path;
@@ -15,10 +16,11 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use self::guard::Guard;
+pub(crate) use self::guard::{check_support, fits_in_transaction, sets_pragma};
 use self::session::{SHORT_LOCK_WAIT, Session};
 use crate::driver::{CONNECT_TIME_MAX, Connection, Query};
 use crate::receipts::Receipt;
-use crate::{Error, Rows, Settings, Trouble};
+use crate::{Error, Rows, Settings, TimeZone, Trouble};
 
 type Call = Box<dyn FnOnce(&mut Session) + Send>;
 
@@ -31,6 +33,9 @@ struct Sqlite {
 }
 
 pub(crate) async fn connect(path: &Path, settings: &Settings) -> Result<Box<dyn Connection>, Trouble> {
+    if settings.time_zone.as_ref().is_some_and(|zone| ![TimeZone::Server, TimeZone::utc()].contains(zone)) {
+        return Err(Trouble::down("SQLite computes in UTC: set time_zone to \"server\", or remove it"));
+    }
     let guard = Guard::new(monotonic() + SHORT_LOCK_WAIT);
     let (calls, inbox) = mpsc::channel();
     let ((report, opened), (alive, ended)) = (oneshot::channel(), oneshot::channel());
@@ -105,6 +110,10 @@ impl Connection for Sqlite {
         self.is_usable
     }
 
+    async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+        self.query(query, move |session, query| session.in_session(query, is_read_only)).await
+    }
+
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
         self.query(query, move |session, query| session.alone(query, is_read_only)).await
     }
@@ -124,6 +133,10 @@ impl Connection for Sqlite {
     async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
         let outcome = outcome.map(|(receipt, outcome)| (*receipt.key, outcome.to_vec()));
         self.call(move |session| session.commit(outcome.as_ref().map(|(key, bytes)| (key, &bytes[..])))).await
+    }
+
+    async fn try_commit(&mut self) -> Result<(), Error> {
+        self.call(|session| session.try_commit()).await
     }
 
     async fn rollback(&mut self) -> Result<(), Error> {

@@ -1,12 +1,15 @@
 //! A statement with its parameters, and its first words.
 
 mod lists;
+mod needs;
 mod numbered;
 mod shape;
+mod tokens;
 
 use std::borrow::Cow;
 use std::ops::Range;
 
+pub use self::tokens::{Token, tokens};
 use crate::{Access, Dialect, Value};
 
 /// A statement of a handler.
@@ -18,9 +21,16 @@ pub struct Statement<'a> {
     pub parameters: &'a [Value],
     /// For a `.sql` handler: where each `:name` is in the text, one for each parameter. Otherwise empty.
     pub names: &'a [Range<usize>],
+    /// For a `.sql` handler: all statements of its file, which are one session. Otherwise empty.
+    pub file: &'a [Statement<'a>],
 }
 
 impl<'a> Statement<'a> {
+    /// A statement of a module, without parameters.
+    pub fn of(text: &'a str) -> Self {
+        Self { text, parameters: &[], names: &[], file: &[] }
+    }
+
     /// The text with the placeholders of this dialect.
     pub fn text_for(&self, dialect: Dialect) -> Cow<'a, str> {
         let names: Cow<'_, [_]> = match (dialect, self.names) {
@@ -33,13 +43,36 @@ impl<'a> Statement<'a> {
         let (mut text, mut from) = (String::with_capacity(self.text.len()), 0);
         for (index, name) in names.iter().enumerate() {
             text.push_str(&self.text[from..name.start]);
-            match dialect {
-                Dialect::Postgres => text.push_str(&format!("${}", index + 1)),
-                Dialect::Mysql | Dialect::Sqlite => text.push('?'),
+            match (dialect, self.parameters.get(index)) {
+                (Dialect::Postgres, _) => text.push_str(&format!("${}", index + 1)),
+                (_, Some(Value::Decimal(digits))) => text.push_str(&self.decimal(dialect, name, digits)),
+                _ => text.push('?'),
             }
             from = name.end;
         }
         (text + &self.text[from..]).into()
+    }
+
+    /// The placeholder of a decimal. It is sent as text, with which MySQL would compute in floats, and which SQLite takes for
+    /// larger than any number. Where it may be stored, it keeps all its digits.
+    fn decimal(&self, dialect: Dialect, name: &Range<usize>, digits: &str) -> String {
+        const OPERATORS: [char; 7] = ['+', '-', '*', '/', '%', '<', '>'];
+        let (before, after) = (self.text[..name.start].trim_end(), self.text[name.end..].trim_start());
+        let word =
+            Token { text: before.rsplit(char::is_whitespace).next().unwrap_or_default(), ..Token::default() };
+        let is_operand = before.ends_with(OPERATORS)
+            || after.starts_with(OPERATORS) && !after.starts_with("--")
+            || word.is("between and")
+            || before.strip_suffix('=').is_some_and(|left| left.trim_end().ends_with(['<', '>', ')']));
+        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+        let is_plain = !digits.contains(['e', 'E']) && whole.len() <= 35 && fraction.len() <= 30;
+        let is_same_as_float =
+            is_plain && digits.len() <= 16 && !digits.ends_with('0') && !digits.contains("0.0000");
+        match dialect {
+            Dialect::Mysql if is_operand && is_plain => format!("cast(? as decimal(65, {}))", fraction.len()),
+            Dialect::Sqlite if is_operand || is_same_as_float => "(? + 0.0)".to_owned(),
+            _ => "?".to_owned(),
+        }
     }
 
     /// What it does to the transaction.
@@ -50,7 +83,7 @@ impl<'a> Statement<'a> {
         self.check_lists(dialect)?;
         let words = first_words(dialect, self.text)
             .take(3)
-            .map(|word| word[..word.floor_char_boundary(20)].to_ascii_uppercase());
+            .map(|Token { text, .. }| text[..text.floor_char_boundary(20)].to_ascii_uppercase());
         let words: Vec<String> = words.collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let word = match words[..] {
@@ -59,6 +92,7 @@ impl<'a> Statement<'a> {
             {
                 return Ok(Control::RollbackToSavepoint);
             }
+            ["BEGIN", "NOT", "ATOMIC"] => return Ok(Control::None),
             [word @ ("BEGIN" | "START" | "COMMIT" | "END" | "ROLLBACK" | "ABORT" | "XA"), ..]
             | [word @ "PREPARE", "TRANSACTION", ..] => word,
             [word @ ("SAVEPOINT" | "RELEASE"), ..] if access != Access::Write => word,
@@ -85,40 +119,9 @@ pub enum Control {
 
 /// The words at the beginning of a statement, without comments, up to the first other character. The content of a
 /// comment that MySQL executes counts as words.
-pub(crate) fn first_words(dialect: Dialect, text: &str) -> impl Iterator<Item = &str> {
-    let mut rest = text;
-    std::iter::from_fn(move || {
-        while let Some(after) = after_gap(dialect, rest) {
-            rest = after;
-        }
-        let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
-        let word;
-        (word, rest) = rest.split_at(end);
-        (!word.is_empty()).then_some(word)
-    })
-}
-
-/// The text after a leading space, semicolon or comment.
-fn after_gap(dialect: Dialect, text: &str) -> Option<&str> {
-    let is_mysql = dialect == Dialect::Mysql;
-    if let Some(rest) = text.strip_prefix(|c: char| c.is_whitespace() || c == ';' || c == '\u{feff}') {
-        return Some(rest);
-    }
-    if text.starts_with("--") || is_mysql && text.starts_with('#') {
-        let is_end = |c| c == '\n' || c == '\r' && dialect == Dialect::Postgres;
-        return Some(text.split_once(is_end).map_or("", |(_, rest)| rest));
-    }
-    if is_mysql && let Some(rest) = ["/*!", "/*M!", "*/"].iter().find_map(|mark| text.strip_prefix(mark)) {
-        return Some(rest.trim_start_matches(|c: char| c.is_ascii_digit()));
-    }
-    let (mut rest, mut depth) = (text.strip_prefix("/*")?, 1);
-    while depth > 0 {
-        let Some(end) = rest.find("*/") else { return Some("") };
-        let inner = rest[..=end].find("/*").filter(|_| dialect == Dialect::Postgres);
-        depth += if inner.is_some() { 1 } else { -1 };
-        rest = &rest[inner.unwrap_or(end) + 2..];
-    }
-    Some(rest)
+pub(crate) fn first_words(dialect: Dialect, text: &str) -> impl Iterator<Item = Token<'_>> {
+    let is_word = |token: &Token<'_>| token.text.starts_with(char::is_alphabetic) && !token.is_open;
+    tokens(dialect, text).filter(|token| token.text != ";" && !token.is_mark()).take_while(is_word)
 }
 
 #[cfg(test)]
@@ -143,8 +146,7 @@ mod tests {
             (Sqlite, "\u{feff}ROLLBACK TO a", savepoint),
             (Sqlite, "committee", Some(Control::None)),
         ] {
-            let statement = Statement { text, parameters: &[], names: &[] };
-            assert_eq!(statement.control(dialect, Access::Write).ok(), expected, "{text}");
+            assert_eq!(Statement::of(text).control(dialect, Access::Write).ok(), expected, "{text}");
         }
     }
 }

@@ -7,7 +7,8 @@ use hourhand_core::tls::{self, Policy, Trusted};
 use ring::digest;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::{CertificateError, Error};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, Error, InconsistentKeys};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -22,6 +23,8 @@ const FILE_BYTES_MAX: u64 = 8 << 20;
 pub(crate) struct Connector {
     inner: TlsConnector,
     name: ServerName<'static>,
+    /// Whether the handshake begins without a request for it.
+    pub(crate) is_direct: bool,
 }
 
 impl Connector {
@@ -39,16 +42,25 @@ impl Connector {
             None => Policy::Any,
         };
         let builder = policy.client()?;
-        let config = match &settings.identity {
+        let mut config = match &settings.identity {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
                 let key = read::<PrivateKeyDer>("sslkey", key).await?.swap_remove(0);
-                let config = builder.with_client_auth_cert(read("sslcert", certificate).await?, key);
-                config.map_err(|why| format!("cannot use sslcert with sslkey: {why}"))?
+                let unusable = |why| format!("cannot use sslcert with sslkey: {why}");
+                let key = builder.crypto_provider().key_provider.load_private_key(key).map_err(unusable)?;
+                let identity = CertifiedKey::new(read("sslcert", certificate).await?, key);
+                // Only the server must be able to read the certificate, which may be of X.509 version 1.
+                if let Err(why @ Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) =
+                    identity.keys_match()
+                {
+                    return Err(unusable(why));
+                }
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
         };
+        config.alpn_protocols.extend(settings.is_direct.then(|| b"postgresql".to_vec()));
         let name = ServerName::try_from(host.to_owned()).map_err(|_| "the host has no valid name for TLS")?;
-        Ok(Self { inner: Arc::new(config).into(), name })
+        Ok(Self { inner: Arc::new(config).into(), name, is_direct: settings.is_direct })
     }
 
     /// Does the handshake. The error has the remedy.

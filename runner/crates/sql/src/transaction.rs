@@ -15,7 +15,7 @@ const TRIES: usize = 5;
 
 pub(crate) struct Transaction {
     pub(crate) database: Arc<Database>,
-    seat: Seat,
+    pub(crate) seat: Seat,
     /// `None` without receipts.
     job: Option<Arc<dyn Job>>,
     /// The job is known to have had no receipt.
@@ -29,7 +29,7 @@ pub(crate) struct Transaction {
 }
 
 /// The answer to a statement, unless the attempt ends.
-type Answered = Result<Result<Rows, Error>, Verdict>;
+pub(crate) type Answered = Result<Result<Rows, Error>, Verdict>;
 
 impl Transaction {
     pub(crate) fn new(database: Arc<Database>, seat: Seat, job: Option<Arc<dyn Job>>) -> Self {
@@ -146,8 +146,16 @@ impl Transaction {
         Verdict::unless_own(&self.database, answer)?.map_err(failed)
     }
 
+    /// For a rehearsal: fails as a commit would, and stays open.
+    pub(crate) async fn try_commit(&mut self) -> Result<(), Verdict> {
+        self.check()?;
+        let answer =
+            if self.is_open() { in_time_after(self.deadline, self.seat.try_commit()).await } else { Ok(()) };
+        answer.map_err(|error| Verdict::failed(&self.database, format!("the commit would fail: {error}")))
+    }
+
     /// Whether it may commit.
-    pub(crate) fn check(&self) -> Result<(), Verdict> {
+    fn check(&self) -> Result<(), Verdict> {
         let Some(error) = &self.spoiled_by else { return self.check_idle() };
         Err(Verdict::failed(&self.database, ignored_failure(error)))
     }

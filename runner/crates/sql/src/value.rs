@@ -28,6 +28,10 @@ pub enum Value {
     Json(String),
     /// An array of one dimension, with its elements as text.
     Texts(Vec<Option<String>>),
+    /// Only a parameter of a `.sql` handler: a number of JSON that is no such integer.
+    Decimal(String),
+    /// Only a parameter of a `.sql` handler: a time in UTC, as `2026-01-02 03:04:05`, with microseconds unless they are 0.
+    Time(String),
 }
 
 impl Value {
@@ -37,7 +41,7 @@ impl Value {
         size_of::<Self>()
             + match self {
                 Self::Null | Self::Boolean(_) | Self::Integer(_) | Self::Real(_) => 0,
-                Self::Text(text) | Self::Json(text) => text.len(),
+                Self::Text(text) | Self::Json(text) | Self::Decimal(text) | Self::Time(text) => text.len(),
                 Self::Bytes(bytes) => bytes.len(),
                 Self::Texts(texts) => texts.iter().map(text).sum(),
             }
@@ -55,6 +59,8 @@ pub struct Rows {
     pub changed: u64,
     /// The id that MySQL or SQLite generated for an inserted row.
     pub last_id: Option<u64>,
+    /// Whether all values are left out, by [`Excess::Dropped`].
+    pub is_dropped: bool,
 }
 
 impl Rows {
@@ -71,9 +77,32 @@ pub struct Bounds {
     pub deadline: Monotonic,
     /// The largest answer: the sum of [`Value::bytes`].
     pub bytes_max: usize,
+    /// What happens to a larger one.
+    pub excess: Excess,
+}
+
+/// What happens to an answer over the limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Excess {
+    /// The statement fails.
+    Refused,
+    /// The statement runs to its end, and has no rows.
+    Dropped,
 }
 
 impl Bounds {
+    /// Like [`Self::check`], and returns whether the driver keeps further values of this answer.
+    pub(crate) fn keeps(&self, answer: &mut Rows, rows: usize, bytes: usize) -> Result<bool, Error> {
+        match self.excess {
+            Excess::Refused => self.check(rows, bytes)?,
+            Excess::Dropped if rows > ROWS_MAX || bytes > self.bytes_max => {
+                (answer.values, answer.is_dropped) = (Vec::new(), true);
+            }
+            Excess::Dropped => {}
+        }
+        Ok(!answer.is_dropped)
+    }
+
     /// Checks the size of an answer so far. Drivers call it while they read, before they buffer more.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use hourhand_core::effects::ProgressSeen;
-use hourhand_core::job::hidden::META_UNKEPT;
+use hourhand_core::job::hidden::{META_UNKEPT, WARNINGS_NOTE};
 use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State};
 use hourhand_core::outcome::{Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome, Reason};
 
@@ -377,7 +377,9 @@ pub fn event_text(run: Option<&RunFacts>, outcome: &Outcome) -> String {
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
         Outcome::Completed { result } => match run.and_then(|run| run.note.as_deref()) {
-            Some(note) => (if result.is_none() { UNKEPT } else { "" }, note),
+            Some(note) => {
+                (if result.is_none() && !note.starts_with(WARNINGS_NOTE) { UNKEPT } else { "" }, note)
+            }
             None => ("", ""),
         },
         _ => ("", ""),

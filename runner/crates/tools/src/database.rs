@@ -1,11 +1,14 @@
-//! `database`: prints what the application's databases need. It never connects.
+//! `database`: prints what the application's databases need.
+
+use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use hourhand_admin::config;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
+use hourhand_commands::print::output::note;
 use hourhand_core::names::Name;
-use hourhand_sql::{Dialect, outbox, receipts};
+use hourhand_sql::{Access, Databases, Dialect, outbox, receipts};
 use serde_json::json;
 
 const DIALECTS: [(&str, Dialect); 5] = [
@@ -15,11 +18,15 @@ const DIALECTS: [(&str, Dialect); 5] = [
     ("mariadb", Dialect::Mysql),
     ("sqlite", Dialect::Sqlite),
 ];
+/// How long the command waits for a server's time zone. The tables don't depend on it.
+const ASK_FOR: Duration = Duration::from_secs(5);
+const UNKNOWN_ZONE: &str = "jobs use UTC. If the server has another time zone, now() in a job is hours away from DATETIME \
+                            values that the application wrote with now(): then set time_zone = \"server\" for the database";
 
 /// Commands of `database`.
 #[derive(Debug, Subcommand)]
 pub enum DatabaseCommand {
-    /// Print the SQL that creates Hourhand's tables, for your migrations. The command doesn't connect to the database
+    /// Print the SQL that creates Hourhand's tables, for your migrations. The command changes nothing in the database
     Schema {
         /// A database of the settings file, or a dialect: postgres, mysql, mariadb or sqlite
         name: String,
@@ -39,12 +46,23 @@ pub enum Table {
 }
 
 /// Runs `database`.
-pub fn run(context: &mut Context, command: &DatabaseCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &DatabaseCommand) -> Result<ExitCode, CliError> {
     let DatabaseCommand::Schema { name, table } = command;
     config::all_problems(&context.layers, &context.machine).or(())?;
     let dialect = dialect(context, name)?;
-    let mut databases = context.layers.operator().databases.values();
-    let has_outbox = databases.any(|settings| settings.name.as_str() == name && settings.outbox.is_some());
+    let settings =
+        context.layers.operator().databases.values().find(|settings| settings.name.as_str() == name);
+    let has_outbox = settings.is_some_and(|settings| settings.outbox.is_some());
+    if dialect == Dialect::Mysql && settings.is_none_or(|settings| settings.time_zone.is_none()) {
+        let (databases, mut caveat) = (Databases::default(), Some(UNKNOWN_ZONE.to_owned()));
+        if let Some(database) = settings.map(|settings| databases.get(settings))
+            && let Ok(Ok(())) = tokio::time::timeout(ASK_FOR, database.check(Access::Read)).await
+        {
+            caveat = database.caveat();
+        }
+        databases.tidy();
+        caveat.into_iter().for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
+    }
     let sql = match table {
         Some(Table::Outbox) => outbox::schema(dialect).to_owned(),
         None if has_outbox => [receipts::schema(dialect), outbox::schema(dialect)].join("\n"),

@@ -72,6 +72,20 @@ pub(super) fn client(home: &Home) -> Command {
     client
 }
 
+pub(super) fn dumper(home: &Home) -> Command {
+    let mut dumper = Command::new(program("mariadb-dump"));
+    dumper.env_clear().args([
+        "--no-defaults",
+        &socket(home),
+        "--user=root",
+        "--skip-ssl",
+        "--compact",
+        "--routines",
+    ]);
+    dumper.args(["--ignore-table=shop.hourhand_receipts", "--databases", "shop", "archive"]);
+    dumper
+}
+
 fn socket(home: &Home) -> String {
     format!("--socket={}", home.path("mysql.sock").display())
 }

@@ -116,3 +116,10 @@ pub(super) fn client(home: &Home, port: u16) -> Command {
     client.args(["-p", &port.to_string(), "-h"]).arg(home.path(""));
     client
 }
+
+pub(super) fn dumper(home: &Home, port: u16) -> Command {
+    let mut dumper = Command::new(beside_server("pg_dump"));
+    dumper.env_clear().args(["-U", "postgres", "-T", "hourhand_receipts", "-p", &port.to_string(), "-h"]);
+    dumper.arg(home.path("")).arg("shop");
+    dumper
+}

@@ -87,6 +87,10 @@ pub struct JobOut<'a> {
     result: ResultOut<'a>,
     /// An explanation, if the handler's result was too large to keep.
     result_not_kept: Option<&'a str>,
+    /// How many warnings of a database the log of a completed job has.
+    warnings: u64,
+    /// Whether the job is dead or cancelled after a runner was lost during an attempt, which may have done its work.
+    may_have_worked: bool,
     /// Metadata.
     #[serde(serialize_with = "pairs")]
     #[schemars(with = "BTreeMap<String, String>")]
@@ -195,6 +199,8 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
                 Some(Err(bytes)) => ResultOut::Bytes(BASE64.encode(bytes)),
             },
             result_not_kept: view.history.last().and_then(|event| view.job.unkept_result(event)),
+            warnings: view.warnings(),
+            may_have_worked: view.may_have_worked(),
             meta: &job.meta,
             traceparent: job.traceparent.as_deref(),
             history: view.history.iter().map(EventOut::from).collect(),

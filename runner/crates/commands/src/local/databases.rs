@@ -101,6 +101,8 @@ impl RealDatabases {
                 "using the database {name} at {}, and rolling back",
                 settings.address().map_err(unavailable)?
             ));
+            let caveat = self.pools.get(settings).caveat();
+            caveat.into_iter().for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
         }
         Ok(())
     }
@@ -129,7 +131,7 @@ impl TrialDatabases {
     pub(super) fn new(real: &RealDatabases, answers: Option<Vec<SqlAnswer>>, log: &Arc<JobLog>) -> Self {
         Self {
             real: real.settings.clone(),
-            rehearsal: Attempt::rehearsal(Arc::clone(&real.pools)),
+            rehearsal: Attempt::rehearsal(Arc::clone(&real.pools), log.listener()),
             log: Arc::clone(log),
             state: Mutex::new(State { answers, ..State::default() }),
         }
@@ -182,6 +184,10 @@ impl TrialDatabases {
 
 #[async_trait]
 impl Peer for TrialDatabases {
+    fn dialect(&self, grant: &Grant) -> Option<Dialect> {
+        self.rehearsal.dialect(&Grant { settings: self.real.get(&grant.name).cloned(), ..grant.clone() })
+    }
+
     async fn run(&self, grant: &Grant, statement: Statement<'_>, bounds: Bounds) -> Result<Rows, CallError> {
         let settings = {
             let state = &mut *self.state.lock();

@@ -118,7 +118,7 @@ impl SqlAnswer {
                 }
                 let values = values("rows", &rows.concat())?;
                 let columns = columns.into_iter().map(|name| (name, String::new())).collect();
-                Ok(Rows { columns, values, changed: changed.unwrap_or(0), last_id })
+                Ok(Rows { columns, values, changed: changed.unwrap_or(0), last_id, is_dropped: false })
             }
             Some(ErrorTable { sqlstate, message, code, constraint }) if !has_answer => {
                 if sqlstate.len() != 5 {
@@ -158,9 +158,12 @@ fn is_same(one: &Value, other: &Value) -> bool {
         Value::Real(number) => Some(json!(number)),
         Value::Json(text) => serde_json::from_str(text).ok(),
         Value::Texts(texts) => Some(json!(texts)),
-        Value::Null | Value::Boolean(_) | Value::Text(_) | Value::Bytes(_) => None,
+        _ => None,
     };
-    one == other || json(one).zip(json(other)).is_some_and(|(one, other)| content::same(&one, &other))
+    let is_text = matches!((one, other), (Value::Text(one), Value::Decimal(other) | Value::Time(other)) if one == other);
+    one == other
+        || is_text
+        || json(one).zip(json(other)).is_some_and(|(one, other)| content::same(&one, &other))
 }
 
 fn values(key: &str, values: &[Json]) -> Result<Vec<Value>, String> {

@@ -2,6 +2,7 @@
 
 use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_admin::json::job_out::{duration_us, finished_us, ms_of_us};
+use hourhand_core::job::hidden::MAY_HAVE_WORKED;
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_util::units::rfc3339;
 
@@ -94,6 +95,10 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], now_ms: u64) {
         let message = plain(&error.message);
         fields.push(("error", format!("{}: {message} (attempt {} at {at})", error.reason, error.attempt)));
     }
+    if let count @ 1.. = view.warnings() {
+        fields.push(("warnings", format!("{count}: see `hourhand job logs`")));
+    }
+    fields.extend(view.may_have_worked().then(|| ("note", MAY_HAVE_WORKED.to_owned())));
     if let Some(progress) = &view.progress {
         let at = rfc3339(progress.at_us / 1_000);
         let message = plain(&progress.message);

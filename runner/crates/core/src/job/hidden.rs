@@ -5,7 +5,7 @@
 //! reader also knows where that version has the fact.
 
 use super::reserved::value;
-use super::{Job, META_BYTES_MAX, NewJob, SOURCE_BYTES_MAX, State};
+use super::{Job, JobView, META_BYTES_MAX, NewJob, SOURCE_BYTES_MAX, State};
 use crate::outcome::{HistoryEvent, capped};
 
 /// Set if a command waits for the job's end.
@@ -25,6 +25,12 @@ pub const META_UNKEPT: &str = "hourhand.unkept_us";
 const AWAITED_MARKS: [&str; 2] = [" --wait", " --smoke"];
 /// The start of a request's mark in `source`.
 const REQUEST_MARK: &str = " key:";
+
+/// The start of the note of a completion whose log has warnings. Their number follows.
+pub const WARNINGS_NOTE: &str = "warnings in its log: ";
+/// Explains [`JobView::may_have_worked`].
+pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which may have done its work. If it has written with the \
+    grant \"write\", a retry completes it from its receipt; a retry with an edited payload writes again";
 
 /// Whether a key of the metadata is one of these facts. Keep the stored ones in sync with lua/operate/edit.lua.
 pub fn is_hidden(key: &str) -> bool {
@@ -100,6 +106,26 @@ impl Job {
             && self.meta.iter().any(|(key, us)| key == META_UNKEPT && us.parse() == Ok(event.at_us));
         // The store may have appended a note of its own.
         event.message.as_deref().filter(|_| is_unkept)?.split("; ").next()
+    }
+}
+
+/// The part of a completion's message that counts the warnings in the log.
+pub fn warnings_note(event: &HistoryEvent) -> Option<&str> {
+    let message = event.message.as_deref().filter(|_| event.event == State::Completed.as_str())?;
+    message.split("; ").take(2).find(|part| part.starts_with(WARNINGS_NOTE))
+}
+
+impl JobView {
+    /// How many warnings of a database the log of its completed attempt has.
+    pub fn warnings(&self) -> u64 {
+        let note = self.history.last().and_then(warnings_note);
+        note.and_then(|note| note[WARNINGS_NOTE.len()..].parse().ok()).unwrap_or(0)
+    }
+
+    /// Whether it is dead or cancelled after an attempt whose end is unknown.
+    pub fn may_have_worked(&self) -> bool {
+        let mut life = self.history.iter().rev().take_while(|event| event.event != State::Completed.as_str());
+        matches!(self.state, State::Dead | State::Cancelled) && life.any(|event| event.event == "reclaimed")
     }
 }
 

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hourhand_core::hex;
-use hourhand_core::job::reserved::{self, META_OUTBOX_ROW, META_RECEIPT};
+use hourhand_core::job::reserved::{self, META_AFTER_BATCH, META_OUTBOX_ROW, META_RECEIPT};
 use hourhand_core::job::{Due, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_handlers::schedule::Slot;
@@ -20,6 +20,16 @@ const FORMAT: u32 = 1;
 /// The key of a job. It stays the same in each attempt and each copy of the job, unlike its record number. The payload
 /// is part of it, because a replaced job may keep its time of enqueue.
 pub(crate) fn key_of(namespace: &Name, job: &Job) -> Key {
+    hash(namespace, job, &job.payload)
+}
+
+/// For the last job of a batch: what identifies it without its payload. The store makes that from the batch's counts, which
+/// can differ after a restore. The job keeps the key that it had first.
+pub(crate) fn alias_of(namespace: &Name, job: &Job) -> Option<Key> {
+    reserved::value(&job.meta, META_AFTER_BATCH).map(|_| hash(namespace, job, META_AFTER_BATCH.as_bytes()))
+}
+
+fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
     // After a loss of data, the runner enqueues a child, or the job of a slot or a row, again, at another time.
     let origin = match (reserved::value(&job.meta, META_RECEIPT), Slot::of(&job.id, &job.meta)) {
         (Some(origin), _) => format!("child {origin}"),
@@ -32,7 +42,7 @@ pub(crate) fn key_of(namespace: &Name, job: &Job) -> Key {
     let parts = [namespace.as_str(), job.queue.as_str(), job.kind.as_str(), job.id.as_str(), &origin];
     let part =
         |hash: Sha256, part: &&str| hash.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
-    parts.iter().fold(Sha256::new(), part).chain_update(&job.payload).finalize().into()
+    parts.iter().fold(Sha256::new(), part).chain_update(payload).finalize().into()
 }
 
 /// The column `job`: `STORE/RECORD/QUEUE/ID`. Only that store shows whether an old receipt is still needed, and only the

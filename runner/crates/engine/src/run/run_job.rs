@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
+use hourhand_core::job::hidden::WARNINGS_NOTE;
 use hourhand_core::outcome::{Outcome, Reason, RunEnd};
 use hourhand_handlers::Handler;
 use hourhand_store::{ClaimedJob, RunFacts, Settlement};
@@ -83,7 +84,7 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
 
     let attempt = Attempt { backoff: handler.backoff, keep_results: handler.keep_results, ..attempt(job) };
     let facts =
-        RunFacts { note: unkept(&report.end, attempt), ..facts(executor, job, handler, started, began) };
+        RunFacts { note: note(job, &report.end, attempt), ..facts(executor, job, handler, started, began) };
     if let Some(counted_as) = counted_as {
         Box::pin(runs::ended(executor, job, counted_as.clone(), &report, facts.duration_us)).await;
     }
@@ -91,6 +92,13 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     recording::end(executor, job, &version, journal, &outcome);
     let settlement = executor.policy.settlement(job, Some(handler), outcome, Some(facts));
     Settlement { effects: report.effects, ..settlement }
+}
+
+/// The note for the event of a completion.
+fn note(job: &ActiveJob, end: &RunEnd, attempt: Attempt) -> Option<String> {
+    let count = if matches!(end, RunEnd::Completed(_)) { job.log.warnings() } else { 0 };
+    let warnings = (count > 0).then(|| format!("{WARNINGS_NOTE}{count}"));
+    unkept(end, attempt).into_iter().chain(warnings).reduce(|first, second| first + "; " + &second)
 }
 
 /// What becomes of the job after this end of its run.

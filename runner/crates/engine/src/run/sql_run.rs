@@ -10,16 +10,16 @@ use hourhand_core::effects::Effects;
 use hourhand_core::job::JobView;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
 use hourhand_handlers::Handler;
-use hourhand_sandbox::{RunReport, Stop, enqueued_again};
-use hourhand_sql::receipts::{Key, Receipt};
-use hourhand_sql::{Access, Attempt, Peer, Verdict};
+use hourhand_sandbox::{Format, RunReport, Stop, enqueued_again};
+use hourhand_sql::receipts::{Key, Receipt, first_key};
+use hourhand_sql::{Access, Attempt, Peer, Settings, Verdict};
 use hourhand_store::checks::lasting_name;
 use parking_lot::Mutex;
 
 use super::executor::Executor;
 use super::guest_job::{guest_job, in_scope_of, limits};
 use super::provisions::Finished;
-use super::receipt::{Written, key_of, label};
+use super::receipt::{Written, alias_of, key_of, label};
 use super::retry_policy::kept;
 use super::sql_spans::{self, Traced};
 use crate::shared::active_job::ActiveJob;
@@ -75,20 +75,48 @@ impl SqlRun {
         job: &Arc<ActiveJob>,
         handler: &Arc<Handler>,
     ) -> Option<Self> {
-        let served = &executor.served;
-        let of_sql = Arc::new(SqlJob {
-            executor: Arc::clone(executor),
-            job: Arc::clone(job),
-            key: key_of(&served.namespace, &job.job),
-            label: label(&executor.store_name.borrow(), job.lease.record, &job.job),
-        });
-        let may_have_run = job.attempt > 1 || job.crashes > 0;
-        let attempt = tokio::select! {
-            biased;
-            attempt = Attempt::start(&served.databases, &handler.grants.sql, of_sql.clone(), may_have_run) => attempt,
-            _ = job.stop.stopped() => return None,
+        let (served, grants) = (&executor.served, &handler.grants.sql);
+        let (key, label) = (
+            key_of(&served.namespace, &job.job),
+            label(&executor.store_name.borrow(), job.lease.record, &job.job),
+        );
+        let starting = async {
+            let key = match alias_of(&served.namespace, &job.job).zip(with_receipts(handler)) {
+                Some((alias, settings)) => {
+                    let (database, now) =
+                        (served.databases.get(settings), Receipt { key: &key, job: &label });
+                    first_key(&served.databases, &database, &alias, now).await
+                }
+                None => Ok(key),
+            };
+            let (executor, label) = (Arc::clone(executor), label.clone());
+            let of_sql = Arc::new(SqlJob {
+                executor,
+                job: Arc::clone(job),
+                key: key.clone().unwrap_or_default(),
+                label,
+            });
+            let may_have_run = job.attempt > 1 || job.crashes > 0;
+            let attempt = match key {
+                Ok(_) => {
+                    Attempt::start(
+                        &served.databases,
+                        grants,
+                        of_sql.clone(),
+                        job.log.listener(),
+                        may_have_run,
+                    )
+                    .await
+                }
+                Err(verdict) => Err(verdict),
+            };
+            Self { job: of_sql, handler: Arc::clone(handler), attempt: attempt.map(Arc::new) }
         };
-        Some(Self { job: of_sql, handler: Arc::clone(handler), attempt: attempt.map(Arc::new) })
+        tokio::select! {
+            biased;
+            run = starting => Some(run),
+            _ = job.stop.stopped() => None,
+        }
     }
 
     /// What answers the handler's statements; `None` if the handler must not start.
@@ -106,6 +134,7 @@ impl SqlRun {
             Ok(attempt) => self.end(attempt, report).await,
             Err(verdict) => (report, Some(verdict.clone())),
         };
+        let verdict = self.after_a_commit(verdict, &report.end);
         let count = executor.repeats.count(job.lease.record, verdict.as_ref());
         let scrubbed = |message| job.log.scrub().message(message, MESSAGE_BYTES_MAX);
         let failed =
@@ -127,10 +156,26 @@ impl SqlRun {
         Finished::Now(RunReport { end, effects: None, ..report })
     }
 
+    /// Once a statement has committed, a repetition counts as an attempt. A module that is released at a shutdown is
+    /// expected to go on where it was.
+    fn after_a_commit(&self, verdict: Option<Verdict>, end: &RunEnd) -> Option<Verdict> {
+        let why = match (&verdict, end) {
+            _ if !self.attempt.as_ref().is_ok_and(|attempt| attempt.has_committed()) => return verdict,
+            (Some(Verdict::Wait(why) | Verdict::Again(why)), _) => why,
+            (None, RunEnd::Released(why) | RunEnd::NoRoom(why))
+                if self.handler.module.format() == Format::Sql =>
+            {
+                why
+            }
+            _ => return verdict,
+        };
+        Some(Verdict::Failed(format!("{why}; a statement may have committed, so this counts as an attempt")))
+    }
+
     async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {
         let job = &self.job.job;
         let mut outcome = Vec::new();
-        if let (RunEnd::Completed(result), true) = (&report.end, self.has_receipts()) {
+        if let (RunEnd::Completed(result), true) = (&report.end, with_receipts(&self.handler).is_some()) {
             let written = Written {
                 taken_ms: job.taken_ms,
                 result: kept(result.clone(), self.handler.keep_results).unwrap_or_default(),
@@ -161,11 +206,6 @@ impl SqlRun {
         let has_failed = !matches!(verdict, None | Some(Verdict::Receipt(_)));
         span.inspect(|span| span.answered(None, has_failed.then(|| "aborted".to_owned())));
         verdict
-    }
-
-    fn has_receipts(&self) -> bool {
-        let mut writes = self.handler.grants.sql.iter().filter(|grant| grant.access == Access::Write);
-        writes.any(|grant| grant.settings.as_ref().is_some_and(|settings| settings.receipts))
     }
 
     /// Completes the job as the attempt that wrote the receipt would have.
@@ -199,6 +239,12 @@ impl SqlRun {
             Err(why) => dead(Reason::Permanent, format!("with the metadata of its receipt, {why}"), report),
         }
     }
+}
+
+/// The database in which the handler's jobs have receipts.
+fn with_receipts(handler: &Handler) -> Option<&Arc<Settings>> {
+    let write = handler.grants.sql.iter().find(|grant| grant.access == Access::Write)?;
+    write.settings.as_ref().filter(|settings| settings.receipts)
 }
 
 /// Reads a running job from the store, with its history.

@@ -15,7 +15,7 @@ use hourhand_store::{Store, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::run::receipt::{job_in, key_of};
+use crate::run::receipt::{alias_of, job_in, key_of};
 use crate::shared::served::Served;
 use crate::shared::shutdown::Shutdown;
 
@@ -35,6 +35,7 @@ pub(crate) async fn keep_databases(
     // They wait for databases, and must not delay each other.
     let mut tasks = JoinSet::new();
     let mut sweeps: HashMap<Name, (Monotonic, AbortHandle)> = HashMap::new();
+    let mut caveats = HashMap::new();
     while !shutdown.is_over() {
         monitored.step();
         while tasks.try_join_next().is_some() {}
@@ -44,6 +45,15 @@ pub(crate) async fn keep_databases(
             let every = SWEEP_AT_LEAST_EVERY.min(settings.keep_receipts / 2);
             let is_due =
                 sweeps.get(&name).is_none_or(|(began, task)| began.elapsed() >= every && task.is_finished());
+            let caveat = database.caveat();
+            if let Some(why) = caveat.as_ref().filter(|_| caveats.get(&name) != Some(&caveat)) {
+                tracing::warn!(
+                    database = name.as_str(),
+                    why,
+                    "database not in UTC, and time_zone is not set"
+                );
+            }
+            caveats.insert(name.clone(), caveat);
             if database.want(access) {
                 tasks.spawn(async move { drop(database.examine(access).await) });
             } else if access == Access::Write
@@ -109,7 +119,11 @@ async fn unless_needed(
         // After a loss of data, the job may have another record.
         None => {
             let views = store.find(Some(&queue), &id).await?;
-            views.iter().any(|view| is_open(view) && key_of(namespace, &view.job) == *key)
+            // The last job of a batch may have had another key at first.
+            let may_be_its = |view: &JobView| {
+                key_of(namespace, &view.job) == *key || alias_of(namespace, &view.job).is_some()
+            };
+            views.iter().any(|view| is_open(view) && may_be_its(view))
         }
     };
     Ok((!is_needed).then_some(key))

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use hourhand_core::names::Name;
 use hourhand_sandbox::{
-    Format, HandlerMetadata, Inspection, SCRIPT_BYTES_MAX, check_script, declared_in, inspect,
+    Format, HandlerMetadata, Inspection, SCRIPT_BYTES_MAX, Script, check_script, declared_in, inspect,
 };
 use hourhand_util::problems::Problems;
 
@@ -29,6 +29,8 @@ pub struct FileCheck {
     pub effective: Vec<(Name, Effective)>,
     /// Why a runner does not serve it.
     pub refusal: Option<String>,
+    /// What may make its jobs do the wrong thing.
+    pub warnings: Vec<String>,
 }
 
 /// Checks the file `path` with these bytes, and the manifest beside it, for a runner with these settings. Runs no
@@ -55,7 +57,8 @@ pub fn check_file(
         .or_else(|| inspection.refusal.as_ref().map(ToString::to_string))
         .or_else(|| Format::of_file(path).is_none().then(unseen))
         .or_else(|| is_ignored.then(|| module_path::ignored_for(&first)));
-    let mut check = FileCheck { inspection, kinds: Vec::new(), effective: Vec::new(), refusal };
+    let mut check =
+        FileCheck { inspection, kinds: Vec::new(), effective: Vec::new(), refusal, warnings: Vec::new() };
     if is_reserved(&stem) {
         return check;
     }
@@ -68,12 +71,29 @@ pub fn check_file(
         Ok(effective) => check.effective = effective,
         Err(problems) => check.refusal = check.refusal.or(Some(problems.to_string())),
     }
+    let script = (format == Format::Sql).then(|| Script::parse(bytes).ok()).flatten();
+    match review(script.as_ref(), &check.effective) {
+        Ok(warnings) => check.warnings = warnings,
+        Err(why) => check.refusal = check.refusal.or(Some(why)),
+    }
     if let Some(stable) = stable_of(path) {
         let served = kinds_of_file(&stable).unwrap_or_default();
         let unserved = check.kinds.first().filter(|_| check.kinds.iter().all(|kind| !served.contains(kind)));
         check.refusal = check.refusal.or_else(|| unserved.map(|kind| without_stable(path, kind)));
     }
     check
+}
+
+/// The warnings of a `.sql` handler for the database that it gets.
+///
+/// # Errors
+/// Why it cannot run there.
+pub(crate) fn review(
+    script: Option<&Script>,
+    effective: &[(Name, Effective)],
+) -> Result<Vec<String>, String> {
+    let grant = effective.first().and_then(|(_, effective)| effective.grants.sql.first());
+    script.zip(grant).map_or(Ok(Vec::new()), |(script, grant)| script.review(grant))
 }
 
 /// The kinds that another module of the directory would serve.

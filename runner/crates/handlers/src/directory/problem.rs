@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 
-use super::when_to_load::HOLD_BACK;
+use super::when_to_load::{HOLD_BACK, RESTLESS};
+use crate::files::writers::BEING_WRITTEN;
 
 /// Why the newest contents of a file are not used.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,11 +17,11 @@ pub(crate) struct Problem {
     pub(crate) since_ms: u64,
 }
 
-/// A path whose metadata cannot be read: a dangling symlink, or access denied. It is reported only after [`HOLD_BACK`],
-/// because a deployment may be in progress.
+/// A path whose metadata cannot be read: a dangling symlink, or access denied. Or a file that is being written. It is
+/// reported only after a while, because a deployment may be in progress.
 #[derive(Debug)]
 pub(crate) struct UnreadablePath {
-    since: Monotonic,
+    report_at: Monotonic,
     is_reported: bool,
     problem: Problem,
 }
@@ -28,13 +29,20 @@ pub(crate) struct UnreadablePath {
 impl UnreadablePath {
     pub(crate) fn new(path: &Path, why: &str, now: Monotonic, since_ms: u64) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let message = format!("{name}: cannot be accessed: {why}");
-        Self { since: now, is_reported: false, problem: Problem { sha256: None, message, since_ms } }
+        let (message, hold) = match why {
+            BEING_WRITTEN => (format!("{name}: {why}: it loads when the writer closes it"), RESTLESS),
+            _ => (format!("{name}: cannot be accessed: {why}"), HOLD_BACK),
+        };
+        Self {
+            report_at: now + hold,
+            is_reported: false,
+            problem: Problem { sha256: None, message, since_ms },
+        }
     }
 
     /// The problem, once it is time to report it.
     pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
-        (now.duration_since(self.since) >= HOLD_BACK).then_some(&self.problem)
+        (now >= self.report_at).then_some(&self.problem)
     }
 
     /// Like `problem`, but returns the problem only once.
@@ -48,6 +56,6 @@ impl UnreadablePath {
 
     /// The time until it is reported.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        (!self.is_reported).then(|| (self.since + HOLD_BACK).saturating_duration_since(now))
+        (!self.is_reported).then(|| self.report_at.saturating_duration_since(now))
     }
 }

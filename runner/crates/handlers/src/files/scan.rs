@@ -6,8 +6,12 @@ use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::module_path::{self, WasWebhook};
+use super::writers::Writers;
 use crate::directory::file_check;
 use crate::versions::candidate::manifest_of;
 use crate::versions::pins::{self, Pin};
@@ -53,6 +57,11 @@ impl FileId {
     /// How long ago it was written, in milliseconds; 0 for a time in the future.
     pub(crate) fn age_ms(&self, wall_ms: u64) -> u64 {
         wall_ms.saturating_sub(self.modified_ms())
+    }
+
+    /// The time from its last write to its last move or other change, in milliseconds; `None` if the write is later.
+    pub(crate) fn untouched_ms(&self) -> Option<u64> {
+        u64::try_from(self.changed_ns - self.modified_ns).ok().map(|ns| ns.div_ceil(1_000_000))
     }
 
     #[cfg(test)]
@@ -104,8 +113,38 @@ pub(crate) struct ScannedName {
     pub(crate) pin: Option<Pin>,
 }
 
-/// Lists all entries of the directory that have a module file or a pin.
-pub(crate) fn scan(dir: &Path, was_webhook: WasWebhook<'_>) -> io::Result<Vec<ScannedName>> {
+/// What the scans of one directory remember.
+#[derive(Debug, Default)]
+pub(crate) struct Scanner {
+    pub(crate) writers: Arc<Writers>,
+    /// The files of the last scan that are ignored for the case of their extension. `None` before the first scan.
+    in_upper_case: Mutex<Option<Vec<PathBuf>>>,
+}
+
+impl Scanner {
+    /// Lists all entries of the directory that have a module file or a pin.
+    pub(crate) fn scan(&self, dir: &Path, was_webhook: WasWebhook<'_>) -> io::Result<Vec<ScannedName>> {
+        let mut in_upper_case = Vec::new();
+        let mut names = scan(dir, was_webhook, &mut in_upper_case)?;
+        let before = self.in_upper_case.lock().replace(in_upper_case.clone());
+        for path in
+            in_upper_case.iter().filter(|path| before.as_ref().is_none_or(|known| !known.contains(path)))
+        {
+            tracing::warn!(file = %path.display(), "file ignored: write its extension in lower case");
+        }
+        for name in &mut names {
+            self.writers.check(&name.path, &mut name.module, before.is_none());
+            self.writers.check(&manifest_of(&name.path), &mut name.manifest, before.is_none());
+        }
+        Ok(names)
+    }
+}
+
+fn scan(
+    dir: &Path,
+    was_webhook: WasWebhook<'_>,
+    in_upper_case: &mut Vec<PathBuf>,
+) -> io::Result<Vec<ScannedName>> {
     let (mut files, mut pins) = (BTreeMap::new(), BTreeMap::new());
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -113,6 +152,9 @@ pub(crate) fn scan(dir: &Path, was_webhook: WasWebhook<'_>) -> io::Result<Vec<Sc
         let name = name.to_string_lossy();
         pins.extend(pins::stem(&name).and_then(|stem| Some((stem.to_owned(), pins::read(dir, stem)?))));
         let stem = file_check::stem(&name).or_else(|| pins::stem(&name));
+        if stem.is_none() && file_check::stem(&name.to_ascii_lowercase()).is_some() {
+            in_upper_case.push(entry.path());
+        }
         files.extend(stem.map(|stem| (stem.to_owned(), entry.path())));
     }
     let scanned = |(stem, file): (String, PathBuf)| {

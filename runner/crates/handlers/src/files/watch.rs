@@ -17,6 +17,7 @@ use hourhand_core::clock::{self, Monotonic};
 use notify::event::{AccessKind, AccessMode, ModifyKind};
 use notify::{Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher};
 
+use super::writers::Writers;
 use crate::RegistryConfig;
 
 /// The delay between two attempts to set up the watch.
@@ -28,6 +29,7 @@ pub(crate) struct Watch {
     scan_every: Duration,
     events: bool,
     hint: SyncSender<()>,
+    writers: Arc<Writers>,
     watching: Option<(u64, u64)>,
     /// Events stop when this is dropped.
     watcher: Option<RecommendedWatcher>,
@@ -39,12 +41,13 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Watches the directory, and sends a hint for each relevant event. Logs how changes are detected.
-    pub(crate) fn new(config: &RegistryConfig, hint: SyncSender<()>) -> Self {
+    pub(crate) fn new(config: &RegistryConfig, hint: SyncSender<()>, writers: Arc<Writers>) -> Self {
         let mut watch = Self {
             dir: config.dir.clone(),
             scan_every: config.scan_every,
             events: config.events,
             hint,
+            writers,
             watching: None,
             watcher: None,
             lost: Arc::default(),
@@ -117,7 +120,10 @@ impl Watch {
 
     fn start(&self) -> notify::Result<RecommendedWatcher> {
         let (hint, lost, dir) = (self.hint.clone(), Arc::clone(&self.lost), self.dir.clone());
+        let writers = Arc::clone(&self.writers);
+        writers.note(None);
         let mut watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
+            writers.note(event.as_ref().ok());
             if event.as_ref().is_ok_and(|event| ends_the_watch(event, &dir)) {
                 lost.store(true, Ordering::Release);
             }
@@ -161,7 +167,7 @@ const NETWORK_FILE_SYSTEMS: [(i64, &str); 8] = [
 ];
 
 /// The name of the network file system that `path` is on, if it is on one.
-fn network_file_system(path: &Path) -> Option<&'static str> {
+pub(crate) fn network_file_system(path: &Path) -> Option<&'static str> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
     let mut facts = std::mem::MaybeUninit::<libc::statfs>::uninit();
     // SAFETY: the path is a C string and the pointer is to a statfs of ours, which the call fills.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_sandbox::grants::{database_name, kind_patterns};
 use hourhand_sql::outbox::Outbox;
-use hourhand_sql::{Settings, UrlSource};
+use hourhand_sql::{Settings, TimeZone, UrlSource};
 use hourhand_util::document::Item;
 use hourhand_util::secret_source::SecretSource;
 
@@ -42,6 +42,8 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
     let idle_timeout = duration("idle_timeout", IDLE_TIMEOUT_MS);
     let connections = keys.take("connections", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let receipts = keys.take("receipts", |item| item.boolean());
+    let time_zone =
+        keys.take("time_zone", |item| item.parsed("a time zone in quotes, or \"server\"", TimeZone::parse));
     let outbox = keys.take("outbox", outbox);
     let has_url = keys.item("url").is_some();
     keys.end();
@@ -51,6 +53,7 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
     let default = Settings::new(name, url?);
     Some(Settings {
         connections,
+        time_zone,
         outbox,
         receipts: receipts.unwrap_or(default.receipts),
         keep_receipts: keep_receipts.unwrap_or(default.keep_receipts),

@@ -153,6 +153,9 @@ fn whole(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
     if id.len > bytes_max {
         return Err(format!("expected at most {bytes_max} bytes, got {}", id.len));
     }
+    if crate::is_open_for_writing(path) {
+        return Err("it is still open for writing: deploy again when it is complete".to_owned());
+    }
     let bytes = read::unchanged(path, &id, FileId::eq).map_err(|error| format!("cannot read it: {error}"))?;
     bytes.map(Some).ok_or_else(|| "it changed while it was read: deploy again when it is complete".to_owned())
 }

@@ -3,8 +3,9 @@
 //! Writing never fails. The first half of the limit is kept as it came. The second half is a ring buffer of the newest
 //! bytes. The bytes between are counted. The text is made on request: scrubbed, valid UTF-8, with control characters escaped.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
+use hourhand_sql::{Level, Listener};
 use parking_lot::Mutex;
 
 use crate::Scrub;
@@ -30,6 +31,7 @@ struct Kept {
     /// Whether the guest has ended, so that no write completes the last line.
     has_ended: bool,
     version: u64,
+    warnings: u64,
 }
 
 impl JobLog {
@@ -119,6 +121,28 @@ impl JobLog {
     /// Adds a line of the runner.
     pub fn note(&self, message: &str) {
         self.line("WARN", message);
+    }
+
+    /// Adds a warning about the job's work, which the job's record counts.
+    pub fn warn(&self, message: &str) {
+        self.note(message);
+        self.kept.lock().warnings += 1;
+    }
+
+    /// How often [`Self::warn`] was called.
+    pub fn warnings(&self) -> u64 {
+        self.kept.lock().warnings
+    }
+
+    /// Takes the messages of a database server.
+    pub fn listener(self: &Arc<Self>) -> Listener {
+        // An unused connection keeps its last listener.
+        let log = Arc::downgrade(self);
+        Listener::new(move |level, message| match (log.upgrade(), level) {
+            (Some(log), Level::Warning) => log.warn(message),
+            (Some(log), Level::Notice) => log.line("INFO", message),
+            (None, _) => {}
+        })
     }
 
     /// Adds a separate line: `LEVEL message`.

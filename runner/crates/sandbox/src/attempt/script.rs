@@ -5,7 +5,8 @@ mod binding;
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand_sql::{Rows, Statement, Value};
+use hourhand_core::job::reserved::{self, META_SCHEDULED_FOR};
+use hourhand_sql::{Access, Dialect, Excess, Rows, Statement, Value};
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -14,7 +15,7 @@ use super::direct::TooMuchAtOnce;
 use super::guest::GuestState;
 use super::run::Called;
 use crate::capabilities::sql::{self, StatementError};
-use crate::module::script::{Script, Step};
+use crate::module::script::{self, Script, Step};
 use crate::{Format, GuestJob};
 
 pub(super) async fn run(
@@ -28,30 +29,71 @@ pub(super) async fn run(
     let [grant] = &guest.capabilities.grants().sql[..] else {
         return retry(format!("{} needs exactly one database in {}", file(guest), guest.manifest()));
     };
-    let database = grant.name.clone();
-    let parameters = match binding::parameters(script, job) {
+    let grant = grant.clone();
+    let known = sql::dialect(guest, &grant).or_else(|| script::dialect_of(&grant));
+    let (dialect, steps) = match script.steps(known, grant.access) {
+        Ok(steps) => steps,
+        Err(why) => return retry(format!("{}: {why}", file(guest))),
+    };
+    let parameters = match binding::parameters(steps, dialect, job) {
         Ok(parameters) => parameters,
         Err(message) => return Ok(Err(Failure::Decode(format!("{}: {message}", file(guest))))),
     };
+    let is_in_utc = reserved::value(&job.meta, META_SCHEDULED_FOR)
+        .is_some_and(|it| it.ends_with("+00:00") || it.ends_with('Z'));
+    for warning in script::warnings(steps, known, &grant, !is_in_utc) {
+        guest.log.warn(&format!("{}: {warning}", file(guest)));
+    }
+    let all: Vec<_> = steps
+        .iter()
+        .zip(&parameters)
+        .map(|(step, parameters)| Statement { parameters, ..step.statement() })
+        .collect();
+    // Rows that are the purpose of the job, or the only trace of deleted ones, must not get lost.
+    let needs_rows =
+        grant.access == Access::Read || all.last().is_some_and(|last| last.has(dialect, "returning"));
     let (mut changed, mut last) = (0_u64, Rows::default());
-    for (step, parameters) in script.0.iter().zip(&parameters) {
+    for (index, (step, statement)) in steps.iter().zip(&all).enumerate() {
         drop(last);
-        let statement = Statement { text: &step.text, parameters, names: &step.names };
-        last = match sql::run(guest, database.as_str(), statement).await {
+        let excess = if needs_rows && index + 1 == all.len() { Excess::Refused } else { Excess::Dropped };
+        last = match sql::run(guest, grant.name.as_str(), Statement { file: &all, ..*statement }, excess)
+            .await
+        {
             Ok(rows) => rows,
             Err(StatementError::Ends(trap)) => return Err(trap),
             Err(error) => {
-                return retry(format!("{}:{}: {}", file(guest), step.line, with_names(&error, step)));
+                return retry(format!(
+                    "{}:{}: {}",
+                    file(guest),
+                    step.line,
+                    with_names(&error, step, dialect)
+                ));
             }
         };
         changed = changed.saturating_add(last.changed);
     }
-    result(changed, &last, output_bytes).map(Ok)
+    match result(changed, &last, output_bytes)? {
+        Some(json) => Ok(Ok(json)),
+        // With `autocommit` it has committed, and a retry would write again.
+        None if needs_rows && grant.access != Access::Autocommit => Err(TooMuchAtOnce.into()),
+        None => {
+            guest.log.warn(
+                "the result has no rows: the last statement returned too many, or several sets of them",
+            );
+            Ok(Ok(format!("{{\"changed\":{changed},\"rows_dropped\":true}}").into_bytes()))
+        }
+    }
 }
 
 /// The message with the file's `:name`s in place of numbers and placeholders, which a file cannot have.
-fn with_names(error: &StatementError, step: &Step) -> String {
-    let mut message = error.to_string().replace("$n::text", ":name::text");
+fn with_names(error: &StatementError, step: &Step, dialect: Dialect) -> String {
+    let mut message = error.to_string().replace("$n::", ":name::");
+    if message.contains("syntax")
+        && !step.names.is_empty()
+        && step.statement().starts_with(dialect, "create alter drop")
+    {
+        message += ": a :name is sent as a parameter, which DDL does not take";
+    }
     for advice in ["placeholders ?, ?1 or $1, numbered from 1 without gaps", "the placeholder ?"] {
         message = message.replace(advice, "a key of the payload, such as :id");
     }
@@ -80,8 +122,8 @@ fn keys(rows: &Rows) -> Vec<String> {
     rows.columns.iter().map(key).collect()
 }
 
-/// `{"changed":N}`, with `"rows"` if the last statement has columns.
-fn result(changed: u64, last: &Rows, output_bytes: usize) -> wasmtime::Result<Vec<u8>> {
+/// `{"changed":N}`, with `"rows"` if the last statement has columns. `None` if the rows don't fit.
+fn result(changed: u64, last: &Rows, output_bytes: usize) -> wasmtime::Result<Option<Vec<u8>>> {
     let mut json = format!("{{\"changed\":{changed}").into_bytes();
     if !last.columns.is_empty() {
         let keys = keys(last);
@@ -91,14 +133,14 @@ fn result(changed: u64, last: &Rows, output_bytes: usize) -> wasmtime::Result<Ve
             let fields = keys.iter().zip(row.iter().map(AsJson));
             serde_json::Serializer::new(&mut json).collect_map(fields)?;
             // Each row repeats the names of the columns, so the result can be much larger than the answer.
-            if json.len() > output_bytes {
-                return Err(TooMuchAtOnce.into());
+            if json.len() + "]}".len() > output_bytes {
+                return Ok(None);
             }
         }
         json.push(b']');
     }
     json.push(b'}');
-    Ok(json)
+    Ok((!last.is_dropped).then_some(json))
 }
 
 struct AsJson<'a>(&'a Value);
@@ -111,7 +153,7 @@ impl Serialize for AsJson<'_> {
             Value::Integer(value) => value.serialize(to),
             Value::Real(value) if value.is_finite() => value.serialize(to),
             Value::Real(value) => to.collect_str(value),
-            Value::Text(text) => text.serialize(to),
+            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => text.serialize(to),
             Value::Bytes(bytes) => BASE64_STANDARD.encode(bytes).serialize(to),
             Value::Json(text) => match serde_json::from_str::<&RawValue>(text) {
                 Ok(json) => json.serialize(to),

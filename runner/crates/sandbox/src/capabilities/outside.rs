@@ -138,6 +138,12 @@ impl Outside {
         Arc::new(Self { grants, mode })
     }
 
+    /// The kind of a database, if this run can reach it.
+    pub(super) fn sql_dialect(&self, grant: &hourhand_sql::Grant) -> Option<hourhand_sql::Dialect> {
+        let Mode::Live(live, _) = &self.mode else { return None };
+        live.sql.as_ref()?.dialect(grant)
+    }
+
     /// Counts and records a call, and makes it or replays it. `journal/scrub.rs` removes secrets from the record.
     pub(super) async fn call<C: Call>(
         &self,

@@ -133,7 +133,7 @@ fn at(json: &Value, pointers: &[impl AsRef<str>]) -> Vec<Value> {
 /// Applies `change` to the strings of an answer.
 pub(super) fn each_text(answer: &mut RecordedAnswer, change: &mut dyn FnMut(&mut String)) {
     match answer {
-        RecordedAnswer::Rows { columns, values, changed: _, last_id: _ } => {
+        RecordedAnswer::Rows { columns, values, changed: _, last_id: _, is_dropped: _ } => {
             // A column without a name is named after its expression.
             columns.iter_mut().for_each(|(name, _)| change(name));
             values.iter_mut().for_each(|value| in_text(&mut value.1, change));

@@ -149,6 +149,11 @@ impl Module {
         }
     }
 
+    /// Its statements, if it is a `.sql` handler.
+    pub fn script(&self) -> Option<&Script> {
+        if let Entry::Script(script) = &self.0.entry { Some(script) } else { None }
+    }
+
     /// The metadata of its handlers; may be empty.
     pub fn declared(&self) -> &[HandlerMetadata] {
         &self.0.declared

@@ -1,14 +1,15 @@
 //! Parses a `.sql` handler: its statements, and the `:name`s in them. The text of a statement stays as it is written.
 
-mod lexer;
+mod split;
 #[cfg(test)]
 mod tests;
 
 use std::ops::Range;
 
+use hourhand_sql::{Access, Dialect, Grant, Statement, TimeZone, Token};
 use hourhand_util::text;
 
-use self::lexer::{Kind, Lexer, Token};
+use self::split::{Fault, Splitter, is_name, name_in, refused};
 use crate::LoadError;
 
 /// The largest `.sql` handler, in bytes.
@@ -20,14 +21,12 @@ const NAMES_MAX: usize = 1_000;
 const KEYS_MAX: usize = 8;
 /// The prefix of the names that stand for facts of the job.
 const FACT_PREFIX: &str = "hourhand.";
-/// Words that begin or end a transaction.
-const TRANSACTION_WORDS: [&str; 7] = ["begin", "start", "commit", "end", "rollback", "abort", "xa"];
-/// No statement ends with one of these.
-const UNFINISHED: [&str; 12] = ["where", "and", "or", "not", "set", "from", "into", "in", "=", "<", ">", ","];
+/// The statements of PostgreSQL that take parameters, besides `CREATE TABLE … AS`.
+const WITH_PARAMETERS: &str = "( select insert update delete merge with values table call explain declare";
 
-/// The statements of a `.sql` handler. There is at least one.
+/// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts. At least one has statements.
 #[derive(Debug)]
-pub(crate) struct Script(pub(crate) Vec<Step>);
+pub struct Script([(Dialect, Result<Vec<Step>, LoadError>); 3]);
 
 /// One statement.
 #[derive(Debug)]
@@ -40,6 +39,14 @@ pub(crate) struct Step {
     pub(crate) names: Vec<Range<usize>>,
     /// What each name stands for.
     pub(crate) sources: Vec<Source>,
+    /// The times in RFC 3339 that it uses without a conversion.
+    raw_times: Vec<Moment>,
+}
+
+impl Step {
+    pub(crate) fn statement(&self) -> Statement<'_> {
+        Statement { names: &self.names, ..Statement::of(&self.text) }
+    }
 }
 
 /// Where the value of a name comes from.
@@ -55,16 +62,45 @@ pub(crate) enum Source {
 pub(crate) enum Fact {
     JobId,
     Attempt,
-    EnqueuedAt,
-    ScheduledFor,
+    Time(Moment, Form),
 }
 
-const FACTS: [(&str, Fact); 4] = [
+/// A time of the job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Moment {
+    Enqueued,
+    Scheduled,
+}
+
+/// How a time is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    Rfc3339,
+    Utc,
+    Milliseconds,
+    /// The date in the schedule's zone.
+    Day,
+}
+
+const FACTS: [(&str, Fact); 9] = [
     ("job_id", Fact::JobId),
     ("attempt", Fact::Attempt),
-    ("enqueued_at", Fact::EnqueuedAt),
-    ("scheduled_for", Fact::ScheduledFor),
+    ("enqueued_utc", Fact::Time(Moment::Enqueued, Form::Utc)),
+    ("enqueued_ms", Fact::Time(Moment::Enqueued, Form::Milliseconds)),
+    ("scheduled_utc", Fact::Time(Moment::Scheduled, Form::Utc)),
+    ("scheduled_ms", Fact::Time(Moment::Scheduled, Form::Milliseconds)),
+    ("scheduled_day", Fact::Time(Moment::Scheduled, Form::Day)),
+    ("enqueued_at", Fact::Time(Moment::Enqueued, Form::Rfc3339)),
+    ("scheduled_for", Fact::Time(Moment::Scheduled, Form::Rfc3339)),
 ];
+
+impl Fact {
+    /// Its `:name`.
+    pub(crate) fn name(self) -> String {
+        let name = FACTS.iter().find(|(_, fact)| *fact == self).map_or("", |(name, _)| name);
+        format!(":{FACT_PREFIX}{name}")
+    }
+}
 
 /// Checks the contents of a `.sql` handler.
 ///
@@ -75,9 +111,94 @@ pub fn check_script(bytes: &[u8]) -> Result<(), LoadError> {
 }
 
 impl Script {
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, LoadError> {
-        text_of(bytes).and_then(|text| steps(&text)).map(Self).map_err(LoadError::tidied)
+    /// Reads a file.
+    ///
+    /// # Errors
+    /// When it is no handler in any dialect. The error is that of the dialect that reads furthest.
+    pub fn parse(bytes: &[u8]) -> Result<Self, LoadError> {
+        let text = text_of(bytes).map_err(LoadError::tidied)?;
+        let all = Dialect::ALL.map(|dialect| (dialect, steps(dialect, &text)));
+        let error = |Fault { at, message, is_cut }| {
+            let message = format!("line {}: {message}", line(&text, at));
+            if is_cut { LoadError::Incomplete(message) } else { LoadError::Refused(message) }.tidied()
+        };
+        let faults: Option<Vec<&Fault>> = all.iter().map(|(_, steps)| steps.as_ref().err()).collect();
+        match faults.and_then(|faults| faults.into_iter().rev().max_by_key(|fault| fault.at)) {
+            Some(furthest) => Err(error(furthest.clone())),
+            None => Ok(Self(all.map(|(dialect, steps)| (dialect, steps.map_err(error))))),
+        }
     }
+
+    /// Its statements for a database. If the dialect is unknown, the first one counts that runs the file.
+    pub(crate) fn steps(
+        &self,
+        dialect: Option<Dialect>,
+        access: Access,
+    ) -> Result<(Dialect, &[Step]), String> {
+        let mut candidates: Vec<_> =
+            self.0.iter().filter(|(own, _)| dialect.is_none_or(|it| it == *own)).collect();
+        candidates.sort_by_key(|(_, steps)| steps.is_err());
+        let mut checked = candidates.into_iter().map(|(dialect, steps)| {
+            let steps = steps.as_deref().map_err(ToString::to_string)?;
+            for step in steps {
+                step.statement()
+                    .check(*dialect, access)
+                    .map_err(|why| format!("line {}: {why}", step.line))?;
+            }
+            Ok((*dialect, steps))
+        });
+        let first = checked.next().unwrap_or_else(|| Err(String::new()));
+        first.or_else(|why| checked.find_map(Result::ok).ok_or(why))
+    }
+
+    /// Checks it for the database of this grant, and returns its warnings. Blocking: it may read the file with the URL.
+    ///
+    /// # Errors
+    /// Why its jobs would fail before their first statement.
+    pub fn review(&self, grant: &Grant) -> Result<Vec<String>, String> {
+        let dialect = dialect_of(grant);
+        Ok(warnings(self.steps(dialect, grant.access)?.1, dialect, grant, true))
+    }
+}
+
+/// The dialect by the operator's settings, if they have the database.
+pub(crate) fn dialect_of(grant: &Grant) -> Option<Dialect> {
+    Some(grant.settings.as_ref()?.address().ok()?.dialect())
+}
+
+/// A warning for each time in RFC 3339 that may select the wrong rows. `has_offset` is false if the schedule is in UTC.
+pub(crate) fn warnings(
+    steps: &[Step],
+    dialect: Option<Dialect>,
+    grant: &Grant,
+    has_offset: bool,
+) -> Vec<String> {
+    let zone = grant.settings.as_ref().and_then(|settings| settings.time_zone.as_ref());
+    let warning = |(line, moment): (usize, Moment)| {
+        let trap = match dialect {
+            Some(Dialect::Sqlite) => {
+                "SQLite compares it as text, so that it is later than every time of the same day"
+            }
+            Some(Dialect::Postgres) if moment == Moment::Scheduled && has_offset => {
+                "a timestamp without a zone drops its offset"
+            }
+            Some(Dialect::Mysql) if zone.is_some_and(|zone| *zone != TimeZone::utc()) => {
+                "it is converted to the session's zone, while frameworks store UTC"
+            }
+            None => "it selects the wrong rows in SQLite, and with PostgreSQL's timestamp",
+            Some(_) => return None,
+        };
+        let [raw, utc, ms] =
+            [Form::Rfc3339, Form::Utc, Form::Milliseconds].map(|form| Fact::Time(moment, form).name());
+        Some(format!(
+            "line {line}: {raw} is text in RFC 3339, and {trap}: use {utc}, or {ms} for milliseconds"
+        ))
+    };
+    steps
+        .iter()
+        .flat_map(|step| step.raw_times.iter().map(|moment| (step.line, *moment)))
+        .filter_map(warning)
+        .collect()
 }
 
 /// The text of the file, with `\n` as the end of each line.
@@ -97,89 +218,117 @@ fn text_of(bytes: &[u8]) -> Result<String, LoadError> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-fn steps(text: &str) -> Result<Vec<Step>, LoadError> {
-    let (mut lexer, mut tokens) = (Lexer::new(text), Vec::new());
-    let (mut steps, mut names) = (Vec::new(), 0);
-    loop {
-        let token = lexer.next()?;
-        if let Some(token) = token.filter(|token| token.text != ";") {
-            names += usize::from(token.kind == Kind::Name);
-            if names > NAMES_MAX {
-                return Err(token.refused(&format!(
-                    "expected at most {NAMES_MAX} :names in one file: pass a list as one JSON array"
-                )));
-            }
-            tokens.push(token);
-            continue;
+fn line(text: &str, at: usize) -> usize {
+    text[..at].matches('\n').count() + 1
+}
+
+fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
+    let (mut splitter, mut steps, mut names) = (Splitter::new(dialect, text), Vec::new(), 0);
+    while let Some((whole, tokens)) = splitter.next()? {
+        let first = &tokens[0];
+        if steps.len() == STATEMENTS_MAX {
+            let remedy = "split it into several handlers";
+            return refused(
+                first,
+                format!("expected at most {STATEMENTS_MAX} statements in one file: {remedy}"),
+            );
         }
-        if let (Some(first), Some(last)) = (tokens.first(), tokens.last()) {
-            if steps.len() == STATEMENTS_MAX {
-                return Err(first.refused(&format!(
-                    "expected at most {STATEMENTS_MAX} statements in one file: split it into several handlers"
-                )));
-            }
-            check_start(first)?;
-            if token.is_none() {
-                check_end(last, &tokens)?;
-            }
-            // A comment at the end stays: MySQL reads `a--b` as a subtraction.
-            let whole = text[first.at..token.map_or(text.len(), |end| end.at)].trim_end();
-            steps.push(step(whole, first, &tokens)?);
-            tokens.clear();
+        names += tokens.iter().filter(|token| is_name(token)).count();
+        if names > NAMES_MAX {
+            let remedy = "pass a list as one JSON array";
+            return refused(first, format!("expected at most {NAMES_MAX} :names in one file: {remedy}"));
         }
-        if token.is_none() {
-            break;
+        check_start(dialect, whole, first)?;
+        if dialect == Dialect::Postgres {
+            check_places_of_names(&tokens)?;
         }
+        steps.push(step(line(text, first.at), whole, &tokens)?);
     }
     if steps.is_empty() {
-        return Err(LoadError::Incomplete("expected an SQL statement, and the file has none".to_owned()));
+        return Err(Fault {
+            at: 0,
+            message: "expected an SQL statement, and the file has none".to_owned(),
+            is_cut: true,
+        });
     }
     Ok(steps)
 }
 
-fn check_start(first: &Token<'_>) -> Result<(), LoadError> {
-    if first.is_any_of(&TRANSACTION_WORDS) {
-        return Err(first.refused(&format!(
-            "remove {}: with the grant \"write\", the runner runs all statements of the file in one transaction",
-            first.text.to_uppercase()
-        )));
-    }
-    if first.kind != Kind::Word && first.text != "(" {
-        let start: String = first.text.chars().take(1).collect();
-        let hint = text::pasted(&start);
-        return Err(first.refused(&format!("expected a statement such as UPDATE, got {start:?}{hint}")));
-    }
-    Ok(())
+fn check_start(dialect: Dialect, whole: &str, first: &Token<'_>) -> Result<(), Fault> {
+    const RULE: &str = "the runner begins and ends transactions. With the grant \"write\" the file is one transaction, \
+                        and with \"autocommit\" each statement is one";
+    let statement = Statement::of(whole);
+    let is_set = dialect == Dialect::Mysql && statement.starts_with(dialect, "set");
+    let message = match first.text {
+        _ if dialect == Dialect::Mysql && first.is("end") => {
+            "END has no block: put DELIMITER // before a statement with semicolons in it, and // after it"
+                .to_owned()
+        }
+        word if statement.control(dialect, Access::Write).is_err() => {
+            format!("remove {}: {RULE}", word.to_uppercase())
+        }
+        _ if is_set && statement.has(dialect, "autocommit @@autocommit") => {
+            format!("remove SET autocommit: {RULE}")
+        }
+        word if first.is("source system exit quit delimiter .") => {
+            format!("expected SQL, got a command of a client that begins with {word:?}: remove it")
+        }
+        word if word.starts_with(char::is_alphanumeric) || word == "(" || first.is_mark() => return Ok(()),
+        _ => {
+            let start: String = first.text.chars().take(1).collect();
+            format!("expected a statement such as UPDATE, got {start:?}{}", text::pasted(&start))
+        }
+    };
+    refused(first, message)
 }
 
-/// Refuses a last statement without a semicolon if it is visibly cut off.
-fn check_end(last: &Token<'_>, tokens: &[Token<'_>]) -> Result<(), LoadError> {
-    let count = |text: &str| tokens.iter().filter(|token| token.text == text).count();
-    match last {
-        _ if count("(") > count(")") => Err(last.unfinished("a ( is not closed")),
-        _ if last.is_any_of(&UNFINISHED) => Err(last.unfinished(&format!("it ends with {:?}", last.text))),
-        _ => Ok(()),
-    }
+/// Refuses a `:name` where PostgreSQL takes no parameter.
+fn check_places_of_names(tokens: &[Token<'_>]) -> Result<(), Fault> {
+    let (first, has) = (&tokens[0], |words| tokens.iter().any(|token| token.is(words)));
+    let is_plpgsql = first.is("do") && (has("plpgsql") || !has("language"));
+    let in_block =
+        tokens.iter().filter(|_| is_plpgsql).find_map(|token| Some((token, name_in(token.body()?)?)));
+    let takes_parameters = first.is(WITH_PARAMETERS) || first.is("create") && has("table") && has("as");
+    let outside =
+        tokens.iter().find(|token| is_name(token) && !takes_parameters).map(|token| (token, token.text));
+    let Some((token, name)) = in_block.or(outside) else { return Ok(()) };
+    let message = format!(
+        "{} takes no parameter such as {name}: put select set_config('job.value', {name}::text, false) before it, and \
+         read current_setting('job.value') in a DO block",
+        first.text.to_uppercase()
+    );
+    refused(token, message)
 }
 
-fn step(text: &str, first: &Token<'_>, tokens: &[Token<'_>]) -> Result<Step, LoadError> {
-    let mut step = Step { line: first.line, text: text.to_owned(), names: Vec::new(), sources: Vec::new() };
-    for name in tokens.iter().filter(|token| token.kind == Kind::Name) {
-        let start = name.at - first.at;
+fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
+    let mut step =
+        Step { line, text: text.to_owned(), names: Vec::new(), sources: Vec::new(), raw_times: Vec::new() };
+    for (index, name) in tokens.iter().enumerate().filter(|(_, token)| is_name(token)) {
+        let (start, source) = (name.at - tokens[0].at, source(name)?);
+        let is = |index: usize, words| tokens.get(index).is_some_and(|token| token.is(words));
+        let is_converted = is(index + 1, "::") && is(index + 2, "timestamptz text")
+            || is(index.wrapping_sub(2), "datetime julianday unixepoch") && is(index - 1, "(");
+        if let Source::Fact(Fact::Time(moment, Form::Rfc3339)) = source
+            && !is_converted
+            && !step.raw_times.contains(&moment)
+        {
+            step.raw_times.push(moment);
+        }
         step.names.push(start..start + name.text.len());
-        step.sources.push(source(name)?);
+        step.sources.push(source);
     }
     Ok(step)
 }
 
-fn source(name: &Token<'_>) -> Result<Source, LoadError> {
+fn source(name: &Token<'_>) -> Result<Source, Fault> {
     let keys = &name.text[1..];
     if keys.split('.').count() > KEYS_MAX {
-        return Err(name.refused(&format!("expected at most {KEYS_MAX} keys in a name, got {}", name.text)));
+        return refused(name, format!("expected at most {KEYS_MAX} keys in a name, got {}", name.text));
     }
     let Some(fact) = keys.strip_prefix(FACT_PREFIX) else { return Ok(Source::Payload(keys.to_owned())) };
-    FACTS.iter().find(|(known, _)| *known == fact).map(|(_, fact)| Source::Fact(*fact)).ok_or_else(|| {
-        let known = FACTS.map(|(known, _)| format!(":{FACT_PREFIX}{known}")).join(", ");
-        name.refused(&format!("expected one of {known}, got {}", name.text))
-    })
+    let Some((_, fact)) = FACTS.iter().find(|(known, _)| *known == fact) else {
+        let known = FACTS.map(|(_, fact)| fact.name()).join(", ");
+        return refused(name, format!("expected one of {known}, got {}", name.text));
+    };
+    Ok(Source::Fact(*fact))
 }

@@ -9,7 +9,10 @@ pub(super) const DUPLICATE: u32 = 1062;
 /// No right for a table, or for a column.
 const DENIED: [u32; 2] = [1142, 1143];
 const LOCK_WAIT_TIMEOUT: u32 = 1205;
+const UNKNOWN_ZONE: u32 = 1298;
 pub(super) const NO_SAVEPOINT: u32 = 1305;
+pub(crate) const NO_LOCAL_FILES: &str =
+    "a statement may not read the runner's files, and this one has LOCAL INFILE";
 
 /// The text of an error, without the library's prefixes.
 pub(super) fn text(error: &mysql_async::Error) -> String {
@@ -44,6 +47,9 @@ pub(super) fn past_deadline() -> Error {
 /// For the statements that set the session up.
 pub(super) fn of_setup(error: Error) -> Error {
     match error {
+        Error::Failed(error) if error.code == UNKNOWN_ZONE => {
+            Error::Unavailable(Trouble::down(format!("time_zone: {error}")))
+        }
         Error::Failed(error) => Error::Unavailable(Trouble::down(format!(
             "cannot set the session up: {error}: expected MySQL 8, MariaDB 10.5, or newer"
         ))),
@@ -58,6 +64,7 @@ pub(super) fn of_receipts(error: Error) -> Error {
         Error::Failed(error) if error.code == LOCK_WAIT_TIMEOUT || error.sqlstate == "70100" => {
             Error::Conflict(error)
         }
+        Error::Failed(error) if error.code == UNKNOWN_ZONE => of_setup(Error::Failed(error)),
         Error::Failed(error) if error.code == NO_DATABASE => Error::Unavailable(Trouble {
             from: Access::Write,
             message: "receipts need a database: add it to the URL, as in mysql://USER@HOST/DATABASE".into(),
@@ -82,9 +89,7 @@ impl From<mysql_async::Error> for Error {
             mysql_async::Error::Driver(DriverError::MixedParams | DriverError::Params(_)) => {
                 named_placeholder()
             }
-            mysql_async::Error::Driver(DriverError::LocalInfile(_)) => Self::Invalid(
-                "a statement may not read the runner's files, and this one has LOCAL INFILE".into(),
-            ),
+            mysql_async::Error::Driver(DriverError::LocalInfile(_)) => Self::Invalid(NO_LOCAL_FILES.into()),
             // The library does not export the type of this error.
             other if text(&other).contains("larger than max_allowed_packet") => {
                 Self::Limit(format!("a row may have at most {ANSWER_BYTES_MAX} bytes, and this one has more"))
@@ -107,6 +112,9 @@ fn of_server(ServerError { code, mut message, state }: ServerError) -> Error {
         }
         1290 if !message.contains("read-only") && !message.contains("read_only") => {}
         1036 | 1290 | 1836 | 1874 => return trouble(Access::Autocommit, "name a server that takes writes"),
+        _ if u32::from(code) == UNKNOWN_ZONE => {
+            message += ": load the server's tables of time zones, or name an offset"
+        }
         1665 => return trouble(Access::Autocommit, "set binlog_format to ROW or MIXED"),
         1040 | 1203 | 1226 | 1461 => return trouble(Access::Read, "raise the server's limit"),
         1047 | 1820 => return trouble(Access::Read, "check the server and the user's password"),

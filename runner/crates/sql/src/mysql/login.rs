@@ -18,9 +18,10 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 /// The codes for a login that the server rejects, which it may take with TLS.
 const REJECTED: [u16; 2] = [1045, 3159];
 
-pub(super) async fn login(server: &Server) -> Result<Conn, Trouble> {
+/// With `counts_as_client`, an update counts only the rows whose values change.
+pub(super) async fn login(server: &Server, counts_as_client: bool) -> Result<Conn, Trouble> {
     // The library panics at a way to log in that it was built without, such as ed25519.
-    let mut login = pin!(try_modes(server));
+    let mut login = pin!(try_modes(server, counts_as_client));
     let unknown = |_| {
         Poll::Ready(Err(Trouble::down(format!(
             "cannot log in to {server}: expected a user with caching_sha2_password or mysql_native_password"
@@ -30,14 +31,14 @@ pub(super) async fn login(server: &Server) -> Result<Conn, Trouble> {
         .await
 }
 
-async fn try_modes(server: &Server) -> Result<Conn, Trouble> {
+async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trouble> {
     let plain = OptsBuilder::default()
         .user(Some(&server.user))
         .pass(server.password.as_ref().map(|password| &password.0))
         .db_name(server.database.as_ref())
         // Otherwise the server could name a socket of this machine.
         .prefer_socket(false)
-        .client_found_rows(true)
+        .client_found_rows(!counts_as_client)
         .max_allowed_packet(Some(PACKET_BYTES_MAX))
         // Only the library's pool reads it. Given, it saves a question to the server.
         .wait_timeout(Some(0))
@@ -68,6 +69,9 @@ async fn try_modes(server: &Server) -> Result<Conn, Trouble> {
         let advice = match &error {
             mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer) => {
                 "turn on TLS in the server, or add sslmode=disable to the URL"
+            }
+            error if errors::text(error).contains("UnsupportedCertVersion") => {
+                "a certificate is of X.509 version 1: issue it with an extension, which makes it version 3"
             }
             error if is_of_tls(error) => {
                 "check sslmode and sslrootcert in the URL, and the server's certificate"

@@ -1,5 +1,6 @@
 //! Parameters in RFC 3339. The servers reject the offset of a time, or drop it with a warning. Only that shows that a
-//! parameter is used as a time and not as text. Then the statement is undone, and repeated with that time in UTC.
+//! parameter is used as a time and not as text. Then the statement is undone, and repeated with that time in the
+//! session's zone.
 
 use mysql_async::{Statement, Value as Wire};
 
@@ -7,10 +8,14 @@ use super::answer::Answer;
 use super::words::{Verb, calls};
 use super::{Mysql, strings, values};
 use crate::driver::Query;
-use crate::{Error, Value};
+use crate::{Error, Rows, Value};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
+/// The length of a time without its fraction and offset.
+const SECONDS_END: usize = 19;
+/// The times that one statement converts.
+const CONVERTED_AT_ONCE: usize = 500;
 /// The codes of complaints that quote a time.
 const QUOTING: [&str; 3] = ["1292", "1411", "1525"];
 /// The codes of warnings that a column got another value, which they do not quote.
@@ -32,7 +37,7 @@ fn time((index, value): (usize, &Value)) -> Option<Time<'_>> {
 
 fn refused(why: &str) -> Error {
     Error::Invalid(format!(
-        "the server may have dropped the offset of a time, and {why}: pass times in UTC, as \"2026-01-02 03:04:05\""
+        "the server may have dropped the offset of a time, and {why}: pass times in the session's zone, as \"2026-01-02 03:04:05\""
     ))
 }
 
@@ -40,21 +45,90 @@ impl Mysql {
     pub(super) async fn execute_in_utc(
         &mut self,
         statement: &Statement,
-        mut parameters: Vec<Wire>,
+        parameters: Vec<Wire>,
         query: Query<'_>,
         verb: Verb,
     ) -> Result<Answer, Error> {
-        let mut times: Vec<_> = query.parameters.iter().enumerate().filter_map(time).collect();
+        let times: Vec<_> = query.parameters.iter().enumerate().filter_map(time).collect();
         if times.is_empty() {
-            return self.execute(statement, parameters, query.bounds, verb).await;
+            return self.execute(statement, parameters, query, verb).await;
+        } else if !self.is_in_session {
+            return self.repeat(statement, parameters, (query, verb), times).await;
         }
+        // Undoing needs a transaction. Unlike START TRANSACTION, this keeps the locks of LOCK TABLES.
+        self.send("set autocommit = 0").await?;
+        let result = self.repeat(statement, parameters, (query, verb), times).await;
+        if result.is_ok() {
+            self.note_warnings(query.parameters);
+            self.log_warnings("").await?;
+        }
+        if !self.is_running {
+            self.send(if result.is_ok() { "set autocommit = 1" } else { "rollback; set autocommit = 1" })
+                .await?;
+        }
+        self.lost = Some("row_count");
+        result
+    }
+
+    /// Converts times such as `2026-01-02 03:04:05` between UTC and the session's zone, which only the server knows.
+    async fn convert(&mut self, times: &[&str], is_from_utc: bool) -> Result<Vec<String>, Error> {
+        let zones = if is_from_utc { "'+00:00', @@time_zone" } else { "@@time_zone, '+00:00'" };
+        let converted = |time: &&str| {
+            let time: String = time.chars().filter(|c| c.is_ascii_digit() || "-:. T".contains(*c)).collect();
+            // Outside these years, the server converts nothing.
+            let near = format!("least(greatest('{time}', '1970-01-03'), '2038-01-17')");
+            format!("'{time}' + interval timestampdiff(second, {near}, convert_tz({near}, {zones})) second")
+        };
+        let mut all = Vec::new();
+        for page in times.chunks(CONVERTED_AT_ONCE) {
+            let columns: Vec<String> = page.iter().map(converted).collect();
+            all.extend(strings(self.conn()?, &format!("select {}", columns.join(", "))).await?);
+        }
+        Ok(all)
+    }
+
+    /// The values of `TIMESTAMP` columns come in the session's zone.
+    pub(super) async fn timestamps_to_utc(&mut self, rows: &mut Rows) -> Result<(), Error> {
+        let is_shifted = |name: &str| name == "timestamp" && !self.is_in_utc;
+        let values = rows.values.iter_mut().zip(rows.columns.iter().cycle());
+        let texts: Vec<&mut String> = values
+            .filter_map(|(value, (_, name))| match value {
+                Value::Text(text)
+                    if is_shifted(name) && text.len() > SECONDS_END && !text.starts_with("0000") =>
+                {
+                    Some(text)
+                }
+                _ => None,
+            })
+            .collect();
+        if texts.is_empty() {
+            return Ok(());
+        }
+        self.log_warnings("").await?;
+        let in_utc =
+            self.convert(&texts.iter().map(|text| &text[..SECONDS_END]).collect::<Vec<_>>(), false).await?;
+        texts
+            .into_iter()
+            .zip(in_utc)
+            .for_each(|(text, utc)| text.replace_range(..SECONDS_END, &utc.replace(' ', "T")));
+        self.lost = Some("found_rows");
+        Ok(())
+    }
+
+    async fn repeat(
+        &mut self,
+        statement: &Statement,
+        mut parameters: Vec<Wire>,
+        (query, verb): (Query<'_>, Verb),
+        mut times: Vec<Time<'_>>,
+    ) -> Result<Answer, Error> {
         let function = UNREPEATABLE.into_iter().find(|name| calls(query.text, name));
         // It would set ROW_COUNT() to 0.
         if function.is_none() {
             self.send("savepoint hourhand_statement").await?;
         }
         loop {
-            let result = self.execute(statement, parameters.clone(), query.bounds, verb).await;
+            let result = self.execute(statement, parameters.clone(), query, verb).await;
             if self.complaints(&result, &times).await?.is_empty() {
                 return result;
             }
@@ -72,7 +146,7 @@ impl Mysql {
             for (place, time) in times.iter().enumerate() {
                 trial[time.index] = marked(place, time).into();
             }
-            let result = self.execute(statement, trial, query.bounds, verb).await;
+            let result = self.execute(statement, trial, query, verb).await;
             if let Err(error) = &result
                 && !matches!(error, Error::Failed(_))
             {
@@ -92,7 +166,8 @@ impl Mysql {
                 return Err(refused("its warnings do not say of which parameter"));
             }
             for (_, time) in found {
-                parameters[time.index] = time.utc.into();
+                let local = if self.is_in_utc { None } else { self.convert(&[&time.utc], true).await?.pop() };
+                parameters[time.index] = local.unwrap_or(time.utc).into();
             }
         }
     }
@@ -109,7 +184,7 @@ impl Mysql {
             return Ok(Vec::new());
         }
         let shown = strings(self.conn()?, "show warnings").await?;
-        self.has_lost_row_count = true;
+        self.lost = Some("row_count");
         let (shown, _) = shown.as_chunks();
         let may_mean_one = |[level, code, message]: &&[String; 3]| {
             QUOTING.contains(&&**code) && times.iter().any(|time| message.contains(time.text))

@@ -1,4 +1,4 @@
-//! Parameters and columns, in the binary protocol.
+//! Parameters and columns.
 
 use hourhand_util::units::{date_of, instant_ms};
 use mysql_async::consts::{ColumnFlags, ColumnType as Type};
@@ -16,7 +16,9 @@ pub(super) fn parameter(value: &Value) -> Result<Wire, Error> {
         Value::Integer(value) => Wire::Int(*value),
         Value::Real(value) if value.is_finite() => Wire::Double(*value),
         Value::Real(_) => return Err(Error::Invalid("expected a finite number: MySQL has no other".into())),
-        Value::Text(text) | Value::Json(text) => Wire::Bytes(text.clone().into_bytes()),
+        Value::Text(text) | Value::Json(text) | Value::Decimal(text) | Value::Time(text) => {
+            Wire::Bytes(text.clone().into_bytes())
+        }
         Value::Bytes(bytes) => Wire::Bytes(bytes.clone()),
         Value::Texts(texts) => Wire::Bytes(serde_json::json!(texts).to_string().into_bytes()),
     })
@@ -35,12 +37,27 @@ pub(super) fn in_utc(text: &str) -> Option<String> {
     Some(format!("{year:04}{} {}{fraction}", utc.get(4..10)?, utc.get(11..19)?))
 }
 
+/// A value of the text protocol, as the binary one has it.
+fn typed(value: Wire, column: &Column) -> Wire {
+    let Wire::Bytes(bytes) = &value else { return value };
+    let text = || str::from_utf8(bytes).unwrap_or_default();
+    let typed = match type_name(column) {
+        "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "year" => {
+            text().parse().ok().map(Wire::Int)
+        }
+        "float" | "double" => text().parse().ok().map(Wire::Double),
+        "timestamp" => Some(format!("{}Z", text().replace(' ', "T")).into()),
+        _ => None,
+    };
+    typed.unwrap_or(value)
+}
+
 pub(super) fn read(value: Wire, column: &Column) -> Value {
     let unsigned =
         |number: u64| number.try_into().map_or_else(|_| Value::Text(number.to_string()), Value::Integer);
     let fraction =
         |micros: u32| format!(".{micros:06}").trim_end_matches('0').trim_end_matches('.').to_owned();
-    match (value, type_name(column)) {
+    match (typed(value, column), type_name(column)) {
         (Wire::NULL, _) => Value::Null,
         (Wire::Int(number), _) => Value::Integer(number),
         (Wire::UInt(number), _) => unsigned(number),

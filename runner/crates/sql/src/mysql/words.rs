@@ -1,7 +1,7 @@
 //! Which statements may run in a transaction. Many end it in MySQL without a word, so only known ones may.
 
+use crate::Dialect;
 use crate::statement::first_words;
-use crate::{Dialect, Error};
 
 /// Kinds of SET that commit, run another statement, or outlast the reset of the connection.
 const LASTING: [&str; 9] = [
@@ -27,19 +27,22 @@ pub(super) enum Verb {
     Plain,
     /// It sets, releases or returns to a savepoint.
     Savepoint,
-    /// Any other, such as DDL, LOCK TABLES, USE, EXECUTE and compound statements.
+    /// It changes the default database.
+    Use,
+    /// Any other, such as DDL, LOCK TABLES, EXECUTE and compound statements.
     Other,
 }
 
 pub(super) fn verb(text: &str) -> Verb {
     let text = text.to_ascii_lowercase();
-    let words: Vec<&str> = first_words(Dialect::Mysql, &text).take(3).collect();
+    let words: Vec<&str> = first_words(Dialect::Mysql, &text).take(3).map(|word| word.text).collect();
     let (verb, deciding) = match words[..] {
         ["insert" | "replace" | "update" | "delete", ..] => (Verb::Change, 1),
         ["with", ..] => (Verb::With, 1),
         ["select" | "table" | "values" | "call" | "do" | "show" | "explain" | "describe" | "desc", ..] => {
             (Verb::Plain, 1)
         }
+        ["use", ..] => (Verb::Use, 1),
         ["savepoint" | "release", ..] => (Verb::Savepoint, 1),
         ["rollback", "to", ..] | ["rollback", "work", "to"] => (Verb::Savepoint, 3),
         ["set", word, ..] if LASTING.contains(&word) => return Verb::Other,
@@ -59,20 +62,8 @@ pub(super) fn calls(text: &str, name: &str) -> bool {
     text.to_ascii_lowercase().split(name).skip(1).any(|rest| rest.trim_start().starts_with('('))
 }
 
-/// The verb of a statement of a `read` or `write` grant.
-pub(super) fn in_transaction(text: &str) -> Result<Verb, Error> {
-    match verb(text) {
-        Verb::Other => {
-            let word: String =
-                first_words(Dialect::Mysql, text).next().unwrap_or("a comment").chars().take(20).collect();
-            Err(Error::Invalid(format!(
-                "expected a statement that cannot end the transaction, such as SELECT, INSERT, UPDATE, DELETE or CALL, \
-                 and got this {}: grant \"autocommit\" for it",
-                word.to_ascii_uppercase()
-            )))
-        }
-        verb => Ok(verb),
-    }
+pub(crate) fn fits_in_transaction(text: &str) -> bool {
+    verb(text) != Verb::Other
 }
 
 #[cfg(test)]

@@ -3,6 +3,9 @@
 use super::{COUNT_MAX, State};
 use crate::Dialect;
 
+/// What [`Text::oldest`] selects on a server that takes no writes, and so gets no new rows.
+pub(super) const READ_ONLY: i64 = -1;
+
 /// The statements that create the table.
 pub fn schema(dialect: Dialect) -> &'static str {
     match dialect {
@@ -87,8 +90,16 @@ impl Text {
 
     pub(super) fn oldest(self) -> String {
         let (now, created) = (self.now_ms(), self.ms("created_at"));
+        let (greatest, is_read_only) = match self.0 {
+            Dialect::Postgres => {
+                ("greatest", "pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool")
+            }
+            Dialect::Mysql => ("greatest", "@@read_only not in ('0', 'OFF')"),
+            Dialect::Sqlite => ("max", "false"),
+        };
         format!(
-            "select coalesce({now} - {created}, 0) from hourhand_outbox where {} limit 1",
+            "select case when {is_read_only} then {READ_ONLY} else \
+             (select {greatest}(coalesce({now} - {created}, 0), 0) from hourhand_outbox where {} limit 1) end",
             in_state(State::Waiting, None)
         )
     }

@@ -9,8 +9,8 @@ use postgres_protocol::{IsNull, Oid};
 
 use super::prepared::{Naming, Prepared};
 use super::values::{self, BYTEA};
-use super::wire::{Fields, KEPT_BYTES_MAX, Wire, malformed};
-use crate::{Bounds, DbError, Error, Rows, Value};
+use super::wire::{Fields, KEPT_BYTES_MAX, TOO_LONG, Wire, malformed};
+use crate::{Bounds, DbError, Error, Level, Listener, Rows, Value};
 
 /// The longest text of a number or a time. Their values take less memory.
 const SHORT_TEXT_BYTES: usize = 32;
@@ -106,6 +106,8 @@ pub(super) struct Failure {
     pub(super) error: DbError,
     /// A named statement of an earlier flight did not start, perhaps because it is outdated or gone.
     pub(super) may_be_stale: bool,
+    /// Whether it is a statement of a handler with parameters.
+    pub(super) has_parameters: bool,
 }
 
 /// The state of the server's transaction.
@@ -119,6 +121,7 @@ pub(super) enum Status {
 pub(super) struct Session {
     pub(super) wire: Wire,
     pub(super) prepared: Prepared,
+    pub(super) listener: Listener,
     pub(super) status: Status,
     /// The flights whose answers have not been read to their ends.
     pub(super) unanswered: usize,
@@ -128,7 +131,14 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(wire: Wire) -> Self {
-        Self { wire, prepared: Prepared::default(), status: Status::Idle, unanswered: 0, is_read_only: false }
+        Self {
+            wire,
+            prepared: Prepared::default(),
+            listener: Listener::default(),
+            status: Status::Idle,
+            unanswered: 0,
+            is_read_only: false,
+        }
     }
 
     pub(super) async fn fly(&mut self, steps: &[Step<'_>], bounds: Option<Bounds>) -> Result<Reply, Error> {
@@ -169,18 +179,29 @@ impl Session {
                 (header, _) => header?,
             };
             if let (b'D', Role::Statement, Some(bounds)) = (tag, step.role, bounds) {
-                reply.check_next_row(length, bounds)?;
-                reply.push_row(Fields(&self.wire.body(length, length).await?), bounds)?;
+                match reply.keeps_next_row(length, bounds)? {
+                    true => reply.push_row(Fields(&self.wire.body(length, length).await?), bounds)?,
+                    false => drop(self.wire.body(length, 0).await?),
+                }
                 continue;
             }
             let body = self.wire.body(length, KEPT_BYTES_MAX).await?;
             let mut fields = Fields(&body);
             match (tag, step.role) {
                 (b'2', _) => is_bound = true,
+                (b'N', Role::Reset) => {}
+                (b'N', _) => {
+                    let (level, message) = fields.notice();
+                    let own = steps.iter().find(|step| step.role == Role::Statement);
+                    self.listener.log(level, &message, own.map_or(&[], |step| &step.parameters));
+                }
                 (b't', _) => {
                     let types = (0..fields.u16()?).map(|_| fields.u32()).collect::<Result<Vec<_>, _>>()?;
                     if let Naming::New(name) = &step.naming {
                         self.prepared.insert(step.text, name, &types);
+                    }
+                    if step.role == Role::Statement && values::has_misread_string(&step.parameters, &types) {
+                        self.listener.log(Level::Warning, values::MISREAD_STRING, &[]);
                     }
                     if step.role == Role::Described {
                         reply.parameter_types = types;
@@ -198,11 +219,14 @@ impl Session {
                     (index, is_bound) = (index + 1, false);
                 }
                 (b'E', role) => match fields.error() {
+                    (error, true) if error.sqlstate == TOO_LONG => return Err(Error::Failed(error)),
                     (error, true) => return Err(ended(&error)),
                     (error, false) => {
                         let may_be_stale =
                             !is_bound && index < steps.len() && matches!(step.naming, Naming::Known(_));
-                        reply.failure.get_or_insert(Failure { role, error, may_be_stale });
+                        let has_parameters =
+                            matches!(role, Role::Statement | Role::Described) && !step.parameters.is_empty();
+                        reply.failure.get_or_insert(Failure { role, error, may_be_stale, has_parameters });
                     }
                 },
                 (b'Z', _) => {
@@ -234,7 +258,7 @@ fn ended(error: &DbError) -> Error {
 fn rolled_back() -> Failure {
     let message = "the transaction was rolled back, because a statement had failed".to_owned();
     let error = DbError { sqlstate: "25P02".to_owned(), code: 0, message, constraint: None };
-    Failure { role: Role::Commit, error, may_be_stale: false }
+    Failure { role: Role::Commit, error, may_be_stale: false, has_parameters: false }
 }
 
 impl Reply {
@@ -250,11 +274,11 @@ impl Reply {
     }
 
     /// Checks the least size that a row of this length has, before it is buffered.
-    fn check_next_row(&self, length: usize, bounds: Bounds) -> Result<(), Error> {
+    fn keeps_next_row(&mut self, length: usize, bounds: Bounds) -> Result<bool, Error> {
         let columns = self.column_types.len();
         let text = length.saturating_sub(2 + columns * (4 + SHORT_TEXT_BYTES));
         let least = if self.column_types.contains(&BYTEA) { text / 2 } else { text };
-        bounds.check(self.count + 1, self.bytes + least)
+        bounds.keeps(&mut self.rows, self.count + 1, self.bytes + least)
     }
 
     fn push_row(&mut self, mut fields: Fields<'_>, bounds: Bounds) -> Result<(), Error> {
@@ -267,7 +291,7 @@ impl Reply {
             self.rows.values.push(value);
         }
         self.count += 1;
-        bounds.check(self.count, self.bytes)
+        bounds.keeps(&mut self.rows, self.count, self.bytes).map(drop)
     }
 
     fn set_command(&mut self, tag: String) {

@@ -109,7 +109,7 @@ async fn open(server: &Server, wants_tls: bool) -> Result<(Wire, Route, Option<V
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let peer = stream.peer_addr()?;
-    if wants_tls && ask_for_tls(&mut stream).await? {
+    if wants_tls && (server.tls.is_direct || ask_for_tls(&mut stream).await?) {
         let connector = Connector::new(&server.tls, host).await?;
         let stream = connector
             .connect(stream)
@@ -224,7 +224,9 @@ impl Backend {
             Route::Tcp(peer, None) => Box::new(TcpStream::connect(peer).await.ok()?),
             Route::Tcp(peer, Some(connector)) => {
                 let mut stream = TcpStream::connect(peer).await.ok()?;
-                ask_for_tls(&mut stream).await.ok()?;
+                if !connector.is_direct {
+                    ask_for_tls(&mut stream).await.ok()?;
+                }
                 Box::new(connector.connect(stream).await.ok()?)
             }
         });

@@ -7,21 +7,27 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use super::Postgres;
 use super::flight::{Role, Step};
 use crate::Value;
-use crate::receipts::Receipt;
+use crate::driver::CONNECT_TIME_MAX;
+use crate::receipts::{self, Receipt};
 
-/// The server's process, its isolation level, and whether it can notice during a statement that the runner has crashed.
+/// The server's process, its isolation level, whether it can notice during a statement that the runner has crashed, whether it
+/// is a standby, and whether it is read-only.
 pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
-    current_setting('client_connection_check_interval', true) is not null and version() like '%linux%'";
+    current_setting('client_connection_check_interval', true) is not null and version() like '%linux%', \
+    pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
 
-/// Comes before each statement, so it also undoes what a handler has set. A pooler would drop these settings from a
-/// login, or pass them on to its other clients.
+/// Comes before a handler's first statement. A pooler would drop these settings from a login, or pass them on to its other
+/// clients.
 const SETUP: &str = "select current_setting('transaction_read_only'), set_config('statement_timeout', $2, $1), \
     set_config('idle_in_transaction_session_timeout', $3, $1), set_config('client_encoding', 'UTF8', $1), \
     set_config('datestyle', 'ISO', $1), set_config('extra_float_digits', '3', $1), set_config('bytea_output', 'hex', $1), \
-    case when $4 then set_config('client_connection_check_interval', '1s', $1) end";
+    case when $4 then set_config('client_connection_check_interval', '1s', $1) end, \
+    case when $5::text is not null then set_config('timezone', $5, $1) end";
 
-/// Returns to the role of the login, and to the search path of the URL or of the login.
-const IDENTITY: &str = "select set_config('role', null, $1), set_config('search_path', $2, $1), \
+/// Returns to the role of the login, and to the search path of the URL or of the login. Notes the handler's for [`OUTCOME`].
+const IDENTITY: &str = "select set_config('hourhand.role', current_setting('role'), true), \
+    set_config('hourhand.path', current_setting('search_path'), true), \
+    set_config('role', null, $1), set_config('search_path', $2, $1), \
     set_config('application_name', $3, $1)";
 
 /// The insert may wait for another attempt. That time is taken from the timeout of the first statement.
@@ -29,15 +35,16 @@ const RECEIPT: &str = "insert into hourhand_receipts (job_key, job) values ($1, 
     set_config('statement_timeout', \
     greatest(1, $3::int4 - 1000 * date_part('epoch', clock_timestamp() - now()))::int4::text, true)";
 
-/// Divides by zero if the receipt is gone, so that the server skips the commit.
+/// Divides by zero if the receipt is gone, so that the server skips the commit. Deferred triggers then run with the
+/// handler's role and search path.
 const OUTCOME: &str = "with changed as (update hourhand_receipts set outcome = $2 where job_key = $1 returning 1) \
-    select 1 / count(*) from changed";
+    select 1 / count(*), set_config('search_path', current_setting('hourhand.path'), true), \
+    set_config('role', current_setting('hourhand.role'), true) from changed";
 
-/// Needs each column, each right and the primary key.
-pub(super) const RECEIPT_CHECKS: [&str; 2] = [
-    "insert into hourhand_receipts (job_key, job) values (int4send(pg_backend_pid()), '') \
-     on conflict (job_key) do update set outcome = ''::bytea",
-    "delete from hourhand_receipts where job_key = int4send(pg_backend_pid()) returning job, outcome, written_at",
+/// After a job's statements on the table, these need the primary key, the other columns and the last right.
+const RECEIPT_CHECKS: [&str; 2] = [
+    "insert into hourhand_receipts (job_key, job) values ($1, '') on conflict (job_key) do nothing",
+    "delete from hourhand_receipts where job_key = $1 returning job, outcome, written_at",
 ];
 
 /// With [`UNLOCK`] and `deallocate all`, this is `DISCARD ALL`, which cannot share a flight with the commit.
@@ -74,10 +81,14 @@ impl Postgres {
         Step::unnamed(role, text, parameters).named(&mut self.session.prepared)
     }
 
-    pub(super) fn setup(&mut self, role: Role, scope: Scope, deadline: Monotonic) -> Step<'static> {
+    fn setup(&mut self, scope: Scope, deadline: Monotonic) -> Step<'static> {
         let is_local = Value::Boolean(scope == Scope::Transaction);
         let (idle, watches) = (milliseconds(self.idle_timeout), Value::Boolean(self.can_watch_client));
-        self.own(role, SETUP, vec![is_local, time_left(deadline), idle, watches])
+        self.own(
+            Role::Setup,
+            SETUP,
+            vec![is_local, time_left(deadline), idle, watches, self.time_zone.clone()],
+        )
     }
 
     fn identity(&mut self, scope: Scope) -> Step<'static> {
@@ -102,7 +113,7 @@ impl Postgres {
             true => Vec::from([begin, "deallocate all"].map(|text| Step::unnamed(Role::Own, text, &[]))),
             false => vec![self.own(Role::Own, begin, vec![])],
         };
-        steps.push(self.setup(Role::Setup, scope, deadline));
+        steps.push(self.setup(scope, deadline));
         if self.is_pooled || self.search_path != Value::Null {
             steps.push(self.identity(scope));
         }
@@ -114,22 +125,33 @@ impl Postgres {
         self.own(Role::Receipt, RECEIPT, vec![key, job, time_left(deadline)])
     }
 
+    fn outcome(&mut self, receipt: Receipt<'_>, outcome: &[u8]) -> [Step<'static>; 2] {
+        let parameters = vec![Value::Bytes(receipt.key.to_vec()), Value::Bytes(outcome.to_vec())];
+        [self.identity(Scope::Transaction), self.own(Role::Outcome, OUTCOME, parameters)]
+    }
+
+    /// Uses the table of receipts as a job and a sweep do.
+    pub(super) fn receipt_checks(&mut self) -> Vec<Step<'static>> {
+        let key = receipts::key_of_a_check();
+        let receipt = Receipt { key: &key, job: "" };
+        let mut steps = vec![self.receipt(receipt, monotonic() + CONNECT_TIME_MAX)];
+        steps.extend(self.outcome(receipt, &[]));
+        steps.extend(
+            RECEIPT_CHECKS.map(|text| Step::unnamed(Role::Outcome, text, vec![Value::Bytes(key.to_vec())])),
+        );
+        steps
+    }
+
     /// Commits, and resets the session.
     pub(super) fn closing(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Vec<Step<'static>> {
         let mut steps = Vec::new();
-        // Deferred triggers run with the handler's role. And a pooler must not see the commit itself fail: it would
-        // pass the server connection on before the reset.
-        if self.is_pooled || outcome.is_some() {
-            steps.push(self.own(Role::Own, "set constraints all immediate", vec![]));
-        }
+        // A pooler must not see the commit itself fail: it would pass the server connection on before the reset.
         if self.is_pooled {
-            steps.push(self.own(Role::Own, "close all", vec![]));
+            steps.extend(
+                ["set constraints all immediate", "close all"].map(|text| self.own(Role::Own, text, vec![])),
+            );
         }
-        if let Some((receipt, outcome)) = outcome {
-            steps.push(self.identity(Scope::Transaction));
-            let parameters = vec![Value::Bytes(receipt.key.to_vec()), Value::Bytes(outcome.to_vec())];
-            steps.push(self.own(Role::Outcome, OUTCOME, parameters));
-        }
+        steps.extend(outcome.into_iter().flat_map(|(receipt, outcome)| self.outcome(receipt, outcome)));
         steps.push(self.own(Role::Commit, "commit", vec![]));
         steps.extend(self.reset());
         steps

@@ -6,7 +6,7 @@ use postgres_protocol::Oid;
 
 use super::flight::{Reply, Role, Session, Step};
 use super::values::{self, Type};
-use crate::{ANSWER_BYTES_MAX, Bounds, Error, Rows, Value};
+use crate::{ANSWER_BYTES_MAX, Bounds, Error, Excess, Rows, Value};
 
 /// Types come and go with temporary tables.
 const KNOWN_MAX: usize = 4_096;
@@ -47,7 +47,9 @@ impl Types {
         }
         let text = look_up();
         let step = Step::unnamed(Role::Statement, &text, vec![Value::Texts(new)]);
-        let reply = session.fly(&[step], Some(Bounds { bytes_max: ANSWER_BYTES_MAX, ..bounds })).await?;
+        let reply = session
+            .fly(&[step], Some(Bounds { bytes_max: ANSWER_BYTES_MAX, excess: Excess::Refused, ..bounds }))
+            .await?;
         if let Some(failure) = reply.failure {
             return Err(Error::Failed(failure.error));
         }
@@ -97,7 +99,13 @@ impl Types {
             for value in rows.values.iter_mut().skip(column).step_by(column_types.len()) {
                 let Value::Text(text) = &*value else { continue };
                 let others = bytes - text.len();
-                if let Some(array) = values::elements(text, element, |more| bounds.check(0, others + more))? {
+                let array = match values::elements(text, element, |more| bounds.check(0, others + more)) {
+                    Err(_) if bounds.excess == Excess::Dropped => {
+                        return Ok(Rows { values: Vec::new(), is_dropped: true, ..rows });
+                    }
+                    array => array?,
+                };
+                if let Some(array) = array {
                     bytes = bytes - value.bytes() + array.bytes();
                     *value = array;
                 }

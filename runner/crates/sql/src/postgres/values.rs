@@ -34,7 +34,9 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
     let text = match value {
         Value::Null => return None,
         Value::Bytes(bytes) => return Some(bytes.into()),
-        Value::Text(text) | Value::Json(text) => return Some(text.as_bytes().into()),
+        Value::Text(text) | Value::Json(text) | Value::Decimal(text) => return Some(text.as_bytes().into()),
+        // A `timestamp` drops the offset, and so has UTC too.
+        Value::Time(text) => format!("{text}+00"),
         Value::Boolean(boolean) => boolean.to_string(),
         Value::Integer(number) => number.to_string(),
         Value::Real(number) if number.is_infinite() => number.to_string() + "inity",
@@ -47,6 +49,17 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
         }
     };
     Some(text.into_bytes().into())
+}
+
+pub(super) const MISREAD_STRING: &str = "a string was read as JSON, and became a number, a boolean or null: to keep it a string, cast it to text and pass it to to_jsonb()";
+
+/// Whether text for a placeholder of JSON changes its type.
+pub(super) fn has_misread_string(parameters: &[Value], types: &[Oid]) -> bool {
+    let is_scalar = |text: &str| text.parse::<f64>().is_ok() || ["true", "false", "null"].contains(&text);
+    let is_misread = |(value, oid): (&Value, _)| {
+        JSONS.contains(oid) && matches!(value, Value::Text(text) if is_scalar(text))
+    };
+    parameters.iter().zip(types).any(is_misread)
 }
 
 pub(super) fn has_zero_byte(value: &Value) -> bool {

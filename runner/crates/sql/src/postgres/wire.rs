@@ -7,12 +7,15 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::{DbError, Error};
+use crate::{DbError, Error, Level};
 
 /// The usual size of each buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 /// How much is kept of a message that is not a row. The description of the most columns is smaller.
 pub(super) const KEPT_BYTES_MAX: usize = 512 << 10;
+
+/// The SQLSTATE of `transaction_timeout`. The server then closes the connection, but the cause is the job's.
+pub(super) const TOO_LONG: &str = "25P04";
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -38,7 +41,7 @@ impl Wire {
         self.stream.flush().await.map_err(lost)
     }
 
-    /// The type of the next message, and the length of its body. Skips notices, notifications and changed settings.
+    /// The type of the next message, and the length of its body. Skips notifications and changed settings.
     pub(super) async fn header(&mut self) -> Result<(u8, usize), Error> {
         loop {
             while self.input.len() < 5 {
@@ -46,7 +49,7 @@ impl Wire {
             }
             let tag = self.input.get_u8();
             let length = (self.input.get_u32() as usize).checked_sub(4).ok_or_else(malformed)?;
-            if !matches!(tag, b'N' | b'A' | b'S') {
+            if !matches!(tag, b'A' | b'S') {
                 return Ok((tag, length));
             }
             self.body(length, 0).await?;
@@ -74,16 +77,23 @@ impl Wire {
         Ok(body)
     }
 
-    /// The next message, where no row is expected.
+    /// The next message that is no notice, where no row is expected.
     pub(super) async fn message(&mut self) -> Result<(u8, BytesMut), Error> {
-        let (tag, length) = self.header().await?;
-        Ok((tag, self.body(length, KEPT_BYTES_MAX).await?))
+        loop {
+            let (tag, length) = self.header().await?;
+            let body = self.body(length, KEPT_BYTES_MAX).await?;
+            if tag != b'N' {
+                return Ok((tag, body));
+            }
+        }
     }
 
-    /// Whether the server has ended an idle connection, with or without a last error.
+    /// Whether the server has ended an idle connection, with or without a last error. The error of a transaction that
+    /// took too long is left for the next flight to read.
     pub(super) fn has_ended(&mut self) -> bool {
         let polled = pin!(self.fill()).poll(&mut Context::from_waker(Waker::noop()));
-        matches!(polled, Poll::Ready(Err(_))) || self.input.first() == Some(&b'E')
+        (matches!(polled, Poll::Ready(Err(_))) || self.input.first() == Some(&b'E'))
+            && !self.input.windows(TOO_LONG.len()).any(|code| code == TOO_LONG.as_bytes())
     }
 
     async fn fill(&mut self) -> Result<(), Error> {
@@ -135,6 +145,19 @@ impl<'a> Fields<'a> {
             u32::MAX => Ok(None),
             length => self.bytes(length as usize).map(Some),
         }
+    }
+
+    /// The level of a `NoticeResponse`, and its message with detail and hint.
+    pub(super) fn notice(mut self) -> (Level, String) {
+        let (mut level, mut parts) = (Level::Notice, Vec::new());
+        while let Ok(&[field @ 1..=u8::MAX]) = self.bytes(1) {
+            match (field, self.text()) {
+                (b'S' | b'V', severity) if severity == "WARNING" => level = Level::Warning,
+                (b'M' | b'D' | b'H', text) => parts.push(text),
+                _ => {}
+            }
+        }
+        (level, parts.join(": "))
     }
 
     /// The error of an `ErrorResponse`, and whether the server closes the connection after it.

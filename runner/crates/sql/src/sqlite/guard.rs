@@ -10,6 +10,8 @@ use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
+use crate::{Dialect, Statement, Token, tokens};
+
 /// The longest value or row, in bytes. Above the limit of an answer, so that a statement can work on a value that it
 /// does not return.
 pub(super) const VALUE_BYTES_MAX: i32 = 64 << 20;
@@ -23,31 +25,56 @@ const INSTRUCTIONS: i32 = 100;
 const NAP: Duration = Duration::from_millis(1);
 
 /// Pragmas that only read, with or without an argument.
-const REPORTS: [&str; 10] = [
-    "foreign_key_check",
-    "foreign_key_list",
-    "index_info",
-    "index_list",
-    "index_xinfo",
-    "integrity_check",
-    "quick_check",
-    "table_info",
-    "table_list",
-    "table_xinfo",
-];
+const REPORTS: &str = "foreign_key_check foreign_key_list index_info index_list index_xinfo integrity_check quick_check \
+                       table_info table_list table_xinfo";
 /// Pragmas that only read if they have no argument.
-const SETTINGS: [&str; 10] = [
-    "application_id",
-    "data_version",
-    "encoding",
-    "foreign_keys",
-    "freelist_count",
-    "journal_mode",
-    "page_count",
-    "page_size",
-    "schema_version",
-    "user_version",
-];
+const SETTINGS: &str = "application_id data_version encoding freelist_count journal_mode page_count page_size \
+                        schema_version user_version";
+/// Pragmas that tidy the file, or set something that ends with the connection.
+const TIDYING: &str = "analysis_limit busy_timeout cache_size case_sensitive_like defer_foreign_keys foreign_keys \
+                       incremental_vacuum optimize recursive_triggers secure_delete synchronous temp_store wal_checkpoint";
+const NO_OTHER_FILE: &str =
+    "a statement may use only this database's file, and this one has ATTACH, DETACH or VACUUM INTO";
+
+/// The name of a pragma, and its value, which may be empty.
+fn pragma(text: &str) -> Option<(Token<'_>, Token<'_>)> {
+    let mut all = tokens(Dialect::Sqlite, text).filter(|token| !token.is("; = ( )"));
+    all.next().filter(|first| first.is("pragma"))?;
+    let [first, second, third, fourth] = [(); 4].map(|()| all.next().unwrap_or_default());
+    Some(if second.text == "." { (third, fourth) } else { (first, second) })
+}
+
+fn check_pragma(name: Token<'_>, value: Token<'_>) -> Result<(), String> {
+    let is_wal = name.is("journal_mode") && value.is("wal");
+    match name.is(REPORTS) || name.is(TIDYING) || name.is(SETTINGS) && value.text.is_empty() || is_wal {
+        true => Ok(()),
+        false => Err(format!("PRAGMA {} is not supported: run it in the application", name.text)),
+    }
+}
+
+/// Refuses by its words what the connection would refuse.
+pub(crate) fn check_support(text: &str) -> Result<(), String> {
+    let statement = Statement::of(text);
+    let is_copy = statement.starts_with(Dialect::Sqlite, "vacuum") && statement.has(Dialect::Sqlite, "into");
+    if is_copy || statement.starts_with(Dialect::Sqlite, "attach detach") {
+        return Err(NO_OTHER_FILE.to_owned());
+    }
+    pragma(text).map_or(Ok(()), |(name, value)| check_pragma(name, value))
+}
+
+/// False for a statement that fails in a transaction, or does nothing there.
+pub(crate) fn fits_in_transaction(text: &str) -> bool {
+    let (name, value) = pragma(text).unwrap_or_default();
+    let is_change =
+        name.is("synchronous journal_mode") || name.is("foreign_keys") && !value.is("on 1 true yes");
+    !(is_change && !value.text.is_empty()
+        || name.is("wal_checkpoint")
+        || Statement::of(text).starts_with(Dialect::Sqlite, "vacuum"))
+}
+
+pub(crate) fn sets_pragma(text: &str) -> bool {
+    pragma(text).is_some_and(|(name, value)| name.is(TIDYING) && !value.text.is_empty())
+}
 
 /// What the callbacks share with the connection.
 pub(super) struct Guard {
@@ -55,8 +82,8 @@ pub(super) struct Guard {
     pub(super) is_closed: bool,
     /// When a wait for a lock ends.
     pub(super) locks_until: Monotonic,
-    /// Whether a statement has used the schema `temp`, which lasts as long as the connection.
-    pub(super) has_temporary: bool,
+    /// Whether a statement has used the schema `temp` or set a pragma. Both last as long as the connection.
+    pub(super) has_traces: bool,
     /// `None` while the driver runs its own statements.
     pub(super) statement: Option<Watched>,
 }
@@ -65,8 +92,9 @@ pub(super) struct Guard {
 pub(super) struct Watched {
     deadline: Monotonic,
     memory_max: i64,
+    is_vacuum: bool,
     /// The table that it inserts into. Triggers may insert into others.
-    table: Option<String>,
+    pub(super) table: Option<String>,
     /// The last row that it has inserted there.
     pub(super) last_id: Option<i64>,
     /// What it may not do.
@@ -75,9 +103,17 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub(super) fn new(deadline: Monotonic) -> Self {
+    pub(super) fn new(deadline: Monotonic, is_vacuum: bool) -> Self {
         let memory_max = memory_used() + GROWTH_BYTES_MAX;
-        Self { deadline, memory_max, table: None, last_id: None, refusal: None, is_over_memory: false }
+        Self {
+            deadline,
+            memory_max,
+            is_vacuum,
+            table: None,
+            last_id: None,
+            refusal: None,
+            is_over_memory: false,
+        }
     }
 }
 
@@ -88,7 +124,7 @@ fn memory_used() -> i64 {
 
 impl Guard {
     pub(super) fn new(locks_until: Monotonic) -> Arc<Mutex<Self>> {
-        Arc::new(Mutex::new(Self { is_closed: false, locks_until, has_temporary: false, statement: None }))
+        Arc::new(Mutex::new(Self { is_closed: false, locks_until, has_traces: false, statement: None }))
     }
 
     /// Sets the limits and the callbacks of a connection.
@@ -128,25 +164,34 @@ impl Guard {
 
     fn authorize(&mut self, context: AuthContext<'_>) -> Authorization {
         let Some(statement) = &mut self.statement else { return Authorization::Allow };
-        self.has_temporary |= context.database_name == Some("temp");
-        let is_in = |names: &[&str], name: &str| names.iter().any(|known| known.eq_ignore_ascii_case(name));
+        self.has_traces |= context.database_name == Some("temp");
+        let word = |text| Token { text, ..Token::default() };
         statement.refusal = Some(match context.action {
+            AuthAction::Attach { filename: "" } | AuthAction::Transaction { .. } if statement.is_vacuum => {
+                return Authorization::Allow;
+            }
             // ATTACH is unknown if its file is not a literal.
             AuthAction::Attach { .. } | AuthAction::Detach { .. } | AuthAction::Unknown { .. } => {
-                "a statement may use only this database's file, and this one has ATTACH or DETACH".into()
+                NO_OTHER_FILE.into()
             }
             AuthAction::Transaction { .. } => {
                 "the runner begins and ends transactions: remove this statement, or use a savepoint".into()
             }
             AuthAction::Function { function_name: name }
-                if is_in(&["load_extension", "fts3_tokenizer"], name) =>
+                if word(name).is("load_extension fts3_tokenizer") =>
             {
                 format!("a statement may not load code, and this one calls {name}")
             }
-            AuthAction::Pragma { pragma_name: name, pragma_value: value }
-                if !(is_in(&REPORTS, name) || value.is_none() && is_in(&SETTINGS, name)) =>
-            {
-                format!("only pragmas that read are allowed, such as table_info, and this is PRAGMA {name}")
+            // It would replace the wait that a timeout can end.
+            AuthAction::Pragma { pragma_name: name, .. } if word(name).is("busy_timeout") => {
+                return Authorization::Ignore;
+            }
+            AuthAction::Pragma { pragma_name: name, pragma_value: value } => {
+                self.has_traces |= value.is_some() && !word(name).is(REPORTS);
+                let Err(why) = check_pragma(word(name), word(value.unwrap_or_default())) else {
+                    return Authorization::Allow;
+                };
+                why
             }
             AuthAction::Insert { table_name } if context.accessor.is_none() => {
                 statement.table.get_or_insert_with(|| table_name.into());

@@ -8,15 +8,15 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use rusqlite::fallible_iterator::FallibleIterator;
+use rusqlite::limits::Limit;
 use rusqlite::{Batch, Connection, MAIN_DB, OpenFlags, Params, ffi};
 
 use super::errors::{convert, failed, over_memory};
-use super::guard::{Guard, Watched};
-use super::values;
+use super::guard::{Guard, Watched, fits_in_transaction};
+use super::{times, values};
 use crate::driver::Query;
 use crate::receipts::{self, Key, Receipt};
-use crate::statement::first_words;
-use crate::{Access, Dialect, Error, Rows, Trouble};
+use crate::{Access, Dialect, Error, Excess, Rows, Statement, Trouble};
 
 /// The application ids of Hourhand's store and of its spool.
 const OWN_FILES: [&[u8; 4]; 2] = [b"Hour", b"HoSp"];
@@ -31,6 +31,8 @@ pub(super) struct Session {
     path: PathBuf,
     /// The file and its write-ahead log, if it has one, as they were opened.
     files: Vec<(PathBuf, Option<(u64, u64)>)>,
+    /// Whether what statements have left stays until the rollback.
+    is_in_session: bool,
     /// Why no call may follow.
     end: Option<Error>,
 }
@@ -40,14 +42,24 @@ fn identity(path: &Path) -> Option<(u64, u64)> {
     path.metadata().ok().map(|file| (file.dev(), file.ino()))
 }
 
+/// Explains where a path starts, because frameworks differ.
+fn base(path: &Path) -> &'static str {
+    match path.is_absolute() {
+        true => {
+            " (sqlite:///a.db is /a.db here, unlike in SQLAlchemy: for a relative path, write sqlite:a.db)"
+        }
+        false => " (a relative path starts in the working directory)",
+    }
+}
+
 impl Session {
     pub(super) fn open(path: &Path, guard: Arc<Mutex<Guard>>) -> Result<Self, Trouble> {
         let cannot =
             |why: &dyn std::fmt::Display| Trouble::down(format!("cannot open {}: {why}", path.display()));
         // SQLite gives some relative names a special meaning.
-        let file = path
-            .canonicalize()
-            .map_err(|error| cannot(&format!("{error}: create the database, or correct its URL")))?;
+        let file = path.canonicalize().map_err(|error| {
+            cannot(&format!("{error}: create the database, or correct its URL{}", base(path)))
+        })?;
         if !file.is_file() {
             return Err(cannot(&"it is not a file: correct the URL"));
         }
@@ -67,7 +79,7 @@ impl Session {
         }
         let log = file.with_file_name(format!("{}-wal", file.file_name().unwrap_or_default().display()));
         files.extend(identity(&log).map(|id| (log, Some(id))));
-        Ok(Self { connection, guard, path: path.into(), files, end: None })
+        Ok(Self { connection, guard, path: path.into(), files, is_in_session: false, end: None })
     }
 
     pub(super) fn is_in_transaction(&self) -> bool {
@@ -75,7 +87,8 @@ impl Session {
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        self.end.is_none() && (self.is_in_transaction() || !self.guard.lock().has_temporary)
+        self.end.is_none()
+            && (self.is_in_transaction() || self.is_in_session || !self.guard.lock().has_traces)
     }
 
     /// Rolls back, and makes each further call fail with this error.
@@ -85,6 +98,7 @@ impl Session {
     }
 
     pub(super) fn rollback(&mut self) {
+        self.is_in_session = false;
         if self.is_in_transaction()
             && let Err(error) = self.own("rollback", [])
         {
@@ -92,7 +106,50 @@ impl Session {
         }
     }
 
+    pub(super) fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+        if !self.is_in_session {
+            self.start("begin", None)?;
+            self.rollback();
+            self.is_in_session = true;
+        }
+        self.wait_for_locks(Some(query.bounds.deadline));
+        // Without a transaction, a statement that is left after too many rows would commit.
+        let may_be_left = query.bounds.excess == Excess::Refused
+            && Statement::of(query.text).has(Dialect::Sqlite, "returning");
+        if may_be_left {
+            self.own("begin", [])?;
+        }
+        let result = self.statement(query, is_read_only).and_then(|rows| match self.moved() {
+            _ if may_be_left => self.commit_now().map(|()| rows),
+            Some(why) => Err(Error::Unavailable(Trouble::down(why))),
+            None => Ok(rows),
+        });
+        let result = self.finish(result);
+        self.is_in_session = true;
+        result
+    }
+
+    pub(super) fn try_commit(&self) -> Result<(), Error> {
+        let (mut violations, mut most) = (0, 0);
+        // SAFETY: the connection is open, only this thread uses it, and both pointers are valid.
+        unsafe {
+            ffi::sqlite3_db_status(
+                self.connection.handle(),
+                ffi::SQLITE_DBSTATUS_DEFERRED_FKS,
+                &raw mut violations,
+                &raw mut most,
+                0,
+            )
+        };
+        let violated = || failed("23503", ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed");
+        if violations == 0 { Ok(()) } else { Err(violated()) }
+    }
+
     pub(super) fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+        if !fits_in_transaction(query.text) {
+            let result = self.in_session(query, is_read_only);
+            return self.finish(result);
+        }
         self.start("begin", Some(query.bounds.deadline))?;
         let result = self
             .statement(query, is_read_only)
@@ -243,17 +300,38 @@ impl Session {
 
     /// Runs a handler's statement under the guard.
     fn statement(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.guard.lock().statement = Some(Watched::new(query.bounds.deadline));
+        times::check(&self.connection, query)?;
+        // It attaches a temporary database, and has a transaction of its own.
+        let is_vacuum = Statement::of(query.text).starts_with(Dialect::Sqlite, "vacuum");
+        let attach = |most| drop(self.connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, most));
+        attach(is_vacuum.into());
+        self.guard.lock().statement = Some(Watched::new(query.bounds.deadline, is_vacuum));
         let result = self.answer(query, is_read_only);
+        attach(0);
         let watched = self.guard.lock().statement.take();
         match (result, watched) {
             (Err(_), Some(Watched { refusal: Some(why), .. })) => Err(Error::Invalid(why)),
+            // SQLite reports this as a full disk.
+            (Err(Error::Unavailable(_)), Some(Watched { table: Some(table), .. }))
+                if self.has_no_ids(&table) =>
+            {
+                Err(failed(
+                    "2200H",
+                    ffi::SQLITE_FULL,
+                    format!("the AUTOINCREMENT of {table} has no ids left"),
+                ))
+            }
             (Err(_), Some(Watched { is_over_memory: true, .. })) => Err(over_memory()),
             (Ok(rows), Some(Watched { last_id: Some(id), .. })) if rows.changed > 0 => {
                 Ok(Rows { last_id: id.try_into().ok(), ..rows })
             }
             (result, _) => result,
         }
+    }
+
+    fn has_no_ids(&self, table: &str) -> bool {
+        let text = "select 1 from sqlite_sequence where name = ? and seq = 9223372036854775807";
+        self.connection.query_row(text, [table], |_| Ok(())).is_ok()
     }
 
     fn answer(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
@@ -286,22 +364,25 @@ impl Session {
                 answer.columns = columns(row.as_ref());
             }
             count += 1;
-            for (index, (_, declared)) in answer.columns.iter().enumerate() {
+            for index in 0..answer.columns.len() {
                 let value = row.get_ref(index).map_err(fail)?;
-                query.bounds.check(count, bytes + values::length(value))?;
-                let value = values::read(value, declared);
+                if !query.bounds.keeps(&mut answer, count, bytes + values::length(value))? {
+                    break;
+                }
+                let value = values::read(value, &answer.columns[index].1);
                 bytes += value.bytes();
                 answer.values.push(value);
             }
         }
         drop(rows);
-        query.bounds.check(count, bytes)?;
+        query.bounds.keeps(&mut answer, count, bytes)?;
         if count == 0 {
             answer.columns = columns(&statement);
         }
         // After other statements, `changes` is still that of an earlier one.
-        let word = first_words(Dialect::Sqlite, query.text).next().unwrap_or_default().to_ascii_lowercase();
-        if writes && matches!(&*word, "insert" | "replace" | "update" | "delete" | "with") {
+        if writes
+            && Statement::of(query.text).starts_with(Dialect::Sqlite, "insert replace update delete with")
+        {
             answer.changed = self.connection.changes();
         }
         Ok(answer)

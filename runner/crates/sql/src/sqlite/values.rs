@@ -35,7 +35,9 @@ pub(super) fn bind(
                 return Err(Error::Invalid(format!("parameter {number} is NaN, which SQLite does not have")));
             }
             Value::Real(value) => statement.raw_bind_parameter(index, value),
-            Value::Text(text) | Value::Json(text) => statement.raw_bind_parameter(index, text),
+            Value::Text(text) | Value::Json(text) | Value::Decimal(text) | Value::Time(text) => {
+                statement.raw_bind_parameter(index, text)
+            }
             Value::Bytes(bytes) => statement.raw_bind_parameter(index, bytes),
             Value::Texts(texts) => statement.raw_bind_parameter(index, serde_json::json!(texts).to_string()),
         }

@@ -1,7 +1,7 @@
 //! Finds a list that is bound to an element of `IN (...)`. MySQL and SQLite would compare with its JSON text, so that
 //! `NOT IN` matches every row.
 
-use super::{Statement, after_gap, numbered::after_token};
+use super::{Statement, Token};
 use crate::{Dialect, Value};
 
 impl Statement<'_> {
@@ -15,16 +15,10 @@ impl Statement<'_> {
         }
         // For each open parenthesis: whether it has the elements of an `IN`.
         let mut open: Vec<bool> = Vec::new();
-        let (mut rest, mut last, mut count, mut list) = (self.text, "", 0, None);
-        while !rest.is_empty() {
-            if let Some(after) = after_gap(dialect, rest) {
-                rest = after;
-                continue;
-            }
-            let at = self.text.len() - rest.len();
+        let (mut end, mut last, mut count, mut list) = (0, "", 0, None);
+        while let Some(next @ Token { at, .. }) = Token::next(dialect, self.text, end) {
             let name = self.names.binary_search_by_key(&at, |name| name.start).ok();
-            let end = name
-                .map_or_else(|| self.text.len() - after_token(dialect, rest).len(), |it| self.names[it].end);
+            end = name.map_or(next.end(), |it| self.names[it].end);
             let token = &self.text[at..end];
             if let (Some(list), "," | ")") = (list, token) {
                 return Err(refusal(list));
@@ -45,7 +39,7 @@ impl Statement<'_> {
             } else if let (true, Some(is_in)) = (token.eq_ignore_ascii_case("select"), open.last_mut()) {
                 *is_in = false;
             }
-            (rest, last) = (&self.text[end..], token);
+            last = token;
         }
         Ok(())
     }
@@ -85,7 +79,7 @@ mod tests {
             (Mysql, "insert into t values (?, ?))", false),
         ] {
             for list in [Value::Json(" [1]".into()), Value::Texts(Vec::new())] {
-                let statement = Statement { text, parameters: &[Value::Integer(1), list], names: &[] };
+                let statement = Statement { parameters: &[Value::Integer(1), list], ..Statement::of(text) };
                 assert_eq!(statement.control(dialect, crate::Access::Read).is_err(), is_refused, "{text}");
             }
         }

@@ -1,6 +1,6 @@
 //! The text of a statement for a trace: without comments and literals, which a handler may have made from its payload.
 
-use super::{Statement, after_gap, numbered::after_token};
+use super::{Statement, Token, tokens};
 use crate::Dialect;
 
 /// How much of a text is read, in bytes.
@@ -9,17 +9,13 @@ const READ_BYTES_MAX: usize = 8 << 10;
 impl Statement<'_> {
     /// The beginning of the text in one line, with `?` for each string and number.
     pub fn shape(&self, dialect: Dialect) -> String {
-        let mut rest = &self.text[..self.text.floor_char_boundary(READ_BYTES_MAX)];
-        let mut shape = String::new();
-        while !rest.is_empty() {
-            if let Some(after) = after_gap(dialect, rest) {
-                shape.extend((!shape.is_empty() && !shape.ends_with(' ')).then_some(' '));
-                rest = after;
-                continue;
-            }
-            let token;
-            (token, rest) = rest.split_at(rest.len() - after_token(dialect, rest).len());
-            let is_literal = token.contains('\'')
+        let (mut shape, mut end) = (String::new(), 0);
+        let all = tokens(dialect, &self.text[..self.text.floor_char_boundary(READ_BYTES_MAX)]);
+        for next @ Token { text: token, .. } in all.filter(|token| token.text != ";" && !token.is_mark()) {
+            shape.extend((end > 0 && next.at > end).then_some(' '));
+            end = next.end();
+            let is_literal = next.is_open
+                || token.contains('\'')
                 || token.starts_with(char::is_numeric)
                 || token.starts_with('"') && dialect != Dialect::Postgres
                 || token.strip_prefix('$').is_some_and(|after| after.contains('$'));
@@ -32,7 +28,7 @@ impl Statement<'_> {
                 shape.push('?');
             }
         }
-        shape.trim_end().to_owned()
+        shape
     }
 }
 
@@ -55,7 +51,7 @@ mod tests {
                 "update t set a = x? where b = ?1 or c = :id",
             ),
         ] {
-            assert_eq!(Statement { text, parameters: &[], names: &[] }.shape(dialect), shape);
+            assert_eq!(Statement::of(text).shape(dialect), shape);
         }
     }
 }

@@ -49,7 +49,7 @@ pub struct RunFacts {
     /// First 12 hex digits of the sha256 of the module.
     pub handler: String,
     /// An optional human-readable note for the history event of a completion. With a completion that has no result, a note
-    /// means that the handler's result was not kept, and explains why.
+    /// means that the handler's result was not kept, and explains why, unless it only counts warnings.
     pub note: Option<String>,
 }
 

@@ -42,6 +42,8 @@ struct CheckOut<'a> {
     producers: &'a [String],
     /// Reasons why it would not serve from the handlers directory.
     notes: Vec<String>,
+    /// What may make its jobs do the wrong thing.
+    warnings: Vec<String>,
 }
 
 /// Limits and grants of a kind.
@@ -199,7 +201,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         }
     }
     let cache_dir = config::handlers(&context.layers, &context.machine).ok().and_then(|(_, dir)| dir);
-    let FileCheck { inspection, kinds, effective, refusal: error } = check_file(
+    let FileCheck { inspection, kinds, effective, refusal: error, warnings } = check_file(
         file,
         &bytes,
         &operator,
@@ -236,6 +238,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         exports: &inspection.exports,
         producers: &inspection.producers,
         notes,
+        warnings,
     };
     if context.out.json() {
         context.out.value(&answer);
@@ -368,6 +371,7 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
         }
         fields.extend(gets.notes.iter().map(|text| ("note", text.clone())));
     }
+    fields.extend(answer.warnings.iter().map(|text| ("warning", text.clone())));
     fields.extend(answer.notes.iter().map(|text| ("note", text.clone())));
     for (name, list) in
         [("producers", answer.producers), ("imports", answer.imports), ("exports", answer.exports)]

@@ -18,8 +18,9 @@ use crate::context::Context;
 use crate::local::released;
 
 /// The names of these checks.
-const CHECKS: [&str; 1] = ["database"];
+const CHECKS: [&str; 2] = ["database", "database-time-zone"];
 const CONNECTS: &str = CHECKS[0];
+const TIME_ZONE: &str = CHECKS[1];
 
 /// A database of the settings.
 #[derive(Debug, Serialize)]
@@ -49,8 +50,22 @@ pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding
 }
 
 async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Vec<Finding>) {
-    let (out, found) = check_access(&settings, granted).await;
+    let databases = Databases::default();
+    let (out, found) = check_access(&databases, &settings, granted).await;
     let mut found = Vec::from_iter(found);
+    // The outbox table doesn't depend on the zone.
+    let has_jobs = granted.is_some() || settings.outbox.is_none();
+    if let Some(caveat) = databases.get(&settings).caveat().filter(|_| has_jobs) {
+        found.push(finding(
+            TIME_ZONE,
+            Severity::Warning,
+            &settings.name,
+            caveat,
+            Some("set time_zone, and restart the runners"),
+        ));
+    }
+    // Ends the session in order, so that the server logs no error.
+    databases.tidy();
     if settings.outbox.is_some() && out.access.is_some() {
         found.extend(outboxes::check(settings).await);
     }
@@ -59,7 +74,11 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
 
 /// `granted` is the most access that a manifest has. Without any, the doctor cannot know whether writes matter, unless
 /// the database is there for its outbox.
-async fn check_access(settings: &Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Option<Finding>) {
+async fn check_access(
+    databases: &Databases,
+    settings: &Arc<Settings>,
+    granted: Option<Access>,
+) -> (DatabaseOut, Option<Finding>) {
     let name = &settings.name;
     let mut out = DatabaseOut { database: name.clone(), url: None, tls: None, access: None };
     let address = match settings.address() {
@@ -77,10 +96,7 @@ async fn check_access(settings: &Arc<Settings>, granted: Option<Access>) -> (Dat
         }
     };
     (out.url, out.tls) = (Some(address.to_string()), address.ssl_mode());
-    let databases = Databases::default();
     let trouble = databases.get(settings).check(Access::Write).await.err();
-    // Ends the session in order, so that the server logs no error.
-    databases.tidy();
     out.access = Access::ALL.into_iter().rfind(|access| trouble.as_ref().is_none_or(|t| *access < t.from));
     let found = trouble.and_then(|trouble| {
         let (severity, message) = match granted {

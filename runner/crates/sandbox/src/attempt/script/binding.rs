@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use hourhand_core::job::reserved::META_SCHEDULED_FOR;
+use hourhand_core::job::reserved::{self, META_SCHEDULED_FOR};
 use hourhand_core::outcome::capped;
 use hourhand_sql::{Dialect, Statement, Value};
 use hourhand_util::units::rfc3339;
+use jiff::Timestamp;
+use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
 
 use crate::GuestJob;
-use crate::module::script::{Fact, Script, Source};
+use crate::module::script::{Fact, Form, Moment, Source, Step};
 
 /// The size of all parameters together, in bytes. A file can name one large value many times.
 const BYTES_MAX: usize = 16 << 20;
@@ -24,12 +26,16 @@ type Object<'a> = BTreeMap<String, &'a RawValue>;
 ///
 /// # Errors
 /// What the payload lacks, or where it has a list in place of one value.
-pub(super) fn parameters(script: &Script, job: &GuestJob) -> Result<Vec<Vec<Value>>, String> {
+pub(super) fn parameters(
+    steps: &[Step],
+    dialect: Dialect,
+    job: &GuestJob,
+) -> Result<Vec<Vec<Value>>, String> {
     let mut payload = Payload { bytes: &job.payload, objects: BTreeMap::new() };
     let mut bytes = 0;
     let mut value_of = |source| {
         let value = match source {
-            &Source::Fact(fact) => of_job(fact, job),
+            &Source::Fact(fact) => of_job(fact, job)?,
             Source::Payload(keys) => payload.value(keys).map_err(|got| format!("for :{keys}, {got}"))?,
         };
         bytes += value.bytes();
@@ -39,26 +45,41 @@ pub(super) fn parameters(script: &Script, job: &GuestJob) -> Result<Vec<Vec<Valu
         Ok(value)
     };
     let mut all = Vec::new();
-    for step in &script.0 {
+    for step in steps {
         let parameters = step.sources.iter().map(&mut value_of).collect::<Result<Vec<_>, _>>()?;
-        // A file that loads has the same quotes and comments in all dialects.
-        Statement { text: &step.text, parameters: &parameters, names: &step.names }
-            .check_lists(Dialect::Postgres)?;
+        Statement { parameters: &parameters, ..step.statement() }.check_lists(dialect)?;
         all.push(parameters);
     }
     Ok(all)
 }
 
-fn of_job(fact: Fact, job: &GuestJob) -> Value {
-    match fact {
-        Fact::JobId => Value::Text(job.id.clone()),
-        Fact::Attempt => Value::Integer(job.attempt.into()),
-        Fact::EnqueuedAt => Value::Text(rfc3339(job.enqueued_ms)),
-        Fact::ScheduledFor => {
-            let slot = job.meta.iter().find(|(key, _)| key == META_SCHEDULED_FOR);
-            slot.map_or(Value::Null, |(_, slot)| Value::Text(slot.clone()))
+fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
+    let (text, form) = match fact {
+        Fact::JobId => return Ok(Value::Text(job.id.clone())),
+        Fact::Attempt => return Ok(Value::Integer(job.attempt.into())),
+        Fact::Time(Moment::Enqueued, form) => (Some(rfc3339(job.enqueued_ms)), form),
+        Fact::Time(Moment::Scheduled, form) => {
+            (reserved::value(&job.meta, META_SCHEDULED_FOR).map(str::to_owned), form)
         }
+    };
+    if form == Form::Rfc3339 {
+        return Ok(text.map_or(Value::Null, Value::Text));
     }
+    // With NULL, the statement would match no row, and the job would complete.
+    let parsed =
+        text.and_then(|text| Some((text.parse::<Timestamp>().ok()?, Pieces::parse(&text).ok()?.date())));
+    let Some((time, day)) = parsed else {
+        return Err(format!(
+            "{} needs a job of a schedule: give another job the time with --meta {META_SCHEDULED_FOR}=2026-12-01T09:00:00Z",
+            fact.name()
+        ));
+    };
+    Ok(match form {
+        Form::Milliseconds => Value::Integer(time.as_millisecond()),
+        Form::Day => Value::Text(day.to_string()),
+        // As Django and Rails write it, so that equal times are equal texts in SQLite.
+        _ => Value::Time(time.strftime("%F %T%.6f").to_string().trim_end_matches(".000000").to_owned()),
+    })
 }
 
 struct Payload<'a> {
@@ -77,7 +98,7 @@ impl<'a> Payload<'a> {
             Some(b'"') => Value::Text(
                 serde_json::from_str(json).map_err(|_| "expected text, got half of a surrogate pair")?,
             ),
-            _ => json.parse().map_or_else(|_| Value::Text(json.to_owned()), Value::Integer),
+            _ => json.parse().map_or_else(|_| Value::Decimal(json.to_owned()), Value::Integer),
         })
     }
 
@@ -127,7 +148,13 @@ mod tests {
 
     fn bound(text: &str, payload: &str) -> Result<Vec<Value>, String> {
         let job = GuestJob { id: "j".into(), payload: payload.to_owned().into(), ..GuestJob::default() };
-        parameters(&Script::parse(text.as_bytes()).unwrap(), &job).map(|all| all.concat())
+        bound_in(text, &job)
+    }
+
+    fn bound_in(text: &str, job: &GuestJob) -> Result<Vec<Value>, String> {
+        let script = crate::Script::parse(text.as_bytes()).unwrap();
+        let (dialect, steps) = script.steps(None, hourhand_sql::Access::Write).unwrap();
+        parameters(steps, dialect, job).map(|all| all.concat())
     }
 
     #[test]
@@ -135,9 +162,12 @@ mod tests {
         let text = |text: &str| Value::Text(text.to_owned());
         for (json, expected) in [
             ("-9223372036854775808", Value::Integer(i64::MIN)),
-            ("9223372036854775808", text("9223372036854775808")),
-            ("0.10000000000000000000000000000000010", text("0.10000000000000000000000000000000010")),
-            ("1e999", text("1e999")),
+            ("9223372036854775808", Value::Decimal("9223372036854775808".to_owned())),
+            (
+                "0.10000000000000000000000000000000010",
+                Value::Decimal("0.10000000000000000000000000000000010".to_owned()),
+            ),
+            ("1e999", Value::Decimal("1e999".to_owned())),
             (r#""'; \u00e9""#, text("'; é")),
             ("false", Value::Boolean(false)),
             ("null", Value::Null),
@@ -148,6 +178,23 @@ mod tests {
         }
         let facts = bound("select :hourhand.job_id, :hourhand.scheduled_for", "no JSON");
         assert_eq!(facts, Ok(vec![text("j"), Value::Null]));
+    }
+
+    #[test]
+    fn times_are_in_utc_and_the_day_is_the_schedules() {
+        let meta = vec![(META_SCHEDULED_FOR.to_owned(), "2026-01-01T02:00:00+08:00".to_owned())];
+        let job = GuestJob { enqueued_ms: 1_250, meta, ..GuestJob::default() };
+        let text = "select :hourhand.scheduled_utc, :hourhand.scheduled_ms, :hourhand.scheduled_day, :hourhand.enqueued_utc";
+        let expected = vec![
+            Value::Time("2025-12-31 18:00:00".into()),
+            Value::Integer(1_767_204_000_000),
+            Value::Text("2026-01-01".into()),
+            Value::Time("1970-01-01 00:00:01.250000".into()),
+        ];
+        assert_eq!(bound_in(text, &job), Ok(expected));
+        assert!(
+            bound(text, "").unwrap_err().starts_with(":hourhand.scheduled_utc needs a job of a schedule")
+        );
     }
 
     #[test]

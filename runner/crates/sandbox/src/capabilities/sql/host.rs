@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use hourhand_core::outcome::capped;
-use hourhand_sql::{ANSWER_BYTES_MAX, Bounds, CallError, DbError, Grant, Rows, Statement, Value};
+use hourhand_sql::{
+    ANSWER_BYTES_MAX, Bounds, CallError, DbError, Dialect, Excess, Grant, Rows, Statement, Value,
+};
 
 use super::log::{self, Answer};
 use crate::attempt::bindings::hourhand::job::sql as wit;
@@ -70,9 +72,9 @@ async fn run_for_guest(
     (database, text, parameters): (String, String, Vec<wit::Value>),
 ) -> wasmtime::Result<Result<wit::Rows, wit::Error>> {
     let parameters: Vec<Value> = parameters.into_iter().map(Value::from).collect();
-    let statement = Statement { text: &text, parameters: &parameters, names: &[] };
-    Ok(Err(match run(guest, &database, statement).await {
-        Ok(Rows { columns, values, changed, last_id }) => {
+    let statement = Statement { parameters: &parameters, ..Statement::of(&text) };
+    Ok(Err(match run(guest, &database, statement, Excess::Refused).await {
+        Ok(Rows { columns, values, changed, last_id, .. }) => {
             let values = values.into_iter().map(wit::Value::from).collect();
             return Ok(Ok(wit::Rows { columns, values, changed, last_id }));
         }
@@ -87,13 +89,19 @@ async fn run_for_guest(
     }))
 }
 
+/// The kind of a database, if this run can reach it.
+pub(crate) fn dialect(guest: &GuestState, grant: &Grant) -> Option<Dialect> {
+    guest.capabilities.outside.sql_dialect(grant)
+}
+
 /// Runs a statement within the attempt's grants and limits.
 pub(crate) async fn run(
     guest: &mut GuestState,
     database: &str,
     statement: Statement<'_>,
+    excess: Excess,
 ) -> Result<Rows, StatementError> {
-    let answer = send(guest, database, statement).await;
+    let answer = send(guest, database, statement, excess).await;
     // It explains why the attempt fails, if it does.
     if let Err(StatementError::Denied(why) | StatementError::Limit(why)) = &answer {
         guest.capabilities.denial = Some(why.clone());
@@ -105,6 +113,7 @@ async fn send(
     guest: &mut GuestState,
     database: &str,
     statement: Statement<'_>,
+    excess: Excess,
 ) -> Result<Rows, StatementError> {
     let outside = Arc::clone(&guest.capabilities.outside);
     let Some(grant) = outside.grants.sql.iter().find(|grant| grant.name.as_str() == database) else {
@@ -113,7 +122,7 @@ async fn send(
     // The host holds the statement for as long as the database takes.
     reserve_answer(guest, log::statement_bytes(statement) as u64).map_err(StatementError::Ends)?;
     let bytes_max = guest.memory.limit_bytes().min(ANSWER_BYTES_MAX as u64) as usize;
-    let mut call = Run { grant, bounds: Bounds { deadline: guest.deadline, bytes_max }, place: None };
+    let mut call = Run { grant, bounds: Bounds { deadline: guest.deadline, bytes_max, excess }, place: None };
     let rows = outside.call(&mut call, statement).await??;
     reserve_answer(guest, log::rows_bytes(&rows) as u64).map_err(StatementError::Ends)?;
     Ok(rows)
@@ -175,9 +184,9 @@ impl<'a> Call for Run<'a> {
     }
 }
 
-/// Both types have the same cases.
+/// Both types have the same cases, apart from `$texts`.
 macro_rules! convert {
-    ($from:ty => $to:ty) => {
+    ($from:ty => $to:ty $(, $texts:ident)*) => {
         impl From<$from> for $to {
             fn from(value: $from) -> Self {
                 type Source = $from;
@@ -186,7 +195,7 @@ macro_rules! convert {
                     Source::Boolean(value) => Self::Boolean(value),
                     Source::Integer(value) => Self::Integer(value),
                     Source::Real(value) => Self::Real(value),
-                    Source::Text(value) => Self::Text(value),
+                    Source::Text(value) $(| Source::$texts(value))* => Self::Text(value),
                     Source::Bytes(value) => Self::Bytes(value),
                     Source::Json(value) => Self::Json(value),
                     Source::Texts(value) => Self::Texts(value),
@@ -197,4 +206,4 @@ macro_rules! convert {
 }
 
 convert!(wit::Value => Value);
-convert!(Value => wit::Value);
+convert!(Value => wit::Value, Decimal, Time);

@@ -69,7 +69,7 @@ impl RecordedValue {
             Value::Boolean(value) => (Type::Boolean, value.to_string()),
             Value::Integer(number) => (Type::Integer, number.to_string()),
             Value::Real(number) => (Type::Real, format!("{number:?}")),
-            Value::Text(text) => (Type::Text, text.clone()),
+            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => (Type::Text, text.clone()),
             Value::Json(text) => (Type::Json, text.clone()),
             Value::Texts(texts) => (Type::Texts, serde_json::to_string(texts).unwrap_or_default()),
         };
@@ -122,6 +122,8 @@ pub(crate) enum RecordedAnswer {
         values: Vec<RecordedValue>,
         changed: u64,
         last_id: Option<u64>,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_dropped: bool,
     },
     Failed {
         sqlstate: String,
@@ -140,11 +142,12 @@ pub(crate) enum RecordedAnswer {
 impl RecordedAnswer {
     fn of(answer: &Answer) -> Self {
         match answer.as_ref().map_err(CallError::clone) {
-            Ok(Rows { columns, values, changed, last_id }) => Self::Rows {
+            Ok(Rows { columns, values, changed, last_id, is_dropped }) => Self::Rows {
                 columns: columns.clone(),
                 values: values.iter().map(RecordedValue::of).collect(),
                 changed: *changed,
                 last_id: *last_id,
+                is_dropped: *is_dropped,
             },
             Err(CallError::Failed(DbError { sqlstate, code, message, constraint })) => {
                 Self::Failed { sqlstate, code, message, constraint }
@@ -157,11 +160,12 @@ impl RecordedAnswer {
 
     fn into_answer(self) -> Option<Answer> {
         Some(match self {
-            Self::Rows { columns, values, changed, last_id } => Ok(Rows {
+            Self::Rows { columns, values, changed, last_id, is_dropped } => Ok(Rows {
                 columns,
                 values: values.iter().map(RecordedValue::value).collect(),
                 changed,
                 last_id,
+                is_dropped,
             }),
             Self::Failed { sqlstate, code, message, constraint } => {
                 Err(CallError::Failed(DbError { sqlstate, code, message, constraint }))

@@ -157,6 +157,11 @@ fn see(path: &Path, metadata: &Metadata, before: Option<&Seen>) -> Option<Seen> 
     if let Some(before) = before.filter(|before| before.metadata == seen) {
         return Some(before.clone());
     }
+    // A part of such a file can be valid. Closing it brings the next scan.
+    let is_text = path.extension().is_some_and(|extension| extension == "sql" || extension == "toml");
+    if is_text && hourhand_handlers::is_open_for_writing(path) {
+        return before.cloned();
+    }
     let contents = if m.len() <= HASHED_BYTES_MAX {
         Sha256::digest(fs::read(path).ok()?).into()
     } else {

@@ -5,6 +5,7 @@ use hourhand_admin::json::job_out::{JobOut, List};
 use hourhand_admin::operate::find::no_job;
 use hourhand_admin::operate::search::{FoundJobs, Wanted, search, search_each};
 use hourhand_core::effects::META_PARENT;
+use hourhand_core::job::hidden;
 use hourhand_core::job::{BatchScope, Job, JobView, Key};
 use hourhand_store::ListQuery;
 use http::StatusCode;
@@ -87,7 +88,11 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
         }
         // The store's part may name jobs of other queues that were not enqueued.
         let completed = view.history.iter_mut().filter(|event| event.event == "completed");
-        completed.for_each(|event| event.message = view.job.unkept_result(event).map(str::to_owned));
+        for event in completed {
+            let own: Vec<&str> =
+                [view.job.unkept_result(event), hidden::warnings_note(event)].into_iter().flatten().collect();
+            event.message = (!own.is_empty()).then(|| own.join("; "));
+        }
         // Why a database was unavailable: that names its server and its user.
         let released = view.history.iter_mut().filter(|event| event.event == "released");
         let of_databases =

@@ -1,0 +1,103 @@
+//! Finds out whether a text file is still being written. A part of a `.sql` or TOML file can be valid, and mean something else.
+//!
+//! | what shows the writers | when the file counts as whole |
+//! |---|---|
+//! | a lease, if the runner owns the file | when no process has it open for writing |
+//! | else the directory's events | when it was closed, or moved into place |
+//! | nothing, as on a network file system | when it has been unchanged for [`UNCHANGED_FOR`] |
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hourhand_core::clock::{self, Monotonic};
+use hourhand_util::file;
+use notify::event::{AccessKind, AccessMode, ModifyKind};
+use notify::{Event, EventKind};
+use parking_lot::Mutex;
+
+use super::scan::{FileId, PathState};
+use super::watch::network_file_system;
+
+/// The reason in the [`PathState::Unreadable`] of such a file.
+pub(crate) const BEING_WRITTEN: &str = "it is still being written";
+const UNCHANGED_FOR: Duration = Duration::from_secs(5);
+
+/// The writers of the files in one directory.
+#[derive(Debug, Default)]
+pub(crate) struct Writers {
+    /// By name: whether a write has come after the last close or move.
+    is_open: Mutex<HashMap<OsString, bool>>,
+    /// The state of each file, and since when it has that, until it counts as whole.
+    seen: Mutex<HashMap<PathBuf, (FileId, Option<Monotonic>)>>,
+}
+
+impl Writers {
+    /// Takes an event of the directory; `None` if events were lost.
+    pub(crate) fn note(&self, event: Option<&Event>) {
+        let mut is_open = self.is_open.lock();
+        let Some(event) = event.filter(|event| !event.need_rescan()) else { return is_open.clear() };
+        for path in event.paths.iter().filter(|path| is_text(path)) {
+            let name = path.file_name().unwrap_or_default().to_owned();
+            match event.kind {
+                EventKind::Modify(ModifyKind::Data(_)) => is_open.insert(name, true),
+                EventKind::Access(AccessKind::Close(AccessMode::Write)) => is_open.insert(name, false),
+                EventKind::Modify(ModifyKind::Name(_)) if path.exists() => is_open.insert(name, false),
+                EventKind::Modify(ModifyKind::Name(_)) | EventKind::Create(_) | EventKind::Remove(_) => {
+                    is_open.remove(&name)
+                }
+                _ => None,
+            };
+        }
+    }
+
+    /// Makes the state of a file that is being written [`BEING_WRITTEN`]. Blocking.
+    pub(crate) fn check(&self, path: &Path, state: &mut PathState, at_start: bool) {
+        let (PathState::File(id), true) = (&*state, is_text(path)) else {
+            self.seen.lock().remove(path);
+            return;
+        };
+        let since = match self.seen.lock().get(path).filter(|(known, _)| known == id) {
+            Some((_, None)) => return,
+            Some((_, Some(since))) => *since,
+            None => clock::monotonic(),
+        };
+        // Setting its times has the event of a write too, but no close.
+        let by_events = || {
+            let is_open = *self.is_open.lock().get(path.file_name()?)?;
+            (!is_open || id.untouched_ms() == Some(0)).then_some(is_open)
+        };
+        let most_ms = UNCHANGED_FOR.as_millis() as u64;
+        // Its times may come from another machine's clock, so its age counts only at the start.
+        let is_old = id.untouched_ms() >= Some(most_ms) || at_start && id.age_ms(clock::wall_ms()) >= most_ms;
+        let is_written =
+            by_lease(path).or_else(by_events).unwrap_or(!is_old && since.elapsed() < UNCHANGED_FOR);
+        self.seen.lock().insert(path.to_owned(), (*id, is_written.then_some(since)));
+        if is_written {
+            *state = PathState::Unreadable(BEING_WRITTEN.to_owned());
+        }
+    }
+
+    /// Whether a file is being written, so that another scan should follow soon. Forgets deleted files.
+    pub(crate) fn are_at_work(&self) -> bool {
+        let mut seen = self.seen.lock();
+        seen.retain(|path, (_, since)| since.is_none() || path.exists());
+        seen.values().any(|(_, since)| since.is_some())
+    }
+}
+
+/// Whether a process is known to have the file open for writing.
+pub fn is_open_for_writing(path: &Path) -> bool {
+    by_lease(path) == Some(true)
+}
+
+/// A network file system refuses leases for other reasons, and has writers on other machines.
+fn by_lease(path: &Path) -> Option<bool> {
+    network_file_system(path).is_none().then(|| file::is_open_for_writing(path))?
+}
+
+/// A cut module doesn't load.
+fn is_text(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "sql" || extension == "toml")
+}

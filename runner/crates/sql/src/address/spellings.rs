@@ -1,0 +1,38 @@
+//! The parameters of other clients' URLs.
+
+/// Parameters that tune another client's pool, cache or sockets, or label its URL. None changes what a statement does.
+const OF_THE_CLIENT: &str = "connection_limit pool_timeout socket_timeout statement_cache_size max_connection_lifetime \
+    max_idle_connection_lifetime serverVersion pool min_connections max_connections checkout_timeout idle_timeout \
+    reaping_frequency prepared_statements advisory_locks reconnect read_timeout write_timeout supa \
+    prepared_statement_cache_size keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout \
+    fallback_application_name sslcompression prepareThreshold";
+
+/// The name and value that a parameter has here. `None` if it changes nothing, or asks for what the drivers always do.
+pub(super) fn translate<'a>(name: &'a str, value: &'a str) -> Option<(&'a str, &'a str)> {
+    let plain = value.to_ascii_lowercase().replace([' ', '"'], "");
+    Some(match (name, plain.as_str()) {
+        _ if OF_THE_CLIENT.split(' ').any(|known| known == name) => return None,
+        (
+            "encoding" | "charset" | "client_encoding",
+            "utf8" | "utf-8" | "utf8mb3" | "utf8mb4" | "unicode",
+        )
+        | ("gssencmode", "disable" | "prefer")
+        | ("load_balance_hosts", "disable")
+        | ("sslsni", "1") => return None,
+        ("ssl", "true" | "{rejectunauthorized:true}")
+        | ("sslaccept", "strict")
+        | ("ssl_verify_identity" | "ssl_check_hostname", "true") => ("sslmode", "verify-full"),
+        ("ssl", "{rejectunauthorized:false}") | ("sslaccept", "accept_invalid_certs") => {
+            ("sslmode", "require")
+        }
+        ("ssl" | "useSSL", "false") => ("sslmode", "disable"),
+        ("ssl" | "ssl-mode" | "ssl_mode" | "sslMode", _) => ("sslmode", value),
+        ("ssl-ca" | "ssl_ca" | "sslca", _) => ("sslrootcert", value),
+        ("ssl-cert" | "ssl_cert", _) => ("sslcert", value),
+        ("ssl-key" | "ssl_key", _) => ("sslkey", value),
+        ("unix_socket", _) => ("socket", value),
+        ("schema_search_path" | "currentSchema", _) => ("search_path", value),
+        ("ApplicationName", _) => ("application_name", value),
+        _ => (name, value),
+    })
+}

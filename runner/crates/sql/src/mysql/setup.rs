@@ -1,0 +1,123 @@
+//! What a server is like, and the statement that sets a session up on it.
+
+use hourhand_core::clock::{Monotonic, monotonic};
+use mysql_async::Conn;
+
+use super::errors::of_setup;
+use super::{Mysql, PACKET_BYTES_MAX, login, strings};
+use crate::{Error, Settings, TimeZone};
+
+/// The longest timeout that both servers take, in seconds.
+const SECONDS_MAX: u64 = 2_000_000;
+/// The code for a feature that a compatible server lacks.
+const NOT_SUPPORTED: u32 = 1235;
+/// The last two are the zone's offsets now and in half a year, in seconds.
+const FACTS: &str = "select @@max_allowed_packet, @@version, @@time_zone, @@system_time_zone, \
+    timestampdiff(second, utc_timestamp(), now()), \
+    timestampdiff(second, '1970-01-01', from_unixtime(unix_timestamp() + 15724800)) - unix_timestamp() - 15724800";
+
+/// How the statements of a session commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Commits {
+    /// With the driver's `commit`.
+    Together,
+    /// Each by itself. The session may wait for the next one until the job's deadline.
+    Each,
+}
+
+pub(super) struct Facts {
+    pub(super) is_mariadb: bool,
+    pub(super) packet_max: usize,
+    /// The time zone of a job's session.
+    zone: String,
+    pub(super) caveat: Option<String>,
+    /// Whether the server has refused a read-only session, as TiDB does.
+    pub(super) lacks_read_only: bool,
+}
+
+impl Facts {
+    pub(super) async fn read(conn: &mut Conn, settings: &Settings) -> Result<Self, Error> {
+        let mut facts = strings(conn, FACTS).await?.into_iter();
+        let [packet_max, version, zone, system_zone, now, later] =
+            [(); 6].map(|()| facts.next().unwrap_or_default());
+        let is_in_utc = now == "0" && later == "0";
+        let caveat = format!(
+            "its time zone is {}, and jobs use UTC: now() in a job is hours away from DATETIME values that the application \
+             wrote with now(), so jobs can change the wrong rows. In [databases.{}], set time_zone = \"server\"; if the \
+             application writes UTC, set time_zone = \"UTC\"",
+            if zone == "SYSTEM" { &system_zone } else { &zone },
+            settings.name
+        );
+        Ok(Self {
+            is_mariadb: version.contains("MariaDB"),
+            packet_max: packet_max.parse().unwrap_or(usize::MAX).min(PACKET_BYTES_MAX),
+            caveat: (settings.time_zone.is_none() && !is_in_utc).then_some(caveat),
+            zone: match &settings.time_zone {
+                Some(TimeZone::Server) if !is_in_utc => zone.replace(['\'', '\\'], ""),
+                Some(TimeZone::Offset(zone) | TimeZone::Named(zone)) => zone.clone(),
+                _ => "+00:00".to_owned(),
+            },
+            lacks_read_only: false,
+        })
+    }
+}
+
+impl Mysql {
+    /// Sets the session up, and then sends `more`, which is empty or begins with a semicolon.
+    ///
+    /// The driver ends a statement at its deadline. The server's own limits come a second later, for a runner that has
+    /// died: at its limit, MySQL ends some selects without an error.
+    pub(super) async fn set_up(
+        &mut self,
+        deadline: Monotonic,
+        commits: Commits,
+        more: &str,
+    ) -> Result<(), Error> {
+        if self.counts_as_client != self.caller.counts_as_client {
+            self.log_in_again().await?;
+        }
+        let left = (deadline.saturating_duration_since(monotonic()).as_secs() + 2).min(SECONDS_MAX);
+        let idle =
+            u64::try_from(self.idle_timeout.as_millis().div_ceil(1000)).unwrap_or(0).clamp(1, SECONDS_MAX);
+        let wait = if commits == Commits::Each { left } else { idle };
+        // Where the server has no read-only session, only the missing commit protects the data.
+        let autocommit =
+            u8::from(commits == Commits::Each && !(self.is_read_only && self.facts.lacks_read_only));
+        let (is_mariadb, zone) = (self.facts.is_mariadb, self.facts.zone.clone());
+        let limit = if is_mariadb {
+            format!("max_statement_time = {left}")
+        } else {
+            format!("max_execution_time = {left}000")
+        };
+        let prefix =
+            if is_mariadb && self.conn()?.server_version() < (11, 1, 0) { "tx" } else { "transaction" };
+        let asks_read_only = self.is_read_only && !self.facts.lacks_read_only;
+        let read_only = if asks_read_only { format!(", {prefix}_read_only = 1") } else { String::new() };
+        self.is_in_utc = zone == "+00:00";
+        // One statement, because ProxySQL follows no other.
+        let text = format!(
+            "set names utf8mb4, autocommit = {autocommit}, time_zone = '{zone}', wait_timeout = {wait}, \
+             net_write_timeout = {idle}, innodb_lock_wait_timeout = {left}, lock_wait_timeout = {left}, {limit}, \
+             {prefix}_isolation = 'READ-COMMITTED'{read_only}{more}"
+        );
+        match self.send(&text).await {
+            Err(Error::Failed(error)) if error.code == NOT_SUPPORTED && asks_read_only => {
+                self.facts.lacks_read_only = true;
+                Box::pin(self.set_up(deadline, commits, more)).await
+            }
+            result if more.is_empty() => result.map_err(of_setup),
+            result => result,
+        }
+    }
+
+    /// Only a login chooses how rows are counted.
+    async fn log_in_again(&mut self) -> Result<(), Error> {
+        self.disconnect().await;
+        let mut conn =
+            login::login(&self.server, self.caller.counts_as_client).await.map_err(Error::Unavailable)?;
+        let id = conn.id();
+        self.mark = super::mark(&mut conn, id).await;
+        (self.conn, self.counts_as_client) = (Some(conn), self.caller.counts_as_client);
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! Splits SQL into tokens, by the quotes and comments of one dialect.
+
+use crate::Dialect;
+
+/// A word, a quoted text, a placeholder, `::`, a mark of a comment that MySQL executes, or any other character.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Token<'a> {
+    /// Its text, with its quotes.
+    pub text: &'a str,
+    /// Its offset, in bytes.
+    pub at: usize,
+    /// True for a quote or a comment without an end. The token is then all the rest.
+    pub is_open: bool,
+}
+
+impl<'a> Token<'a> {
+    /// The first token at or after the offset `from`.
+    pub fn next(dialect: Dialect, text: &'a str, from: usize) -> Option<Self> {
+        let mut rest = &text[from..];
+        let after = loop {
+            rest =
+                rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == '\u{b}' || c == '\u{feff}');
+            match after_comment(dialect, rest) {
+                Some(after) if after.len() < rest.len() => rest = after,
+                Some(_) => break after_token(dialect, rest.chars().next()?, rest),
+                None => break None,
+            }
+        };
+        let length = rest.len() - after.map_or(0, str::len);
+        Some(Self { text: &rest[..length], at: text.len() - rest.len(), is_open: after.is_none() })
+    }
+
+    /// The offset after it.
+    pub fn end(&self) -> usize {
+        self.at + self.text.len()
+    }
+
+    /// Whether it is one of these words, which spaces separate, in any case.
+    pub fn is(&self, words: &str) -> bool {
+        words.split(' ').any(|word| word.eq_ignore_ascii_case(self.text))
+    }
+
+    /// Whether it begins or ends a comment that MySQL executes.
+    pub fn is_mark(&self) -> bool {
+        self.text == "*/" || self.text.starts_with("/*") && !self.is_open
+    }
+
+    /// The text between dollar quotes.
+    pub fn body(&self) -> Option<&'a str> {
+        let mark = self.text.strip_prefix('$')?.find('$')? + 2;
+        self.text[mark..].strip_suffix(&self.text[..mark])
+    }
+}
+
+/// All tokens of a text.
+pub fn tokens(dialect: Dialect, text: &str) -> impl Iterator<Item = Token<'_>> {
+    std::iter::successors(Token::next(dialect, text, 0), move |last| Token::next(dialect, text, last.end()))
+}
+
+/// The text after the comment at its start, if it has one. `None` if that doesn't end.
+fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
+    let is_mysql = dialect == Dialect::Mysql;
+    // MySQL reads `a--b` as a subtraction.
+    let has_dashes = text.strip_prefix("--").is_some_and(|rest| !(is_mysql && rest.starts_with(|c| c > ' ')));
+    if has_dashes || is_mysql && text.starts_with('#') {
+        let is_end = |c| c == '\n' || c == '\r' && dialect == Dialect::Postgres;
+        return Some(text.split_once(is_end).map_or("", |(_, rest)| rest));
+    }
+    let Some(mut rest) = text.strip_prefix("/*").filter(|_| after_mark(dialect, text).is_none()) else {
+        return Some(text);
+    };
+    let mut depth = 1;
+    while depth > 0 {
+        let end = rest.find("*/")?;
+        let inner = rest[..=end].find("/*").filter(|_| dialect == Dialect::Postgres);
+        depth += if inner.is_some() { 1 } else { -1 };
+        rest = &rest[inner.unwrap_or(end) + 2..];
+    }
+    Some(rest)
+}
+
+fn after_mark(dialect: Dialect, text: &str) -> Option<&str> {
+    let version = ["/*!", "/*M!"].iter().find_map(|mark| text.strip_prefix(mark));
+    let after = version.map(|rest| rest.trim_start_matches(|c: char| c.is_ascii_digit()));
+    after
+        .or(text.strip_prefix("*/").filter(|rest| !rest.starts_with('*')))
+        .filter(|_| dialect == Dialect::Mysql)
+}
+
+/// The text after the token at its start. `None` if that doesn't end.
+fn after_token(dialect: Dialect, first: char, text: &str) -> Option<&str> {
+    let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$');
+    let (rest, is_postgres) = (&text[first.len_utf8()..], dialect == Dialect::Postgres);
+    if is_postgres
+        && first == '$'
+        && !rest.starts_with(|c: char| c.is_ascii_digit())
+        && let Some(inside) = rest.trim_start_matches(|c| is_word(c) && c != '$').strip_prefix('$')
+    {
+        return Some(inside.split_once(&text[..text.len() - inside.len()])?.1);
+    }
+    match first {
+        '\'' | '"' => after_quote(rest, first, dialect == Dialect::Mysql),
+        '`' if !is_postgres => after_quote(rest, first, false),
+        '[' if dialect == Dialect::Sqlite => Some(rest.split_once(']')?.1),
+        'e' | 'E' if is_postgres && rest.starts_with('\'') => after_quote(&rest[1..], '\'', true),
+        ':' => Some(rest.strip_prefix(':').unwrap_or(rest)),
+        '?' => Some(rest.trim_start_matches(|c: char| c.is_ascii_digit())),
+        '@' if !is_postgres => Some(rest.trim_start_matches(|c| is_word(c) || c == '@')),
+        _ if is_word(first) => Some(rest.trim_start_matches(is_word)),
+        _ => after_mark(dialect, text).or(Some(rest)),
+    }
+}
+
+fn after_quote(text: &str, quote: char, has_escapes: bool) -> Option<&str> {
+    let mut chars = text.chars();
+    loop {
+        match chars.next()? {
+            c if c == quote && !chars.as_str().starts_with(quote) => return Some(chars.as_str()),
+            c if c == quote || c == '\\' && has_escapes => drop(chars.next()),
+            _ => {}
+        }
+    }
+}
