@@ -2,18 +2,23 @@
 
 mod crossings;
 mod differential;
+mod half_written;
+mod hosts;
 mod isolation;
 mod limits;
 mod mysql;
 mod once;
 mod postgres;
+mod recipes;
 mod replays;
 mod scripts;
+mod sessions;
 mod settings;
 pub(crate) mod shop;
 mod site;
 mod sqlite;
 mod testing;
+mod times;
 mod tls;
 mod values;
 pub(crate) mod waiting;

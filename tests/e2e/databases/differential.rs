@@ -159,9 +159,10 @@ impl Seen {
         let mut trial =
             site.here.command(&["handler", "run", &file, "--database", "shop", "--payload", script.payload]);
         let trial = trial.arg("--json").env("TZ", zone).output().unwrap();
-        let trial = match trial.status.code() {
-            Some(2) => Err(String::from_utf8_lossy(&[trial.stdout, trial.stderr].concat()).into_owned()),
-            _ => Ok(serde_json::from_slice(&trial.stdout).unwrap()),
+        let check = site.here.run(&["handler", "check", &file]);
+        let trial = match check.status.success() {
+            true => Ok(serde_json::from_slice(&trial.stdout).unwrap()),
+            false => Err(String::from_utf8_lossy(&check.stderr).into_owned()),
         };
         let after_trial = dump();
         reset();
@@ -183,10 +184,8 @@ impl Seen {
         assert_eq!(self.client.is_err(), script.name.ends_with("_fails"), "{what}: {:?}", self.client);
         // No rollback returns the ids.
         let without_ids = |dump: &[String]| -> Vec<String> {
-            dump.iter()
-                .filter(|line| !line.contains("setval") && !line.contains("AUTO_INCREMENT="))
-                .cloned()
-                .collect()
+            let is_kept = |line: &&String| !line.contains("setval") && !line.starts_with(") ENGINE=");
+            dump.iter().filter(is_kept).cloned().collect()
         };
         assert_eq!(
             differences(&without_ids(&self.before), &without_ids(&self.after_trial)),

@@ -152,11 +152,19 @@ fn statements_are_refused_with_a_reason(shop: &Shop) {
 }
 
 fn troubles_use_no_attempt(shop: &Shop, runner: &Runner) {
-    let fill = sql("insert into tiny select seq from seq_1_to_5000");
-    shop.db.sql("set max_heap_table_size = 16384; create table tiny (a int) engine = memory");
+    shop.db.sql(
+        "set max_heap_table_size = 16384; create table tiny (a int) engine = memory; create table disk (a int);
+        create trigger is_full before insert on disk for each row signal sqlstate 'HY000' set mysql_errno = 1021, message_text = 'Disk is full'",
+    );
+    let jobs = shop.run_in_order(vec![job(
+        "write",
+        "tiny",
+        &[sql("insert into tiny select seq from seq_1_to_5000")],
+    )]);
+    assert!(failure(&jobs["tiny"]).contains("is full"), "no wait makes room in such a table");
     for (id, step, begin, logged, end) in [
         ("standby", sql("select 1"), "set global read_only = 1", "read-only", "set global read_only = 0"),
-        ("full", fill, "", "is full", "alter table tiny engine = InnoDB"),
+        ("full", sql("insert into disk values (1)"), "", "Disk is full", "drop trigger is_full"),
     ] {
         shop.db.admin(begin);
         shop.enqueue(&[job("write", id, &[shop.write(), step])]);

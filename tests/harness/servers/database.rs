@@ -230,9 +230,10 @@ impl Database {
             Dialect::Mysql => output_of(mariadb::dumper(&self.home), ""),
             Dialect::Sqlite => output_of(self.client(), ".dump"),
         };
-        // pg_dump makes up a key for `\restrict`.
-        let is_kept = |line: &&str| !line.contains("hourhand_receipts") && !line.contains("restrict ");
-        dump.lines().filter(is_kept).collect::<Vec<_>>().join("\n")
+        // pg_dump makes up a key for `\restrict`, and the statistics of SQLite depend on its build.
+        let skipped = ["hourhand_receipts", "restrict ", "sqlite_stat", "ANALYZE sqlite_schema"];
+        let lines = dump.lines().filter(|line| !skipped.iter().any(|part| line.contains(part)));
+        lines.collect::<Vec<_>>().join("\n").replace("`root`@`localhost`", "`shop`@`%`")
     }
 
     /// What its running servers have logged.

@@ -236,7 +236,6 @@ fn json(value: &DeValue<'_>) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::writers::{BEING_WRITTEN, Writers};
     use crate::schedule::{Missed, Overlap};
 
     #[test]

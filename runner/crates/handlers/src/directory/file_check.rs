@@ -71,10 +71,13 @@ pub fn check_file(
         Ok(effective) => check.effective = effective,
         Err(problems) => check.refusal = check.refusal.or(Some(problems.to_string())),
     }
-    let script = (format == Format::Sql).then(|| Script::parse(bytes).ok()).flatten();
+    let script = (format == Format::Sql).then(|| Script::read(bytes).ok()).flatten();
     match review(script.as_ref(), &check.effective) {
         Ok(warnings) => check.warnings = warnings,
-        Err(why) => check.refusal = check.refusal.or(Some(why)),
+        // Without the database, an error may be that of another dialect.
+        Err(why) => {
+            check.refusal = check.refusal.filter(|_| check.inspection.refusal.is_none()).or(Some(why))
+        }
     }
     if let Some(stable) = stable_of(path) {
         let served = kinds_of_file(&stable).unwrap_or_default();

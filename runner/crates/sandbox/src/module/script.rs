@@ -4,6 +4,7 @@ mod split;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::ops::Range;
 
 use hourhand_sql::{Access, Dialect, Grant, Statement, TimeZone, Token};
@@ -24,9 +25,12 @@ const FACT_PREFIX: &str = "hourhand.";
 /// The statements of PostgreSQL that take parameters, besides `CREATE TABLE … AS`.
 const WITH_PARAMETERS: &str = "( select insert update delete merge with values table call explain declare";
 
-/// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts. At least one has statements.
+/// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts.
 #[derive(Debug)]
-pub struct Script([(Dialect, Result<Vec<Step>, LoadError>); 3]);
+pub struct Script([(Dialect, Steps); 3]);
+
+/// An error comes with its offset.
+type Steps = Result<Vec<Step>, (usize, LoadError)>;
 
 /// One statement.
 #[derive(Debug)]
@@ -111,22 +115,27 @@ pub fn check_script(bytes: &[u8]) -> Result<(), LoadError> {
 }
 
 impl Script {
-    /// Reads a file.
+    /// Reads a file. The error is that of the dialect that reads furthest, if it is no handler in any.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, LoadError> {
+        let script = Self::read(bytes)?;
+        let faults: Option<Vec<_>> = script.0.iter().map(|(_, steps)| steps.as_ref().err()).collect();
+        match faults.and_then(|faults| faults.into_iter().rev().max_by_key(|(at, _)| *at)) {
+            Some((_, error)) => Err(error.clone()),
+            None => Ok(script),
+        }
+    }
+
+    /// Reads a file for [`Self::review`].
     ///
     /// # Errors
-    /// When it is no handler in any dialect. The error is that of the dialect that reads furthest.
-    pub fn parse(bytes: &[u8]) -> Result<Self, LoadError> {
+    /// When it is no text.
+    pub fn read(bytes: &[u8]) -> Result<Self, LoadError> {
         let text = text_of(bytes).map_err(LoadError::tidied)?;
-        let all = Dialect::ALL.map(|dialect| (dialect, steps(dialect, &text)));
         let error = |Fault { at, message, is_cut }| {
             let message = format!("line {}: {message}", line(&text, at));
-            if is_cut { LoadError::Incomplete(message) } else { LoadError::Refused(message) }.tidied()
+            (at, if is_cut { LoadError::Incomplete(message) } else { LoadError::Refused(message) }.tidied())
         };
-        let faults: Option<Vec<&Fault>> = all.iter().map(|(_, steps)| steps.as_ref().err()).collect();
-        match faults.and_then(|faults| faults.into_iter().rev().max_by_key(|fault| fault.at)) {
-            Some(furthest) => Err(error(furthest.clone())),
-            None => Ok(Self(all.map(|(dialect, steps)| (dialect, steps.map_err(error))))),
-        }
+        Ok(Self(Dialect::ALL.map(|dialect| (dialect, steps(dialect, &text).map_err(error)))))
     }
 
     /// Its statements for a database. If the dialect is unknown, the first one counts that runs the file.
@@ -137,9 +146,9 @@ impl Script {
     ) -> Result<(Dialect, &[Step]), String> {
         let mut candidates: Vec<_> =
             self.0.iter().filter(|(own, _)| dialect.is_none_or(|it| it == *own)).collect();
-        candidates.sort_by_key(|(_, steps)| steps.is_err());
+        candidates.sort_by_key(|(_, steps)| steps.as_ref().err().map(|(at, _)| Reverse(*at)));
         let mut checked = candidates.into_iter().map(|(dialect, steps)| {
-            let steps = steps.as_deref().map_err(ToString::to_string)?;
+            let steps = steps.as_deref().map_err(|(_, error)| error.to_string())?;
             for step in steps {
                 step.statement()
                     .check(*dialect, access)

@@ -18,7 +18,7 @@ fn granted(effective: &Effective) -> String {
 #[test]
 fn databases_have_their_settings_and_defaults() {
     let all = "[databases.all]\nurl = { file = '/run/url' }\nconnections = 3\nreceipts = false\n\
-               keep_receipts = '1h'\nidle_timeout = '2s'\n[databases.server]\nurl = 'postgres://shop@db/shop'\n";
+               keep_receipts = '1h'\nidle_timeout = '2s'\ntime_zone = 'server'\n[databases.server]\nurl = 'postgres://shop@db/shop'\n";
     let databases = operator(&format!("{TWO}{all}")).databases;
     let shop = Settings::new(name("shop"), UrlSource::Secret(SecretSource::Variable("SHOP_URL".into())));
     assert_eq!(*databases[&name("shop")], shop);
@@ -31,6 +31,7 @@ fn databases_have_their_settings_and_defaults() {
         receipts: false,
         keep_receipts: Duration::from_secs(3_600),
         idle_timeout: Duration::from_secs(2),
+        time_zone: Some(hourhand_sql::TimeZone::Server),
         outbox: None,
     };
     assert_eq!(*databases[&name("all")], all);

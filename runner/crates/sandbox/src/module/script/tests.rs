@@ -1,7 +1,39 @@
 use super::*;
 
+use Dialect::{Mysql, Postgres, Sqlite};
+
+fn parsed_as(dialect: Dialect, bytes: &[u8]) -> Vec<Step> {
+    let all = Script::parse(bytes).unwrap_or_else(|error| panic!("{}: {error}", bytes.escape_ascii())).0;
+    all.into_iter().find(|(own, _)| *own == dialect).unwrap().1.unwrap()
+}
+
 fn parsed(text: &str) -> Vec<Step> {
-    Script::parse(text.as_bytes()).unwrap_or_else(|error| panic!("{text}: {error}")).0
+    parsed_as(Postgres, text.as_bytes())
+}
+
+#[test]
+fn statements_end_where_the_client_of_each_database_ends_them() {
+    for (dialect, statements, text) in [
+        (Postgres, &["select 'a\\' # 1", "select E'\\';'"][..], "/* /* ; */ */ {};{}"),
+        (
+            Postgres,
+            &["create function f() begin atomic select case when a then 1 end; end", "select 1"],
+            "{}; {}",
+        ),
+        (Postgres, &["create rule r as on insert to t do (select 1; select 2)"], "{};"),
+        (Mysql, &["select 'it\\'s;', `;` # it's\n, 1", "/*!40101 set a = 1 */"], "--a\n{}; {};"),
+        (Mysql, &["create procedure p() a:begin do 1; END", "do 2"], "DELIMITER $$\n{}$$\ndelimiter ;\n{};"),
+        (
+            Sqlite,
+            &["create trigger t after insert on [a;] begin select case when 1 then 2 end; end", "select 1"],
+            "{};{}",
+        ),
+    ] {
+        let text =
+            statements.iter().fold(text.to_owned(), |text, statement| text.replacen("{}", statement, 1));
+        let steps = parsed_as(dialect, text.as_bytes());
+        assert_eq!(Vec::from_iter(steps.iter().map(|step| step.text.as_str())), statements);
+    }
 }
 
 #[test]
@@ -9,7 +41,7 @@ fn names_are_found_only_outside_quotes_comments_casts_and_slices() {
     for (text, expected) in [
         ("update t set a=:a, b = (:b), c=-:c where id=:order.id.", ":a :b :c :order.id"),
         ("select :id::int, a::text, :größe, :_x1, :id", ":id :größe :_x1 :id"),
-        (r#"select ':a', 'it''s :b', "c:d "" :e", `f :g`, 'h\\', '\d :i', `j\`, :k"#, ":k"),
+        (r#"select ':a', 'it''s :b', "c:d "" :e", 'h\\', '\d :i', :k"#, ":k"),
         ("select 1 -- it's :a;\n, /* \" :b; */ :c /**/, /*+ hint */ :d --:e", ":c :d"),
         ("select $$ :a; ' $$, $x$ $$ :b $1 $x$, a$b$, a$1, :c", ":c"),
         ("select a[1:n], a[i:n], a[f(1):n], a[b[1]:n], a[1 : n], a[:i], array[:x,:y]", ":i :x :y"),
@@ -37,7 +69,7 @@ fn statements_keep_their_text_and_line_however_the_file_is_saved() {
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         windows.into_bytes(),
     ] {
-        let steps = Script::parse(&bytes).unwrap().0;
+        let steps = parsed_as(Postgres, &bytes);
         let found: Vec<_> = steps.iter().map(|step| (step.line, step.text.as_str())).collect();
         assert_eq!(found, [(3, "update t\n  set a = 'x;\ny'"), (7, "delete from t where a = a--b")]);
     }
@@ -49,13 +81,6 @@ fn a_refusal_has_the_line_and_the_remedy() {
     assert_eq!(parsed(&names(NAMES_MAX))[0].names.len(), NAMES_MAX);
     assert_eq!(parsed(&"select 1;".repeat(STATEMENTS_MAX)).len(), STATEMENTS_MAX);
     for (text, expected) in [
-        ("select 'a\nit\\'s'", "line 2: databases disagree about \\': write ''"),
-        ("select \"a\\\\\\\"\"", "line 1: databases disagree about \\\""),
-        ("/* a\n/* b */ */ select 1", "line 2: only PostgreSQL allows /* in a comment"),
-        ("select 1 /* a /*/", "only PostgreSQL allows"),
-        ("select /*!50000 1 */", "only MySQL runs"),
-        ("select 1;\n# it's :a", "line 2: # begins a comment only in MySQL"),
-        ("#-----\nselect 1", "# begins a comment"),
         ("select\n\n$2", "line 3: expected a key of the payload, such as :id"),
         ("delete from t where id = ?", "such as :id, got a placeholder like ?"),
         ("/**/ Begin; select 1; commit", "line 1: remove BEGIN"),
@@ -80,7 +105,8 @@ fn a_refusal_has_the_line_and_the_remedy() {
 
 #[test]
 fn a_file_that_is_visibly_cut_off_is_incomplete() {
-    let cut = ["", " \n", "-- a\n;", "select 'a", "select `a", "select $x$ a $y$", "/* a", "select 1\0\0"];
+    let cut =
+        ["", " \n", "-- a\n;", "select 'a", "select $x$ a $y$", "/* a", "-- a\nselect \"a", "select 1\0\0"];
     for text in cut.into_iter().chain(["delete from t WHERE\n", "select f(a, (b)", "select 1; select a ="]) {
         let error = check_script(text.as_bytes());
         assert!(matches!(error, Err(LoadError::Incomplete(_))), "{text:?}: {error:?}");
