@@ -50,7 +50,7 @@ impl Peer for Database {
         };
         let (columns, values) =
             row.into_iter().map(|(name, value)| ((name.into(), "t".into()), value)).unzip();
-        Ok(Rows { columns, values, changed: 3, last_id: Some(u64::MAX) })
+        Ok(Rows { columns, values, changed: 3, last_id: Some(u64::MAX), is_dropped: false })
     }
 }
 

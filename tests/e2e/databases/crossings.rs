@@ -14,6 +14,7 @@ use crate::harness::waiting::eventually;
 
 on_both_stores! {
     further_attempts_write_once
+    the_last_job_of_a_restored_batch_writes_once_although_its_counts_differ
     jobs_whose_end_the_store_has_lost_write_again_only_if_they_are_new
     a_retry_of_a_completed_job_writes_once_more
     a_job_whose_id_a_newer_one_has_taken_follows_the_same_rules
@@ -139,6 +140,20 @@ fn jobs_whose_end_the_store_has_lost_write_again_only_if_they_are_new(store: Sto
         ["child", "grandchild", "only-child", "cancelled", "rescheduled", "unedited"].map(|name| (name, 1));
     let twice = ["edited", "replaced", "enqueued", "spooled", "parent"].map(|name| (name, 2));
     assert_writes(&shop, &[&once[..], &twice].concat());
+}
+
+fn the_last_job_of_a_restored_batch_writes_once_although_its_counts_differ(store: StoreKind) {
+    let mut shop = open(store);
+    shop.here.manifest("last", "[allow]\nsql = { shop = 'write' }");
+    std::fs::write(shop.here.handlers().join("last.sql"), "insert into writes values ('last', :dead)")
+        .unwrap();
+    let needs_a_table = json!({"steps": [super::shop::sql("select * from later")]}).to_string();
+    shop.here.ok(&["enqueue", "write", &needs_a_table, "--batch", "b", "--then", "last"]);
+    shop.run_and_forget();
+    shop.db.sql("create table later (a)");
+    let _runner = shop.runner();
+    assert!(shop.ended().values().all(|job| job["state"] == "completed"));
+    assert_eq!(shop.db.sql("select * from writes"), "last\t1");
 }
 
 /// The store goes back to before the jobs of these times were enqueued. So they get another time of enqueue.

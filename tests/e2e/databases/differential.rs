@@ -239,6 +239,7 @@ fn client(site: &Site, zone: &str, text: &str) -> Result<(), String> {
     .unwrap();
     let mut client = site.db.client();
     client.env_remove("PGTZ").env("TZ", zone).stdin(fs::File::open(input).unwrap()).stdout(Stdio::null());
+    client.args((site.db.kind == DatabaseKind::MariaDb).then_some("--comments"));
     let output = client.output().unwrap();
     if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }

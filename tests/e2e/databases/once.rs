@@ -185,6 +185,7 @@ fn a_dead_letter_that_has_committed_completes(shop: &mut Shop) {
     let _runner = shop.runner();
     assert_eq!(shop.here.job_in("fatal", "dead", PATIENCE)["error"]["reason"], "lost");
     assert_eq!(shop.writes("child-of-fatal"), 0);
+    assert!(shop.here.ok(&["job", "show", "fatal"]).contains("may have done its work"));
 
     shop.here.ok(&["dead", "retry", "fatal"]);
     shop.ended();

@@ -35,7 +35,7 @@ fn certificates(dir: &Path) {
         openssl(dir, &format!("req -x509 {KEY} -keyout {name}.key -out {name}.pem -days 2 {more}"));
     }
     // Without extensions, OpenSSL 3.0 makes a certificate of version 1.
-    openssl(dir, &format!("req {KEY} -keyout v1.key -out v1.csr -subj /CN=v1"));
+    openssl(dir, &format!("req {KEY} -keyout v1.key -out v1.csr -subj /CN=holder"));
     openssl(dir, "x509 -req -in v1.csr -CA ca.pem -CAkey ca.key -out v1.pem");
 }
 
@@ -105,6 +105,7 @@ fn logins_and_sslmodes_work_as_in_libpq() {
         ("clear@localhost", "", ""),
         ("shop@localhost", &socket, ""),
         ("holder:@localhost", "sslcert=holder.pem&sslkey=holder.key", ""),
+        ("holder:@localhost", "sslcert=v1.pem&sslkey=v1.key", ""),
         ("holder:@localhost", "sslmode=require", "valid client certificate"),
         ("holder:@localhost", "sslcert=holder.pem&sslkey=other.key", "cannot use sslcert with sslkey"),
         ("secure:wrong@localhost", "", "password authentication failed"),
