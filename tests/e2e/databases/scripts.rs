@@ -32,7 +32,8 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     site.put("add", "update orders set total = total + cast(:more as decimal(37, 2)) where id = :id");
     site.put("any", "select id from orders where id = any(:ids) and :flag::boolean order by id");
     site.put("others", "update orders set state = 'x'; delete from orders where id not in (:ids)");
-    site.put("text", "select id from orders where state = cast(:state as char)");
+    let as_text = if kind == DatabaseKind::MariaDb { "concat(:state)" } else { ":state" };
+    site.put("text", format!("select id from orders where state = {as_text}"));
     site.put("twice", "select id, state as id from orders where id = 8");
     let (row, misnamed, advice) = match kind.dialect() {
         Dialect::Postgres => (

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::shop::{PATIENCE, failure, result};
+use super::shop::{PATIENCE, failure, result, sql};
 use super::site::Site;
 use crate::harness::servers::database::DatabaseKind::{MariaDb, PgBouncer, Postgres, Sqlite};
 use crate::harness::waiting::eventually;
@@ -131,12 +131,59 @@ fn on_postgres() {
             ("autocommit", "delete from docs; vacuum docs", no_trial),
             ("autocommit", "set local search_path to tenant; delete from seen", no_trial),
             ("autocommit", commits, no_trial),
+            ("autocommit", "do $$ begin set local search_path to tenant; end $$; delete from seen", no_trial),
+            ("write", "select setval('ids', 1)", no_trial),
+            ("read", "select json_build_object('a', 10 < 9), (array[1, 2])[1 :2]", "completed"),
             ("write", commits, "grant \"autocommit\""),
             ("write", "insert into notes values (1)", "the commit would fail"),
             ("autocommit", "insert into notes values (1); insert into orders (id) values (1)", "23503"),
             ("autocommit", "analyze pg_authid", "skipping"),
         ],
     );
+}
+
+#[test]
+fn a_reset_returns_to_the_schema_of_the_url_and_the_zone_of_the_settings() {
+    let site = Site::new(Postgres);
+    site.db.sql("create schema own; alter table hourhand_receipts set schema own");
+    let settings =
+        site.db.settings_with("shop", &(site.db.url() + "?schema=own")) + "time_zone = 'Asia/Tokyo'";
+    std::fs::write(site.here.dir.path().join("hourhand.toml"), settings).unwrap();
+    let look = "select current_schema::text a, current_setting('timezone') b, :a < :b c";
+    site.put_with("write", "write", &format!("set search_path to default; reset timezone; {look}"));
+    site.put_with("autocommit", "autocommit", &format!("set search_path to public; discard all; {look}"));
+    let _runner = site.here.runner(&[]);
+    for kind in ["write", "autocommit"] {
+        let rows = result(&site.job(kind, r#"{"a": 10, "b": 9}"#))["rows"].take();
+        assert_eq!(rows, json!([{"a": "own", "b": "Asia/Tokyo", "c": false}]));
+    }
+}
+
+#[test]
+fn a_module_is_warned_of_a_lost_setting_and_a_candidate_that_has_committed_is_not_repeated() {
+    let site = Site::new(Sqlite);
+    site.here.manifest("module", "[allow]\nsql = { shop = 'autocommit' }");
+    site.here.install("sql_steps", "module");
+    site.put_with("add", "autocommit", "insert into orders (id) values (1)");
+    site.file("add.next.sql", "insert into orders (id) values (2); select * from nowhere");
+    let _runner = site.here.runner(&[]);
+    let steps = json!({"steps": [sql("pragma foreign_keys = off"), sql("select 1")]});
+    let job = site.job("module", &steps.to_string());
+    assert!(
+        job["warnings"] == 1 && site.log_of(&job).contains("PRAGMA reaches no other statement"),
+        "{job:#}"
+    );
+
+    let start =
+        || site.here.run(&["handler", "canary", "add", "--percent", "100"]).status.success().then_some(());
+    eventually("the canary starts", PATIENCE, start);
+    let job = eventually("the candidate gets a job", PATIENCE, || {
+        site.db.sql("delete from orders");
+        let job = site.job("add", "");
+        (site.db.number("select count(*) from orders where id = 2") == 1).then_some(job)
+    });
+    assert!(failure(&job).contains("nowhere"));
+    assert_eq!(site.db.sql("select id from orders"), "2");
 }
 
 #[test]
@@ -190,6 +237,8 @@ fn on_mariadb() {
         "check",
         &[
             ("write", "truncate table orders", "grant \"autocommit\""),
+            ("read", "set session transaction read write; delete from orders", "keeps the session read-only"),
+            ("write", "set @@global.max_connect_errors = 7", "grant \"autocommit\""),
             ("autocommit", "set autocommit = 0; delete from orders", "remove SET autocommit"),
             ("autocommit", "create procedure p() begin do 1; end;", "put DELIMITER //"),
         ],

@@ -285,7 +285,8 @@ pub(crate) fn agree(
     let kinds = manifest::kinds(served_stem(&stem), declared, manifest).map_err(said)?;
     let effective =
         file_check::effective_of(format, &stem, &kinds, declared, manifest, operator).map_err(said)?;
-    file_check::review(version.module.script(), &effective)?;
+    let name = path.file_name().unwrap_or_default().display();
+    file_check::review(version.module.script(), &effective).map_err(|why| format!("{name}: {why}"))?;
     let handler = |(kind, mut effective): (Name, manifest::Effective)| {
         let notes = std::mem::take(&mut effective.notes);
         effective.limits.memory_bytes = effective.limits.memory_bytes.min(sandbox.memory_bytes_max());

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::names::Name;
 use tokio::sync::Mutex;
 
 use crate::database::{Database, Databases, in_time};
@@ -55,10 +54,11 @@ pub struct Attempt {
 struct State {
     /// One at most, except in a rehearsal.
     transactions: Vec<Transaction>,
-    /// The connections of statements that commit by themselves. Without a session, each is here for one statement.
-    sessions: Vec<(Arc<Database>, Seat)>,
-    /// The databases in which all further statements share a session.
-    with_session: Vec<Name>,
+    /// The connection of statements that commit by themselves. For a module, it is here for one statement.
+    session: Option<Seat>,
+    /// The word with which a module's last statement has left something in its session.
+    left: Option<String>,
+    is_one_statement: bool,
     /// See [`Caller::counts_as_client`].
     counts_as_client: bool,
     statements: u32,
@@ -74,14 +74,12 @@ struct State {
 impl State {
     /// How long a statement waits for a connection: two attempts could each hold the one that the other one waits for.
     fn patience(&self) -> Option<Duration> {
-        let held =
-            self.transactions.iter().map(|it| &it.database).chain(self.sessions.iter().map(|it| &it.0));
-        held.map(|database| database.settings().idle_timeout / 2).next()
+        self.transactions.first().map(|held| held.database.settings().idle_timeout / 2)
     }
 
-    /// Resets the sessions, and ends a statement that was left running.
-    async fn end_sessions(&mut self) {
-        for (_, mut seat) in self.sessions.drain(..) {
+    /// Resets the session, and ends a statement that was left running.
+    async fn end_session(&mut self) {
+        if let Some(mut seat) = self.session.take() {
             drop(in_time(seat.rollback()).await);
             seat.clean_up().await;
         }
@@ -139,7 +137,7 @@ impl Attempt {
     /// Ends a rehearsal. Returns why it could not have committed, if so.
     pub async fn roll_back(&self) -> Option<String> {
         let mut state = std::mem::take(&mut *self.state.lock().await);
-        state.end_sessions().await;
+        state.end_session().await;
         for transaction in &mut state.transactions {
             state.verdict = state.verdict.or(transaction.try_commit().await.err());
             transaction.roll_back().await;
@@ -156,7 +154,7 @@ impl Attempt {
     /// Why the job does not complete with this outcome.
     pub async fn commit(&self, outcome: &[u8]) -> Result<(), Verdict> {
         let mut state = std::mem::take(&mut *self.state.lock().await);
-        state.end_sessions().await;
+        state.end_session().await;
         let mut result = state.verdict.map_or(Ok(()), Err);
         for transaction in &mut state.transactions {
             if result.is_ok() {
@@ -176,7 +174,7 @@ impl Attempt {
     /// Rolls back after the run was stopped from outside.
     pub async fn stop(&self) -> Option<Verdict> {
         let mut state = self.state.lock().await;
-        state.end_sessions().await;
+        state.end_session().await;
         for transaction in &mut state.transactions {
             transaction.roll_back().await;
         }
@@ -247,7 +245,12 @@ impl Attempt {
                 return Err(Verdict::waits(database, &trouble));
             }
             let (listener, counts_as_client) = (self.listener.clone(), state.counts_as_client);
-            seat.caller = Caller { listener, counts_as_client, is_trial: self.job.is_none() };
+            seat.caller = Caller {
+                listener,
+                counts_as_client,
+                is_one_statement: state.is_one_statement,
+                is_trial: self.job.is_none(),
+            };
             match database.connect(&mut seat).await {
                 Ok(_) => return Ok(seat),
                 Err(trouble) if database.makes_do(&trouble) => {}

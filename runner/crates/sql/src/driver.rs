@@ -31,6 +31,8 @@ pub struct Caller {
     pub listener: Listener,
     /// Whether MySQL's `ROW_COUNT()` must leave out rows that keep their values, as in its own client.
     pub counts_as_client: bool,
+    /// Whether its session has only one statement.
+    pub is_one_statement: bool,
     /// Whether its transactions are never committed.
     pub is_trial: bool,
 }

@@ -24,6 +24,7 @@ use tokio::time::{timeout, timeout_at};
 pub(crate) use self::errors::NO_LOCAL_FILES;
 use self::errors::{DUPLICATE, NO_SAVEPOINT, ended, of_outcome, of_receipts, of_setup, past_deadline};
 use self::setup::{Commits, Facts};
+pub(crate) use self::times::is_in_rfc3339;
 pub(crate) use self::words::fits_in_transaction;
 use crate::address::Server;
 use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
@@ -398,7 +399,7 @@ impl Connection for Mysql {
             {
                 self.caller.listener.log(
                     Level::Warning,
-                    "writes to a table without transactions were not rolled back",
+                    "writes to a table without transactions were not rolled back, unless that was a temporary one",
                     &[],
                 );
             }

@@ -43,8 +43,9 @@ struct Postgres {
     is_pooled: bool,
     /// Whether the server can end a statement whose client has gone.
     can_watch_client: bool,
-    /// Whether a statement without `begin` is serializable. Even a read can then fail the transactions of others.
-    is_serializable: bool,
+    /// Whether a statement without `begin` is READ COMMITTED. A serializable read can fail the transactions of others.
+    is_read_committed: bool,
+    is_one_statement: bool,
     idle_timeout: Duration,
     /// `Null` for that of the login.
     search_path: Value,
@@ -96,7 +97,8 @@ pub(crate) async fn connect(server: &Server, settings: &Settings) -> Result<Box<
         types: Types::default(),
         is_pooled,
         can_watch_client: is(2),
-        is_serializable: reply.rows.values.contains(&Value::Text("serializable".to_owned())),
+        is_read_committed: reply.rows.values.contains(&Value::Text("read committed".to_owned())),
+        is_one_statement: false,
         idle_timeout: settings.idle_timeout,
         search_path: server.postgres.search_path.clone().map_or(Value::Null, Value::Text),
         time_zone,
@@ -154,6 +156,7 @@ impl Postgres {
                 self.session.prepared.forget();
                 Error::Conflict(error)
             }
+            ("22023", Role::Setup) => unavailable(Access::Read, format!("time_zone: {error}")),
             ("53100", _) => unavailable(Access::Autocommit, format!("the server's disk is full: {error}")),
             ("53300" | "57P03", _) => unavailable(Access::Read, error.to_string()),
             ("25006", _) if self.asks_to_write && self.session.is_read_only => self.read_only(),
@@ -267,10 +270,10 @@ impl Postgres {
         if commits {
             self.note_reset(&mut reply);
         }
-        self.rows(reply, query.bounds).await
+        self.rows(reply, query).await
     }
 
-    async fn rows(&mut self, reply: Reply, bounds: Bounds) -> Result<Rows, Error> {
+    async fn rows(&mut self, reply: Reply, query: Query<'_>) -> Result<Rows, Error> {
         let reply = self.accept(reply)?;
         let is_between = self.is_in_session || !self.needs_reset;
         if reply.command == "COMMIT" || !is_between && self.session.status == Status::Idle {
@@ -279,7 +282,13 @@ impl Postgres {
                 "the statement has ended the transaction, which only the runner may do".to_owned(),
             ));
         }
-        self.types.complete(&mut self.session, reply, bounds).await
+        if self.needs_reset
+            && let Some(step) = self.restore(&reply.command, query.text)
+        {
+            let restored = self.session.fly(&[step], None).await?;
+            self.accept(restored)?;
+        }
+        self.types.complete(&mut self.session, reply, query.bounds).await
     }
 
     /// Runs a statement outside a transaction block, as `VACUUM` and procedures that commit need it. Its settings are
@@ -301,7 +310,7 @@ impl Postgres {
             let reply = self.session.receive(&steps, Some(query.bounds)).await?;
             let mut cleaned = self.session.receive(&reset, None).await?;
             self.note_reset(&mut cleaned);
-            self.rows(reply, query.bounds).await
+            self.rows(reply, query).await
         };
         rows.await.map_err(|error| match error {
             Error::Limit(why) => Error::Invalid(format!("the statement may have committed, but {why}")),
@@ -326,6 +335,7 @@ impl Connection for Postgres {
 
     fn serve(&mut self, caller: &Caller) {
         self.session.listener.clone_from(&caller.listener);
+        self.is_one_statement = caller.is_one_statement;
     }
 
     fn is_pooled(&self) -> bool {
@@ -333,8 +343,8 @@ impl Connection for Postgres {
     }
 
     async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        // Another client of the pooler would get what the statement leaves.
-        if self.is_pooled {
+        // Another client of the pooler would get what the statement leaves. And one statement needs only one flight.
+        if self.is_pooled || self.is_one_statement && self.is_read_committed {
             return self.alone(query, is_read_only).await;
         }
         refuse_unsendable(query.text, query.parameters)?;
@@ -356,7 +366,7 @@ impl Connection for Postgres {
         if self.session.status != Status::Idle {
             self.session.fly(&[Step::unnamed(Role::Reset, "rollback", &[])], None).await?;
         }
-        self.rows(reply, query.bounds).await
+        self.rows(reply, query).await
     }
 
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
@@ -372,7 +382,7 @@ impl Connection for Postgres {
     }
 
     async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
-        if self.is_serializable || self.search_path != Value::Null {
+        if !self.is_read_committed || self.search_path != Value::Null {
             return Ok(self.alone(query, true).await?.number());
         }
         let reply =
@@ -390,7 +400,7 @@ impl Connection for Postgres {
         let parameters = self.parameters(query).await?;
         let steps = [Step::unnamed(Role::Statement, query.text, parameters)];
         let reply = self.session.fly(&steps, Some(query.bounds)).await?;
-        self.rows(reply, query.bounds).await
+        self.rows(reply, query).await
     }
 
     async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {

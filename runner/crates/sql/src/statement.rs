@@ -1,5 +1,6 @@
 //! A statement with its parameters, and its first words.
 
+mod decimals;
 mod lists;
 mod needs;
 mod numbered;
@@ -40,39 +41,31 @@ impl<'a> Statement<'a> {
         if names.is_empty() {
             return self.text.into();
         }
-        let (mut text, mut from) = (String::with_capacity(self.text.len()), 0);
+        let (mut text, mut from, mut all) = (String::with_capacity(self.text.len()), 0, None);
+        let is_compared_with_next = |index: usize| {
+            let between = names.get(index + 1).map(|next| self.text[names[index].end..next.start].trim());
+            matches!(between, Some("<" | ">" | "<=" | ">="))
+                && matches!(self.parameters.get(index + 1), Some(Value::Integer(_) | Value::Decimal(_)))
+        };
         for (index, name) in names.iter().enumerate() {
             text.push_str(&self.text[from..name.start]);
             match (dialect, self.parameters.get(index)) {
+                // Two parameters without a type would be compared as text.
+                (Dialect::Postgres, Some(Value::Integer(_) | Value::Decimal(_)))
+                    if is_compared_with_next(index) =>
+                {
+                    text.push_str(&format!("${}::numeric", index + 1));
+                }
                 (Dialect::Postgres, _) => text.push_str(&format!("${}", index + 1)),
-                (_, Some(Value::Decimal(digits))) => text.push_str(&self.decimal(dialect, name, digits)),
+                (_, Some(Value::Decimal(digits))) => {
+                    let all = all.get_or_insert_with(|| Vec::from_iter(tokens(dialect, self.text)));
+                    text.push_str(&decimals::placeholder(dialect, all, name, digits));
+                }
                 _ => text.push('?'),
             }
             from = name.end;
         }
         (text + &self.text[from..]).into()
-    }
-
-    /// The placeholder of a decimal. It is sent as text, with which MySQL would compute in floats, and which SQLite takes for
-    /// larger than any number. Where it may be stored, it keeps all its digits.
-    fn decimal(&self, dialect: Dialect, name: &Range<usize>, digits: &str) -> String {
-        const OPERATORS: [char; 7] = ['+', '-', '*', '/', '%', '<', '>'];
-        let (before, after) = (self.text[..name.start].trim_end(), self.text[name.end..].trim_start());
-        let word =
-            Token { text: before.rsplit(char::is_whitespace).next().unwrap_or_default(), ..Token::default() };
-        let is_operand = before.ends_with(OPERATORS)
-            || after.starts_with(OPERATORS) && !after.starts_with("--")
-            || word.is("between and")
-            || before.strip_suffix('=').is_some_and(|left| left.trim_end().ends_with(['<', '>', ')']));
-        let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        let is_plain = !digits.contains(['e', 'E']) && whole.len() <= 35 && fraction.len() <= 30;
-        let is_same_as_float =
-            is_plain && digits.len() <= 16 && !digits.ends_with('0') && !digits.contains("0.0000");
-        match dialect {
-            Dialect::Mysql if is_operand && is_plain => format!("cast(? as decimal(65, {}))", fraction.len()),
-            Dialect::Sqlite if is_operand || is_same_as_float => "(? + 0.0)".to_owned(),
-            _ => "?".to_owned(),
-        }
     }
 
     /// What it does to the transaction.

@@ -31,6 +31,7 @@ pub enum Value {
     /// Only a parameter of a `.sql` handler: a number of JSON that is no such integer.
     Decimal(String),
     /// Only a parameter of a `.sql` handler: a time in UTC, as `2026-01-02 03:04:05`, with microseconds unless they are 0.
+    /// Or only a date.
     Time(String),
 }
 
@@ -88,6 +89,8 @@ pub enum Excess {
     Refused,
     /// The statement runs to its end, and has no rows.
     Dropped,
+    /// The same for an answer of any size.
+    Unwanted,
 }
 
 impl Bounds {
@@ -95,10 +98,8 @@ impl Bounds {
     pub(crate) fn keeps(&self, answer: &mut Rows, rows: usize, bytes: usize) -> Result<bool, Error> {
         match self.excess {
             Excess::Refused => self.check(rows, bytes)?,
-            Excess::Dropped if rows > ROWS_MAX || bytes > self.bytes_max => {
-                (answer.values, answer.is_dropped) = (Vec::new(), true);
-            }
-            Excess::Dropped => {}
+            Excess::Dropped if rows <= ROWS_MAX && bytes <= self.bytes_max => {}
+            Excess::Dropped | Excess::Unwanted => (answer.values, answer.is_dropped) = (Vec::new(), true),
         }
         Ok(!answer.is_dropped)
     }

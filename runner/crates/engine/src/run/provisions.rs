@@ -68,6 +68,11 @@ impl<'a> Provisions<'a> {
         executor.sandbox.run_with(&handler.module, guest_job, &limits, access, stop, log).await
     }
 
+    /// Whether a statement with `autocommit` may have written.
+    pub(super) fn has_committed(&self) -> bool {
+        self.sql.as_ref().is_some_and(SqlRun::has_committed)
+    }
+
     /// Commits or rolls back what the handler wrote outside the store.
     pub(super) async fn finish(self, report: RunReport) -> Finished {
         match self.sql {

@@ -77,6 +77,8 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     executor.memory.ended(&job.job.kind, &report.end);
     // Of the handler's own report: a replay commits nothing, and has the names of batches as the handler gave them.
     let journal = recorder.map(|recorder| recorder.journal(&report, boot_time().since(began)));
+    // A further attempt on the stable version would write again.
+    let gets_another = version.is_trial && !provisions.has_committed();
     let (report, journal, counted_as) = match provisions.finish(report).await {
         Finished::Now(report) => (report, journal, version.counted_as.as_ref()),
         Finished::Earlier(report) => (report, None, None),
@@ -88,7 +90,7 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     if let Some(counted_as) = counted_as {
         Box::pin(runs::ended(executor, job, counted_as.clone(), &report, facts.duration_us)).await;
     }
-    let outcome = outcome(job, &version, report.end, attempt);
+    let outcome = outcome(job, &version.handler, gets_another, report.end, attempt);
     recording::end(executor, job, &version, journal, &outcome);
     let settlement = executor.policy.settlement(job, Some(handler), outcome, Some(facts));
     Settlement { effects: report.effects, ..settlement }
@@ -102,9 +104,15 @@ fn note(job: &ActiveJob, end: &RunEnd, attempt: Attempt) -> Option<String> {
 }
 
 /// What becomes of the job after this end of its run.
-fn outcome(job: &ClaimedJob, version: &Version, end: RunEnd, attempt: Attempt) -> Outcome {
-    let end = whose_timeout(end, job, &version.handler);
-    let (end, attempt) = if version.is_trial { retried_on_stable(end, attempt) } else { (end, attempt) };
+fn outcome(
+    job: &ClaimedJob,
+    handler: &Handler,
+    gets_another: bool,
+    end: RunEnd,
+    attempt: Attempt,
+) -> Outcome {
+    let end = whose_timeout(end, job, handler);
+    let (end, attempt) = if gets_another { retried_on_stable(end, attempt) } else { (end, attempt) };
     outcome_of(end, attempt, random_unit)
 }
 

@@ -156,11 +156,15 @@ impl SqlRun {
         Finished::Now(RunReport { end, effects: None, ..report })
     }
 
+    pub(super) fn has_committed(&self) -> bool {
+        self.attempt.as_ref().is_ok_and(|attempt| attempt.has_committed())
+    }
+
     /// Once a statement has committed, a repetition counts as an attempt. A module that is released at a shutdown is
     /// expected to go on where it was.
     fn after_a_commit(&self, verdict: Option<Verdict>, end: &RunEnd) -> Option<Verdict> {
         let why = match (&verdict, end) {
-            _ if !self.attempt.as_ref().is_ok_and(|attempt| attempt.has_committed()) => return verdict,
+            _ if !self.has_committed() => return verdict,
             (Some(Verdict::Wait(why) | Verdict::Again(why)), _) => why,
             (None, RunEnd::Released(why) | RunEnd::NoRoom(why))
                 if self.handler.module.format() == Format::Sql =>

@@ -7,13 +7,13 @@
 //! | nothing, as on a network file system | when it has been unchanged for [`UNCHANGED_FOR`] |
 
 use std::collections::HashMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hourhand_core::clock::{self, Monotonic};
 use hourhand_util::file;
-use notify::event::{AccessKind, AccessMode, ModifyKind};
+use notify::event::{AccessKind, AccessMode, ModifyKind, RenameMode};
 use notify::{Event, EventKind};
 use parking_lot::Mutex;
 
@@ -38,18 +38,27 @@ impl Writers {
     pub(crate) fn note(&self, event: Option<&Event>) {
         let mut is_open = self.is_open.lock();
         let Some(event) = event.filter(|event| !event.need_rescan()) else { return is_open.clear() };
-        for path in event.paths.iter().filter(|path| is_text(path)) {
-            let name = path.file_name().unwrap_or_default().to_owned();
-            match event.kind {
-                EventKind::Modify(ModifyKind::Data(_)) => is_open.insert(name, true),
-                EventKind::Access(AccessKind::Close(AccessMode::Write)) => is_open.insert(name, false),
-                EventKind::Modify(ModifyKind::Name(_)) if path.exists() => is_open.insert(name, false),
-                EventKind::Modify(ModifyKind::Name(_)) | EventKind::Create(_) | EventKind::Remove(_) => {
-                    is_open.remove(&name)
-                }
-                _ => None,
-            };
-        }
+        let Some(path) = event.paths.first() else { return };
+        let name = path.file_name().unwrap_or_default().to_owned();
+        // Setting a file's times has the event of a write too, but no close.
+        let is_write = || !matches!(PathState::at(path), PathState::File(id) if id.untouched_ms() != Some(0));
+        match event.kind {
+            EventKind::Modify(ModifyKind::Data(_)) if is_open.get(&name) != Some(&true) && is_write() => {
+                is_open.insert(name, true)
+            }
+            EventKind::Access(AccessKind::Close(AccessMode::Write)) => is_open.insert(name, false),
+            // Between the two events of a move, the file has no name.
+            EventKind::Modify(ModifyKind::Name(RenameMode::From)) => {
+                let was_open = is_open.remove(&name) == Some(true);
+                is_open.insert(OsString::new(), was_open)
+            }
+            EventKind::Modify(ModifyKind::Name(RenameMode::To)) => {
+                let was_open = is_open.remove(OsStr::new("")) == Some(true);
+                is_open.insert(name, was_open)
+            }
+            EventKind::Create(_) | EventKind::Remove(_) => is_open.remove(&name),
+            _ => None,
+        };
     }
 
     /// Makes the state of a file that is being written [`BEING_WRITTEN`]. Blocking.
@@ -63,11 +72,7 @@ impl Writers {
             Some((_, Some(since))) => *since,
             None => clock::monotonic(),
         };
-        // Setting its times has the event of a write too, but no close.
-        let by_events = || {
-            let is_open = *self.is_open.lock().get(path.file_name()?)?;
-            (!is_open || id.untouched_ms() == Some(0)).then_some(is_open)
-        };
+        let by_events = || self.is_open.lock().get(path.file_name()?).copied();
         let most_ms = UNCHANGED_FOR.as_millis() as u64;
         // Its times may come from another machine's clock, so its age counts only at the start.
         let is_old = id.untouched_ms() >= Some(most_ms) || at_start && id.age_ms(clock::wall_ms()) >= most_ms;
@@ -85,6 +90,16 @@ impl Writers {
         seen.retain(|path, (_, since)| since.is_none() || path.exists());
         seen.values().any(|(_, since)| since.is_some())
     }
+}
+
+/// For a command that reads a file once: whether it is being written. Where that can't be seen, this waits until a text file
+/// is old enough, and the caller must check that it is unchanged.
+pub(crate) fn is_written_after_a_wait(path: &Path, id: &FileId) -> bool {
+    by_lease(path).unwrap_or_else(|| {
+        let age = Duration::from_millis(id.age_ms(clock::wall_ms()));
+        std::thread::sleep(if is_text(path) { UNCHANGED_FOR.saturating_sub(age) } else { Duration::ZERO });
+        false
+    })
 }
 
 /// Whether a process is known to have the file open for writing.

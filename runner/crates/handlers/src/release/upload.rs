@@ -13,7 +13,7 @@ use super::load::ModuleFiles;
 use super::set::{File, FileHash, Module, Set, check_count, check_module};
 use crate::directory::file_check::{self, format_of, kinds_of};
 use crate::files::scan::{FileId, PathState};
-use crate::files::{module_path, read};
+use crate::files::{module_path, read, writers};
 use crate::manifest::{self, MANIFEST_BYTES_MAX, Operator};
 use crate::schedule::SCHEDULES_FILE;
 use crate::versions::candidate::stable_stem;
@@ -153,7 +153,7 @@ fn whole(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
     if id.len > bytes_max {
         return Err(format!("expected at most {bytes_max} bytes, got {}", id.len));
     }
-    if crate::is_open_for_writing(path) {
+    if writers::is_written_after_a_wait(path, &id) {
         return Err("it is still open for writing: deploy again when it is complete".to_owned());
     }
     let bytes = read::unchanged(path, &id, FileId::eq).map_err(|error| format!("cannot read it: {error}"))?;

@@ -55,7 +55,11 @@ pub(super) async fn run(
     let (mut changed, mut last) = (0_u64, Rows::default());
     for (index, (step, statement)) in steps.iter().zip(&all).enumerate() {
         drop(last);
-        let excess = if needs_rows && index + 1 == all.len() { Excess::Refused } else { Excess::Dropped };
+        let excess = match needs_rows {
+            _ if index + 1 < all.len() => Excess::Unwanted,
+            true => Excess::Refused,
+            false => Excess::Dropped,
+        };
         last = match sql::run(guest, grant.name.as_str(), Statement { file: &all, ..*statement }, excess)
             .await
         {

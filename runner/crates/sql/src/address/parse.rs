@@ -23,7 +23,13 @@ pub(super) fn file(text: &str) -> Result<PathBuf, String> {
     if path.is_empty() || path.starts_with(":memory:") || path.starts_with("file:") {
         return Err("expected the path of a file, as in sqlite:shop.db".into());
     }
-    match pairs(query).find(|(name, value)| *name != "timeout" && translate(name, value).is_some()) {
+    if path.contains("%kernel.") {
+        return Err(
+            "only Symfony knows %kernel.project_dir%: write the whole path, as in sqlite:/srv/app/var/app.db"
+                .into(),
+        );
+    }
+    match pairs(query).find(|(name, value)| translate(name, value).is_some()) {
         Some((name, _)) => Err(format!("the URL's parameter {name} is not supported for a file: remove it")),
         None => Ok(path.into()),
     }
@@ -156,7 +162,11 @@ fn split(dialect: Dialect, text: &str, has_driver: bool) -> Result<Parts, String
     let known = FOR_BOTH.split(' ').chain(FOR_POSTGRES.split(' ').filter(|_| dialect == Dialect::Postgres));
     let (mut follows_password, mut listed) = (false, Vec::new());
     for (given, value) in pairs(query) {
-        let value = decode(value)?;
+        let value = decode(&if has_driver { value.replace('+', " ") } else { value.to_owned() })?;
+        // Prisma's template has it for every database.
+        if dialect == Dialect::Mysql && (given, &*value) == ("schema", "public") {
+            continue;
+        }
         let Some((name, value)) = translate(given, &value) else { continue };
         let Some(name) = known.clone().find(|known| *known == name) else {
             let which = if follows_password { "after the password" } else { given };
@@ -164,7 +174,9 @@ fn split(dialect: Dialect, text: &str, has_driver: bool) -> Result<Parts, String
                 true => ", and set time_zone in hourhand.toml".to_owned(),
                 false => format!(" (supported: {})", known.collect::<Vec<_>>().join(", ")),
             };
-            return Err(format!("the URL's parameter {which} is not supported: remove it{remedy}"));
+            return Err(format!(
+                "the URL's parameter {which} is not supported: if jobs can do without it, remove it{remedy}"
+            ));
         };
         follows_password |= name == "password";
         // SQLAlchemy repeats the parameter for a list. In libpq, the last one counts, and has no port.

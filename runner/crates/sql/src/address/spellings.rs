@@ -5,7 +5,8 @@ const OF_THE_CLIENT: &str = "connection_limit pool_timeout socket_timeout statem
     max_idle_connection_lifetime serverVersion pool min_connections max_connections checkout_timeout idle_timeout \
     reaping_frequency prepared_statements advisory_locks reconnect read_timeout write_timeout supa \
     prepared_statement_cache_size keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout \
-    fallback_application_name sslcompression prepareThreshold";
+    fallback_application_name sslcompression prepareThreshold timeout min_messages \
+    check_same_thread binary_prefix allowPublicKeyRetrieval";
 
 /// The name and value that a parameter has here. `None` if it changes nothing, or asks for what the drivers always do.
 pub(super) fn translate<'a>(name: &'a str, value: &'a str) -> Option<(&'a str, &'a str)> {
@@ -18,14 +19,17 @@ pub(super) fn translate<'a>(name: &'a str, value: &'a str) -> Option<(&'a str, &
         )
         | ("gssencmode", "disable" | "prefer")
         | ("load_balance_hosts", "disable")
+        | ("ssl_disabled", "false")
         | ("sslsni", "1") => return None,
         ("ssl", "true" | "{rejectunauthorized:true}")
         | ("sslaccept", "strict")
-        | ("ssl_verify_identity" | "ssl_check_hostname", "true") => ("sslmode", "verify-full"),
+        | ("ssl_verify_identity" | "ssl_check_hostname" | "ssl_verify_cert" | "useSSL", "true") => {
+            ("sslmode", "verify-full")
+        }
         ("ssl", "{rejectunauthorized:false}") | ("sslaccept", "accept_invalid_certs") => {
             ("sslmode", "require")
         }
-        ("ssl" | "useSSL", "false") => ("sslmode", "disable"),
+        ("ssl" | "useSSL", "false") | ("ssl_disabled", "true") => ("sslmode", "disable"),
         ("ssl" | "ssl-mode" | "ssl_mode" | "sslMode", _) => ("sslmode", value),
         ("ssl-ca" | "ssl_ca" | "sslca", _) => ("sslrootcert", value),
         ("ssl-cert" | "ssl_cert", _) => ("sslcert", value),

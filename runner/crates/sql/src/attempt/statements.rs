@@ -1,7 +1,7 @@
 //! The way of a statement: into the attempt's transaction, into its session, or into a transaction of its own.
 //!
 //! A `.sql` file is one session. A module shares connections between its statements, so that it holds none during an HTTP
-//! request. Its session begins with the first statement that leaves something for later ones.
+//! request. A statement of a module that seems to need a session gets a warning.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +17,7 @@ use crate::rules::{STATEMENTS_MAX, after_failure, too_many_statements};
 use crate::statement::Control;
 use crate::transaction::{Answered, Transaction};
 use crate::{
-    Access, Bounds, CallError, DbError, Dialect, Error, Grant, Level, Peer, Rows, Statement, Verdict,
+    Access, Bounds, CallError, DbError, Dialect, Error, Grant, Level, Peer, Rows, Statement, Verdict, mysql,
 };
 
 /// How often a statement with a transaction of its own is tried, if it has surely changed nothing.
@@ -56,88 +56,96 @@ impl Attempt {
         let text = statement.text_for(dialect);
         let query = Query { text: &text, parameters: statement.parameters, bounds };
         let sent = Sent { database, dialect, access, statement, query };
-        if state.statements == 1 && dialect == Dialect::Mysql {
-            let may_count = |it: &Statement<'_>| it.has(dialect, "row_count call execute");
-            state.counts_as_client = statement.file.iter().any(may_count);
+        if statement.file.is_empty() && access != Access::Write {
+            self.warn_of_a_session(sent, state);
+        } else if state.statements == 1
+            && let Some(refusal) = self.begin_file(sent, state).await?
+        {
+            return Ok(Err(Error::Invalid(refusal)));
         }
-        if access == Access::Write {
-            return self.in_transaction(sent, control, state).await;
+        let is_trial = self.job.is_none();
+        // For a file, before its first statement.
+        let all = if state.statements == 1 && !statement.file.is_empty() {
+            statement.file
+        } else {
+            std::slice::from_ref(&statement)
+        };
+        let stays = |it: &&Statement<'_>| {
+            access == Access::Autocommit && !it.is_same_in_trial(dialect)
+                || dialect == Dialect::Postgres && it.has(dialect, "setval")
+        };
+        if is_trial && let Some(other) = all.iter().find(stays) {
+            return Ok(Err(Error::Invalid(format!("{}: {NO_TRIAL}", other.verb(dialect)))));
         }
-        match self.needs_session(sent, state).await? {
-            Err(refusal) => Ok(Err(Error::Invalid(refusal))),
-            Ok(_) if access == Access::Autocommit && self.job.is_none() => self.rehearse(sent, state).await,
-            Ok(needs_session) => self.by_itself(sent, needs_session, state).await,
+        match access {
+            Access::Write => self.in_transaction(sent, control, state).await,
+            Access::Autocommit if is_trial => self.rehearse(sent, state).await,
+            Access::Autocommit | Access::Read => self.by_itself(sent, state).await,
         }
     }
 
-    /// Whether a statement without the grant `write` runs in a session. An error if it needs one that it cannot have.
-    async fn needs_session(
-        &self,
-        sent: Sent<'_>,
-        state: &mut State,
-    ) -> Result<Result<bool, String>, Verdict> {
-        let Sent { database, dialect, statement, .. } = sent;
-        let word = match statement.file {
-            _ if state.with_session.contains(database.name()) => return Ok(Ok(true)),
-            [] => statement.leaves(dialect),
-            // One flight does the same.
-            [_] if dialect == Dialect::Postgres => return Ok(Ok(false)),
-            file => file.windows(2).find_map(|pair| pair[0].leaves(dialect).or(pair[1].recalls(dialect))),
+    /// Returns why the file cannot run on this database, if so.
+    async fn begin_file(&self, sent: Sent<'_>, state: &mut State) -> Result<Option<String>, Verdict> {
+        let Sent { database, dialect, access, statement: Statement { file, .. }, .. } = sent;
+        state.counts_as_client =
+            dialect == Dialect::Mysql && file.iter().any(|it| it.has(dialect, "row_count call execute"));
+        state.is_one_statement = file.len() == 1;
+        let loses_count = |pair: &[Statement<'_>]| {
+            pair[0].parameters.iter().any(mysql::is_in_rfc3339) && pair[1].has(dialect, "row_count")
         };
-        if word.is_some() && database.is_pooled().is_none() {
-            drop(self.connected(database, sent.access, state.patience(), state).await?);
+        if state.counts_as_client && access == Access::Autocommit && file.windows(2).any(loses_count) {
+            return Ok(Some(
+                "ROW_COUNT() is not known after a time in RFC 3339: pass it as 2026-01-02 03:04:05"
+                    .to_owned(),
+            ));
+        } else if access == Access::Write
+            || dialect != Dialect::Postgres
+            || database.is_pooled() == Some(false)
+        {
+            return Ok(None);
+        } else if database.is_pooled().is_none() {
+            drop(self.connected(database, access, None, state).await?);
         }
-        Ok(match word {
-            Some(word) if database.is_pooled() == Some(true) => {
-                let why = format!(
-                    "{} needs one session for several statements, and a pooler gives each transaction another: grant \
-                     \"write\", or give this handler a URL without the pooler",
-                    word.to_uppercase()
-                );
-                // A module may not depend on it.
-                if statement.file.is_empty() {
-                    self.listener.log(Level::Warning, &why, &[]);
-                    return Ok(Ok(false));
-                }
-                Err(why)
-            }
-            None if statement.file.is_empty() => {
-                match statement.recalls(dialect).filter(|_| state.statements > 1) {
-                    None => Ok(false),
-                    Some(function) => Err(format!(
-                        "{function}() would not see an earlier statement, which had another connection: use that \
-                     statement's answer, or grant \"write\""
-                    )),
-                }
-            }
-            _ => {
-                state.with_session.push(database.name().clone());
-                Ok(true)
-            }
-        })
+        let word = file.windows(2).find_map(|pair| pair[0].leaves(dialect).or(pair[1].recalls(dialect)));
+        Ok(word.filter(|_| database.is_pooled() == Some(true)).map(|word| {
+            format!(
+                "{} needs one session for several statements, and a pooler gives each transaction another: grant \
+                 \"write\", or give this handler a URL without the pooler",
+                word.to_uppercase()
+            )
+        }))
+    }
+
+    /// For a module: the statement, or the one before it, seems to expect that both have one connection.
+    fn warn_of_a_session(&self, Sent { dialect, statement, .. }: Sent<'_>, state: &mut State) {
+        let left = std::mem::replace(&mut state.left, statement.leaves(dialect).map(str::to_uppercase));
+        let recalled = statement.recalls(dialect).filter(|_| state.statements > 1).map(str::to_uppercase);
+        if let Some(word) = left.or(recalled) {
+            let why = format!(
+                "{word} reaches no other statement, because each has its own session: grant \"write\" for one session"
+            );
+            self.listener.log(Level::Warning, &why, &[]);
+        }
     }
 
     /// Runs a statement that commits by itself.
-    async fn by_itself(&self, sent: Sent<'_>, in_session: bool, state: &mut State) -> Answered {
+    async fn by_itself(&self, sent: Sent<'_>, state: &mut State) -> Answered {
         let Sent { database, dialect, access, statement, query } = sent;
-        let (is_read_only, had_committed) = (access == Access::Read, self.has_committed());
-        let may_write = !is_read_only && !statement.is_harmless(dialect);
-        for tries in 1.. {
-            let held = state.sessions.iter().position(|(held, _)| Arc::ptr_eq(held, database));
+        let (is_read_only, had_committed, mut tries) = (access == Access::Read, self.has_committed(), 0);
+        let (may_write, is_file) =
+            (!is_read_only && !statement.is_harmless(dialect), !statement.file.is_empty());
+        loop {
+            let is_first = state.session.is_none();
             // In the state, so that the end of the attempt finds it if this future is dropped.
-            let index = match held {
-                Some(index) => index,
-                None => {
-                    let seat = self.connected(database, access, state.patience(), state).await?;
-                    state.sessions.push((Arc::clone(database), seat));
-                    state.sessions.len() - 1
-                }
+            let seat = match state.session.take() {
+                Some(seat) => seat,
+                None => self.connected(database, access, state.patience(), state).await?,
             };
+            let seat = state.session.insert(seat);
             self.check_lease()?;
-            let seat = &mut state.sessions[index].1;
             let was_usable = seat.is_usable();
             self.has_committed.store(had_committed || may_write, Relaxed);
-            let answer = match in_session {
+            let answer = match is_file {
                 true => seat.in_session(query, is_read_only).await,
                 false => seat.alone(query, is_read_only).await,
             };
@@ -147,17 +155,16 @@ impl Attempt {
                 Err(error) => !matches!(error, Error::Broken(_)) && !statement.may_commit_midway(dialect),
             };
             self.has_committed.store(had_committed || may_write && !is_undone, Relaxed);
-            let is_lost = !seat.is_usable();
-            if !in_session || is_lost && held.is_none() && is_undone {
-                state.sessions.swap_remove(index);
+            if !is_file || is_first && is_undone && !seat.is_usable() {
+                state.session = None;
             }
+            tries += 1;
             match answer {
                 Err(Error::Conflict(_)) if is_undone && tries < TRIES => {}
-                Err(Error::Broken(_)) if is_undone && tries < TRIES && held.is_none() => {}
+                Err(Error::Broken(_)) if is_undone && tries < TRIES && is_first => {}
                 answer => return Verdict::unless_own(database, answer),
             }
         }
-        unreachable!("the last try returns")
     }
 
     /// The attempt's transaction in this database.
@@ -192,11 +199,7 @@ impl Attempt {
 
     /// Runs a statement with the grant `autocommit` in a transaction, which is rolled back later.
     async fn rehearse(&self, sent: Sent<'_>, state: &mut State) -> Answered {
-        let Sent { dialect, statement, query, .. } = sent;
-        let mut all = statement.file.iter().filter(|_| state.statements == 1).chain([&statement]);
-        if let Some(other) = all.find(|it| !it.is_same_in_trial(dialect)) {
-            return Ok(Err(Error::Invalid(format!("{}: {NO_TRIAL}", other.verb(dialect)))));
-        }
+        let Sent { statement, query, .. } = sent;
         let transaction = self.transaction(sent, state).await?;
         // A module may go on after an error.
         let (own, goes_on) = (|text| Query { text, parameters: &[], ..query }, statement.file.is_empty());

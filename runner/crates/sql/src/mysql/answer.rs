@@ -41,7 +41,7 @@ impl Mysql {
             }
         }
         let (mut rows, columns) = result?;
-        if self.is_read_only && self.facts.lacks_read_only && rows.changed > 0 {
+        if self.is_read_only && rows.changed > 0 {
             return Err(Error::Invalid("cannot write with the grant \"read\"".into()));
         } else if self.is_in_session
             && !self.is_read_only
@@ -106,6 +106,8 @@ impl Mysql {
             && (!text.contains(';') || verb == Verb::Other && Text::of(text).has(Dialect::Mysql, "begin"));
         let statement = match verb {
             Verb::Savepoint | Verb::Use | Verb::Other if may_be_text => None,
+            // MySQL fails to prepare these, and that error would replace the warnings.
+            Verb::Plain if may_be_text && reads_warnings(Text::of(text)) => None,
             _ => match self.conn()?.prep(query.text).await.map_err(Error::from) {
                 Err(Error::Failed(error)) if error.code == UNPREPARED && parameters.is_empty() => None,
                 statement => Some(statement?),
@@ -193,6 +195,11 @@ impl Mysql {
         }
         Ok(())
     }
+}
+
+fn reads_warnings(text: Text<'_>) -> bool {
+    text.has(Dialect::Mysql, "@@warning_count @@error_count")
+        || text.starts_with(Dialect::Mysql, "show") && text.has(Dialect::Mysql, "warnings errors")
 }
 
 /// Reads an answer. Its `changed` is the number of its rows.

@@ -80,9 +80,8 @@ impl Mysql {
         let idle =
             u64::try_from(self.idle_timeout.as_millis().div_ceil(1000)).unwrap_or(0).clamp(1, SECONDS_MAX);
         let wait = if commits == Commits::Each { left } else { idle };
-        // Where the server has no read-only session, only the missing commit protects the data.
-        let autocommit =
-            u8::from(commits == Commits::Each && !(self.is_read_only && self.facts.lacks_read_only));
+        // A server may lack read-only sessions, and a function may end one. So a reader never commits.
+        let autocommit = u8::from(commits == Commits::Each && !self.is_read_only);
         let (is_mariadb, zone) = (self.facts.is_mariadb, self.facts.zone.clone());
         let limit = if is_mariadb {
             format!("max_statement_time = {left}")

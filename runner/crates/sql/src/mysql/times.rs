@@ -2,13 +2,13 @@
 //! parameter is used as a time and not as text. Then the statement is undone, and repeated with that time in the
 //! session's zone.
 
-use mysql_async::{Statement, Value as Wire};
+use mysql_async::{Column, Statement, Value as Wire};
 
 use super::answer::Answer;
 use super::words::{Verb, calls};
 use super::{Mysql, strings, values};
 use crate::driver::Query;
-use crate::{Error, Rows, Value};
+use crate::{Dialect, Error, Rows, Statement as Text, Value};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
@@ -35,6 +35,10 @@ fn time((index, value): (usize, &Value)) -> Option<Time<'_>> {
     values::in_utc(text).map(|utc| Time { index, text, utc })
 }
 
+pub(crate) fn is_in_rfc3339(value: &Value) -> bool {
+    time((0, value)).is_some()
+}
+
 fn refused(why: &str) -> Error {
     Error::Invalid(format!(
         "the server may have dropped the offset of a time, and {why}: pass times in the session's zone, as \"2026-01-02 03:04:05\""
@@ -45,15 +49,30 @@ impl Mysql {
     pub(super) async fn execute_in_utc(
         &mut self,
         statement: &Statement,
-        parameters: Vec<Wire>,
+        mut parameters: Vec<Wire>,
         query: Query<'_>,
         verb: Verb,
     ) -> Result<Answer, Error> {
-        let times: Vec<_> = query.parameters.iter().enumerate().filter_map(time).collect();
+        let mut times: Vec<_> = query.parameters.iter().enumerate().filter_map(time).collect();
+        // MySQL knows which placeholders are times. It takes an offset there, but may drop a `Z` without a warning.
+        let is_time = |time: &mut Time<'_>| {
+            let of = |column: &Column| matches!(values::type_name(column), "datetime" | "timestamp");
+            !self.is_in_utc && statement.params().get(time.index).is_some_and(of)
+        };
+        for time in times.extract_if(.., is_time) {
+            parameters[time.index] = format!("{}+00:00", time.utc).into();
+        }
         if times.is_empty() {
             return self.execute(statement, parameters, query, verb).await;
         } else if !self.is_in_session {
             return self.repeat(statement, parameters, (query, verb), times).await;
+        }
+        // A procedure commits as it goes. It can be repeated only if it has refused an argument.
+        if Text::of(query.text).starts_with(Dialect::Mysql, "call") {
+            let result = self.execute(statement, parameters.clone(), query, verb).await;
+            if !matches!(&result, Err(Error::Failed(error)) if error.message.contains("for column ``.``.")) {
+                return result;
+            }
         }
         // Undoing needs a transaction. Unlike START TRANSACTION, this keeps the locks of LOCK TABLES.
         self.send("set autocommit = 0").await?;

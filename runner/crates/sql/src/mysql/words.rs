@@ -1,7 +1,7 @@
 //! Which statements may run in a transaction. Many end it in MySQL without a word, so only known ones may.
 
 use crate::Dialect;
-use crate::statement::first_words;
+use crate::statement::{first_words, tokens};
 
 /// Kinds of SET that commit, run another statement, or outlast the reset of the connection.
 const LASTING: [&str; 9] = [
@@ -46,7 +46,7 @@ pub(super) fn verb(text: &str) -> Verb {
         ["savepoint" | "release", ..] => (Verb::Savepoint, 1),
         ["rollback", "to", ..] | ["rollback", "work", "to"] => (Verb::Savepoint, 3),
         ["set", word, ..] if LASTING.contains(&word) => return Verb::Other,
-        ["set", ..] if text.contains("autocommit") => return Verb::Other,
+        ["set", ..] if text.contains("autocommit") || sets_global(&text) => return Verb::Other,
         // Without a word, it begins with a parenthesis.
         [] | ["set", ..] => (Verb::Plain, usize::MAX),
         ["create" | "drop", "temporary", "table"] => (Verb::Plain, 3),
@@ -55,6 +55,17 @@ pub(super) fn verb(text: &str) -> Verb {
     // Whether a word in such a comment counts depends on the server's version.
     let end = words.get(deciding - 1).map_or(text.len(), |word| word.as_ptr().addr() - text.as_ptr().addr());
     if text[..end].contains("/*!") || text[..end].contains("/*m!") { Verb::Other } else { verb }
+}
+
+fn sets_global(text: &str) -> bool {
+    let mut pairs = tokens(Dialect::Mysql, text).zip(tokens(Dialect::Mysql, text).skip(1));
+    let mut depth = 0;
+    pairs.any(|(before, scope)| {
+        depth += i32::from(before.text == "(") - i32::from(before.text == ")");
+        depth == 0
+            && before.is("set ,")
+            && scope.is("global persist persist_only @@global @@persist @@persist_only")
+    })
 }
 
 /// Whether the statement may call the function with this name in lower case.
@@ -75,7 +86,12 @@ mod tests {
         for text in ["# a\nUPDATE t set a = 1", "insert /*! ignore */ t"] {
             assert_eq!(verb(text), Verb::Change, "{text}");
         }
-        for text in ["(select 1) union (select 2)", "set @a = 1", "create temporary table t", ""] {
+        for text in [
+            "(select 1) union (select 2)",
+            "set time_zone = @@global.time_zone",
+            "create temporary table t",
+            "",
+        ] {
             assert_eq!(verb(text), Verb::Plain, "{text}");
         }
         for text in [
@@ -85,6 +101,8 @@ mod tests {
             "execute immediate 'commit'",
             "if 1 then commit; end if",
             "rollback",
+            "set @@global.a = 1",
+            "set @a = 1, global b = 1",
             "set @a = 1, @@AutoCommit = 1",
             "set statement a = 1 for commit",
             "set /*!999999 a */ role b",

@@ -6,9 +6,9 @@ use hourhand_core::clock::{Monotonic, monotonic};
 
 use super::Postgres;
 use super::flight::{Role, Step};
-use crate::Value;
 use crate::driver::CONNECT_TIME_MAX;
 use crate::receipts::{self, Receipt};
+use crate::{Dialect, Statement, Value};
 
 /// The server's process, its isolation level, whether it can notice during a statement that the runner has crashed, whether it
 /// is a standby, and whether it is read-only.
@@ -29,6 +29,10 @@ const IDENTITY: &str = "select set_config('hourhand.role', current_setting('role
     set_config('hourhand.path', current_setting('search_path'), true), \
     set_config('role', null, $1), set_config('search_path', $2, $1), \
     set_config('application_name', $3, $1)";
+
+/// The search path of the URL and the time zone of the settings are a handler's defaults, but not the server's.
+const RESTORE: &str = "select case when $2::text is not null then set_config('search_path', $2, $1) end, \
+    case when $3::text is not null then set_config('timezone', $3, $1) end";
 
 /// The insert may wait for another attempt. That time is taken from the timeout of the first statement.
 const RECEIPT: &str = "insert into hourhand_receipts (job_key, job) values ($1, $2) returning \
@@ -94,6 +98,18 @@ impl Postgres {
     fn identity(&mut self, scope: Scope) -> Step<'static> {
         let is_local = Value::Boolean(scope == Scope::Transaction);
         self.own(Role::Own, IDENTITY, vec![is_local, self.search_path.clone(), self.application_name.clone()])
+    }
+
+    /// The step that must follow a handler's statement with this command tag, if that has asked for a default.
+    pub(super) fn restore(&self, command: &str, text: &str) -> Option<Step<'static>> {
+        let has = |words| Statement::of(text).has(Dialect::Postgres, words);
+        let resets = matches!(command, "RESET" | "DISCARD ALL") || command == "SET" && has("default");
+        let own = |value: &Value, words| if resets && has(words) { value.clone() } else { Value::Null };
+        let values = [own(&self.search_path, "all search_path"), own(&self.time_zone, "all timezone zone")];
+        let is_needed = values.iter().any(|value| *value != Value::Null);
+        is_needed.then(|| {
+            Step::unnamed(Role::Own, RESTORE, [&[Value::Boolean(!self.is_in_session)][..], &values].concat())
+        })
     }
 
     /// Begins a transaction. While that is open, also after an error, a pooler keeps to one server connection.

@@ -36,7 +36,7 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
         Value::Bytes(bytes) => return Some(bytes.into()),
         Value::Text(text) | Value::Json(text) | Value::Decimal(text) => return Some(text.as_bytes().into()),
         // A `timestamp` drops the offset, and so has UTC too.
-        Value::Time(text) => format!("{text}+00"),
+        Value::Time(text) => format!("{text}{}", if text.contains(' ') { "+00" } else { "" }),
         Value::Boolean(boolean) => boolean.to_string(),
         Value::Integer(number) => number.to_string(),
         Value::Real(number) if number.is_infinite() => number.to_string() + "inity",

@@ -28,7 +28,7 @@ const NAP: Duration = Duration::from_millis(1);
 const REPORTS: &str = "foreign_key_check foreign_key_list index_info index_list index_xinfo integrity_check quick_check \
                        table_info table_list table_xinfo";
 /// Pragmas that only read if they have no argument.
-const SETTINGS: &str = "application_id data_version encoding freelist_count journal_mode page_count page_size \
+const SETTINGS: &str = "application_id auto_vacuum data_version encoding freelist_count journal_mode page_count page_size \
                         schema_version user_version";
 /// Pragmas that tidy the file, or set something that ends with the connection.
 const TIDYING: &str = "analysis_limit busy_timeout cache_size case_sensitive_like defer_foreign_keys foreign_keys \

@@ -6,6 +6,8 @@ use crate::{Access, Dialect, mysql, sqlite};
 /// Functions that leave something in a session, and the schema of temporary tables.
 const LASTING: &str = "setseed pg_advisory_lock pg_advisory_lock_shared pg_try_advisory_lock \
                        pg_try_advisory_lock_shared pg_temp get_lock";
+/// The words with which MySQL's `SET` ends a read-only session.
+const READ_WRITE: &str = "write tx_read_only transaction_read_only @@tx_read_only @@transaction_read_only";
 /// Functions that read what an earlier statement has left.
 const RECALLING: &str = "currval lastval last_insert_id row_count found_rows last_insert_rowid changes";
 
@@ -35,6 +37,16 @@ impl<'a> Statement<'a> {
             }
             Dialect::Sqlite => sqlite::check_support(self.text)?,
             _ => {}
+        }
+        if access != Access::Autocommit && self.starts_with(dialect, "set") {
+            if self.has(dialect, "serializable repeatable")
+                && first_words(dialect, self.text).any(|word| word.is("transaction"))
+                && !self.has(dialect, "session")
+            {
+                return Err("the runner's transactions are READ COMMITTED: remove this, and lock rows with FOR UPDATE".to_owned());
+            } else if access == Access::Read && dialect == Dialect::Mysql && self.has(dialect, READ_WRITE) {
+                return Err("the grant \"read\" keeps the session read-only: grant \"write\"".to_owned());
+            }
         }
         if access == Access::Autocommit || self.fits_in_transaction(dialect) {
             return Ok(control);
@@ -70,18 +82,12 @@ impl<'a> Statement<'a> {
 
     /// Whether it does the same inside a trial's transaction as when it commits by itself.
     pub(crate) fn is_same_in_trial(&self, dialect: Dialect) -> bool {
-        let second = first_words(dialect, self.text).nth(1).unwrap_or_default();
         let ends_with_transaction = match dialect {
             Dialect::Postgres => {
-                self.starts_with(dialect, "set") && second.is("local transaction constraints")
+                let all = words(dialect, self.text);
+                (0..all.len()).any(|index| scope(&all, index) == Some(Scope::Transaction))
                     || self.starts_with(dialect, "lock")
                     || self.starts_with(dialect, "declare") && !self.has(dialect, "hold")
-                    || self.starts_with(dialect, "create")
-                        && self.has(dialect, "commit")
-                        && !self.has(dialect, "preserve")
-                    || self.starts_with(dialect, "select")
-                        && self.has(dialect, "set_config")
-                        && self.has(dialect, "true")
             }
             Dialect::Mysql => false,
             Dialect::Sqlite => self.has(dialect, "defer_foreign_keys"),
@@ -91,7 +97,20 @@ impl<'a> Statement<'a> {
 
     /// The word with which it leaves something for the later statements of its session.
     pub(crate) fn leaves(&self, dialect: Dialect) -> Option<&'a str> {
-        leaves(dialect, self.text)
+        let all = words(dialect, self.text);
+        let at = |index: usize| all.get(index).copied().unwrap_or_default();
+        let is_lasting = |(index, token): &(usize, &Token<'a>)| match dialect {
+            _ if token.is(LASTING) => true,
+            Dialect::Postgres if *index == 0 && token.is("reset prepare declare listen load") => true,
+            Dialect::Postgres => scope(&all, *index) == Some(Scope::Session),
+            _ if token.is("temp temporary") => *index == 1,
+            Dialect::Mysql => {
+                *index == 0 && token.is("set use prepare lock handler")
+                    || token.text.starts_with('@') && at(index.wrapping_sub(1)).is("into")
+            }
+            Dialect::Sqlite => *index == 0 && sqlite::sets_pragma(self.text),
+        };
+        all.iter().enumerate().find(is_lasting).map(|(_, token)| token.text)
     }
 
     /// The function with which it reads what an earlier statement of its session has left.
@@ -100,7 +119,10 @@ impl<'a> Statement<'a> {
         let recalls = |call: &&[Token<'a>]| {
             call[0].is(RECALLING) && call[1].text == "(" && (call[2].text == ")" || call[0].is("currval"))
         };
-        all.windows(3).find(recalls).map(|call| call[0].text).filter(|_| !self.starts_with(dialect, "create"))
+        all.windows(3)
+            .find(recalls)
+            .map(|call| call[0].text)
+            .filter(|_| !self.has(dialect, "create nextval setval"))
     }
 
     /// Whether it may commit a part of its work, and then fail.
@@ -114,34 +136,58 @@ impl<'a> Statement<'a> {
     }
 }
 
-fn leaves(dialect: Dialect, text: &str) -> Option<&str> {
-    let all: Vec<Token<'_>> = tokens(dialect, text).filter(|token| !token.is_mark()).collect();
+/// The tokens of a statement. For `DO`, those of its block too, and of the texts that the block executes.
+fn words(dialect: Dialect, text: &str) -> Vec<Token<'_>> {
+    let mut all: Vec<Token<'_>> = tokens(dialect, text).filter(|token| !token.is_mark()).collect();
+    let is_block = dialect == Dialect::Postgres && all.first().is_some_and(|first| first.is("do"));
+    let end = Token { text: ";", ..Token::default() };
+    for _depth in (0..2).filter(|_| is_block) {
+        let is_code =
+            |index: usize| all[index.saturating_sub(3)..index].iter().any(|word| word.is("do execute"));
+        let mut wider = Vec::new();
+        for (index, token) in all.iter().enumerate() {
+            let quoted = token
+                .text
+                .trim_start_matches(['e', 'E'])
+                .strip_prefix('\'')
+                .and_then(|it| it.strip_suffix('\''));
+            match token.body().or(quoted).filter(|_| is_code(index)) {
+                Some(code) => wider.extend([end].into_iter().chain(tokens(dialect, code))),
+                None => wider.push(*token),
+            }
+        }
+        all = wider;
+    }
+    all
+}
+
+/// How long something that a statement of PostgreSQL sets or makes lasts.
+#[derive(PartialEq, Eq)]
+enum Scope {
+    Transaction,
+    Session,
+}
+
+/// `None` unless the token at `index` begins a setting or a temporary table.
+fn scope(all: &[Token<'_>], index: usize) -> Option<Scope> {
     let at = |index: usize| all.get(index).copied().unwrap_or_default();
-    all.iter().enumerate().find_map(|(index, token)| {
-        let (before, after) = (at(index.wrapping_sub(1)), at(index + 1));
-        let is_first = index == 0 || before.is("; begin then else loop");
-        let is_local = || all[index..].iter().take_while(|it| it.text != ";").any(|it| it.is("true"));
-        let is_lasting = match dialect {
-            _ if token.is(LASTING)
-                || token.is("temp temporary") && before.is("create into local global replace") =>
-            {
-                true
-            }
-            Dialect::Postgres if token.is("set_config") => !is_local(),
-            Dialect::Postgres if token.is("set") => is_first && !after.is("local transaction constraints"),
-            Dialect::Postgres => index == 0 && token.is("reset prepare declare listen load"),
-            Dialect::Mysql if token.is("last_insert_id") => at(index + 2).text != ")",
-            Dialect::Mysql if token.text.starts_with('@') => {
-                before.is("into") || after.is(":") || at(0).is("call")
-            }
-            Dialect::Mysql => {
-                index == 0 && token.is("set use prepare lock handler") || token.is("sql_calc_found_rows")
-            }
-            Dialect::Sqlite => index == 0 && token.is("pragma") && sqlite::sets_pragma(text),
-        };
-        let of_block = || leaves(dialect, token.body().filter(|_| at(0).is("do") && text.len() < 1 << 16)?);
-        is_lasting.then_some(token.text).or_else(of_block)
-    })
+    let (before, token) = (at(index.wrapping_sub(1)), at(index));
+    let mut rest = all[index..].windows(2).take_while(|pair| pair[0].text != ";");
+    let is_local = if token.is("set") && (index == 0 || before.is("; begin then else loop")) {
+        at(index + 1).is("local transaction constraints")
+    } else if token.is("temp temporary") && before.is("create into local global replace") {
+        rest.any(|pair| pair[0].is("commit") && pair[1].is("drop delete"))
+    } else if token.is("set_config") {
+        let mut depth = 0;
+        let last = rest.find(|pair| {
+            depth += i32::from(pair[1].text == "(") - i32::from(pair[1].text == ")");
+            depth == 0
+        });
+        last.is_some_and(|pair| pair[0].is("true"))
+    } else {
+        return None;
+    };
+    Some(if is_local { Scope::Transaction } else { Scope::Session })
 }
 
 #[cfg(test)]
@@ -161,7 +207,9 @@ mod tests {
             (Postgres, "select currval('s') into temp a", Some("temp"), Some("currval")),
             (Mysql, "/*!40101 use a */", Some("use"), None),
             (Mysql, "select max(id) into @last from t", Some("@last"), None),
-            (Mysql, "update t set n = last_insert_id(n + 1)", Some("last_insert_id"), None),
+            (Postgres, "select set_config('a', b, false) from t where c = true", Some("set_config"), None),
+            (Postgres, "do $$ begin execute format('set role %I', a); end $$", Some("set"), None),
+            (Postgres, "do $$ begin create temp table a on commit drop as select 'set'; end $$", None, None),
             (Mysql, "insert into t values (last_insert_id(), changes)", None, Some("last_insert_id")),
             (Sqlite, "pragma main.foreign_keys = off", Some("pragma"), None),
             (Sqlite, "pragma table_info(t)", None, None),

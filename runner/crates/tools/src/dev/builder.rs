@@ -137,7 +137,18 @@ fn build(
     let ended_at = clock::monotonic();
     let build_ms = ms_of_us(ended_at.duration_since(started).as_micros() as u64);
     let installed = match built {
-        Ok(artifacts) => folder.install(number, &artifacts).map_err(|error| error.to_string()),
+        Ok(artifacts) => {
+            let mut files = artifacts
+                .iter()
+                .flat_map(|artifact| [&artifact.module].into_iter().chain(&artifact.manifest));
+            match files.find(|file| hourhand_handlers::is_open_for_writing(file)) {
+                Some(file) => Err(format!(
+                    "{}: it is still being written: it loads when the writer closes it",
+                    file.display()
+                )),
+                None => folder.install(number, &artifacts).map_err(|error| error.to_string()),
+            }
+        }
         Err(BuildError::Stopped) => return None,
         Err(error) => Err(error.to_string()),
     };

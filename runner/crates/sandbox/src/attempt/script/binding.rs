@@ -76,7 +76,7 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
     };
     Ok(match form {
         Form::Milliseconds => Value::Integer(time.as_millisecond()),
-        Form::Day => Value::Text(day.to_string()),
+        Form::Day => Value::Time(day.to_string()),
         // As Django and Rails write it, so that equal times are equal texts in SQLite.
         _ => Value::Time(time.strftime("%F %T%.6f").to_string().trim_end_matches(".000000").to_owned()),
     })
@@ -188,7 +188,7 @@ mod tests {
         let expected = vec![
             Value::Time("2025-12-31 18:00:00".into()),
             Value::Integer(1_767_204_000_000),
-            Value::Text("2026-01-01".into()),
+            Value::Time("2026-01-01".into()),
             Value::Time("1970-01-01 00:00:01.250000".into()),
         ];
         assert_eq!(bound_in(text, &job), Ok(expected));

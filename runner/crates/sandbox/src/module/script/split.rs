@@ -121,7 +121,9 @@ impl<'a> Splitter<'a> {
             }
             ":" if begins_name(self.text, token)
                 && after.starts_with(['\'', '"'])
-                && last.is_none_or(|it| it.text != "[") =>
+                && last.is_none_or(|it| {
+                    !it.text.ends_with(|c: char| c.is_ascii_digit() || "['\"".contains(c))
+                }) =>
             {
                 refused(
                     token,
@@ -198,9 +200,9 @@ pub(super) fn name_in(block: &str) -> Option<&str> {
     tokens(Dialect::Postgres, block).find(is_name).map(|colon| &block[colon.at..][..name(&block[colon.at..])])
 }
 
-/// In `a[1:n]`, the colon follows a value.
+/// In `a[1:n]` and `json_object('a':b)`, the colon follows a value.
 fn begins_name(text: &str, colon: &Token<'_>) -> bool {
-    !text[..colon.at].ends_with(|c| is_in_word(c) || c == ')' || c == ']')
+    !text[..colon.at].ends_with(|c| is_in_word(c) || ")]'\"".contains(c))
 }
 
 fn is_in_word(c: char) -> bool {

@@ -6,6 +6,7 @@ use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
 use hourhand_admin::json::stats_out::is_live;
 use hourhand_admin::operate::find::what_waits;
 use hourhand_admin::operate::{act, find};
+use hourhand_core::job::hidden::MAY_HAVE_WORKED;
 use hourhand_core::job::{Due, JobView, Key, State};
 use hourhand_store::{Change, JobRef};
 use http::HeaderValue;
@@ -81,6 +82,8 @@ async fn page(visit: &Visit, said: Option<&str>, wrong: Option<Wrong>) -> Result
                 @for wait in &waits { p.dim { "Waits for " (related::linked_wait(&view, wait)) } }
                 @if !held.is_empty() { p.bad { "It holds " (related::held(&held)) " Retry or delete it to free the key." } }
                 @if let Some(warning) = &superseded { p.late { "Warning: " (warning) "." } }
+                @if view.may_have_worked() { p.late { "Note: " (MAY_HAVE_WORKED) "." } }
+                @if view.warnings() > 0 { p.late { "Warnings in its log: " (view.warnings()) "." } }
                 @if is_lost { p.late { "Its runner has not been heard of for a while. A live one takes the job over." } }
             }
             @if visit.may_change() { (buttons(visit, &place, &view)) }
