@@ -86,12 +86,16 @@ fn on_sqlite() {
     let columns = [("datetime", "'T'", "utc"), ("datetime", "unixepoch('T') * 1000", "ms")];
     only_the_earlier_row_is_before_the_slot(&site, &columns);
     the_released_parameter_warns(&site, "compares it as text");
-    let wrong = ["t1.at <= T", "T > at", "at between 0 and T", "at < datetime(T, '-1 day')"];
+    let wrong = ["t1.at <= T", "T > at", "at between 0 and T", "datetime(T, '-1 day') > at"];
     for (number, condition) in wrong.iter().enumerate() {
         let text = format!("delete from t1 where {}", condition.replace('T', ":hourhand.scheduled_utc"));
         site.put_with(&format!("wrong{number}"), "write", &text);
     }
-    site.put_with("right", "read", "select 1 from t1, t0 as a where a.at < :hourhand.scheduled_utc");
+    site.put_with(
+        "right",
+        "read",
+        "select 1 from t1 join t0 a where a.at < :hourhand.scheduled_utc and t1.at < :hourhand.scheduled_ms",
+    );
     let _runner = site.here.runner(&[]);
     for number in 0..wrong.len() {
         assert!(failure(&scheduled(&site, &format!("wrong{number}"))).contains("ends in _ms"));

@@ -191,12 +191,13 @@ impl Address {
         let (scheme, has_driver) =
             scheme.split_once('+').map_or((&*scheme, false), |(scheme, _)| (scheme, true));
         let scheme = ["pdo-", "pdo_"].iter().find_map(|pdo| scheme.strip_prefix(pdo)).unwrap_or(scheme);
+        let is_form = has_driver || text.starts_with("jdbc:");
         match (scheme, rest.strip_prefix("//")) {
             ("postgres" | "postgresql" | "postgis" | "pgsql", Some(rest)) => {
-                parse::server(Dialect::Postgres, rest, has_driver).map(Self::Postgres)
+                parse::server(Dialect::Postgres, rest, is_form).map(Self::Postgres)
             }
             ("mysql" | "mariadb" | "mysql2" | "mysqli" | "trilogy", Some(rest)) => {
-                parse::server(Dialect::Mysql, rest, has_driver).map(Self::Mysql)
+                parse::server(Dialect::Mysql, rest, is_form).map(Self::Mysql)
             }
             ("sqlite", Some(path)) if has_driver => {
                 parse::file(path.strip_prefix('/').unwrap_or(path)).map(Self::Sqlite)

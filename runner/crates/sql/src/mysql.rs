@@ -15,7 +15,7 @@ mod words;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::clock::Monotonic;
 use hourhand_core::hex;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
@@ -29,7 +29,7 @@ pub(crate) use self::words::fits_in_transaction;
 use crate::address::Server;
 use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::receipts::{self, Key, Receipt};
-use crate::{ANSWER_BYTES_MAX, Access, Error, Level, Rows, Settings, Trouble, Value};
+use crate::{ANSWER_BYTES_MAX, Error, Level, Rows, Settings, Trouble, Value};
 
 /// The largest statement, and the largest row that is read into memory.
 const PACKET_BYTES_MAX: usize = ANSWER_BYTES_MAX + (1 << 20);
@@ -251,36 +251,6 @@ impl Mysql {
             Error::Failed(error) => Error::Broken(format!("the commit has no result: {error}")),
             other => other,
         })
-    }
-
-    async fn probe(&mut self, receipts: bool) -> Result<(), Error> {
-        self.set_up(monotonic() + CONNECT_TIME_MAX, Commits::Together, "").await?;
-        let flags =
-            strings(self.conn()?, "select @@read_only, @@innodb_read_only").await.map_err(of_setup)?;
-        if flags.iter().any(|flag| flag != "0" && flag != "OFF") {
-            let message = "the server is read-only: name a server that takes writes".into();
-            return Err(Error::Unavailable(Trouble { from: Access::Autocommit, message }));
-        }
-        if !receipts {
-            return Ok(());
-        }
-        let rights = "select job_key, job, outcome, written_at from hourhand_receipts where false; \
-                      update hourhand_receipts set outcome = null where false; delete from hourhand_receipts where false";
-        self.send(rights).await.map_err(of_receipts)?;
-        let text = "select engine from information_schema.tables \
-                    where table_schema = database() and table_name = 'hourhand_receipts'";
-        let engine = strings(self.conn()?, text).await.map_err(of_receipts)?.pop().unwrap_or_default();
-        if !engine.eq_ignore_ascii_case("InnoDB") {
-            let why = format!("expected the engine InnoDB, which has transactions, and got {engine:?}");
-            return Err(Error::Unavailable(receipts::unusable(why)));
-        }
-        let insert = insert(Receipt { key: &receipts::key_of_a_check(), job: "" });
-        self.send(&insert).await.map_err(of_receipts)?;
-        match self.send(&insert).await {
-            Err(Error::Failed(error)) if error.code == DUPLICATE => Ok(()),
-            Err(error) => Err(of_receipts(error)),
-            Ok(()) => Err(Error::Unavailable(receipts::unusable("job_key is not its primary key"))),
-        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! A transaction with one statement takes two flights: one begins it, inserts the receipt and runs the statement; the
 //! other writes the outcome, commits and resets the session.
 
+mod errors;
 mod flight;
 mod login;
 mod prepared;
@@ -18,7 +19,7 @@ use async_trait::async_trait;
 use hourhand_core::clock::monotonic;
 use postgres_protocol::message::frontend;
 
-use self::flight::{Failure, Reply, Role, Session, Status, Step};
+use self::flight::{Reply, Role, Session, Status, Step};
 use self::login::Backend;
 use self::steps::{PROBE, Scope};
 use self::types::Types;
@@ -26,15 +27,11 @@ use crate::address::Server;
 use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::receipts::{self, Receipt};
 use crate::{
-    ANSWER_BYTES_MAX, Access, Bounds, Dialect, Error, Excess, Rows, Settings, Statement, TimeZone, Trouble,
-    Value,
+    ANSWER_BYTES_MAX, Bounds, Dialect, Error, Excess, Rows, Settings, Statement, TimeZone, Trouble, Value,
 };
 
 /// The first words of statements that may need to run outside a transaction block.
 const UNWRAPPED: &str = "vacuum analyze call do create drop alter reindex cluster";
-/// The SQLSTATEs of a parameter whose type the server cannot infer, and of one for which it may have inferred another.
-const UNTYPED: [&str; 3] = ["42P18", "42P08", "42725"];
-const MISTYPED: [&str; 4] = ["42883", "42804", "22007", "22008"];
 
 struct Postgres {
     session: Session,
@@ -145,53 +142,6 @@ fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
 }
 
 impl Postgres {
-    /// The meaning of an error of the server.
-    fn classify(&mut self, Failure { role, mut error, may_be_stale, has_parameters }: Failure) -> Error {
-        let unavailable = |from, message| Error::Unavailable(Trouble { from, message });
-        match (error.sqlstate.as_str(), role) {
-            ("40001" | "40P01", _) | ("57014" | "55P03", Role::Receipt) => Error::Conflict(error),
-            // A function has dropped the named statements, and may do so in the next attempt too.
-            ("26000", _) if may_be_stale => {
-                self.session.prepared.is_allowed = false;
-                self.session.prepared.forget();
-                Error::Conflict(error)
-            }
-            ("22023", Role::Setup) => unavailable(Access::Read, format!("time_zone: {error}")),
-            ("53100", _) => unavailable(Access::Autocommit, format!("the server's disk is full: {error}")),
-            ("53300" | "57P03", _) => unavailable(Access::Read, error.to_string()),
-            ("25006", _) if self.asks_to_write && self.session.is_read_only => self.read_only(),
-            ("23505", Role::Receipt) => Error::HasReceipt,
-            (_, Role::Receipt) => Error::Unavailable(receipts::unusable(error)),
-            ("22012", Role::Outcome) => {
-                Error::Invalid("a statement has deleted the job's receipt".to_owned())
-            }
-            (sqlstate, _) => {
-                error.message += match sqlstate {
-                    _ if UNTYPED.contains(&sqlstate) => ": give the placeholder a type, as in $n::text",
-                    _ if has_parameters && MISTYPED.contains(&sqlstate) => {
-                        ": the server infers the types of parameters, so cast one in an expression, as in $n::int or $n::timestamptz"
-                    }
-                    "22P02" if has_parameters && error.message.contains("json") => {
-                        ": for a JSON string, write to_jsonb($n::text)"
-                    }
-                    "08P01" if has_parameters && error.message.ends_with("requires 0") => {
-                        ": this statement takes no parameters"
-                    }
-                    _ => "",
-                };
-                Error::Failed(error)
-            }
-        }
-    }
-
-    fn read_only(&mut self) -> Error {
-        // After a failover, a new connection reaches the new primary.
-        self.is_retired = true;
-        let message =
-            "the server or the role is read-only: connect to the primary, with a role that may write";
-        Error::Unavailable(Trouble { from: Access::Autocommit, message: message.to_owned() })
-    }
-
     /// Fails with the error of a flight.
     fn accept(&mut self, mut reply: Reply) -> Result<Reply, Error> {
         if matches!(reply.command.split(' ').next(), Some("DEALLOCATE" | "DO" | "CALL")) {

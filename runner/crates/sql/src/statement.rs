@@ -43,9 +43,12 @@ impl<'a> Statement<'a> {
         }
         let (mut text, mut from, mut all) = (String::with_capacity(self.text.len()), 0, None);
         let is_compared_with_next = |index: usize| {
-            let between = names.get(index + 1).map(|next| self.text[names[index].end..next.start].trim());
-            matches!(between, Some("<" | ">" | "<=" | ">="))
+            let (name, Some(next)) = (&names[index], names.get(index + 1)) else { return false };
+            let is_operator = |c: char| c.is_ascii_punctuation() && !"(),;_".contains(c);
+            matches!(self.text[name.end..next.start].trim(), "<" | ">" | "<=" | ">=")
                 && matches!(self.parameters.get(index + 1), Some(Value::Integer(_) | Value::Decimal(_)))
+                && !self.text[..name.start].trim_end().ends_with(is_operator)
+                && !self.text[next.end..].trim_start().starts_with(is_operator)
         };
         for (index, name) in names.iter().enumerate() {
             text.push_str(&self.text[from..name.start]);

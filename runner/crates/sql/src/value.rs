@@ -31,7 +31,7 @@ pub enum Value {
     /// Only a parameter of a `.sql` handler: a number of JSON that is no such integer.
     Decimal(String),
     /// Only a parameter of a `.sql` handler: a time in UTC, as `2026-01-02 03:04:05`, with microseconds unless they are 0.
-    /// Or only a date.
+    /// Or only a date, or the digits of milliseconds since 1970.
     Time(String),
 }
 

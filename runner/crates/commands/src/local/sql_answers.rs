@@ -156,7 +156,7 @@ fn is_same(one: &Value, other: &Value) -> bool {
     let json = |value: &Value| match value {
         Value::Integer(number) => Some(json!(number)),
         Value::Real(number) => Some(json!(number)),
-        Value::Json(text) => serde_json::from_str(text).ok(),
+        Value::Json(text) | Value::Time(text) => serde_json::from_str(text).ok(),
         Value::Texts(texts) => Some(json!(texts)),
         _ => None,
     };

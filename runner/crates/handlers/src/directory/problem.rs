@@ -30,7 +30,10 @@ impl UnreadablePath {
     pub(crate) fn new(path: &Path, why: &str, now: Monotonic, since_ms: u64) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let (message, hold) = match why {
-            BEING_WRITTEN => (format!("{name}: {why}: it loads when the writer closes it"), RESTLESS),
+            BEING_WRITTEN => (
+                format!("{name}: {why}: it loads when the writer closes it, or when it is copied again"),
+                RESTLESS,
+            ),
             _ => (format!("{name}: cannot be accessed: {why}"), HOLD_BACK),
         };
         Self {

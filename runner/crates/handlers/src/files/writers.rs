@@ -7,7 +7,7 @@
 //! | nothing, as on a network file system | when it has been unchanged for [`UNCHANGED_FOR`] |
 
 use std::collections::HashMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,37 +27,59 @@ const UNCHANGED_FOR: Duration = Duration::from_secs(5);
 /// The writers of the files in one directory.
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
-    /// By name: whether a write has come after the last close or move.
-    is_open: Mutex<HashMap<OsString, bool>>,
+    events: Mutex<Events>,
     /// The state of each file, and since when it has that, until it counts as whole.
     seen: Mutex<HashMap<PathBuf, (FileId, Option<Monotonic>)>>,
+}
+
+#[derive(Debug, Default)]
+struct Events {
+    last: HashMap<OsString, Last>,
+    /// The number that pairs the two events of a move, if the moved file is open.
+    moving: Option<usize>,
+}
+
+/// The last event of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Last {
+    Write,
+    /// It was closed or moved into place in this state. Through a link, it can change without an event.
+    End(FileId),
 }
 
 impl Writers {
     /// Takes an event of the directory; `None` if events were lost.
     pub(crate) fn note(&self, event: Option<&Event>) {
-        let mut is_open = self.is_open.lock();
-        let Some(event) = event.filter(|event| !event.need_rescan()) else { return is_open.clear() };
+        let Events { last, moving } = &mut *self.events.lock();
+        let Some(event) = event.filter(|event| !event.need_rescan()) else { return last.clear() };
         let Some(path) = event.paths.first() else { return };
-        let name = path.file_name().unwrap_or_default().to_owned();
-        // Setting a file's times has the event of a write too, but no close.
-        let is_write = || !matches!(PathState::at(path), PathState::File(id) if id.untouched_ms() != Some(0));
-        match event.kind {
-            EventKind::Modify(ModifyKind::Data(_)) if is_open.get(&name) != Some(&true) && is_write() => {
-                is_open.insert(name, true)
+        let name = path.file_name().unwrap_or_default();
+        let id = || if let PathState::File(id) = PathState::at(path) { Some(id) } else { None };
+        let was_open = last.get(name) == Some(&Last::Write);
+        let now = match event.kind {
+            // Setting a file's times has the event of a write too, but no close.
+            EventKind::Modify(ModifyKind::Data(_))
+                if !was_open && id().is_some_and(|id| id.untouched_ms() == Some(0)) =>
+            {
+                Some(Last::Write)
             }
-            EventKind::Access(AccessKind::Close(AccessMode::Write)) => is_open.insert(name, false),
-            // Between the two events of a move, the file has no name.
             EventKind::Modify(ModifyKind::Name(RenameMode::From)) => {
-                let was_open = is_open.remove(&name) == Some(true);
-                is_open.insert(OsString::new(), was_open)
+                *moving = event.tracker().filter(|_| was_open);
+                None
             }
-            EventKind::Modify(ModifyKind::Name(RenameMode::To)) => {
-                let was_open = is_open.remove(OsStr::new("")) == Some(true);
-                is_open.insert(name, was_open)
+            EventKind::Modify(ModifyKind::Name(RenameMode::To))
+                if moving.is_some() && *moving == event.tracker() =>
+            {
+                Some(Last::Write)
             }
-            EventKind::Create(_) | EventKind::Remove(_) => is_open.remove(&name),
-            _ => None,
+            EventKind::Modify(ModifyKind::Name(RenameMode::To))
+            | EventKind::Access(AccessKind::Close(AccessMode::Write)) => id().map(Last::End),
+            EventKind::Create(_) | EventKind::Remove(_) => None,
+            _ => return,
+        };
+        match now {
+            Some(now) => last.insert(name.to_owned(), now),
+            None => last.remove(name),
         };
     }
 
@@ -72,7 +94,10 @@ impl Writers {
             Some((_, Some(since))) => *since,
             None => clock::monotonic(),
         };
-        let by_events = || self.is_open.lock().get(path.file_name()?).copied();
+        let by_events = || match self.events.lock().last.get(path.file_name()?)? {
+            Last::Write => Some(true),
+            Last::End(then) => then.same_length(id).then_some(false),
+        };
         let most_ms = UNCHANGED_FOR.as_millis() as u64;
         // Its times may come from another machine's clock, so its age counts only at the start.
         let is_old = id.untouched_ms() >= Some(most_ms) || at_start && id.age_ms(clock::wall_ms()) >= most_ms;

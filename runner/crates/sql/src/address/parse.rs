@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-use super::spellings::translate;
+use super::spellings::{is_switch_of_tls, translate};
 use super::{ChannelBinding, Dialect, Host, Password, PostgresOptions, Server, SslMode, Target, Tls};
 
 const ENCODE: &str = "in a name or a password, write @ as %40, / as %2F, ? as %3F, & as %26 and % as %25";
@@ -25,7 +25,7 @@ pub(super) fn file(text: &str) -> Result<PathBuf, String> {
     }
     if path.contains("%kernel.") {
         return Err(
-            "only Symfony knows %kernel.project_dir%: write the whole path, as in sqlite:/srv/app/var/app.db"
+            "%kernel.project_dir% is not expanded: write the whole path, as in sqlite:/srv/app/var/app.db"
                 .into(),
         );
     }
@@ -47,9 +47,9 @@ pub(super) fn file_of_prisma(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-/// Parses what follows `://`. `has_driver` is true for a URL of SQLAlchemy.
-pub(super) fn server(dialect: Dialect, text: &str, has_driver: bool) -> Result<Server, String> {
-    let mut parts = split(dialect, text, has_driver)?;
+/// Parses what follows `://`. `is_form` is true for SQLAlchemy and JDBC, whose parameters are encoded like a web form.
+pub(super) fn server(dialect: Dialect, text: &str, is_form: bool) -> Result<Server, String> {
+    let mut parts = split(dialect, text, is_form)?;
     parts.retain(|_, value| !value.is_empty());
     let [hosts, ports] = ["host", "port"].map(|name| parts.remove(name).unwrap_or_default());
     let (hosts, ports): (Vec<_>, Vec<_>) = (hosts.split(',').collect(), ports.split(',').collect());
@@ -143,7 +143,7 @@ fn hosts_and_ports(places: &str) -> [String; 2] {
     [hosts.join(","), ports.join(",")]
 }
 
-fn split(dialect: Dialect, text: &str, has_driver: bool) -> Result<Parts, String> {
+fn split(dialect: Dialect, text: &str, is_form: bool) -> Result<Parts, String> {
     let (text, query) = text.split_once('?').unwrap_or((text, ""));
     let (authority, database) = text.split_once('/').unwrap_or((text, ""));
     // Otherwise a password with a slash would become a host and a database, which are shown.
@@ -160,9 +160,9 @@ fn split(dialect: Dialect, text: &str, has_driver: bool) -> Result<Parts, String
         parts.insert(name, decode(value)?);
     }
     let known = FOR_BOTH.split(' ').chain(FOR_POSTGRES.split(' ').filter(|_| dialect == Dialect::Postgres));
-    let (mut follows_password, mut listed) = (false, Vec::new());
+    let (mut follows_password, mut listed, mut modes) = (false, Vec::new(), Vec::new());
     for (given, value) in pairs(query) {
-        let value = decode(&if has_driver { value.replace('+', " ") } else { value.to_owned() })?;
+        let value = decode(&if is_form { value.replace('+', " ") } else { value.to_owned() })?;
         // Prisma's template has it for every database.
         if dialect == Dialect::Mysql && (given, &*value) == ("schema", "public") {
             continue;
@@ -179,13 +179,21 @@ fn split(dialect: Dialect, text: &str, has_driver: bool) -> Result<Parts, String
             ));
         };
         follows_password |= name == "password";
+        modes.extend((name == "sslmode").then(|| (given, value.to_owned())));
         // SQLAlchemy repeats the parameter for a list. In libpq, the last one counts, and has no port.
         let has_port = value.matches(':').count() == 1 && !value.starts_with('/');
-        if name == "host" && (has_port || has_driver && !value.contains(':')) {
+        if name == "host" && (has_port || is_form && !value.contains(':')) {
             listed.push(value.to_owned());
         } else {
             parts.insert(name, value.into());
         }
+    }
+    // In libpq's spellings the last one counts. Other clients have other rules.
+    if let Some((switch, _)) = modes
+        .iter()
+        .find(|(given, mode)| is_switch_of_tls(given) && modes.iter().any(|other| other.1 != *mode))
+    {
+        return Err(format!("expected one mode of TLS, got {switch} and another one: keep only sslmode"));
     }
     if !listed.is_empty() {
         let [hosts, ports] = hosts_and_ports(&listed.join(","));

@@ -78,6 +78,7 @@ fn errors_name_the_remedy_and_never_the_password() {
         ("mysql://u:secret@h?schema=s", "parameter schema is not supported"),
         ("mysql://u@a,b/d", "one host"),
         ("postgres://u@/d?host=a,b,c&port=1,2", "one for each host"),
+        ("mysql://u@h?sslMode=VERIFY_IDENTITY&useSSL=false", "one mode of TLS"),
         ("mysql://u@h?timezone=Z", "set time_zone"),
         ("mysql://u@h?charset=latin1", "parameter charset is not supported"),
         ("file:a.db?mode=ro", "parameter mode is not supported"),

@@ -75,7 +75,10 @@ impl Attempt {
                 || dialect == Dialect::Postgres && it.has(dialect, "setval")
         };
         if is_trial && let Some(other) = all.iter().find(stays) {
-            return Ok(Err(Error::Invalid(format!("{}: {NO_TRIAL}", other.verb(dialect)))));
+            return Ok(Err(Error::Invalid(format!(
+                "{}: {NO_TRIAL}",
+                if other.has(dialect, "setval") { "SETVAL".to_owned() } else { other.verb(dialect) }
+            ))));
         }
         match access {
             Access::Write => self.in_transaction(sent, control, state).await,

@@ -1,11 +1,13 @@
-//! What a server is like, and the statement that sets a session up on it.
+//! What a server is like, whether jobs can use it, and the statement that sets a session up on it.
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use mysql_async::Conn;
 
-use super::errors::of_setup;
-use super::{Mysql, PACKET_BYTES_MAX, login, strings};
-use crate::{Error, Settings, TimeZone};
+use super::errors::{DUPLICATE, of_receipts, of_setup};
+use super::{Mysql, PACKET_BYTES_MAX, insert, login, strings};
+use crate::driver::CONNECT_TIME_MAX;
+use crate::receipts::{self, Receipt};
+use crate::{Access, Error, Settings, TimeZone, Trouble};
 
 /// The longest timeout that both servers take, in seconds.
 const SECONDS_MAX: u64 = 2_000_000;
@@ -80,8 +82,9 @@ impl Mysql {
         let idle =
             u64::try_from(self.idle_timeout.as_millis().div_ceil(1000)).unwrap_or(0).clamp(1, SECONDS_MAX);
         let wait = if commits == Commits::Each { left } else { idle };
-        // A server may lack read-only sessions, and a function may end one. So a reader never commits.
-        let autocommit = u8::from(commits == Commits::Each && !self.is_read_only);
+        // Where the server has no read-only session, only the missing commit protects the data.
+        let autocommit =
+            u8::from(commits == Commits::Each && !(self.is_read_only && self.facts.lacks_read_only));
         let (is_mariadb, zone) = (self.facts.is_mariadb, self.facts.zone.clone());
         let limit = if is_mariadb {
             format!("max_statement_time = {left}")
@@ -118,5 +121,36 @@ impl Mysql {
         self.mark = super::mark(&mut conn, id).await;
         (self.conn, self.counts_as_client) = (Some(conn), self.caller.counts_as_client);
         Ok(())
+    }
+
+    /// See [`Connection::check`](crate::driver::Connection::check).
+    pub(super) async fn probe(&mut self, receipts: bool) -> Result<(), Error> {
+        self.set_up(monotonic() + CONNECT_TIME_MAX, Commits::Together, "").await?;
+        let flags =
+            strings(self.conn()?, "select @@read_only, @@innodb_read_only").await.map_err(of_setup)?;
+        if flags.iter().any(|flag| flag != "0" && flag != "OFF") {
+            let message = "the server is read-only: name a server that takes writes".into();
+            return Err(Error::Unavailable(Trouble { from: Access::Autocommit, message }));
+        }
+        if !receipts {
+            return Ok(());
+        }
+        let rights = "select job_key, job, outcome, written_at from hourhand_receipts where false; \
+                      update hourhand_receipts set outcome = null where false; delete from hourhand_receipts where false";
+        self.send(rights).await.map_err(of_receipts)?;
+        let text = "select engine from information_schema.tables \
+                    where table_schema = database() and table_name = 'hourhand_receipts'";
+        let engine = strings(self.conn()?, text).await.map_err(of_receipts)?.pop().unwrap_or_default();
+        if !engine.eq_ignore_ascii_case("InnoDB") {
+            let why = format!("expected the engine InnoDB, which has transactions, and got {engine:?}");
+            return Err(Error::Unavailable(receipts::unusable(why)));
+        }
+        let insert = insert(Receipt { key: &receipts::key_of_a_check(), job: "" });
+        self.send(&insert).await.map_err(of_receipts)?;
+        match self.send(&insert).await {
+            Err(Error::Failed(error)) if error.code == DUPLICATE => Ok(()),
+            Err(error) => Err(of_receipts(error)),
+            Ok(()) => Err(Error::Unavailable(receipts::unusable("job_key is not its primary key"))),
+        }
     }
 }

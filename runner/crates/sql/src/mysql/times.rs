@@ -8,7 +8,7 @@ use super::answer::Answer;
 use super::words::{Verb, calls};
 use super::{Mysql, strings, values};
 use crate::driver::Query;
-use crate::{Dialect, Error, Rows, Statement as Text, Value};
+use crate::{Error, Rows, Value};
 
 /// The most such parameters in a statement that is repeated. It is repeated at most twice for each.
 const TIMES_MAX: usize = 10;
@@ -56,7 +56,7 @@ impl Mysql {
         let mut times: Vec<_> = query.parameters.iter().enumerate().filter_map(time).collect();
         // MySQL knows which placeholders are times. It takes an offset there, but may drop a `Z` without a warning.
         let is_time = |time: &mut Time<'_>| {
-            let of = |column: &Column| matches!(values::type_name(column), "datetime" | "timestamp");
+            let of = |column: &Column| matches!(values::type_name(column), "date" | "datetime" | "timestamp");
             !self.is_in_utc && statement.params().get(time.index).is_some_and(of)
         };
         for time in times.extract_if(.., is_time) {
@@ -66,13 +66,6 @@ impl Mysql {
             return self.execute(statement, parameters, query, verb).await;
         } else if !self.is_in_session {
             return self.repeat(statement, parameters, (query, verb), times).await;
-        }
-        // A procedure commits as it goes. It can be repeated only if it has refused an argument.
-        if Text::of(query.text).starts_with(Dialect::Mysql, "call") {
-            let result = self.execute(statement, parameters.clone(), query, verb).await;
-            if !matches!(&result, Err(Error::Failed(error)) if error.message.contains("for column ``.``.")) {
-                return result;
-            }
         }
         // Undoing needs a transaction. Unlike START TRANSACTION, this keeps the locks of LOCK TABLES.
         self.send("set autocommit = 0").await?;

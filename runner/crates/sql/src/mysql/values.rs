@@ -14,6 +14,7 @@ pub(super) fn parameter(value: &Value) -> Result<Wire, Error> {
         Value::Null => Wire::NULL,
         Value::Boolean(value) => Wire::Int((*value).into()),
         Value::Integer(value) => Wire::Int(*value),
+        Value::Time(text) if let Ok(ms) = text.parse() => Wire::Int(ms),
         Value::Real(value) if value.is_finite() => Wire::Double(*value),
         Value::Real(_) => return Err(Error::Invalid("expected a finite number: MySQL has no other".into())),
         Value::Text(text) | Value::Json(text) | Value::Decimal(text) | Value::Time(text) => {

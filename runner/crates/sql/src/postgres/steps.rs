@@ -8,7 +8,7 @@ use super::Postgres;
 use super::flight::{Role, Step};
 use crate::driver::CONNECT_TIME_MAX;
 use crate::receipts::{self, Receipt};
-use crate::{Dialect, Statement, Value};
+use crate::{Dialect, Statement, Value, tokens};
 
 /// The server's process, its isolation level, whether it can notice during a statement that the runner has crashed, whether it
 /// is a standby, and whether it is read-only.
@@ -103,7 +103,9 @@ impl Postgres {
     /// The step that must follow a handler's statement with this command tag, if that has asked for a default.
     pub(super) fn restore(&self, command: &str, text: &str) -> Option<Step<'static>> {
         let has = |words| Statement::of(text).has(Dialect::Postgres, words);
-        let resets = matches!(command, "RESET" | "DISCARD ALL") || command == "SET" && has("default");
+        let resets = matches!(command, "RESET" | "DISCARD ALL")
+            || command == "SET"
+                && tokens(Dialect::Postgres, text).last().is_some_and(|last| last.is("default local"));
         let own = |value: &Value, words| if resets && has(words) { value.clone() } else { Value::Null };
         let values = [own(&self.search_path, "all search_path"), own(&self.time_zone, "all timezone zone")];
         let is_needed = values.iter().any(|value| *value != Value::Null);

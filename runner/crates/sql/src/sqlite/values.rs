@@ -31,6 +31,7 @@ pub(super) fn bind(
             Value::Null => statement.raw_bind_parameter(index, Null),
             Value::Boolean(value) => statement.raw_bind_parameter(index, value),
             Value::Integer(value) => statement.raw_bind_parameter(index, value),
+            Value::Time(text) if let Ok(ms) = text.parse::<i64>() => statement.raw_bind_parameter(index, ms),
             Value::Real(value) if value.is_nan() => {
                 return Err(Error::Invalid(format!("parameter {number} is NaN, which SQLite does not have")));
             }

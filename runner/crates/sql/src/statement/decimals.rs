@@ -6,43 +6,65 @@ use std::ops::Range;
 use super::Token;
 use crate::Dialect;
 
+const OPERATORS: &str = "+ - * / % < > = ! between";
+
 /// `all` are the tokens of the statement, and `name` is the place of the decimal's `:name`.
 pub(super) fn placeholder(dialect: Dialect, all: &[Token<'_>], name: &Range<usize>, digits: &str) -> String {
     let before = &all[..all.partition_point(|token| token.at < name.start)];
-    let after = all.get(all.partition_point(|token| token.at < name.end)).copied().unwrap_or_default();
-    let back =
-        |steps: usize| before.len().checked_sub(steps).map_or_else(Token::default, |index| before[index]);
-    let is_whole = !after.is("+ - * / % < > = !");
-    let is_column =
-        |token: Token<'_>| token.text.starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c));
-    let is_of_column = back(1).text == "=" && is_column(back(2)) && !back(3).is("+ - * / % >") && is_whole;
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    if dialect == Dialect::Mysql {
-        let fits = !digits.contains(['e', 'E']) && whole.len() + fraction.len() <= 65 && fraction.len() <= 30;
-        return if fits && !is_of_column {
-            format!("cast(? as decimal(65, {}))", fraction.len())
-        } else {
-            "?".into()
-        };
-    }
+    let after = &all[all.partition_point(|token| token.at < name.end)..];
     // The word before the parenthesis that it is in.
     let mut depth = 0;
     let opening = before.iter().rposition(|token| {
         depth += i32::from(token.text == ")") - i32::from(token.text == "(");
         depth < 0
     });
-    let outer = opening.and_then(|index| before[..index].last());
-    let is_stored = before.first().is_some_and(|first| first.is("insert replace"))
-        && outer.is_none_or(|word| word.is("values ,"));
-    let is_item =
-        back(1).is("( , select") && is_whole && (is_stored || outer.is_some_and(|word| word.is("cast")));
-    let is_text = is_of_column || is_item || [back(1), after].iter().any(|token| token.text == "|");
+    let outer = &before[..opening.unwrap_or(0)];
+    let is_in = |words| outer.last().is_some_and(|word| word.is(words));
+    let left = before.iter().rev().find(|token| token.text != "(").copied().unwrap_or_default();
+    let right = after.iter().find(|token| token.text != ")").copied().unwrap_or_default();
+    let is_operand = left.is(OPERATORS) || right.is(OPERATORS);
+    let is_stored = !is_operand && is_in_stored_value(before);
+    let is_of_column = equals_a_column(before.iter().rev()) && !right.is(OPERATORS);
+
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let is_plain = !digits.contains(['e', 'E']);
+    if dialect == Dialect::Mysql {
+        let is_text = is_of_column || is_stored && (outer.is_empty() || is_in("values ,"));
+        let fits = is_plain && whole.len() + fraction.len() <= 65 && fraction.len() <= 30;
+        return if fits && !is_text {
+            format!("cast(? as decimal(65, {}))", fraction.len())
+        } else {
+            "?".into()
+        };
+    }
+    let is_text = is_of_column
+        || is_stored && !is_in("max min")
+        || equals_a_column(after.iter()) && !left.is(OPERATORS)
+        || !is_operand && (is_in("cast in") || left.text == "|" || right.text == "|");
     // These come back from a float as they are.
-    let is_exact = digits.len() <= 16
-        && !digits.contains(['e', 'E'])
-        && !digits.ends_with('0')
-        && !digits.contains("0.0000");
+    let is_exact = is_plain && digits.len() <= 16 && !digits.ends_with('0') && !digits.contains("0.0000");
     if is_text && !is_exact { "?" } else { "(? + 0.0)" }.to_owned()
+}
+
+/// Whether these tokens, beginning with the nearest, are `=`, `!=` or `<>`, and then a column alone.
+fn equals_a_column<'a>(nearest_first: impl Iterator<Item = &'a Token<'a>>) -> bool {
+    let tokens: Vec<&Token<'_>> = nearest_first.take(4).collect();
+    let length = tokens.iter().take_while(|token| token.is("= ! < >")).count();
+    let operator: String = tokens[..length].iter().map(|token| token.text).collect();
+    let is_column =
+        |token: &&Token<'_>| token.text.starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c));
+    ["=", "==", "!=", "=!", "<>", "><"].contains(&&*operator)
+        && tokens.get(length).is_some_and(is_column)
+        && tokens.get(length + 1).is_none_or(|next| !next.is("+ - * / % >"))
+}
+
+/// Whether these tokens end within the values of an `INSERT` or an `UPDATE`, and outside of any condition.
+fn is_in_stored_value(before: &[Token<'_>]) -> bool {
+    let has = |words| before.iter().any(|token| token.is(words));
+    let last = |words| before.iter().rev().find(|token| token.is(words));
+    has("insert replace update")
+        && last("set values select where on having from").is_some_and(|clause| clause.is("set values select"))
+        && last("when then else end").is_none_or(|branch| !branch.is("when"))
 }
 
 #[cfg(test)]
@@ -54,13 +76,18 @@ mod tests {
         for (text, in_mysql, in_sqlite) in [
             ("update t set a = :x", false, false),
             ("delete from t where t.a = :x and b", false, false),
-            ("insert into t values (f(1), 2), (3, :x)", true, false),
-            ("insert into t select a, :x from u", true, false),
+            ("insert into t values (f(1), 2), (3, :x)", false, false),
+            ("insert into t select a, :x from u", false, false),
+            ("update t set a = coalesce(:x, a)", true, false),
+            ("update t set a = case when b then :x end", false, false),
+            ("delete from t where a in (1, :x)", true, false),
+            ("delete from t where a <> :x", false, false),
+            ("delete from t where :x = a", true, false),
             ("select cast(:x as text)", true, false),
             ("insert into t values (max(a, :x))", true, true),
             ("delete from t where p * q = :x", true, true),
             ("delete from t where p * 2 < (:x)", true, true),
-            ("delete from t where p != :x", true, true),
+            ("delete from t where p * 1 != :x", true, true),
             ("with a (m) as (select :x) delete from t", true, true),
             ("set @r = :x", true, true),
         ] {

@@ -75,7 +75,7 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
         ));
     };
     Ok(match form {
-        Form::Milliseconds => Value::Integer(time.as_millisecond()),
+        Form::Milliseconds => Value::Time(time.as_millisecond().to_string()),
         Form::Day => Value::Time(day.to_string()),
         // As Django and Rails write it, so that equal times are equal texts in SQLite.
         _ => Value::Time(time.strftime("%F %T%.6f").to_string().trim_end_matches(".000000").to_owned()),
@@ -187,7 +187,7 @@ mod tests {
         let text = "select :hourhand.scheduled_utc, :hourhand.scheduled_ms, :hourhand.scheduled_day, :hourhand.enqueued_utc";
         let expected = vec![
             Value::Time("2025-12-31 18:00:00".into()),
-            Value::Integer(1_767_204_000_000),
+            Value::Time("1767204000000".into()),
             Value::Time("2026-01-01".into()),
             Value::Time("1970-01-01 00:00:01.250000".into()),
         ];
