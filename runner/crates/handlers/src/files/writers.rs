@@ -56,11 +56,13 @@ impl Writers {
         let name = path.file_name().unwrap_or_default();
         let id = || if let PathState::File(id) = PathState::at(path) { Some(id) } else { None };
         let was_open = last.get(name) == Some(&Last::Write);
+        // Setting a file's times has the event of a write too, but no close.
+        let is_write = |id: FileId| {
+            id.untouched_ms() == Some(0)
+                && !matches!(last.get(name), Some(Last::End(then)) if then.same_length(&id))
+        };
         let now = match event.kind {
-            // Setting a file's times has the event of a write too, but no close.
-            EventKind::Modify(ModifyKind::Data(_))
-                if !was_open && id().is_some_and(|id| id.untouched_ms() == Some(0)) =>
-            {
+            EventKind::Modify(ModifyKind::Data(_)) if !was_open && id().is_some_and(is_write) => {
                 Some(Last::Write)
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::From)) => {
