@@ -23,6 +23,13 @@ pub(super) fn placeholder(dialect: Dialect, all: &[Token<'_>], name: &Range<usiz
     let left = before.iter().rev().find(|token| token.text != "(").copied().unwrap_or_default();
     let right = after.iter().find(|token| token.text != ")").copied().unwrap_or_default();
     let is_operand = left.is(OPERATORS) || right.is(OPERATORS);
+    // A result has decimals as strings.
+    let clause = before.iter().rev().find(|token| token.is("select returning from where"));
+    let is_result =
+        clause.is_some_and(|clause| clause.is("select returning")) && left.is("select returning ,");
+    if is_result && opening.is_none() && !is_operand && !right.is("into") {
+        return "?".to_owned();
+    }
     let is_stored = !is_operand && is_in_stored_value(before);
     let is_of_column = equals_a_column(before.iter().rev()) && !right.is(OPERATORS);
 
@@ -90,6 +97,7 @@ mod tests {
             ("delete from t where p * 1 != :x", true, true),
             ("with a (m) as (select :x) delete from t", true, true),
             ("set @r = :x", true, true),
+            ("select a, :x as b from t", false, false),
         ] {
             let at = text.find(':').unwrap();
             let (names, parameters) =
