@@ -126,10 +126,12 @@ pub const MODULES: Target = Target {
 pub const SQL_FILES: Target = Target {
     parse: |input| check_script(input).map_err(|error| error.to_string()),
     texts: &[
-        "«-- it's\r\n»update \"t\" set `a` = 'b''«c\\\\»' /* «;» */ where id = :order.id::int and d = $e$«$»$e$;\n(select a[1:n])",
+        "«-- it's\r\n»update \"t\" set a = 'b''«c\\\\»' /* «;» */ where id = :order.id::int and d = $e$«$»$e$;\n(select a[1:n])",
         "«select :k§, :hourhand.job_id;»",
         "select «(»«1,»:«a.»é«)»",
         "select «$a»«$ »«/**/»«;»",
+        "«# it's\n»DELIMITER $$\ncreate procedure `p`() begin «do 'a\\'';» end$$",
+        "create trigger t after insert on [a] begin «select 1;» end; select «/*»«*/»",
     ],
     words: &["\u{feff}", "\u{a0}", "’", "\\'", "/*!", "#>", "$1", "= ?", ":=", "begin", "where"],
     bytes_max: SCRIPT_BYTES_MAX as usize,

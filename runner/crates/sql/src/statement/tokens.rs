@@ -71,10 +71,10 @@ fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
     };
     let mut depth = 1;
     while depth > 0 {
-        let end = rest.find("*/")?;
-        let inner = rest[..=end].find("/*").filter(|_| dialect == Dialect::Postgres);
-        depth += if inner.is_some() { 1 } else { -1 };
-        rest = &rest[inner.unwrap_or(end) + 2..];
+        let is_mark = |pair: &[u8]| pair == b"*/" || pair == b"/*" && dialect == Dialect::Postgres;
+        let at = rest.as_bytes().windows(2).position(is_mark)?;
+        depth += if rest[at..].starts_with('/') { 1 } else { -1 };
+        rest = &rest[at + 2..];
     }
     Some(rest)
 }
