@@ -50,7 +50,8 @@ impl<'a> Splitter<'a> {
             }
             let end = self.delimiter_in(&token).filter(|_| !nesting.is_open(self.dialect, &all));
             if end == Some(token.at) {
-                self.at = token.at + self.delimiter.len();
+                // All at once, because each `$$` of a long row would be the start of one long word.
+                self.at = self.text.len() - self.text[token.at..].trim_start_matches(self.delimiter).len();
                 let Some(first) = all.first() else { continue };
                 return Ok(Some((self.text[first.at..token.at].trim_end(), all)));
             }
