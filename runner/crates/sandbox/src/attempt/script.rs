@@ -50,8 +50,7 @@ pub(super) async fn run(
         .map(|(step, parameters)| Statement { parameters, ..step.statement() })
         .collect();
     // Rows that are the purpose of the job, or the only trace of deleted ones, must not get lost.
-    let needs_rows =
-        grant.access == Access::Read || all.last().is_some_and(|last| last.has(dialect, "returning"));
+    let needs_rows = grant.access == Access::Read || steps.last().is_some_and(|last| last.returns_changes);
     let (mut changed, mut last) = (0_u64, Rows::default());
     for (index, (step, statement)) in steps.iter().zip(&all).enumerate() {
         drop(last);

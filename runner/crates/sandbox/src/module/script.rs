@@ -6,6 +6,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use hourhand_sql::{Access, Dialect, Grant, Statement, TimeZone, Token};
 use hourhand_util::text;
@@ -45,6 +46,10 @@ pub(crate) struct Step {
     pub(crate) sources: Vec<Source>,
     /// The times in RFC 3339 that it uses without a conversion.
     raw_times: Vec<Moment>,
+    /// Whether it has `RETURNING`.
+    pub(crate) returns_changes: bool,
+    /// For each access, why it cannot run with that. Each job asks.
+    refusals: [OnceLock<Option<String>>; Access::ALL.len()],
 }
 
 impl Step {
@@ -139,25 +144,30 @@ impl Script {
     }
 
     /// Its statements for a database. If the dialect is unknown, the first one counts that runs the file.
-    pub(crate) fn steps(
-        &self,
+    pub(crate) fn steps<'a>(
+        &'a self,
         dialect: Option<Dialect>,
         access: Access,
-    ) -> Result<(Dialect, &[Step]), String> {
-        let mut candidates: Vec<_> =
-            self.0.iter().filter(|(own, _)| dialect.is_none_or(|it| it == *own)).collect();
-        candidates.sort_by_key(|(_, steps)| steps.as_ref().err().map(|(at, _)| Reverse(*at)));
-        let mut checked = candidates.into_iter().map(|(dialect, steps)| {
-            let steps = steps.as_deref().map_err(|(_, error)| error.to_string())?;
+    ) -> Result<(Dialect, &'a [Step]), String> {
+        let checked = |(dialect, steps): &'a (Dialect, Steps)| {
+            let steps = steps.as_deref().map_err(|(at, error)| (Some(Reverse(*at)), error.to_string()))?;
             for step in steps {
-                step.statement()
-                    .check(*dialect, access)
-                    .map_err(|why| format!("line {}: {why}", step.line))?;
+                let refusal = || step.statement().check(*dialect, access).err();
+                if let Some(why) = step.refusals[access as usize].get_or_init(refusal) {
+                    return Err((None, format!("line {}: {why}", step.line)));
+                }
             }
             Ok((*dialect, steps))
-        });
-        let first = checked.next().unwrap_or_else(|| Err(String::new()));
-        first.or_else(|why| checked.find_map(Result::ok).ok_or(why))
+        };
+        let mut refusals = Vec::new();
+        for candidate in self.0.iter().filter(|(own, _)| dialect.is_none_or(|it| it == *own)) {
+            match checked(candidate) {
+                Ok(found) => return Ok(found),
+                Err(refusal) => refusals.push(refusal),
+            }
+        }
+        // That of the dialect that reads furthest.
+        Err(refusals.into_iter().min_by_key(|(place, _)| *place).unwrap_or_default().1)
     }
 
     /// Checks it for the database of this grant, and returns its warnings. Blocking: it may read the file with the URL.
@@ -310,8 +320,15 @@ fn check_places_of_names(tokens: &[Token<'_>]) -> Result<(), Fault> {
 }
 
 fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
-    let mut step =
-        Step { line, text: text.to_owned(), names: Vec::new(), sources: Vec::new(), raw_times: Vec::new() };
+    let mut step = Step {
+        line,
+        text: text.to_owned(),
+        names: Vec::new(),
+        sources: Vec::new(),
+        raw_times: Vec::new(),
+        returns_changes: tokens.iter().any(|token| token.is("returning")),
+        refusals: Default::default(),
+    };
     for (index, name) in tokens.iter().enumerate().filter(|(_, token)| is_name(token)) {
         let (start, source) = (name.at - tokens[0].at, source(name)?);
         let is = |index: usize, words| tokens.get(index).is_some_and(|token| token.is(words));

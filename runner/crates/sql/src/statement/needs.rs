@@ -28,6 +28,10 @@ impl<'a> Statement<'a> {
     /// Why it cannot, and what to do.
     pub fn check(&self, dialect: Dialect, access: Access) -> Result<Control, String> {
         let control = self.control(dialect, access)?;
+        // These need no further look. MySQL decides by comments too.
+        if dialect != Dialect::Mysql && self.starts_with(dialect, "update select insert delete") {
+            return Ok(control);
+        }
         match dialect {
             Dialect::Postgres if self.starts_with(dialect, "copy") => {
                 return Err("COPY is not supported: use INSERT or SELECT".to_owned());

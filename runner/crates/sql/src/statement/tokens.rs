@@ -37,7 +37,10 @@ impl<'a> Token<'a> {
 
     /// Whether it is one of these words, which spaces separate, in any case.
     pub fn is(&self, words: &str) -> bool {
-        words.split(' ').any(|word| word.eq_ignore_ascii_case(self.text))
+        words
+            .as_bytes()
+            .split(|byte| *byte == b' ')
+            .any(|word| word.eq_ignore_ascii_case(self.text.as_bytes()))
     }
 
     /// Whether it begins or ends a comment that MySQL executes.
