@@ -30,15 +30,17 @@ fn on_postgres() {
     site.file("index.toml", blocks("Run long maintenance", "toml")[0]);
     site.file("index.sql", blocks("Run long maintenance", "sql")[0]);
     site.put_with("remind", "write", blocks("Enqueue a job for each row", "sql")[0]);
-    site.put_with("order_remind", "write", "update orders set state = 'told' where id = :id");
+    site.put_with("order_remind", "write", "update orders set state = 'notified' where id = :id");
     let _runner = site.here.runner(&[]);
     result(&site.job("purge", ""));
     assert_eq!(site.db.number("select count(*) from events"), 1);
     result(&site.job("index", ""));
     assert_eq!(site.db.sql("select indisvalid from pg_index where indrelid = 'events'::regclass"), "t");
     assert_eq!(result(&site.job("remind", "")), json!({"changed": 2}));
-    let told = || site.db.sql("select id from orders where state = 'told' order by id");
-    eventually("each row's job has run", PATIENCE, || (told() == "7\n9").then_some(()));
+    let notified = || site.db.sql("select id from orders where state = 'notified' order by id");
+    eventually("both follow-up jobs have updated their orders", PATIENCE, || {
+        (notified() == "7\n9").then_some(())
+    });
 }
 
 #[test]
