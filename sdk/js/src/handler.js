@@ -7,7 +7,7 @@ import { declare } from "./settings.js";
 import { readJson, toBytes, wrong } from "./values.js";
 
 /** The runner keeps less of a message. This bounds the copy. */
-const MESSAGE_LENGTH_MAX = 8 << 10;
+export const MESSAGE_LENGTH_MAX = 8 << 10;
 
 /** @type {Handler[]} */
 export const handlers = [];
@@ -53,7 +53,7 @@ export function handler(kind, settings, run) {
 }
 
 /** @type {(parser: Schema | ((json: unknown) => unknown), json: unknown) => Promise<unknown>} */
-async function parse(parser, json) {
+export async function parse(parser, json) {
   let issues;
   try {
     // A schema can be a function too.

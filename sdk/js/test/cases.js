@@ -47,7 +47,8 @@ export async function assertRefuses(target) {
   }
   for (const [wrong, message] of [
     [() => target.enqueueMany({ kind: "a" }), /array of jobs/],
-    [() => target.cancel(7), /id: expected a string/],
+    [() => target.cancel(2 ** 53), /id: expected a string or an integer/],
+    [() => target.cancel("x", { kind: "a b" }), /invalid name|options of cancel/],
     [() => target.cancel(""), /invalid id/],
     [() => target.cancel("x", { queue: "a b" }), /invalid name/],
     [() => target.cancel("x", { delay: 1 }), /options of cancel/],

@@ -80,3 +80,10 @@ test("a test gives results", async () => {
   await assert.rejects(divides.result(await divides.outbox.enqueue("a", 0)), { name: "JobFailed", message: /zero/ });
   await assert.rejects(divides.result(await divides.outbox.enqueue("a", -1)), { name: "AssertionError" });
 });
+
+test("a row with a kind changes only a job of that kind", () => {
+  const fake = new FakeClient();
+  for (const kind of ["a", "b"]) fake.syncOutbox.enqueue(kind, null, { id: 7 });
+  fake.syncOutbox.cancel("7", { kind: "b" });
+  assert.deepEqual([fake.jobs[0].state, fake.jobs[1].state], ["waiting", "cancelled"]);
+});

@@ -1,19 +1,24 @@
 // Tests for the type checker. Nothing runs this file.
+import { createServer } from "node:http";
 import type * as api from "hourhand";
 import { handler, type Job, Retry, type Schema } from "hourhand";
 import type * as clientApi from "hourhand/client";
 import { Client, Outbox, type SyncOutbox } from "hourhand/client";
+import type * as receiverApi from "hourhand/receiver";
+import { Receiver } from "hourhand/receiver";
 import type * as runtimeApi from "hourhand/runtime";
 import type * as testingApi from "hourhand/testing";
 import { FakeClient, TestHost } from "hourhand/testing";
 import * as clientSource from "../src/client/index.js";
 import * as source from "../src/index.js";
+import * as receiverSource from "../src/receiver/index.js";
 import * as runtimeSource from "../src/runtime.js";
 import * as testingSource from "../src/testing/index.js";
 
 // The source has what the declarations promise.
 source satisfies typeof api;
 clientSource satisfies typeof clientApi;
+receiverSource satisfies typeof receiverApi;
 runtimeSource satisfies typeof runtimeApi;
 testingSource satisfies typeof testingApi;
 
@@ -116,3 +121,18 @@ const fake = new FakeClient<Kinds>({ answer: (job) => job.payload });
 fake satisfies Client<Kinds>;
 fake.outbox satisfies Outbox<Kinds>;
 fake.syncOutbox satisfies SyncOutbox<Kinds>;
+
+const receiver = new Receiver({ slots: 4 });
+const received = receiver.handler("app.close", { payload: Order }, async (order, job) => {
+  is<{ id: number }>()(order);
+  is<Promise<boolean>>()(job.firstTime(async () => 1, "mysql"));
+  is<boolean>()(job.firstTime({ prepare: 1, exec: 1 }));
+  return order.id;
+});
+is<Promise<number>>()(receiver.run(received, { id: "7" }, { attempt: 2 }));
+new Client().enqueue(received, { id: "7" }, { id: 7 });
+// @ts-expect-error: another payload
+receiver.run(received, { id: 7 });
+// @ts-expect-error: only the outbox takes a kind
+new Client().cancel(7, { kind: "app.close" });
+createServer(receiver.listener);

@@ -18,14 +18,14 @@ export class Client<Kinds = AnyKinds> {
   enqueue<K extends Kind<Kinds>>(kind: K, ...rest: Rest<Kinds, K, JobOptions & Abortable>): Promise<Enqueued>;
   /** Checks all jobs, and then sends them in as many requests as they need. A conflict is the `result` of its job. */
   enqueueMany(jobs: Iterable<NewJob<Kinds>>, options?: Abortable): Promise<Enqueued[]>;
-  cancel(id: string, options?: Target & Abortable): Promise<Cancelled>;
-  reschedule(id: string, options: Target & DueOptions & Abortable): Promise<Rescheduled>;
+  cancel(id: Id, options?: Target & Abortable): Promise<Cancelled>;
+  reschedule(id: Id, options: Target & DueOptions & Abortable): Promise<Rescheduled>;
   /**
    * Waits until the job has ended, also if its outbox row is not sent yet. Returns its result, read as JSON. A result
    * that is not JSON is a `Uint8Array`, and an empty one is `undefined`. Nothing checks that it is a `Result`.
    * @throws {JobFailed | ResultTimeout}
    */
-  result<Result = unknown>(id: string, options?: ResultOptions): Promise<Result>;
+  result<Result = unknown>(id: Id, options?: ResultOptions): Promise<Result>;
 }
 
 export interface ClientOptions {
@@ -33,7 +33,7 @@ export interface ClientOptions {
   url?: string | URL | undefined;
   /** Default: `HOURHAND_TOKEN`. */
   token?: string | undefined;
-  /** The time for one request with all its repeats. Default: 30 s. */
+  /** The time for one request with all its repeats. Default: 20 s. */
   timeout?: Duration | undefined;
   /** In place of the global one, such as for a Unix socket. It must obey `signal` and `redirect`. */
   fetch?: ((url: string, init: RequestInit) => Promise<Response>) | undefined;
@@ -45,8 +45,8 @@ export interface Outbox<Kinds = AnyKinds, IsSync = false> {
   enqueue<K extends Kind<Kinds>>(kind: K, ...rest: Rest<Kinds, K, JobOptions>): Written<string, IsSync>;
   /** At most 10,000 jobs. Returns their ids. */
   enqueueMany(jobs: Iterable<NewJob<Kinds>>): Written<string[], IsSync>;
-  cancel(id: string, options?: Target): Written<void, IsSync>;
-  reschedule(id: string, options: Target & DueOptions): Written<void, IsSync>;
+  cancel(id: Id, options?: RowTarget): Written<void, IsSync>;
+  reschedule(id: Id, options: RowTarget & DueOptions): Written<void, IsSync>;
 }
 /** On a synchronous connection, calls return and throw without a promise. */
 export type SyncOutbox<Kinds = AnyKinds> = Outbox<Kinds, true>;
@@ -69,11 +69,11 @@ export type Connection =
 /** A database of better-sqlite3 or node:sqlite. */
 export type SqliteConnection = { prepare: unknown; exec: unknown };
 
-export interface JobOptions extends EnqueueOptions {
+export interface JobOptions extends Omit<EnqueueOptions, "id"> {
   /** Counts from the enqueue, or from the insert into the outbox table. */
   delay?: Duration | undefined;
   /** Unique within the queue. Default: a random UUID. */
-  id?: string | undefined;
+  id?: Id | undefined;
   /** What to do if another job has the id. Default: `"keep"`. */
   onConflict?: "keep" | "reject" | "replace" | "reschedule" | undefined;
   /** With `"replace"` or `"reschedule"`: the longest that the waiting job can be put off in all. */
@@ -84,6 +84,8 @@ export interface JobOptions extends EnqueueOptions {
   traceparent?: string | undefined;
 }
 
+/** An integer stands for its decimal digits. */
+export type Id = string | number | bigint;
 export type Kind<Kinds> = (keyof Kinds & string) | Handler;
 type PayloadOf<Kinds, K> = K extends keyof Kinds ? Kinds[K] : K extends Handler<infer Payload> ? Payload : never;
 type Rest<Kinds, K, Options> =
@@ -105,6 +107,10 @@ export interface Abortable {
 export interface Target {
   /** Needed if several queues have a job with this id. */
   queue?: string | undefined;
+}
+export interface RowTarget extends Target {
+  /** Changes only a job of this kind. The runner refuses the row if its setting `outbox` doesn't list the kind. */
+  kind?: string | undefined;
 }
 /** `at` is a `Date`, or milliseconds since 1970. */
 export type DueOptions = { delay: Duration; at?: undefined } | { at: Date | number; delay?: undefined };

@@ -1,4 +1,4 @@
-import type { AnyKinds, Client, Outbox, SyncOutbox, Target } from "./client.js";
+import type { AnyKinds, Client, Id, Outbox, SyncOutbox, Target } from "./client.js";
 import type { Duration, Handler, Job, Level, Priority, Row } from "./index.js";
 
 /**
@@ -109,9 +109,9 @@ export class FakeClient<Kinds = AnyKinds> extends Client<Kinds> {
   readonly outbox: Outbox<Kinds>;
   readonly syncOutbox: SyncOutbox<Kinds>;
   /** Ends a waiting job with this result. */
-  complete(id: string, result?: unknown, options?: Target): void;
+  complete(id: Id, result?: unknown, options?: Target): void;
   /** Makes a waiting job a dead letter. */
-  fail(id: string, message: string, options?: Target): void;
+  fail(id: Id, message: string, options?: Target): void;
 }
 
 export interface FakeClientOptions {

@@ -1,5 +1,5 @@
 // Checks the arguments of calls, and writes them as the HTTP API and the outbox table take them.
-/** @import { DueOptions, JobOptions, NewJob as GivenJob, Target } from "../../types/client.js" */
+/** @import { DueOptions, Id, JobOptions, NewJob as GivenJob, RowTarget } from "../../types/client.js" */
 /** @import { Handler } from "../../types/index.js" */
 /** @import { NewJob } from "../checks.js" */
 import { checkDue, checkId, checkJob, checkName, expect, isLine } from "../checks.js";
@@ -8,7 +8,7 @@ import { refusable } from "../errors.js";
 import { asBytes, checkKeys, toMs, toText, wrong } from "../values.js";
 
 /** @typedef {NewJob & {onConflict: string, json: string}} CheckedJob */
-/** @typedef {{id: string, queue: string | undefined, due?: NewJob["due"]}} Change A cancel, or a reschedule. */
+/** @typedef {{id: string, queue: string | undefined, kind?: string, due?: NewJob["due"]}} Change A cancel, or a reschedule. */
 
 const JOB_OPTIONS = [...OPTIONS, "onConflict", "expiresIn", "atLatest", "traceparent"];
 /** The metadata that has a key of its own in the JSON. */
@@ -27,7 +27,7 @@ export function checkedJob(kind, payload, options, more = []) {
   for (const option of /** @type {const} */ (["onConflict", "idUntil", "atLatest"])) {
     if (options[option] !== undefined && options.id === undefined) throw wrong(option, "an id beside it", undefined);
   }
-  const given = toNewJob(kind, payload, options);
+  const given = toNewJob(kind, payload, { ...options, id: options.id === undefined ? undefined : toId(options.id) });
   const job = { ...given, id: given.id ?? crypto.randomUUID(), queue: given.queue ?? given.kind };
   if (expiresIn !== undefined) job.meta.push(["hourhand.expires_in", String(toMs(expiresIn, "expiresIn"))]);
   if (atLatest !== undefined) job.meta.push(["hourhand.at_latest", String(toMs(atLatest, "atLatest"))]);
@@ -83,16 +83,23 @@ export function checkedJobs(jobs) {
   });
 }
 
-/** @type {(call: string, id: string, options: Target, more?: string[]) => Change} */
+/** @type {(call: string, id: Id, options: RowTarget, more?: string[]) => Change} */
 export function checkedTarget(call, id, options, more = []) {
   checkKeys(`options of ${call}`, options, ["queue", ...more]);
-  const target = { id: toText(id, "id"), queue: options.queue };
+  const target = { id: toId(id), queue: options.queue, kind: options.kind };
   refusable(() => checkId(target.id));
   refusable(() => target.queue === undefined || checkName(toText(target.queue, "queue")));
+  refusable(() => target.kind === undefined || checkName(toText(target.kind, "kind")));
   return target;
 }
 
-/** @type {(id: string, options: Target & DueOptions, more?: string[]) => Required<Change>} */
+/** @type {(id: Id) => string} */
+function toId(id) {
+  if (typeof id === "string" || typeof id === "bigint" || Number.isSafeInteger(id)) return String(id).toWellFormed();
+  throw wrong("id", "a string or an integer", id);
+}
+
+/** @type {(id: Id, options: RowTarget & DueOptions, more?: string[]) => Change} */
 export function checkedReschedule(id, options, more = []) {
   const target = checkedTarget("reschedule", id, options, ["delay", "at", ...more]);
   if (options.delay === undefined && options.at === undefined) throw wrong("due time", "delay or at", undefined);

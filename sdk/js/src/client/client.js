@@ -1,5 +1,5 @@
 // The client of the HTTP API.
-/** @import { Abortable, ClientOptions, DueOptions, Enqueued, JobOptions, NewJob, Target } from "../../types/client.js" */
+/** @import { Abortable, ClientOptions, DueOptions, Enqueued, Id, JobOptions, NewJob, Target } from "../../types/client.js" */
 /** @import { Cancelled, Rescheduled, ResultOptions } from "../../types/client.js" */
 /** @import { Handler } from "../../types/index.js" */
 /** @import { Change, CheckedJob } from "./calls.js" */
@@ -65,7 +65,7 @@ export class Client {
     return enqueued;
   }
 
-  /** @type {(id: string, options?: Target & Abortable) => Promise<Cancelled>} */
+  /** @type {(id: Id, options?: Target & Abortable) => Promise<Cancelled>} */
   async cancel(id, options = {}) {
     const { json } = await this.#change("cancel", checkedTarget("cancel", id, options, ["signal"]), options);
     // An earlier call, or a try whose answer was lost, may have cancelled the job.
@@ -73,13 +73,13 @@ export class Client {
     return wordOf(json);
   }
 
-  /** @type {(id: string, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
+  /** @type {(id: Id, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
   async reschedule(id, options) {
     const { status, json } = await this.#change("reschedule", checkedReschedule(id, options, ["signal"]), options);
     return status === 200 ? "rescheduled" : wordOf(json);
   }
 
-  /** @type {(id: string, options?: ResultOptions) => Promise<any>} */
+  /** @type {(id: Id, options?: ResultOptions) => Promise<any>} */
   async result(id, options = {}) {
     let target = checkedTarget("result", id, options, ["timeout", "signal"]);
     const end = performance.now() + toMs(options.timeout ?? "30s", "timeout");
@@ -87,7 +87,7 @@ export class Client {
     for (let everyMs = 50; ; everyMs = Math.min(2 * everyMs, 500)) {
       const next = performance.now() + everyMs;
       const { status, json, afterMs } = await this.#http.send({
-        ids: [id],
+        ids: [String(id)],
         method: "GET",
         path: () => pathOf("result", target, { wait: `${Math.min(leftMs(), WAIT_MS_MAX)}ms` }),
         // The job may be a row of the outbox table that no runner has sent yet.
@@ -96,10 +96,10 @@ export class Client {
         waitMs: WAIT_MS_MAX,
         signal: options.signal,
       });
-      if (status === 200) return resultOf(id, json);
+      if (status === 200) return resultOf(String(id), json);
       // If a newer job has taken its id, the job has another name.
       if (status === 202) target = { id: json.id ?? target.id, queue: json.queue ?? target.queue };
-      if (leftMs() === 0) throw new ResultTimeout(id, json.state ?? undefined);
+      if (leftMs() === 0) throw new ResultTimeout(String(id), json.state ?? undefined);
       await pause(Math.min(Math.max(next - performance.now(), afterMs), leftMs()), options.signal);
     }
   }

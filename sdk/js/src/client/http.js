@@ -54,7 +54,7 @@ export class Http {
     if (typeof this.#fetch !== "function") throw wrong("fetch", "a function", this.#fetch);
     this.#url = new URL(url).href.replace(/\/+$/, "");
     this.#token = token.trim();
-    this.timeoutMs = toMs(options.timeout ?? "30s", "timeout");
+    this.timeoutMs = toMs(options.timeout ?? "20s", "timeout");
     if (this.timeoutMs === 0) throw wrong("timeout", "at least 1 ms", options.timeout);
   }
 

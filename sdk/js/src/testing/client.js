@@ -1,5 +1,5 @@
 // Takes the place of the client and the outbox in tests.
-/** @import { Abortable, DueOptions, Enqueued, JobOptions, NewJob, Target } from "../../types/client.js" */
+/** @import { Abortable, DueOptions, Enqueued, Id, JobOptions, NewJob, Target } from "../../types/client.js" */
 /** @import { Cancelled, Rescheduled, ResultOptions } from "../../types/client.js" */
 /** @import { Handler } from "../../types/index.js" */
 /** @import { FakeClientOptions, FakeJob } from "../../types/testing.js" */
@@ -50,25 +50,25 @@ export class FakeClient extends Client {
     return checked.map((job) => this.#add(job));
   }
 
-  /** @type {(id: string, options?: Target & Abortable) => Promise<Cancelled>} */
+  /** @type {(id: Id, options?: Target & Abortable) => Promise<Cancelled>} */
   async cancel(id, options = {}) {
-    checkAborted([id], options);
+    checkAborted([String(id)], options);
     const entry = this.#change(checkedTarget("cancel", id, options, ["signal"]));
     return !entry ? "not_found" : entry.state === "cancelled" ? "cancelled" : "too_late";
   }
 
-  /** @type {(id: string, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
+  /** @type {(id: Id, options: Target & DueOptions & Abortable) => Promise<Rescheduled>} */
   async reschedule(id, options) {
-    checkAborted([id], options);
+    checkAborted([String(id)], options);
     const entry = this.#change(checkedReschedule(id, options, ["signal"]));
     return !entry ? "not_found" : entry.state === "waiting" ? "rescheduled" : "too_late";
   }
 
-  /** @type {(id: string, options?: ResultOptions) => Promise<any>} */
+  /** @type {(id: Id, options?: ResultOptions) => Promise<any>} */
   async result(id, options = {}) {
     const entry = this.#find(checkedTarget("result", id, options, ["timeout", "signal"]));
     toMs(options.timeout ?? 0, "timeout");
-    checkAborted([id], options);
+    checkAborted([String(id)], options);
     if (entry?.state === "waiting" && this.#answer) {
       try {
         Object.assign(entry, completed(await this.#answer(shown(entry))));
@@ -78,18 +78,18 @@ export class FakeClient extends Client {
         Object.assign(entry, { state: "dead", message: describe(error) });
       }
     }
-    if (!entry || entry.state === "waiting") throw new ResultTimeout(id, entry?.state);
+    if (!entry || entry.state === "waiting") throw new ResultTimeout(String(id), entry?.state);
     if (entry.state === "completed") return entry.result;
     const { state, message } = entry;
-    throw new JobFailed(id, state, message === undefined ? null : { reason: "permanent", message });
+    throw new JobFailed(String(id), state, message === undefined ? null : { reason: "permanent", message });
   }
 
-  /** @type {(id: string, result?: unknown, options?: Target) => void} */
+  /** @type {(id: Id, result?: unknown, options?: Target) => void} */
   complete(id, result, options = {}) {
     Object.assign(this.#waiting(checkedTarget("complete", id, options)), completed(result));
   }
 
-  /** @type {(id: string, message: string, options?: Target) => void} */
+  /** @type {(id: Id, message: string, options?: Target) => void} */
   fail(id, message, options = {}) {
     Object.assign(this.#waiting(checkedTarget("fail", id, options)), { state: "dead", message });
   }
@@ -102,7 +102,9 @@ export class FakeClient extends Client {
         continue;
       }
       // The runner refuses a row that can mean several jobs, after the commit.
-      const waiting = this.#all(row).filter(({ state }) => state === "waiting");
+      const waiting = this.#all(row).filter(
+        ({ state, job }) => state === "waiting" && job.kind === (row.kind ?? job.kind),
+      );
       if (waiting.length === 1) apply(waiting[0], row);
     }
   }

@@ -1,0 +1,30 @@
+// The second argument of a received job's function.
+/** @import { ReceivedJob } from "../../types/receiver.js" */
+import { after, runnerOf } from "../client/connections.js";
+import { wrong } from "../values.js";
+
+/** @type {(fields: Omit<ReceivedJob, "isLastAttempt" | "firstTime">) => ReceivedJob} */
+export function jobOf(fields) {
+  const isLastAttempt = fields.attempt >= fields.maxAttempts;
+  return { ...fields, isLastAttempt, firstTime: firstTime.bind(null, fields.webhookId) };
+}
+
+/** @type {(webhookId: string, db: any, dialect?: "mysql") => any} */
+function firstTime(webhookId, db, dialect) {
+  if (dialect !== undefined && dialect !== "mysql") throw wrong("dialect of firstTime", '"mysql" or none', dialect);
+  const run = runnerOf(db, "firstTime");
+  // After the argument, in turn: mysql2, Knex.
+  const isMysql = dialect || db.beginTransaction || /mysql|maria/.test(db.client?.dialect);
+  const insert = `insert ${isMysql ? "ignore " : ""}into hourhand_received (id, received_ms) values (`;
+  // The text is constant, because drivers keep a prepared statement for each text. Prisma needs the cast from text.
+  const strings = isMysql
+    ? [insert, ", ", ")"]
+    : [insert, ", cast(cast(", " as text) as bigint)) on conflict (id) do nothing returning id"];
+  return after(run(Object.assign(strings, { raw: [...strings] }), webhookId, String(Date.now())), (ran) => {
+    // In turn: mysql2, Kysely, SQLite. Other libraries return the rows, or only their number.
+    const counted = (ran?.[0] ?? ran)?.affectedRows ?? ran?.numAffectedRows ?? ran?.changes;
+    const count = counted ?? (isMysql ? undefined : (ran?.rows ?? ran)?.length) ?? ran;
+    if ([0, 1, 0n, 1n].includes(count)) return count > 0;
+    throw wrong("the function of firstTime", "that it returns the number of inserted rows", ran);
+  });
+}

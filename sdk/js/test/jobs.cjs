@@ -1,0 +1,11 @@
+// An application whose job lasts until the standard input ends. Its timer stands for a connection pool.
+const { text } = require("node:stream/consumers");
+const { Receiver } = require("hourhand/receiver");
+
+const jobs = new Receiver();
+jobs.handler("a", () => {
+  console.error("started");
+  return text(process.stdin);
+});
+setInterval(() => {}, 3_600_000);
+module.exports = { jobs };
