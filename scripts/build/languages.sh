@@ -13,7 +13,7 @@ root=$PWD out=$PWD/target/languages
 tools=${HOURHAND_BUILD_CACHE:-${XDG_CACHE_HOME:-${HOME:?}/.cache}/hourhand-build}/languages
 mkdir -p "$out" "$tools"
 # Python packages for tests and checks, besides those of the examples.
-PIP_TOOLS="flit_core<4 httpx==0.29.0 ruff==0.17.8"
+PIP_TOOLS="alembic==1.20.1 django==5.2.20 django-tasks==0.12.0 pymysql==1.2.4 sqlalchemy==2.1.10 flit_core<4 httpx==0.29.0 ruff==0.17.8"
 
 # One at a time: tests are processes of their own, and each may ask. It ends the lock taken before.
 lock() { # name

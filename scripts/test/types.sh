@@ -23,7 +23,7 @@ scripts/build/languages.sh --lend "$copy"
 ln -sfn ../sdk/js "$copy/node_modules/hourhand"
 tsc --project "$copy"
 
-node "$pyright/index.js" --project sdk/python
+node "$pyright/index.js" --project sdk/python --pythonpath "$pip/bin/python"
 PYTHONPATH=$PWD/sdk/python node "$pyright/index.js" --pythonpath "$pip/bin/python" --pythonversion 3.11 \
     examples/python/*.py examples/checkout/*.py scripts/bench/peers/handlers tests/e2e/languages/cases.py
 node "$pyright/index.js" --pythonversion 3.11 scripts/bench/peers/*.py scripts/bench/native.py scripts/bench/loop.py

@@ -57,7 +57,12 @@ def _checked(function: Callable[..., object], settings: dict[str, Any]) -> Handl
     declared = declaration(settings)
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         raise ValueError("expected def, got async def. A job has no event loop, and its calls wait for their answers")
-    if inspect.isgeneratorfunction(function):
+    return inspected(settings["kind"], function, parser, declared)
+
+
+def inspected(kind: str, function: Callable[..., object], parser: object, declared: dict[str, object]) -> Handler:
+    """Finds out which arguments the function takes."""
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise ValueError("expected a function that returns its result, got one with yield")
     # A decorator may supply arguments of its own, so what counts is the outermost function.
     signature = inspect.signature(function, follow_wrapped=False)
@@ -73,7 +78,7 @@ def _checked(function: Callable[..., object], settings: dict[str, Any]) -> Handl
     if parser is not None and not takes_payload:
         raise ValueError("payload is set, but the function has no parameter for it")
     parse = _parse_with(parser) if takes_payload else None
-    return Handler(settings["kind"], function, declared, parse, takes_job=count > takes_payload)
+    return Handler(kind, function, declared, parse, takes_job=count > takes_payload)
 
 
 def _takes(signature: inspect.Signature, count: int) -> bool:

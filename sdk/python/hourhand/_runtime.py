@@ -59,24 +59,27 @@ def run(job: _host.Types.Job) -> bytes:
 
 def attempt(handler: Handler, job: _host.Types.Job) -> bytes:
     try:
-        arguments: list[object] = []
-        if handler.parse is not None:
-            try:
-                arguments.append(handler.parse(job.payload))
-            except (Failure, MemoryError):
-                raise
-            except Exception as error:
-                raise Decode(f"the payload is not what {handler.kind} takes: {_summary(error)}") from None
-        if handler.takes_job:
-            arguments.append(Job(job))
-        result = handler.function(*arguments)
-        try:
-            return to_bytes(result)
-        except (TypeError, ValueError, RecursionError) as error:
-            # The work is done, and another attempt would return the same.
-            raise Permanent(f"the result cannot be written as JSON: {error}") from None
+        return result_bytes(handler.function(*arguments(handler, job.payload, handler.takes_job and Job(job))))
     finally:
         end_line()
+
+
+def arguments(handler: Handler, payload: bytes, job: object) -> list[object]:
+    try:
+        parsed = [] if handler.parse is None else [handler.parse(payload)]
+    except (Failure, MemoryError):
+        raise
+    except Exception as error:
+        raise Decode(f"the payload is not what {handler.kind} takes: {summary(error)}") from None
+    return [*parsed, job] if handler.takes_job else parsed
+
+
+def result_bytes(result: object) -> bytes:
+    try:
+        return to_bytes(result)
+    except (TypeError, ValueError, RecursionError) as error:
+        # The work is done, and another attempt would return the same.
+        raise Permanent(f"the result cannot be written as JSON: {error}") from None
 
 
 def failure_of(error: BaseException) -> object:
@@ -84,7 +87,7 @@ def failure_of(error: BaseException) -> object:
     types = _host.types
     if not isinstance(error, Failure):
         log.error(user_traceback(error))
-        return types.Failure_Retry(types.Retry(_summary(error), None))
+        return types.Failure_Retry(types.Retry(summary(error), None))
     if error.__cause__ is not None:
         log.error(user_traceback(error.__cause__))
     if isinstance(error, Permanent):
@@ -109,7 +112,7 @@ def user_traceback(error: BaseException) -> str:
     return "".join(whole.format()).removesuffix("\n")
 
 
-def _summary(error: BaseException) -> str:
+def summary(error: BaseException) -> str:
     if isinstance(error, SystemExit):
         return message(f"the handler called sys.exit({error.code!r}). Return a result, or raise Permanent")
     text = message(error)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -156,7 +157,7 @@ def test_refusals_name_the_place_and_the_reason(tmp_path, monkeypatch, files, ex
 
 def test_a_module_has_no_client_and_its_package_works_without(tmp_path):
     files = {path[1:]: Path(source).read_text() for path, source in packages.library().files.items()}
-    assert not [path for path in files if "/client/" in path]
+    assert not [path for path in files if re.search("/(client|django|receiver|sqlalchemy)[/.]", path)]
     write(tmp_path, files)
     subprocess.run([sys.executable, "-S", "-c", "import hourhand.testing"], cwd=tmp_path / "site-packages", check=True)
 

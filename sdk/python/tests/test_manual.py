@@ -1,4 +1,4 @@
-"""The code of docs/handlers/python.md and docs/guide/clients.md works."""
+"""The code of the manual's pages for Python works."""
 
 import re
 import sqlite3
@@ -6,6 +6,8 @@ import sys
 from contextlib import closing
 from pathlib import Path
 from types import ModuleType
+
+import sqlalchemy as sa
 
 from hourhand.testing import FakeClient
 
@@ -35,3 +37,18 @@ def test_the_examples_of_the_clients_work(monkeypatch):
         db.executescript("create table orders (id, state); create table hourhand_outbox (action, job)")
         names["place_order"](db, 7)
         assert not db.in_transaction and db.execute("select action from hourhand_outbox").fetchall() == [("enqueue",)]
+
+
+def test_the_examples_of_the_receiver_work() -> None:
+    engine, metadata = sa.create_engine("sqlite://"), sa.MetaData()
+    names = {"engine": engine, "metadata": metadata, "text": sa.text}
+    page = (PAGE.parents[1] / "guide/receiver-python.md").read_text()
+    exec("".join(re.findall("```python\n(.*?)```", page, re.DOTALL)), names)
+    with engine.begin() as db:
+        metadata.create_all(db)
+        db.exec_driver_sql("create table accounts as select 0 as balance")
+        names["test_ada_is_greeted"](db)
+    for id in "aab":
+        names["receiver"].run("app.credit", 5, id=id)
+    with engine.begin() as db:
+        assert db.scalar(sa.text("select balance from accounts")) == 10

@@ -62,7 +62,8 @@ def version(info: Path) -> str:
 def library() -> Package:
     """The package without its parts that never run in a job."""
     root = HERE.parent
-    sources = (path for path in root.rglob("*.py") if not {HERE, root / "client"} & {*path.parents})
+    outside = {root / name for name in ("build", "client", "django", "receiver", "sqlalchemy.py")}
+    sources = (path for path in root.rglob("*.py") if not outside & {path, *path.parents})
     files = {f"{PACKAGES}/hourhand/{path.relative_to(root)}": path for path in sources}
     files |= {f"{PACKAGES}/_hourhand/{path.name}": path for path in HERE.glob("inside/*.py")}
     return Package("hourhand", {path: str(source) for path, source in sorted(files.items())})

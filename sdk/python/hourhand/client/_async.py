@@ -13,24 +13,27 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _in_thread(
+async def in_thread(function: Callable[[], T]) -> T:
+    """A thread for each call: a few long waits would use up the pool of `asyncio.to_thread`."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        if future.set_running_or_notify_cancel():
+            try:
+                future.set_result(function())
+            except BaseException as error:
+                future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(future)
+
+
+def _coroutine(
     method: Callable[Concatenate[Client, P], T],
 ) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
-    """A thread for each call: a few waits for results would use up the pool of `asyncio.to_thread`."""
-
     @wraps(method)
     async def call(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
-        future: Future[T] = Future()
-
-        def run() -> None:
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result(getattr(self.client, method.__name__)(*args, **kwargs))
-                except BaseException as error:
-                    future.set_exception(error)
-
-        threading.Thread(target=run, daemon=True).start()
-        return await asyncio.wrap_future(future)
+        return await in_thread(lambda: getattr(self.client, method.__name__)(*args, **kwargs))
 
     return call
 
@@ -41,8 +44,8 @@ class AsyncClient:
     def __init__(self, client: Client | None = None) -> None:
         self.client = client or Client()
 
-    enqueue = _in_thread(Client.enqueue)
-    enqueue_many = _in_thread(Client.enqueue_many)
-    cancel = _in_thread(Client.cancel)
-    reschedule = _in_thread(Client.reschedule)
-    result = _in_thread(Client.result)
+    enqueue = _coroutine(Client.enqueue)
+    enqueue_many = _coroutine(Client.enqueue_many)
+    cancel = _coroutine(Client.cancel)
+    reschedule = _coroutine(Client.reschedule)
+    result = _coroutine(Client.result)

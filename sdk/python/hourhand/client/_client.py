@@ -57,7 +57,7 @@ class Client:
         url: str | None = None,
         token: str | None = None,
         *,
-        timeout: Duration = 30,
+        timeout: Duration = 20,
         ca: str | os.PathLike[str] | None = None,
     ) -> None:
         """`url` and `token` default to HOURHAND_URL and HOURHAND_TOKEN. `timeout` limits a call with all its repeats.
@@ -87,17 +87,17 @@ class Client:
             raise RequestError(message, error.status, error.maybe_done or bool(done), ids) from None
         return done
 
-    def cancel(self, id: str, *, queue: str | None = None) -> Cancelled:
+    def cancel(self, id: str | int, *, queue: str | None = None) -> Cancelled:
         """Cancels a job. "asked" means that the job runs, and that its runner has not stopped it yet."""
         return self._cancel(target(id, queue))
 
     def reschedule(
-        self, id: str, *, delay: Duration | None = None, at: datetime | None = None, queue: str | None = None
+        self, id: str | int, *, delay: Duration | None = None, at: datetime | None = None, queue: str | None = None
     ) -> Rescheduled:
         """Changes the due time of a waiting job."""
         return self._reschedule(moved(id, queue, delay, at))
 
-    def result(self, id: str, *, timeout: Duration = 30, queue: str | None = None) -> Any:
+    def result(self, id: str | int, *, timeout: Duration = 30, queue: str | None = None) -> Any:
         """Waits for the job's end, and returns its result: read as JSON, or else as bytes. An empty result is None.
 
         Raises `JobFailed` for a dead letter or a cancelled job, and `ResultTimeout` after `timeout`.
@@ -105,7 +105,7 @@ class Client:
         job = self._ended(target(id, queue), duration_ms("timeout", timeout) / 1000)
         if job.state != "completed":
             message = ": ".join(filter(None, (f"job {id} is {job.state}", job.reason, job.message)))
-            raise JobFailed(message, id, job.state, job.reason)
+            raise JobFailed(message, str(id), job.state, job.reason)
         try:
             return from_json(job.result) if job.result else None
         except ValueError:
@@ -126,7 +126,7 @@ class Client:
             try:
                 items = answer.json["items"] if is_list else [answer.json]
                 return [
-                    Enqueued(each["id"], each["result"], each["state"], _time(each["due_at"]))
+                    Enqueued(each["id"], each["result"], each["state"], parse_time(each["due_at"]))
                     for each, _ in zip(items, jobs, strict=True)
                 ]
             except (KeyError, TypeError, ValueError):
@@ -253,5 +253,5 @@ def _missed(answer: Answer) -> Literal["too_late", "not_found"] | None:
             return None
 
 
-def _time(text: object) -> datetime:
+def parse_time(text: object) -> datetime:
     return datetime.fromisoformat(str(text).replace("Z", "+00:00"))

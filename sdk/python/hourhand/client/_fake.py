@@ -1,6 +1,7 @@
 """Takes the place of the client and of the outbox table in tests."""
 
 import asyncio
+import base64
 import inspect
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -8,9 +9,10 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import Literal
 
-from .._values import instant, to_bytes
+from .._values import from_json, instant, to_bytes
 from ..testing._run import EnqueuedJob
-from ._client import Cancelled, Client, Ended, Enqueued, Rescheduled, Result
+from ._client import Cancelled, Client, Ended, Enqueued, Rescheduled, Result, parse_time
+from ._driver import Driver
 from ._errors import RequestError, ResultTimeout
 from ._jobs import Checked, changes_another, target
 from ._outbox import Action, AsyncOutbox, Outbox
@@ -37,12 +39,12 @@ class FakeClient(Client):
         self.async_outbox: AsyncOutbox = _AsyncOutbox(self._apply)
         self._answer = answer
 
-    def complete(self, id: str, result: object = None, *, queue: str | None = None) -> None:
+    def complete(self, id: str | int, result: object = None, *, queue: str | None = None) -> None:
         """Ends a waiting job with this result."""
         job = self._waiting(target(id, queue))
         job.state, job.result_bytes = "completed", to_bytes(result)
 
-    def fail(self, id: str, message: str, *, queue: str | None = None) -> None:
+    def fail(self, id: str | int, message: str, *, queue: str | None = None) -> None:
         """Makes a waiting job a dead letter."""
         job = self._waiting(target(id, queue))
         job.state, job.message = "dead", message
@@ -81,6 +83,7 @@ class FakeClient(Client):
                 continue
             # The runner refuses a row that can mean several jobs, after the commit.
             waiting = [each for each in self._all(job.id, job.keys.get("queue")) if each.state == "waiting"]
+            waiting = [each for each in waiting if job.keys.get("kind") in (None, each.kind)]
             if len(waiting) == 1 and action == "cancel":
                 waiting[0].state = "cancelled"
             elif len(waiting) == 1:
@@ -138,6 +141,20 @@ class FakeClient(Client):
         if found is None or found.state == "waiting":
             raise ResultTimeout(f"job {job.id} {'is waiting' if found else 'does not exist'}", job.id)
         return Ended(found.state, found.result_bytes, None if found.message is None else "permanent", found.message)
+
+
+def outbox_jobs(connection: object) -> list[FakeJob]:
+    """The jobs that the rows of the outbox table make, with cancels and reschedules applied. It only reads."""
+    fake, query = FakeClient(), "select action, job from hourhand_outbox order by seq"
+    for row in Driver(connection).execute(query, read=lambda cursor: cursor.fetchall()):
+        action, job = row.values() if hasattr(row, "values") else row
+        keys = from_json(job.encode())
+        if "at" in keys:
+            keys["at"] = parse_time(keys["at"])
+        if "payload_base64" in keys:
+            keys["payload"] = base64.b64decode(keys.pop("payload_base64"))
+        getattr(fake.outbox, action)(**keys)
+    return fake.jobs
 
 
 class _Outbox(Outbox):

@@ -21,7 +21,7 @@ _BYTES_AT_ONCE = 256 << 10
 class JobOptions(TypedDict, total=False):
     """The settings of a job. None means that a setting is not given."""
 
-    id: str | None
+    id: str | int | None
     """Unique within the queue. By default, the client makes one."""
     delay: Duration | None
     at: datetime | None
@@ -102,6 +102,8 @@ class Checked:
 
 
 def _value(name: str, value: Any) -> object:
+    if name == "id" and type(value) is int:
+        return str(value)
     if name in _WORDS:
         require(value in _WORDS[name], f"{name}: expected one of {', '.join(_WORDS[name])}, got {value!r}")
         return value
@@ -127,20 +129,22 @@ def _ahead_ms(keys: Mapping[str, Any]) -> int:
 def _keys(given: Mapping[str, object]) -> dict[str, Any]:
     keys: dict[str, Any] = {name: _value(name, value) for name, value in given.items() if value is not None}
     require(not ("delay" in keys and "at" in keys), "expected delay or at, got both")
-    _rules.check_id(keys["id"])
+    _rules.check_id(text("id", keys.get("id")))
     _rules.check_due(_ahead_ms(keys))
     if "queue" in keys:
         _rules.check_name(keys["queue"])
+    if "kind" in keys:
+        _rules.check_kind(keys["kind"])
     return keys
 
 
-def target(id: str, queue: str | None) -> Checked:
-    return Checked(_keys({"id": text("id", id), "queue": queue}))
+def target(id: str | int, queue: str | None, kind: str | None = None) -> Checked:
+    return Checked(_keys({"id": id, "kind": kind, "queue": queue}))
 
 
-def moved(id: str, queue: str | None, delay: Duration | None, at: datetime | None) -> Checked:
+def moved(id: str | int, queue: str | None, delay: object, at: object, kind: str | None = None) -> Checked:
     require(delay is not None or at is not None, "expected delay or at, got neither")
-    return Checked(_keys({"id": text("id", id), "queue": queue, "delay": delay, "at": at}))
+    return Checked(_keys({"id": id, "kind": kind, "queue": queue, "delay": delay, "at": at}))
 
 
 def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Checked:
@@ -153,7 +157,6 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
             require(options.get(name) is None, f"{name}: expected an id beside it, got none")
         options = {**options, "id": str(uuid.uuid4())}
     keys = _keys({"kind": text("kind", kind), **options})
-    _rules.check_kind(keys["kind"])
     if keys.get("delay") == 0:
         del keys["delay"]
     job = Checked(keys, to_bytes(payload), not isinstance(payload, bytes | bytearray | memoryview))

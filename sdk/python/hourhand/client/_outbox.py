@@ -1,13 +1,11 @@
 """Inserts rows into the outbox table, on a connection of the application."""
 
-import importlib
-import inspect
 from collections.abc import Iterable
-from contextlib import closing
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal
 
 from .._values import Duration
+from ._driver import Driver
 from ._jobs import Checked, JobOptions, NewJob, moved, new_job, new_jobs, portions, target
 
 if TYPE_CHECKING:
@@ -15,36 +13,17 @@ if TYPE_CHECKING:
 
 Action = Literal["enqueue", "cancel", "reschedule"]
 
-# The placeholder of each package. All others take %s. Django is listed because its cursors inherit from sqlite3's.
-_PLACEHOLDERS = {"sqlite3": "?", "aiosqlite": "?", "asyncpg": "${}", "sqlalchemy": ":job{}", "django": "%s"}
-# In turn: Django, aiosqlite, pg8000, mysql-connector, others. The `connection` of the first two is the raw one.
-_CONNECTION_OF_CURSOR = ("db", "_conn", "_c", "_connection", "connection")
-
 
 class _Table:
     def __init__(self, connection: Any) -> None:
         """Takes a connection, a cursor or a session. The application's transaction must be on this connection."""
-        name = type(connection).__name__
-        # A pool would insert on another connection, outside the transaction.
-        if name.endswith(("Pool", "Engine")) or not (hasattr(connection, "execute") or hasattr(connection, "cursor")):
-            raise TypeError(f"expected the connection, cursor or session of your transaction, got {name}")
-        if hasattr(connection, "fetchone"):
-            # An insert on the caller's cursor would end a loop over its rows.
-            owners = (getattr(connection, name, None) for name in _CONNECTION_OF_CURSOR)
-            connection = next((owner for owner in owners if hasattr(owner, "cursor")), connection)
-        self._connection: Any = connection
-        packages = (base.__module__.partition(".")[0] for base in inspect.getmro(connection.__class__))
-        self._package = next((package for package in packages if package in _PLACEHOLDERS), "")
+        self._driver = Driver(connection)
 
-    def _arguments(self, action: Action, jobs: list[Checked]) -> tuple[object, ...]:
-        """The arguments of `execute`. The jobs are parameters, and never part of the statement."""
-        texts = {f"job{number}": job.json.decode() for number, job in enumerate(jobs, 1)}
-        placeholder = _PLACEHOLDERS.get(self._package, "%s")
-        rows = ", ".join(f"('{action}', {placeholder.format(number)})" for number in range(1, len(jobs) + 1))
-        statement = f"insert into hourhand_outbox (action, job) values {rows}"
-        if self._package == "sqlalchemy":
-            return importlib.import_module("sqlalchemy").text(statement), texts
-        return (statement, *texts.values()) if self._package == "asyncpg" else (statement, tuple(texts.values()))
+
+def _insertion(action: Action, jobs: list[Checked]) -> list[str]:
+    """A statement and its parameters. The jobs are never part of the statement."""
+    rows = ", ".join([f"('{action}', {{}})"] * len(jobs))
+    return [f"insert into hourhand_outbox (action, job) values {rows}", *(job.json.decode() for job in jobs)]
 
 
 class Outbox(_Table):
@@ -58,23 +37,25 @@ class Outbox(_Table):
         """Returns the ids. It checks all jobs before it inserts the first."""
         return self._insert("enqueue", new_jobs(jobs))
 
-    def cancel(self, id: str, *, queue: str | None = None) -> None:
-        """Cancels the job after the commit, if it still waits."""
-        self._insert("cancel", [target(id, queue)])
+    def cancel(self, id: str | int, *, kind: str | None = None, queue: str | None = None) -> None:
+        """Cancels the job after the commit, whether it waits or runs. `kind` and `queue` narrow the search for it."""
+        self._insert("cancel", [target(id, queue, kind)])
 
     def reschedule(
-        self, id: str, *, delay: Duration | None = None, at: datetime | None = None, queue: str | None = None
+        self,
+        id: str | int,
+        *,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        kind: str | None = None,
+        queue: str | None = None,
     ) -> None:
         """Changes the job's due time after the commit, if it still waits."""
-        self._insert("reschedule", [moved(id, queue, delay, at)])
+        self._insert("reschedule", [moved(id, queue, delay, at, kind)])
 
     def _insert(self, action: Action, jobs: list[Checked]) -> list[str]:
         for portion in portions(jobs):
-            if hasattr(self._connection, "execute"):
-                _at_once(self._connection.execute(*self._arguments(action, portion)))
-            else:
-                with closing(_at_once(self._connection.cursor())) as cursor:
-                    _at_once(cursor.execute(*self._arguments(action, portion)))
+            self._driver.execute(*_insertion(action, portion))
         return [job.id for job in jobs]
 
 
@@ -87,35 +68,21 @@ class AsyncOutbox(_Table):
     async def enqueue_many(self, jobs: Iterable[NewJob]) -> list[str]:
         return await self._insert("enqueue", new_jobs(jobs))
 
-    async def cancel(self, id: str, *, queue: str | None = None) -> None:
-        await self._insert("cancel", [target(id, queue)])
+    async def cancel(self, id: str | int, *, kind: str | None = None, queue: str | None = None) -> None:
+        await self._insert("cancel", [target(id, queue, kind)])
 
     async def reschedule(
-        self, id: str, *, delay: Duration | None = None, at: datetime | None = None, queue: str | None = None
+        self,
+        id: str | int,
+        *,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        kind: str | None = None,
+        queue: str | None = None,
     ) -> None:
-        await self._insert("reschedule", [moved(id, queue, delay, at)])
+        await self._insert("reschedule", [moved(id, queue, delay, at, kind)])
 
     async def _insert(self, action: Action, jobs: list[Checked]) -> list[str]:
         for portion in portions(jobs):
-            if hasattr(self._connection, "execute"):
-                await _awaited(self._connection.execute(*self._arguments(action, portion)))
-            else:
-                cursor = await _awaited(self._connection.cursor())
-                try:
-                    await _awaited(cursor.execute(*self._arguments(action, portion)))
-                finally:
-                    await _awaited(cursor.close())
+            await self._driver.execute_async(*_insertion(action, portion))
         return [job.id for job in jobs]
-
-
-def _at_once(value: Any) -> Any:
-    """An asynchronous driver has done nothing yet, so the row would be lost."""
-    if not inspect.isawaitable(value):
-        return value
-    if inspect.iscoroutine(value):
-        value.close()
-    raise TypeError("expected a synchronous connection, got an asynchronous one: use AsyncOutbox, and await its calls")
-
-
-async def _awaited(value: Any) -> Any:
-    return await value if inspect.isawaitable(value) else value

@@ -25,7 +25,7 @@ from ._run import EnqueuedJob, LogLine, Outcome, Progress, Run, SentStatement
 
 # A built module has no client.
 with suppress(ModuleNotFoundError):
-    from ..client._fake import FakeClient, FakeJob
+    from ..client._fake import FakeClient, FakeJob, outbox_jobs
 
 __all__ = [
     "Answer",
@@ -39,6 +39,7 @@ __all__ = [
     "SentRequest",
     "SentStatement",
     "TestHost",
+    "outbox_jobs",
 ]
 
 _Question = TypeVar("_Question")

@@ -17,6 +17,7 @@ NEEDS = {
     "aioredis pymemcache redis valkey": f"{SOCKET}. Keep data in job.state, or in a database with job.sql",
     "aiokafka amqp kafka kombu nats pika": f"{SOCKET}. Use job.enqueue, or the broker's HTTP API",
     "hourhand.client": f"{SOCKET}. Use job.enqueue, and import the client only in the application",
+    "hourhand.django hourhand.receiver hourhand.sqlalchemy": f"{SOCKET}. Import it only in the application",
     "aiosmtplib imaplib poplib smtplib": f"{SOCKET}. Use the HTTP API of a mail service",
     "aiohttp cassandra ftplib http.server.HTTPServer ldap3 paramiko pymongo.MongoClient socket.create_connection "
     "socket.create_server socket.socket socketserver websocket websockets": f"{SOCKET}. {USE_HTTP}",

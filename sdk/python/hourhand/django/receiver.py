@@ -1,0 +1,118 @@
+# pyright: basic
+"""Runs the project's tasks: for `hourhand_serve`, in a view, and in tests."""
+
+import os
+import socket
+import sys
+import traceback
+from collections.abc import Callable
+from datetime import datetime
+from importlib import import_module
+from typing import Any
+
+from django.apps import apps
+from django.conf import settings
+from django.db import connections, transaction
+from django.http import HttpResponse
+from django.utils import timezone
+
+from .._failures import Snooze
+from .._handler import Handler, inspected
+from ..receiver import ReceivedJob, Receiver
+from ..receiver._endpoint import UnknownKind
+from .backend import Backend, base, new_result, signals, tasks
+
+
+class TaskReceiver(Receiver):
+    """Also finds a task by its path, in all of the project's backends for Hourhand."""
+
+    def view(self) -> Callable[[Any], HttpResponse]:
+        """A view that checks the signature instead of a CSRF token or a login. ATOMIC_REQUESTS doesn't apply."""
+        endpoint = self._endpoint(has_pool=False)
+
+        def view(request: Any) -> HttpResponse:
+            answer = endpoint.answer(request.method, request.headers.get, request.read)
+            response = HttpResponse(answer.body, status=answer.status, headers=answer.headers)
+            # Django would mail each 5xx to the admins, even a snooze.
+            vars(response).update(_has_been_logged=answer.status == 503)
+            return response
+
+        vars(view).update(csrf_exempt=True, login_required=False)
+        for alias in connections:
+            transaction.non_atomic_requests(alias)(view)
+        return view
+
+    def _find(self, kind: str) -> Handler:
+        prefixes = [each.prefix for each in tasks.task_backends.all() if isinstance(each, Backend)]
+        found = (_at_path(kind.removeprefix(prefix)) for prefix in prefixes if kind.startswith(prefix))
+        if kind in self._handlers:
+            return self._handlers[kind]
+        if (task := next((each for each in found if isinstance(each, base.Task)), None)) is None:
+            raise UnknownKind(
+                f"expected a prefix of {prefixes} and the path of a @task in an installed app, got {kind}"
+            )
+        return inspected(kind, lambda given, job: _run(task, given, job), _arguments, {})
+
+
+def run_task(job: Any, **fields: Any) -> Any:
+    """Runs a job of `hourhand.testing.outbox_jobs` in a test, like `Receiver.run`."""
+    return TaskReceiver().run(job.kind, job.payload_bytes, id=job.id, queue=job.queue, meta=job.meta, **fields)
+
+
+def _at_path(path: str) -> object:
+    """An import runs code, so a job can cause one only within the installed apps."""
+    module, _, name = path.rpartition(".")
+    is_of_app = any(path.startswith(f"{app.name}.") for app in apps.get_app_configs()) and "__main__" not in module
+    return vars(import_module(module)).get(name) if is_of_app or module in sys.modules else None
+
+
+def _arguments(payload: Any) -> tuple[list[Any], dict[str, Any]]:
+    match {"args": [], "kwargs": {}} | payload if isinstance(payload, dict) else payload:
+        case None:
+            return [], {}
+        case {"args": list(args), "kwargs": dict(kwargs), **rest} if not rest:
+            return args, kwargs
+    raise ValueError(f'expected {{"args": [...], "kwargs": {{...}}}}, got {payload!r:.100}')
+
+
+def _run(task: Any, given: tuple[list[Any], dict[str, Any]], job: ReceivedJob) -> object:
+    if backend := job.meta.get("django.backend"):
+        at = datetime.fromisoformat(job.meta["django.run_after"]) if "django.run_after" in job.meta else None
+        task = task.using(
+            backend=backend, queue_name=job.queue, priority=int(job.meta["django.priority"]), run_after=at
+        )
+    enqueued_at = job.enqueued_at if settings.USE_TZ else timezone.make_naive(job.enqueued_at)
+    result, now = new_result(task, job.id, *given, enqueued_at), timezone.now()
+    # Django counts the attempts by this list. The workers of earlier attempts are unknown.
+    result.worker_ids.extend([""] * (job.attempt - 1) + [f"{socket.gethostname()}:{os.getpid()}"])
+
+    def report(send: Any, status: str, **changes: object) -> None:
+        for name, value in {"status": base.TaskResultStatus(status), **changes}.items():
+            object.__setattr__(result, name, value)
+        send(type(task.get_backend()), task_result=result)
+
+    _close_old_connections()
+    try:
+        report(signals.task_started.send, "RUNNING", started_at=now, last_attempted_at=now)
+        context = [base.TaskContext(task_result=result)] if task.takes_context else []
+        value = task.call(*context, *result.args, **result.kwargs)
+        # The work is done, so an error in a signal's receiver must not repeat it.
+        report(signals.task_finished.send_robust, "SUCCESSFUL", finished_at=timezone.now(), _return_value=value)
+        return value
+    except Snooze:
+        report(signals.task_finished.send_robust, "READY")
+        raise
+    except BaseException as error:
+        path = f"{type(error).__module__}.{type(error).__qualname__}"
+        result.errors.append(base.TaskError(exception_class_path=path, traceback=traceback.format_exc()))
+        report(signals.task_finished.send_robust, "FAILED", finished_at=timezone.now())
+        raise
+    finally:
+        _close_old_connections()
+
+
+def _close_old_connections() -> None:
+    """As Django does around a request, but it spares the transaction of a `TestCase`."""
+    for db in connections.all(initialized_only=True):
+        if not db.in_atomic_block:
+            db.close_if_unusable_or_obsolete()

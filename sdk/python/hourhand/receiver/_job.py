@@ -1,0 +1,59 @@
+"""The job that a function of the application runs, and its row in `hourhand_received`."""
+
+import time
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from typing import Any
+
+from ..client._driver import Driver
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReceivedJob:
+    kind: str
+    id: str
+    queue: str
+    webhook_id: str
+    """The same for all attempts. Unlike `id`, no other job has it."""
+    attempt: int = 1
+    max_attempts: int = 5
+    enqueued_at: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
+    deadline: datetime | None = None
+    """When the runner stops waiting. Nothing interrupts the function then. Runners of version 0.3 send none."""
+    meta: dict[str, str] = field(default_factory=dict[str, str])
+    traceparent: str | None = None
+
+    def first_time(self, connection: object) -> bool:
+        """Records the job in the connection's transaction. False if an earlier run has committed that record."""
+        driver = Driver(connection)
+        return driver.execute(*self._insertion(driver), read=_has_inserted)
+
+    async def first_time_async(self, connection: object) -> bool:
+        driver = Driver(connection)
+        return await driver.execute_async(*self._insertion(driver), read=_has_inserted)
+
+    def _insertion(self, driver: Driver) -> tuple[str, str, int]:
+        if driver.commits_at_once():
+            raise RuntimeError("first_time: expected a transaction, got autocommit. Call it in your work's transaction")
+        row = "into hourhand_received (id, received_ms) values ({}, {})"
+        statement = f"insert ignore {row}" if driver.is_mysql() else f"insert {row} on conflict (id) do nothing"
+        return statement, self.webhook_id, time.time_ns() // 1_000_000
+
+
+def _has_inserted(cursor: Any) -> bool:
+    # asyncpg returns a text such as "INSERT 0 1".
+    count = int(cursor.split()[-1]) if isinstance(cursor, str) else cursor.rowcount
+    if count not in (0, 1):
+        raise RuntimeError(f"first_time: expected a row count of 0 or 1, got {count}. Call it outside of a pipeline")
+    return count == 1
+
+
+running: ContextVar[ReceivedJob] = ContextVar("hourhand.job")
+
+
+def current_job() -> ReceivedJob:
+    """The job that the calling code runs for."""
+    if (job := running.get(None)) is None:
+        raise LookupError("current_job: no job is running. In a test, use Receiver.run, or run_task for Django")
+    return job
