@@ -21,7 +21,7 @@ const knex = (work) => {
   return db.transaction((tx) => work(tx, (text) => tx.raw(text))).finally(() => db.destroy());
 };
 const postgres = (work) => {
-  const sql = require("postgres")(url);
+  const sql = require("postgres").default(url);
   return sql.begin((tx) => work(tx, tx.unsafe)).finally(() => sql.end());
 };
 

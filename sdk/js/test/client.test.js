@@ -60,7 +60,10 @@ describe("calls", { concurrency: 8 }, () => {
         const thrown = await called.then(assert.fail, (thrown) => thrown);
         assert.equal(thrown.constructor, { request: RequestError, failed: JobFailed, timeout: ResultTimeout }[type]);
         assertHas(thrown, keys);
-        assert.ok(thrown.message.includes(message) && thrown.message.startsWith(`job ${keys.id ?? "x"}`), thrown.message);
+        assert.ok(
+          thrown.message.includes(message) && thrown.message.startsWith(`job ${keys.id ?? "x"}`),
+          thrown.message,
+        );
         assert.doesNotMatch(inspect(thrown, { depth: 9 }), /secret/);
       } else assertHas(await called, native(returns));
       if (tries !== undefined) assert.equal(seen.length, tries);

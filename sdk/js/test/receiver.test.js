@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { createHmac } from "node:crypto";
 import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
+import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import { buffer, json, text } from "node:stream/consumers";
 import { test } from "node:test";
@@ -153,6 +155,15 @@ test("firstTime reads each library's result, and rejects one without a count", a
   await assert.rejects(firstTime({ totalCount: 0 }), /firstTime: .*got a pool/);
 });
 
+test("the command finds a receiver from another copy of the package", async (t) => {
+  const directory = mkdtempSync(`${tmpdir()}/hourhand-`);
+  t.after(() => rmSync(directory, { recursive: true }));
+  const copy = new URL("../src/receiver/receiver.js?copy", import.meta.url);
+  writeFileSync(`${directory}/jobs.mjs`, `import { Receiver } from "${copy}"; export default new Receiver();`);
+  const { stderr } = command(t, `${directory}/jobs.mjs`, { HOURHAND_WEBHOOK_SECRET: secret });
+  assert.match(String(await once(stderr, "data")), /^receiving jobs/);
+});
+
 function command(t, file, env) {
   const args = ["src/receiver/cli.js", file, "--listen", "127.0.0.1:0"];
   const child = spawn(process.execPath, args, { cwd: new URL("..", import.meta.url), env });
@@ -164,7 +175,7 @@ test("the command serves a CommonJS module, and finishes its jobs at SIGTERM", a
   const child = command(t, "test/jobs.cjs", { HOURHAND_WEBHOOK_SECRET: secret, NODE_NO_WARNINGS: "1" });
   const ended = once(child, "exit");
   const lines = createInterface(child.stderr)[Symbol.asyncIterator]();
-  const answer = shown(fetch(post({}, { url: `http://${(await lines.next()).value.split(" ").at(-1)}` })));
+  const answer = shown(fetch(post({}, { url: (await lines.next()).value.split(" ").at(-1) })));
   assert.equal((await lines.next()).value, "started");
   child.kill("SIGTERM");
   assert.match((await lines.next()).value, /stops after its running jobs/);

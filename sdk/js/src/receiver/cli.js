@@ -3,10 +3,7 @@
 import { existsSync } from "node:fs";
 import { createServer } from "node:http";
 import { pathToFileURL } from "node:url";
-import { Receiver } from "./receiver.js";
 
-/** Longer than a runner keeps an idle connection, so that no request meets a closing one. */
-const KEEP_ALIVE_MS = 120_000;
 /** How long clients get to read the last answers. */
 const LINGER_MS = 5_000;
 
@@ -25,10 +22,11 @@ if (!existsSync(file)) exit(`error: expected a module's file, got ${file}, which
 const exported = await import(pathToFileURL(file).href);
 // The exports of CommonJS are the keys of `default`.
 const values = new Set([...Object.values(exported), ...Object.values(exported.default ?? {})]);
-const found = [...values].filter((value) => value instanceof Receiver);
+// Not `instanceof`: a bundle, or a loader such as tsx, has its own copy of the class.
+const found = [...values].filter((value) => value?.[Symbol.toStringTag] === "hourhand.Receiver");
 if (found.length !== 1) exit(`error: expected that ${file} exports one Receiver, got ${found.length}`);
 
-const server = createServer({ keepAliveTimeout: KEEP_ALIVE_MS });
+const server = createServer();
 try {
   server.on("request", found[0].listener);
   await new Promise((resolve, reject) => server.once("error", reject).listen(Number(port), host, () => resolve(null)));
@@ -36,7 +34,7 @@ try {
   exit(`error: ${error.message}${error.code ? ": choose another address with --listen" : ""}`);
 }
 const stopped = new Promise((resolve) => process.once("SIGTERM", resolve).once("SIGINT", resolve));
-console.error(`the receiver listens on ${host}:${Object(server.address()).port}`);
+console.error(`receiving jobs at http://${host.includes(":") ? `[${host}]` : host}:${Object(server.address()).port}`);
 await stopped;
 console.error("the receiver stops after its running jobs");
 const closed = new Promise((resolve) => server.close(resolve));

@@ -16,6 +16,7 @@ const COMPLETED_BYTES_MAX = 8 * MIB;
 const WAIT_MS_DEFAULT = 30_000;
 
 export class Receiver {
+  [Symbol.toStringTag] = "hourhand.Receiver";
   #secret;
   #slots;
   #isClosed = false;
