@@ -1,7 +1,6 @@
 //! A headless Chromium with a profile of its own, driven by `chromedriver` over plain HTTP (the WebDriver protocol).
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -262,9 +261,6 @@ impl Drop for Browser {
 
 /// The script of axe-core, which is installed on the first call.
 pub fn axe() -> String {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/build/npm-package.sh");
-    let output = Command::new(script).args(["axe-core", "4.11.0"]).output().expect("run the script");
-    assert!(output.status.success(), "axe-core:\n{}", String::from_utf8_lossy(&output.stderr));
-    let path = PathBuf::from(String::from_utf8(output.stdout).expect("text").trim_end());
+    let path = super::inputs::languages::npm_package("axe-core", "4.11.0");
     fs::read_to_string(path.join("axe.min.js")).expect("read axe-core")
 }

@@ -35,7 +35,7 @@ fn follows_the_tutorial(language: &str) {
 }
 
 /// Saves a block under the name in the comment that is its first line.
-fn saves(reader: &mut Newcomer, code: &str) {
+pub(super) fn saves(reader: &mut Newcomer, code: &str) {
     let Some(("#" | "//" | "--", name)) = code.lines().next().and_then(|line| line.split_once(' ')) else {
         panic!("the first line names no file:\n{code}");
     };
@@ -60,7 +60,7 @@ fn waits_for_the_new_version(reader: &mut Newcomer) {
 }
 
 /// Repeats each query until it prints the rows on the page.
-fn waits_for_the_rows(reader: &Newcomer, block: &Block) {
+pub(super) fn waits_for_the_rows(reader: &Newcomer, block: &Block) {
     for (query, rows) in block.transcript() {
         eventually(&format!("{query} prints {rows}"), WITHIN, || {
             (text(&reader.runs(&query).stdout).trim_end() == rows).then_some(())

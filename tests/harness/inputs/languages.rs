@@ -40,6 +40,14 @@ pub fn with_engines(command: &mut Command) -> &mut Command {
     command.env("XDG_CACHE_HOME", all_tools()).env("PIP_NO_INDEX", "1").env("PIP_NO_BUILD_ISOLATION", "0")
 }
 
+/// The directory of a package of npm, which is installed on the first call.
+pub fn npm_package(name: &str, version: &str) -> PathBuf {
+    let script = root().join("scripts/build/npm-package.sh");
+    let output = Command::new(script).args([name, version]).output().expect("run the script");
+    assert!(output.status.success(), "{name}:\n{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("text").trim_end().into()
+}
+
 fn all_tools() -> PathBuf {
     succeeds(&["--tools".as_ref()]).trim_end().into()
 }
