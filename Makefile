@@ -156,7 +156,7 @@ full-month: setup guests ## a simulated month of mixed use: both stores stop gro
 full-old-projects: setup ## projects in JavaScript and Python as the second release made them still build (some minutes)
 	scripts/build/cargo.sh test -q --test e2e -- --ignored projects::packages::
 
-full-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s
+full-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s; random rows and outages against a model
 	HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 outbox::
 
 full-planning: setup guests ## what `hourhand plan` says, beside a minute of the load that it was asked about (some two minutes)
@@ -183,6 +183,10 @@ bench-stores: setup guests
 
 bench-api-load: setup guests ## the HTTP API under 1,000 requests/s beside jobs, on both stores: SECONDS=60 each (a release build first)
 	HOURHAND_LOAD_SECONDS=$(SECONDS) cargo test --release -q -p hourhand --test e2e -- --ignored --nocapture --test-threads=1 api_load::
+
+bench-application: setup ## webhook jobs on two gunicorn workers and on Node.js: executions, time, and a customer's longest wait (some three minutes)
+	$(if $(HOURHAND_BIN),,$(MAKE) build)
+	@scripts/bench/peers/application.py $(BENCH)
 
 bench-cost: setup guests ## measure a runner that is idle, cut off from its store, and flooded (some fifteen minutes)
 	@scripts/bench/cost.sh $(COST_SECONDS) $(JOBS)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs what Hourhand is measured beside into target/peers, in the versions that the lists here name. What is there already stays.
-#   install.sh node|celery|dbos|apalis
+#   install.sh node|celery|dbos|gunicorn|apalis
 set -eu
 cd "$(dirname "$0")"
 home=$(cd ../../.. && pwd)/target/peers/$1
@@ -14,7 +14,7 @@ node)
     (cd "$home" && npm ci --no-audit --no-fund --loglevel=error >&2)
     cp node/package-lock.json "$home/installed"
     ;;
-celery | dbos)
+celery | dbos | gunicorn)
     cp "$1/app.py" "$home/"
     cmp -s "$1/requirements.txt" "$home/installed" && exit
     rm -rf "$home/venv"
@@ -27,7 +27,7 @@ apalis)
         cargo build --quiet --locked --release --manifest-path apalis/Cargo.toml
     ;;
 *)
-    echo "install: $1 is none of node, celery, dbos and apalis" >&2
+    echo "install: $1 is none of node, celery, dbos, gunicorn and apalis" >&2
     exit 2
     ;;
 esac
