@@ -20,6 +20,9 @@ use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::web::{Reply, Seen, Web};
 use crate::harness::waiting::eventually;
 
+mod origins;
+mod patterns;
+
 const LONG: Duration = Duration::from_secs(120);
 const SECRETS: [(&str, &str); 4] = [
     ("key", "whsec_+/8gYSBrZXkgdGhhdCBib3RoIHNpZGVzIGtub3cgISE="),
@@ -99,7 +102,7 @@ fn the_request_is_signed_and_the_response_decides() {
     settings(&here, "");
     let manifest = format!(
         "output = '1KiB'\nrecord = 'all'\nrecord_without = ['/pin']\nretry = {{ base = '10m', jitter = 0 }}\n\
-         [webhook]\nurl = '{}'\nsecret = ['old', 'key']\nheaders = {{ X-Tenant = 'shop' }}\n\
+         [webhook]\nurl = '{}'\nsecret = ['old', 'key']\nparallel = 128\nheaders = {{ X-Tenant = 'shop' }}\n\
          [allow.secrets]\ntoken = {{ to = '{}', header = 'authorization', format = 'Bearer {{}}' }}\n",
         web.url("/jobs?v=2&code=hush-hush-hush-hush"),
         web.url("")
@@ -386,6 +389,13 @@ fn check_names_what_is_wrong_and_the_ceiling_rules() {
         ("", table("https://*.localhost/"), "its host is one name"),
         ("", with_secret("{ env = 'KEY' }"), "the name of a secret that hourhand.toml defines"),
         ("", with_secret("'whsec_hunter2'"), "got a secret itself"),
+        ("", format!("kinds = ['*']\n{good}"), "a pattern that ends with .*"),
+        ("", format!("{good}parallel = 0"), "webhook.parallel: expected"),
+        (
+            "",
+            "[webhook]\nurl = { env = 'APP' }\nsecret = 'key'".to_owned(),
+            "[ceiling] env in hourhand.toml lists, got APP",
+        ),
         ("", with_secret("[]"), "expected 1 to 4 secrets"),
         ("", with_secret("'token'"), "got a secret without whsec_"),
         ("", with_secret("'short'"), "got a shorter key"),
@@ -422,7 +432,8 @@ fn check_names_what_is_wrong_and_the_ceiling_rules() {
 
     here.ok(&["handler", "new", "order.close", "--lang", "webhook"]);
     let mut test = here.command(&["handler", "test"]);
-    let tested = test.current_dir(here.dir.path().join("order.close")).env("WEBHOOK_SECRET", SECRETS[0].1);
+    let tested =
+        test.current_dir(here.dir.path().join("order.close")).env("HOURHAND_WEBHOOK_SECRET", SECRETS[0].1);
     let tested = tested.output().unwrap();
     assert!(tested.status.success(), "{tested:?}");
 }

@@ -2,7 +2,7 @@
 //! what it was asked.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -75,7 +75,7 @@ struct Shared {
 
 /// A running server.
 pub struct Web {
-    port: u16,
+    address: SocketAddr,
     shared: Arc<Shared>,
 }
 
@@ -110,8 +110,22 @@ impl Web {
     }
 
     fn launch(answers: Box<Answers>, tls: Option<Arc<rustls::ServerConfig>>, deaf: bool) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-        let port = listener.local_addr().expect("its address").port();
+        Self::launch_at("127.0.0.1:0", answers, tls, deaf)
+    }
+
+    /// A server at this address, as when it comes back after an outage.
+    pub fn start_at(address: &str, answers: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+        Self::launch_at(address, Box::new(answers), None, false)
+    }
+
+    fn launch_at(
+        address: &str,
+        answers: Box<Answers>,
+        tls: Option<Arc<rustls::ServerConfig>>,
+        deaf: bool,
+    ) -> Self {
+        let listener = TcpListener::bind(address).expect("a free port");
+        let address = listener.local_addr().expect("its address");
         let shared = Arc::new(Shared {
             answers,
             tls,
@@ -138,16 +152,16 @@ impl Web {
                 });
             }
         });
-        Self { port, shared }
+        Self { address, shared }
     }
 
     pub fn port(&self) -> u16 {
-        self.port
+        self.address.port()
     }
 
     /// `http://127.0.0.1:PORT` and this path.
     pub fn url(&self, path: &str) -> String {
-        format!("http://127.0.0.1:{}{path}", self.port)
+        format!("http://127.0.0.1:{}{path}", self.port())
     }
 
     /// What it was asked, in order.
@@ -179,7 +193,7 @@ impl Web {
 impl Drop for Web {
     fn drop(&mut self) {
         self.shared.ended.store(true, SeqCst);
-        let _ = TcpStream::connect(("127.0.0.1", self.port));
+        let _ = TcpStream::connect(self.address);
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod database_wait;
 pub mod delay;
 pub mod differences;
+pub mod origin_wait;
 pub mod outbox_report;
 pub mod report;
 pub mod waits_out;

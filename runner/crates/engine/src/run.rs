@@ -14,3 +14,4 @@ mod sql_spans;
 pub(crate) mod start_check;
 pub(crate) mod timer;
 mod webhook_key;
+mod webhook_run;

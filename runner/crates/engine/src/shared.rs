@@ -7,6 +7,7 @@ pub(crate) mod in_flight;
 pub(crate) mod lanes;
 pub(crate) mod memory_pressure;
 pub(crate) mod next_due;
+pub(crate) mod origins;
 pub(crate) mod record_policy;
 pub(crate) mod run_counts;
 pub(crate) mod served;

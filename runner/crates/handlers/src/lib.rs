@@ -20,6 +20,7 @@ pub mod canary;
 mod directory;
 pub mod files;
 pub mod manifest;
+pub mod patterns;
 mod publish;
 mod registry;
 pub mod release;

@@ -187,14 +187,12 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
     let keys = document.keys(&table);
     let retention = keys.take("retention", read_retention).unwrap_or_default();
     let webhook = keys.take("webhook", webhook::read);
-    let origin = webhook.as_ref().map(|webhook| &webhook.url.origin);
-    let mut allow = keys.take("allow", |item| allow::read(item, origin)).unwrap_or_default();
-    if let Some(origin) = origin {
-        allow.http.targets = Some(vec![origin.clone()]);
-    }
+    let targets = webhook.as_ref().map(Webhook::targets);
+    let allow = keys.take("allow", |item| allow::read(item, targets.as_deref())).unwrap_or_default();
+    let is_webhook = keys.item("webhook").is_some();
     let manifest = Manifest {
         file: shown.to_owned(),
-        kinds: keys.take("kinds", read_kinds),
+        kinds: keys.take("kinds", |item| read_kinds(item, is_webhook)),
         timeout_ms: keys.take("timeout", read_timeout),
         memory_bytes: keys.take("memory", read_memory),
         output_bytes: keys.take("output", read_output),
@@ -216,9 +214,9 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
     document.problems().or(manifest)
 }
 
-fn read_kinds(item: Item<'_>) -> Option<(Vec<Name>, String)> {
+fn read_kinds(item: Item<'_>, is_webhook: bool) -> Option<(Vec<Name>, String)> {
     let kinds = item.list("a list of kinds", |kind| {
-        kind.parsed("a kind in quotes", |text| Name::new(text).map_err(|error| error.to_string()))
+        kind.parsed("a kind in quotes", |text| crate::patterns::parse(text, is_webhook))
     })?;
     if kinds.is_empty() {
         return item.wrong("expected one kind or more, got an empty list");

@@ -48,6 +48,8 @@ pub(crate) struct Published {
     serving: BTreeMap<String, Serving>,
     /// Pending updates of the history.
     pub(crate) updates: Vec<HistoryUpdate>,
+    /// The kinds in the store that a pattern covers.
+    pub(crate) covered: BTreeSet<Name>,
 }
 
 /// Handlers by kind.
@@ -80,13 +82,16 @@ impl Serving {
 }
 
 impl Published {
-    /// Builds the next snapshot; `None` if nothing has changed.
-    pub(crate) fn next(&mut self, choice: &Choice, wall_ms: u64) -> Option<Snapshot> {
+    /// Builds the next snapshot; `None` if nothing has changed. Until the start `is_settled`, a module that still loads
+    /// may have any kind, so patterns cover none.
+    pub(crate) fn next(&mut self, choice: &Choice, is_settled: bool, wall_ms: u64) -> Option<Snapshot> {
         self.take(choice);
         let mut next = Snapshot { generation: self.last.generation + 1, ..Snapshot::default() };
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
         next.files.extend(choice.broken.iter().cloned());
+        let is_free = |kind: &&Name| is_settled && !choice.decision.by_kind.contains_key(*kind);
+        next.cover(&self.covered.iter().filter(is_free).cloned().collect());
         self.retire(&next, wall_ms);
         next.files.extend(self.retired.iter().map(|retired| retired.status.clone()));
         next.files
@@ -211,7 +216,7 @@ impl Published {
     fn retire(&mut self, next: &Snapshot, since_ms: u64) {
         let last = &self.last;
         for (before, now) in [(&last.handlers, &next.handlers), (&last.candidates, &next.candidates)] {
-            for (kind, old) in before {
+            for (kind, old) in before.iter().filter(|(kind, old)| old.kind == **kind) {
                 // A candidate that is pinned away or promoted stays loaded, so its count would never fall.
                 let is_kept = |serving: &Serving| serving.handlers.iter().any(|new| Arc::ptr_eq(old, new));
                 if !now.get(kind).is_some_and(|new| Arc::ptr_eq(old, new))

@@ -5,6 +5,7 @@
 //!
 //! A registry of releases has no directory and no threads: its owner tells it what to serve.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -30,6 +31,7 @@ use crate::directory::when_to_load::SCAN_PAUSE;
 use crate::files::loader::{self, LoadOrder, Task};
 use crate::files::scan::{ScannedName, Scanner};
 use crate::files::watch::Watch;
+use crate::patterns::COVERED_MAX;
 use crate::release::load::{Contents, Prepared, prepare};
 use crate::versions::history_file::was_webhook;
 
@@ -172,6 +174,20 @@ impl Registry {
         shared.publish();
         // The scan thread orders what has to be loaded and remembered. A full channel wakes it too.
         let _ = self.0.hints.try_send(());
+    }
+
+    /// Serves those of the store's kinds that a pattern covers. The snapshot has them when this returns.
+    pub fn cover<'a>(&self, kinds: impl Iterator<Item = &'a Name>) {
+        let snapshot = self.snapshot();
+        let all: BTreeSet<&Name> = kinds.filter(|kind| snapshot.by_pattern(kind).is_some()).collect();
+        // At the limit, the kinds that serve already stay.
+        let (known, new): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|kind| snapshot.handlers.contains_key(*kind));
+        if !new.is_empty() {
+            self.0.shared.published.lock().covered =
+                known.into_iter().chain(new).take(COVERED_MAX).cloned().collect();
+            self.0.shared.publish();
+        }
     }
 
     /// Resolves when the cache directory has all changes so far, for commands and for the next start. That waits for a pinned
@@ -375,7 +391,7 @@ impl Shared {
                 (choice, directory.is_settled(now))
             }
         };
-        if let Some(snapshot) = published.next(&choice, wall_ms) {
+        if let Some(snapshot) = published.next(&choice, settled, wall_ms) {
             let generation = snapshot.generation;
             self.snapshot.store(Arc::new(snapshot));
             self.generation.send_replace(generation);

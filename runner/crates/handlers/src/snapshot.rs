@@ -23,7 +23,7 @@ use super::manifest::{Effective, Fleet, Keep, Record};
 /// One version of the code for one kind.
 #[derive(Debug, Clone)]
 pub struct Handler {
-    /// The kind that it serves.
+    /// The kind that it serves, or its [pattern](crate::patterns).
     pub kind: Name,
     /// The module file.
     pub file: PathBuf,

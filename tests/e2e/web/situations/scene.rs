@@ -18,7 +18,7 @@ use crate::harness::servers::web::{Reply, Web};
 const DATABASES: &str = "
 databases.gone = { url = 'sqlite:gone.db' }
 databases.shop = { url = 'sqlite:shop.db', outbox = { kinds = ['greet'] } }
-databases.blog = { url = 'sqlite:blog.db', outbox = { kinds = ['greet'] } }
+databases.blog = { url = 'sqlite:blog.db', outbox = { kinds = ['greet'], hold = '0s' } }
 ";
 
 pub struct Scene {
@@ -82,7 +82,8 @@ impl Scene {
 
     fn handler(&self, on: &Hourhand, kind: &str, more: &str) {
         let url = self.application.url("/jobs");
-        let manifest = format!("timeout = '1h'\n{more}\n[webhook]\nurl = '{url}'\nsecret = 'app'\n");
+        let manifest =
+            format!("timeout = '1h'\n{more}\n[webhook]\nurl = '{url}'\nsecret = 'app'\nparallel = 128\n");
         deploy(on, &format!("{kind}.toml"), &manifest);
     }
 

@@ -114,6 +114,11 @@ pub fn table() -> Vec<Situation> {
         row(Busy, "an unavailable database",
             &[File("report.toml", "allow.sql.gone = 'read'"), File("report.sql", "select 1;"), Jobs(2, r#"{"kind":"report"}"#)],
             [problem("late unavailable_database report", 2, Urgent("overdue")), problem("failing unavailable_database gone", 1, Calm("failing"))]),
+        row(Busy, "an application that is down",
+            &[File("invite.toml", "[webhook]\nurl = 'http://127.0.0.1:1'\nsecret = 'app'"), Jobs(3, r#"{"kind":"invite"}"#)],
+            // One job probes now and then.
+            [Wanted { sizes: vec![2, 3], ..problem("late unavailable_origin invite", 3, Urgent("overdue")) },
+             problem("failing unavailable_origin http://127.0.0.1:1", 1, Calm("failing"))]),
         row(Busy, "an outbox that no runner can read",
             &[Sql("blog: drop table hourhand_outbox")],
             [problem("late unavailable_database blog", 1, Urgent("outbox"))]),

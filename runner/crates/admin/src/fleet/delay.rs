@@ -23,6 +23,12 @@ spelled! {
         UnavailableDatabase = "unavailable_database",
         /// Its runners use all their connections to a database of its handler.
         BusyDatabase = "busy_database",
+        /// No request of its webhook gets through.
+        UnavailableOrigin = "unavailable_origin",
+        /// Its runners have as many requests open as its webhook's server can take.
+        BusyOrigin = "busy_origin",
+        /// An outbox table that may have its cancel is not drained.
+        Outbox = "outbox",
         /// All slots of its runners are busy.
         FullRunners = "full_runners",
         /// It is due, and its runners have free slots.

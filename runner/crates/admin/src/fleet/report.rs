@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::database_wait::DatabaseWait;
-use super::outbox_report::OutboxReport;
+use super::origin_wait::OriginWait;
+use super::outbox_report::{Hold, OutboxReport};
 use crate::json::schema;
 use crate::json::stats_out::is_live;
 
@@ -47,9 +48,15 @@ pub struct Report {
     /// The databases that its kinds wait for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<DatabaseWait>,
+    /// The servers that its webhooks wait for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<OriginWait>,
     /// The outbox tables that it drains, by database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outboxes: BTreeMap<Name, OutboxReport>,
+    /// The outbox tables that it drains or waits for, by database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub holds: BTreeMap<Name, Hold>,
 }
 
 /// What keeps a runner with free slots from starting due jobs.
@@ -170,6 +177,11 @@ impl LiveRunner {
     /// The databases that its kinds wait for.
     pub fn database_waits(&self) -> impl Iterator<Item = &DatabaseWait> {
         self.report.iter().flat_map(|report| &report.databases)
+    }
+
+    /// The servers that its webhooks wait for.
+    pub fn origin_waits(&self) -> impl Iterator<Item = &OriginWait> {
+        self.report.iter().flat_map(|report| &report.origins)
     }
 
     /// Its outbox tables, by database.

@@ -63,7 +63,10 @@ pub fn waits_for(
     }
     let why = why_waiting(&lane, Some(view.due_ms), live);
     // What is busy or used up only matters to a job that could start now.
-    if waits.is_empty() || why.is_unserved() || why.delay() == Delay::UnavailableDatabase {
+    if waits.is_empty()
+        || why.is_unserved()
+        || matches!(why.delay(), Delay::UnavailableDatabase | Delay::UnavailableOrigin)
+    {
         waits.push(WaitOut { reason: why.delay(), message: message(&lane, why) });
     }
     waits

@@ -4,6 +4,8 @@ use hourhand_store::{BrokenModule, Lane};
 
 use super::database_wait::waits_for_database;
 use super::delay::Delay;
+use super::origin_wait::waits_for_origin;
+use super::outbox_report::waits_for_outbox;
 use super::report::{LimitUse, LiveRunner};
 use crate::json::stats_out::serves;
 
@@ -20,7 +22,7 @@ pub(crate) enum Why<'a> {
     NoHandler(Option<(&'a str, &'a BrokenModule)>),
     /// No runner has a handler, and this one cannot load the module of the kind.
     Broken(&'a str, &'a BrokenModule),
-    /// A database is unavailable or busy. The text follows the words "waits for".
+    /// A database or a webhook's server is unavailable or busy. The text follows the words "waits for".
     Database(Delay, String),
     /// The claims of all its runners fail, the first with this error.
     Claims(&'a str),
@@ -83,7 +85,9 @@ pub(crate) fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveR
     if runners.is_empty() {
         return why_unserved(lane, live);
     }
-    if let Some((delay, text)) = waits_for_database(kind, &runners) {
+    if let Some((delay, text)) =
+        waits_for_database(kind, &runners).or_else(|| waits_for_origin(kind, &runners))
+    {
         return Why::Database(delay, text);
     }
     if runners.iter().any(|runner| runner.info.share.is_none()) {
@@ -94,6 +98,9 @@ pub(crate) fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveR
     let errors: Option<Vec<&str>> = obstacles().map(|met| met?.claims.as_deref()).collect();
     if let Some(error) = errors.into_iter().flatten().next() {
         return Why::Claims(error);
+    }
+    if let Some(text) = waits_for_outbox(kind, &runners) {
+        return Why::Database(Delay::Outbox, text);
     }
     if let Some(why) = at_its_limit(lane, due_ms, live) {
         return why;

@@ -87,7 +87,7 @@ pub struct JobOut<'a> {
     result: ResultOut<'a>,
     /// An explanation, if the handler's result was too large to keep.
     result_not_kept: Option<&'a str>,
-    /// How many warnings of a database the log of a completed job has.
+    /// How many warnings of a database or a webhook the log of a completed job has.
     warnings: u64,
     /// Whether the job is dead or cancelled after a runner was lost during an attempt, which may have done its work.
     may_have_worked: bool,

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
+use hourhand_handlers::patterns::covers;
 use hourhand_store::operate::counts::OVERDUE_MS;
 use hourhand_store::{BrokenModule, Counts, QueueCounts, Reports, RunnerInfo, SessionSeen};
 use hourhand_util::units::rfc3339;
@@ -15,6 +16,7 @@ use serde::Serialize;
 
 use crate::fleet::database_wait::DatabaseWait;
 use crate::fleet::differences::{Difference, differences};
+use crate::fleet::origin_wait::OriginWait;
 use crate::fleet::report::{Refused, Report, Serving, live};
 use crate::json::schema;
 
@@ -128,6 +130,8 @@ pub struct RunnerOut<'a> {
     pub broken: &'a [BrokenModule],
     /// The databases that kinds of this runner wait for.
     pub database_waits: Vec<DatabaseWait>,
+    /// The servers that webhooks of this runner wait for.
+    pub origin_waits: Vec<OriginWait>,
     /// Its maximum percentage of the jobs that other runners also serve; `null` without a limit.
     pub share: Option<u8>,
     /// The version of each kind; `null` for a runner of an earlier Hourhand.
@@ -225,6 +229,7 @@ fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<
         lease_ms: Some(seen.lease_ms).filter(|ms| *ms > 0),
         queues: info.map_or(&[], |i| &i.queues),
         broken: info.map_or(&[], |i| &i.broken),
+        origin_waits: report.iter().flat_map(|report| report.origins.clone()).collect(),
         database_waits: report.iter().flat_map(|report| report.databases.clone()).collect(),
         share: info.and_then(|i| i.share),
         release: report.as_ref().and_then(|report| report.release.as_ref()?.serves),
@@ -240,12 +245,13 @@ pub fn is_live(seen: &SessionSeen, now_ms: u64) -> bool {
 
 /// Whether a live runner that is not stopping serves `kind`, in some queue.
 pub fn is_served(kind: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms).any(|info| info.kinds.contains(kind))
+    serving(sessions, now_ms).any(|info| info.kinds.iter().any(|it| covers(it, kind.as_str())))
 }
 
 /// Whether such a runner takes jobs of `kind` from a queue.
 pub fn is_lane_served(kind: &Name, queue: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms).any(|info| serves(info, kind, queue))
+    serving(sessions, now_ms)
+        .any(|info| info.kinds.iter().any(|it| covers(it, kind.as_str()) && serves(info, it, queue)))
 }
 
 /// Whether such a runner takes jobs from a queue.
@@ -280,7 +286,7 @@ mod tests {
             r#""served":true,"enqueued_total":21,"completed_total":8,"failed_total":9,"dead_dropped_total":10}],"more_queues":false,"quarantined":0,"runners":[{"#,
             r#""runner":"host:7","session":"s1","host":"host","pid":7,"version":"0.1.0","#,
             r#""started_at":"2026-12-01T08:59:00.000Z","seen_at":"2026-12-01T08:59:59.100Z","live":true,"#,
-            r#""concurrency":128,"running":2,"held":1,"kinds":["order_notify"],"stopping":false,"lease_ms":5000,"queues":[],"broken":[],"database_waits":[],"share":null,"#,
+            r#""concurrency":128,"running":2,"held":1,"kinds":["order_notify"],"stopping":false,"lease_ms":5000,"queues":[],"broken":[],"database_waits":[],"origin_waits":[],"share":null,"#,
             r#""versions":null,"refused":[],"release":null}],"differences":[{"what":"unknown","kinds":[],"#,
             r#""runners":{"unknown":["host:7"]},"reason":null,"#,
             r#""message":"the versions on runner host:7 are unknown: earlier releases of Hourhand report none"}]}"#,

@@ -118,14 +118,16 @@ impl LoadedHandlers {
     ///
     /// # Errors
     /// When there is no handler for the kind, or several without a kind.
-    pub fn handler(&self, kind: Option<&Name>) -> Result<&Arc<Handler>, String> {
+    pub fn handler(&self, kind: Option<&Name>) -> Result<Arc<Handler>, String> {
         let handlers = &self.snapshot.handlers;
         let all = || handlers.keys().map(Name::as_str).collect::<Vec<_>>().join(", ");
         match kind {
             Some(kind) => handlers
                 .get(kind)
+                .or_else(|| self.snapshot.by_pattern(kind))
+                .map(|handler| Arc::new(Handler { kind: kind.clone(), ..Handler::clone(handler) }))
                 .ok_or_else(|| format!("no handler serves {kind}: served kinds are {}", all())),
-            None if handlers.len() == 1 => Ok(handlers.values().next().expect("there is one")),
+            None if handlers.len() == 1 => Ok(handlers.values().next().cloned().expect("there is one")),
             None => Err(format!("expected a kind, as there are several: {}", all())),
         }
     }

@@ -6,6 +6,7 @@ use hourhand_admin::config::DeploySettings;
 use hourhand_admin::operate::exit::CliError;
 use hourhand_admin::operate::releases::list;
 use hourhand_handlers::Registry;
+use hourhand_handlers::patterns::covers;
 use hourhand_handlers::release::{
     Contents, FetchError, Fetcher, ModuleFiles, Place, Release, check_signature, files,
 };
@@ -79,9 +80,9 @@ pub(crate) async fn version_at(
     for release in &releases {
         for (name, place) in places(release, release.modules(&sets).unwrap_or_default().into_keys()) {
             let module = place.module(&name, &sets);
-            let Some(module) = module.filter(|it| {
-                it.file.hash.as_str() == sha256 && it.kinds.iter().any(|it| it.as_str() == kind)
-            }) else {
+            let Some(module) = module
+                .filter(|it| it.file.hash.as_str() == sha256 && it.kinds.iter().any(|it| covers(it, kind)))
+            else {
                 continue;
             };
             for set in place.sets() {

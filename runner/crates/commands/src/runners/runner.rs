@@ -60,6 +60,9 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
     differences.iter().for_each(|difference| out.line(&plain(&difference.message)));
     for runner in runners.iter().filter(|runner| runner.live) {
         let name = runner.runner.unwrap_or(runner.session);
+        for wait in runner.origin_waits.iter().filter(|wait| wait.is_unavailable()) {
+            out.line(&plain(&format!("{} is unavailable on {name}: {}", wait.origin, wait.message)));
+        }
         for wait in runner.database_waits.iter().filter(|wait| wait.is_unavailable()) {
             out.line(&plain(&format!(
                 "database {} is unavailable on {name}: {}",

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
+use hourhand_core::names::Name;
 use hourhand_core::outcome::{HistoryEvent, RunEnd};
 use hourhand_sandbox::RunReport;
 use hourhand_store::records::minutes::CanaryCount;
@@ -22,6 +23,8 @@ const IDS_MAX: usize = 100_000;
 /// One side of a canary in one step.
 #[derive(Clone)]
 pub(crate) struct CountedAs {
+    /// The kind that the canary has, which for a pattern is not that of the job.
+    pub(crate) kind: Name,
     /// The name of its counts.
     pub(crate) name: String,
     /// When the step began.
@@ -30,7 +33,7 @@ pub(crate) struct CountedAs {
 
 /// The end of a run that waits for the store.
 struct End {
-    name: String,
+    counted_as: CountedAs,
     /// What counts if its outcome is written.
     counts: Vec<CanaryCount>,
     /// The hashes that it has added to those seen.
@@ -52,21 +55,21 @@ impl CanaryRuns {
         &self,
         settlement: &Settlement,
         answer: Settled,
-    ) -> Option<(String, Vec<CanaryCount>)> {
+    ) -> Option<(CountedAs, Vec<CanaryCount>)> {
         let mut ends = self.ends.lock();
         if ends.is_empty() {
             return None;
         }
-        let End { name, counts, seen, is_retry } = ends.remove(&settlement.lease.token)?;
+        let End { counted_as, counts, seen, is_retry } = ends.remove(&settlement.lease.token)?;
         let instead = match answer {
-            Settled::Done => return Some((name, counts)),
+            Settled::Done => return Some((counted_as, counts)),
             Settled::Conflict => CanaryCount::TakenBack,
             Settled::Stale => CanaryCount::Released,
         };
         for hash in seen {
             self.seen.lock().remove(&hash);
         }
-        (!is_retry).then(|| (name, vec![instead]))
+        (!is_retry).then(|| (counted_as, vec![instead]))
     }
 
     /// Remembers something. Returns its hash if it is new.
@@ -90,28 +93,29 @@ pub(crate) fn begun(executor: &Executor, job: &ActiveJob, version: &Version) {
     let Some(counted_as) = version.counted_as.as_ref().filter(|_| job.attempt <= 1) else { return };
     let now_us = job.clock.now_us();
     let count = CanaryCount::Begun { delay_us: now_us.saturating_sub(job.due_ms.saturating_mul(1_000)) };
-    executor.link.runs.of_canary(now_us / 60_000_000, &job.job.kind, &counted_as.name, count);
+    executor.link.runs.of_canary(now_us / 60_000_000, &counted_as.kind, &counted_as.name, count);
 }
 
 /// Remembers the end of a run until its job is settled.
 pub(crate) async fn ended(
     executor: &Executor,
     job: &ActiveJob,
-    CountedAs { name, since_ms }: CountedAs,
+    counted_as: CountedAs,
     report: &RunReport,
     duration_us: u64,
 ) {
     let (runs, kind, is_retry) = (&executor.link.runs.of_canaries, job.job.kind.as_str(), job.attempt > 1);
     let mut seen = Vec::new();
     // An id fixes the side, so its jobs are no independent samples.
-    let mut is_new =
-        |how: &str| runs.see((kind, job.job.id.as_str(), &name, how)).map(|it| seen.push(it)).is_some();
+    let mut is_new = |how: &str| {
+        runs.see((kind, job.job.id.as_str(), &counted_as.name, how)).map(|it| seen.push(it)).is_some()
+    };
     if matches!(report.end, RunEnd::Snoozed(_)) {
         runs.see(kind);
     }
     let count = match report.end {
         RunEnd::Failed { .. } | RunEnd::Permanent { .. }
-            if is_retry && began_ms(executor, job).await >= Some(since_ms) =>
+            if is_retry && began_ms(executor, job).await >= Some(counted_as.since_ms) =>
         {
             CanaryCount::FailedAgain
         }
@@ -134,7 +138,7 @@ pub(crate) async fn ended(
     if has_ended && runs.has_seen(kind) && has_snoozed(executor, job).await == Some(true) && is_new("ended") {
         counts.push(CanaryCount::EndedAfterSnooze);
     }
-    runs.ends.lock().insert(job.token(), End { name, counts, seen, is_retry });
+    runs.ends.lock().insert(job.token(), End { counted_as, counts, seen, is_retry });
 }
 
 /// Whether an earlier run has snoozed. A snooze keeps the number of the attempt, so only the store knows.

@@ -43,8 +43,13 @@ impl Served {
         let Some(canary) = known.canaries.of(&trial.kinds, &trial.versions) else {
             return Some(Arc::clone(stable).into());
         };
-        let counted_as =
-            |is_trial| Some(CountedAs { name: canary.counted_as(is_trial), since_ms: canary.since_ms });
+        let counted_as = |is_trial| {
+            Some(CountedAs {
+                kind: stable.kind.clone(),
+                name: canary.counted_as(is_trial),
+                since_ms: canary.since_ms,
+            })
+        };
         Some(match canary.state {
             // The release in which it is the stable version is about to serve. A directory has followed already, or never will.
             State::Promoted if snapshot.sources.get(kind) == Some(&Source::Release) => {

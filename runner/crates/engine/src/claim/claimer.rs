@@ -239,20 +239,31 @@ impl Claimer {
         }
         // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
         let all = room.due.min(BATCH_MAX) + room.ahead.min(BATCH_MAX);
+        let is_held = std::cell::Cell::new(false);
         let most = |kind: &Name| {
+            if self.link.holds.holds(kind, || horizon_ms) {
+                is_held.set(true);
+                return Some(0);
+            }
             let most = [self.executor.most_now(kind), self.heartbeat.share.room(kind)];
             if most[0] == Some(0) {
                 next_due.served.obstacles.no_room_for(kind, monotonic());
             }
-            most.into_iter().flatten().min().filter(|most| (*most as usize) < all)
+            most.into_iter().flatten().min()
         };
-        let Window { lanes, held_back, late } = next_due.lanes().window(CLAIM_LANES_MAX, most);
+        let Window { lanes, held_back, late } = {
+            let mut lanes = next_due.lanes();
+            let shares = next_due.served.shares_of_origins(lanes.open_kinds(), most, &self.in_flight);
+            lanes.window(CLAIM_LANES_MAX, |kind| {
+                shares.get(kind).copied().or_else(|| most(kind)).filter(|most| (*most as usize) < all)
+            })
+        };
         if !lanes.is_empty() {
             return Ok(lanes);
         }
         let suspects = next_due.lanes().has_suspects();
         // With a limited share, due jobs are left to other runners on purpose.
-        let late = late && !self.heartbeat.share.is_limited();
+        let late = late && !is_held.get() && !self.heartbeat.share.is_limited();
         self.stalled.check(if late { Some(Cause::Limits) } else { suspects.then_some(Cause::Suspects) });
         let next = next_due.lanes().next_ms().zip(self.link.clock());
         let at = next.map(|(due_ms, clock)| clock.instant_of(due_ms.saturating_sub(look_ahead_ms)));

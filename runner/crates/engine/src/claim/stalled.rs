@@ -43,7 +43,7 @@ impl Stalled {
             Cause::Slots(slots) => format!("all {slots} slots are busy (see --concurrency)"),
             Cause::Outcomes => "too many outcomes wait for the store".to_owned(),
             Cause::Limits => {
-                "their kinds are at the limit of their manifests, of their databases, or of the memory that is left \
+                "their kinds are at the limit of their manifests, of their databases or applications, or of the memory that is left \
                  (see --memory-total)"
                     .to_owned()
             }

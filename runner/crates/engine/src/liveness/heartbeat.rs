@@ -10,6 +10,7 @@ use hourhand_admin::fleet::report::{Report, with_runnable_kinds};
 use hourhand_admin::json::stats_out::is_live;
 use hourhand_admin::observe::status::Reporter;
 use hourhand_core::clock::monotonic;
+use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
 use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
@@ -40,7 +41,7 @@ pub(crate) struct Heartbeat {
     link: Arc<StoreLink>,
     session: Arc<Session>,
     in_flight: Arc<InFlight>,
-    next_due: Arc<NextDue>,
+    pub(crate) next_due: Arc<NextDue>,
     shutdown: Arc<Shutdown>,
     reporter: Arc<Reporter>,
     pub(crate) share: Arc<FleetShare>,
@@ -119,17 +120,18 @@ impl Heartbeat {
         let idle = monitored.map(MonitoredLoop::idle);
         let _one = self.sending.lock().await;
         drop(idle);
+        let (store, holds) = (&*self.link.store, &self.link.holds);
+        holds.load(store).await?;
         let before = self.rollback.watermark();
         let lanes = self.next_due.lanes().watch_next();
         let asked = monotonic();
         let (mut info, report) = self.info();
         self.older_peers.adapt(&mut info, &report);
         let said = (&info, Some(&*report));
-        let (pulse, reports) =
-            self.link.store.exchange_reports(&self.session.id, said, before.beat, &lanes).await?;
+        let reply = store.exchange_reports(&self.session.id, said, before.beat, &lanes).await;
+        let (pulse, reports) = reply.inspect_err(|_| holds.interrupt())?;
         self.link.metrics.heartbeat(monotonic().duration_since(asked));
         self.link.read_clock(pulse.now_us, asked);
-        self.next_due.watched(&lanes, &pulse);
         self.reporter.choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
         let fleet = with_runnable_kinds(&pulse.sessions, &reports);
         self.share.look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
@@ -148,7 +150,8 @@ impl Heartbeat {
             self.session.contact.set_doubtful(!self.in_flight.is_empty());
         };
         if let Some(why) = self.rollback.check(before, &pulse, forgotten) {
-            let identity = self.rollback.restore(&*self.link.store, &self.in_flight, why, monitored).await?;
+            holds.interrupt();
+            let identity = self.rollback.restore(store, &self.in_flight, why, monitored).await?;
             self.store_name.send_if_modified(|known| {
                 let is_new = *known != identity;
                 *known = identity;
@@ -157,6 +160,12 @@ impl Heartbeat {
             // The store may have lost lanes, and gained new ones.
             self.next_due.look_at_all();
         }
+        for database in holds.beat(&pulse, &reports) {
+            // The setting may have been removed. A drainer writes the record again.
+            drop(own::delete(store, OutboxTerms(&database)).await);
+        }
+        // This wakes the claimer, also for the jobs that were held.
+        self.next_due.watched(&lanes, &pulse);
         Ok(pulse)
     }
 
@@ -223,7 +232,9 @@ impl Heartbeat {
         let report = Report {
             obstacles: served.obstacles.at(monotonic()),
             databases: served.database_waits(),
+            origins: served.origins.waits(&served.registry.snapshot(), monotonic()),
             outboxes: self.link.metrics.outboxes.reports(),
+            holds: self.link.holds.report(),
             ..said.report.clone()
         };
         let (kinds, report) = report.write();

@@ -232,7 +232,7 @@ impl Loads {
     fn loses_nothing(&self, load: &Load) -> bool {
         let (served, snapshot) = (&self.loader.served, self.loader.served.registry.snapshot());
         let keeps_all = |lacking: &BTreeSet<String>| {
-            !snapshot.handlers.values().any(|it| served.wants(&it.kind) && lacking.contains(&it.name))
+            !snapshot.handlers.iter().any(|(kind, it)| served.wants(kind) && lacking.contains(&it.name))
         };
         self.serving.as_ref().is_some_and(|it| !it.is_whole)
             && load.last.lacking.as_ref().is_some_and(keeps_all)

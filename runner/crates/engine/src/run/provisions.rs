@@ -1,4 +1,4 @@
-//! What a run needs besides its sandbox, by the grants of its handler: the key of a webhook, or a database's transaction.
+//! What a run needs besides its sandbox, by the grants of its handler: a webhook's key and place, or a database's transaction.
 //!
 //! A new kind of handler adds its part here.
 
@@ -12,6 +12,7 @@ use super::executor::Executor;
 use super::guest_job::{in_scope_of, limits};
 use super::sql_run::SqlRun;
 use super::webhook_key;
+use super::webhook_run::WebhookRun;
 use crate::shared::active_job::ActiveJob;
 
 pub(super) struct Provisions<'a> {
@@ -19,6 +20,7 @@ pub(super) struct Provisions<'a> {
     job: &'a Arc<ActiveJob>,
     handler: &'a Handler,
     sql: Option<SqlRun>,
+    webhook: Option<Box<WebhookRun<'a>>>,
 }
 
 /// The report that decides a job's outcome.
@@ -27,6 +29,10 @@ pub(super) enum Finished {
     Now(RunReport),
     /// An earlier attempt has committed its writes, and left this report in a receipt.
     Earlier(RunReport),
+    /// Like `Now`, but a failure must not make the job a dead letter.
+    NeverLast(RunReport),
+    /// The application has not taken the job, so its history gets no start.
+    Unstarted(RunReport),
 }
 
 impl<'a> Provisions<'a> {
@@ -39,20 +45,22 @@ impl<'a> Provisions<'a> {
         handler: &'a Arc<Handler>,
         guest_job: &mut GuestJob,
     ) -> Option<Self> {
+        let mut webhook = None;
         if handler.grants.webhook.is_some() {
             let key = Box::pin(webhook_key::of(executor, job)).await?;
             guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
+            webhook = WebhookRun::begin(&executor.served, job, handler);
         }
         let sql = match handler.grants.sql.is_empty() {
             true => None,
             false => Box::pin(SqlRun::start(executor, job, handler)).await,
         };
-        Some(Self { executor, job, handler, sql })
+        Some(Self { executor, job, handler, sql, webhook })
     }
 
     /// Runs the handler, unless a database keeps it from starting.
     pub(super) async fn run(&self, guest_job: GuestJob, recorder: Option<Arc<Recorder>>) -> RunReport {
-        let Self { executor, job, handler, sql } = self;
+        let Self { executor, job, handler, sql, .. } = self;
         let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
         let access = HostAccess {
             grants: Arc::clone(&handler.grants),
@@ -62,7 +70,7 @@ impl<'a> Provisions<'a> {
             recorder,
         };
         if sql.is_some() && access.sql.is_none() {
-            return RunReport { end: RunEnd::Released(String::new()), memory_bytes_peak: 0, effects: None };
+            return RunReport::before_start(RunEnd::Released(String::new()));
         }
         let (limits, stop, log) = (limits(job, handler), job.stop.clone(), Arc::clone(&job.log));
         executor.sandbox.run_with(&handler.module, guest_job, &limits, access, stop, log).await
@@ -73,11 +81,12 @@ impl<'a> Provisions<'a> {
         self.sql.as_ref().is_some_and(SqlRun::has_committed)
     }
 
-    /// Commits or rolls back what the handler wrote outside the store.
+    /// Commits or rolls back what the handler wrote outside the store, or ends its request.
     pub(super) async fn finish(self, report: RunReport) -> Finished {
-        match self.sql {
-            Some(sql) => Box::pin(sql.finish(report)).await,
-            None => Finished::Now(in_scope_of(self.job, report)),
+        match (self.sql, self.webhook) {
+            (Some(sql), _) => Box::pin(sql.finish(report)).await,
+            (None, Some(mut webhook)) => webhook.finish(self.job, self.handler, report),
+            (None, None) => Finished::Now(in_scope_of(self.job, report)),
         }
     }
 }

@@ -58,6 +58,10 @@ async fn run_job(executor: &Arc<Executor>, job: &Arc<ActiveJob>) -> Settlement {
     match version {
         // The store rejects the release if another runner has the job. Otherwise the job can be claimed again.
         _ if !executor.session.may_start(job.token()) => executor.policy.release(job),
+        // Its claim may have waited through an outage.
+        _ if executor.link.holds.holds(&job.job.kind, || job.clock.now_us() / 1_000) => {
+            executor.policy.release(job)
+        }
         Some(version) => run_on(executor, job, version).await,
         None => executor.policy.release(job),
     }
@@ -79,16 +83,27 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, version: Version
     let journal = recorder.map(|recorder| recorder.journal(&report, boot_time().since(began)));
     // A further attempt on the stable version would write again.
     let gets_another = version.is_trial && !provisions.has_committed();
-    let (report, journal, counted_as) = match provisions.finish(report).await {
-        Finished::Now(report) => (report, journal, version.counted_as.as_ref()),
+    let finished = provisions.finish(report).await;
+    let has_started = !matches!(finished, Finished::Unstarted(_));
+    let mut attempt =
+        Attempt { backoff: handler.backoff, keep_results: handler.keep_results, ..attempt(job) };
+    if matches!(finished, Finished::NeverLast(_)) {
+        attempt.max = u32::MAX;
+    }
+    let (report, journal, counted_as) = match finished {
+        Finished::Now(report) | Finished::NeverLast(report) | Finished::Unstarted(report) => {
+            (report, journal, version.counted_as.as_ref())
+        }
         Finished::Earlier(report) => (report, None, None),
     };
 
-    let attempt = Attempt { backoff: handler.backoff, keep_results: handler.keep_results, ..attempt(job) };
     let facts =
         RunFacts { note: note(job, &report.end, attempt), ..facts(executor, job, handler, started, began) };
     if let Some(counted_as) = counted_as {
         Box::pin(runs::ended(executor, job, counted_as.clone(), &report, facts.duration_us)).await;
+    }
+    if !has_started {
+        return executor.policy.release(job);
     }
     let outcome = outcome(job, &version.handler, gets_another, report.end, attempt);
     recording::end(executor, job, &version, journal, &outcome);

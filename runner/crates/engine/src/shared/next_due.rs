@@ -110,6 +110,10 @@ impl NextDue {
             self.list_wanted.store(true, Relaxed);
             self.all_wanted.fetch_or(all, Relaxed);
         })?;
+        // New kinds make a new snapshot, for which the list is read again.
+        self.served
+            .registry
+            .cover(listed.iter().map(|lane| &lane.kind).filter(|kind| self.served.wants(kind)));
         self.lanes().learn(listed, &snapshot.handlers, |lane| self.served.has(lane), all);
         Ok(())
     }

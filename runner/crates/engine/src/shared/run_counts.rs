@@ -74,7 +74,7 @@ impl RunCounts {
             }
             if let Some((counted_as, ends)) = self.of_canaries.settled(settlement, *answer) {
                 for end in ends {
-                    waiting.of(minute, &kind, &counted_as, |counts| counts.of_canary(end));
+                    waiting.of(minute, &counted_as.kind, &counted_as.name, |counts| counts.of_canary(end));
                 }
             }
         }

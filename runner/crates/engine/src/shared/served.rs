@@ -10,6 +10,7 @@ use hourhand_sql::Databases;
 use hourhand_store::Lane;
 use tokio::sync::Notify;
 
+use super::origins::Origins;
 use crate::canaries::known::KnownCanaries;
 
 mod databases;
@@ -25,6 +26,7 @@ pub(crate) struct Served {
     pub(crate) canaries: KnownCanaries,
     pub(crate) namespace: Name,
     pub(crate) databases: Arc<Databases>,
+    pub(crate) origins: Origins,
     /// Notified at SIGHUP, if the handlers come from the store.
     pub(crate) reloads: Option<Arc<Notify>>,
     pub(crate) obstacles: obstacles::MetObstacles,
@@ -41,6 +43,7 @@ impl Served {
             canaries: KnownCanaries::default(),
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
+            origins: Origins::default(),
             reloads: settings.deploy.is_from_store().then(Arc::default),
             obstacles: obstacles::MetObstacles::default(),
             reporting: report::Reporting::new(settings.deploy.is_from_store()),
@@ -54,9 +57,10 @@ impl Served {
 
     /// Whether this runner claims from a lane.
     pub(crate) fn has(&self, lane: &Lane) -> bool {
+        let snapshot = self.registry.snapshot();
         self.wants(&lane.kind)
             && (self.queues.is_empty() || self.queues.contains(&lane.queue))
-            && self.registry.snapshot().handlers.contains_key(&lane.kind)
+            && (snapshot.handlers.contains_key(&lane.kind) || snapshot.may_cover(&lane.kind))
     }
 
     /// The kinds that are served now, in order.

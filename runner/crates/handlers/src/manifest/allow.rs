@@ -11,12 +11,12 @@ use super::{Allow, EnvAsk, EnvValue, secret};
 /// The longest value of a variable, in bytes.
 const ENV_VALUE_BYTES_MAX: usize = 32 << 10;
 
-/// `webhook` is the target of the manifest's `[webhook]`.
-pub(crate) fn read(item: Item<'_>, webhook: Option<&Origin>) -> Option<Allow> {
+/// `webhook` has the targets of the manifest's `[webhook]`.
+pub(crate) fn read(item: Item<'_>, webhook: Option<&[Origin]>) -> Option<Allow> {
     let keys = item.keys("a table, as in [allow]")?;
     let http = HttpRule::read(&keys);
     let state = StateRule::of_manifest(&keys);
-    let targets = webhook.map_or(http.targets(), std::slice::from_ref);
+    let targets = webhook.unwrap_or(http.targets());
     let allow = Allow {
         env: keys.take("env", env).unwrap_or_default(),
         secrets: keys.take("secrets", |item| secret::read(item, targets)).unwrap_or_default(),

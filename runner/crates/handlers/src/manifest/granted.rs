@@ -17,7 +17,11 @@ impl Layers<'_> {
         let (allow, limits, asks) = (&manifest.allow, &self.operator.limits, self.asks);
         let ceiling = &limits.allow;
         let private = limits.private.as_deref().unwrap_or_default();
-        let http = allow.http.grant(&ceiling.http, private, asks.http.as_deref(), &mut self.narrowing);
+        let (url, mut rule) = (self.webhook_url(manifest), allow.http.clone());
+        if let Some(url) = &url {
+            rule.targets = Some(vec![url.origin.clone()]);
+        }
+        let http = rule.grant(&ceiling.http, private, asks.http.as_deref(), &mut self.narrowing);
         let env = self.env(allow);
         let (mut secrets, mut certificates) = (Vec::new(), Vec::new());
         for ask in &allow.secrets {
@@ -38,7 +42,9 @@ impl Layers<'_> {
             manifest: Some(manifest.file.clone()).filter(|file| !file.is_empty()),
             http,
         };
-        self.add_webhook(manifest, &mut grants);
+        if let Some(url) = &url {
+            self.add_webhook(manifest, url, &mut grants);
+        }
         for name in self.asks.secrets.iter().flatten() {
             if !allow.secrets.iter().any(|ask| ask.name == *name) {
                 self.narrowing.ungranted("allow.secrets", &format!("the secret {name}"));
@@ -159,6 +165,7 @@ impl Layers<'_> {
         value: Option<SecretText>,
         http: &HttpGrant,
     ) -> Option<SecretGrant> {
+        let value = if ask.injections.is_empty() { value } else { value.map(SecretText::without_line_end) };
         if let Some(SecretText(text)) = &value
             && !ask.injections.is_empty()
             && !text.bytes().all(|b| b == b'\t' || (b' '..=b'~').contains(&b))

@@ -1,17 +1,21 @@
 //! The table `[webhook]`, which makes a manifest a handler by itself, and the grant that follows from it.
 
-use hourhand_sandbox::grants::{Grants, SecretGrant, SecretText, WebhookGrant, WebhookUrl};
+use hourhand_sandbox::grants::{Grants, Origin, SecretGrant, SecretText, WebhookGrant, WebhookUrl};
 use hourhand_util::document::Item;
+use hourhand_util::secret_source::variable;
 use ipnet::IpNet;
 
 use super::effective::Layers;
-use super::{Manifest, Operator, SecretAsk, secret};
+use super::{CONCURRENCY_MAX, Manifest, Operator, SecretAsk, secret};
 
-/// The private networks that a webhook reaches unless the operator lists some. Link-local addresses, `100.64.0.0/10` and
-/// `fc00::/7` are left out, because clouds serve metadata there.
-const PRIVATE: [&str; 5] = ["127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "::1/128"];
+/// The private networks that a webhook reaches unless the operator lists some. Link-local addresses are left out, because
+/// clouds serve metadata there. The sandbox refuses the metadata addresses within these networks.
+const PRIVATE: [&str; 7] =
+    ["127.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "::1/128", "fc00::/7"];
 /// The last labels of names that usually lead to private addresses.
 const PRIVATE_ZONES: [&str; 4] = ["localhost", "local", "internal", "svc"];
+/// Stands for a URL whose variable is not set. No name in this zone resolves.
+const UNSET_URL: &str = "http://unset.invalid/";
 /// The most secrets that sign a request.
 const SECRETS_MAX: usize = 4;
 /// The most bytes of all names and values in `headers`.
@@ -20,16 +24,37 @@ const HEADERS_BYTES_MAX: usize = 8 << 10;
 /// The table `[webhook]`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Webhook {
-    pub(super) url: WebhookUrl,
+    url: Url,
     secrets: Vec<SecretAsk>,
     headers: Vec<(String, String)>,
+    requires_outcome: bool,
+    parallel: Option<u32>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum Url {
+    Written(WebhookUrl),
+    /// The name of a variable of the runner.
+    Variable(String),
+}
+
+impl Webhook {
+    /// The targets that its `[allow.secrets]` may name.
+    pub(super) fn targets(&self) -> Vec<Origin> {
+        match &self.url {
+            Url::Written(url) => vec![url.origin.clone()],
+            Url::Variable(_) => ["http://*:*", "https://*:*"].into_iter().flat_map(Origin::parse).collect(),
+        }
+    }
 }
 
 pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
     let keys = item.keys("a table, as in [webhook]")?;
-    let url = keys.take("url", |item| item.parsed("a URL in quotes", WebhookUrl::parse));
+    let url = keys.take("url", read_url);
     let secrets = keys.take("secret", read_secrets);
     let headers = keys.take("headers", read_headers).unwrap_or_default();
+    let requires_outcome = keys.take("require_outcome", |item| item.boolean()).unwrap_or(false);
+    let parallel = keys.take("parallel", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let missing: Vec<&str> = ["url", "secret"].into_iter().filter(|key| keys.item(key).is_none()).collect();
     keys.end();
     if !missing.is_empty() {
@@ -38,7 +63,19 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
             missing.join(" and no ")
         ));
     }
-    Some(Webhook { url: url?, secrets: secrets?, headers })
+    Some(Webhook { url: url?, secrets: secrets?, headers, requires_outcome, parallel })
+}
+
+fn read_url(item: Item<'_>) -> Option<Url> {
+    const WHAT: &str = "a URL in quotes, or { env = \"NAME\" }";
+    if !item.is_table() {
+        return item.parsed(WHAT, WebhookUrl::parse).map(Url::Written);
+    }
+    let keys = item.keys(WHAT)?;
+    let name = keys.take("env", |item| variable(&item, item.text("the name of a variable in quotes")?));
+    let is_named = keys.item("env").is_some();
+    keys.end();
+    if is_named { name.map(Url::Variable) } else { item.wrong(&format!("expected {WHAT}, got no env")) }
 }
 
 /// A manifest only names its secrets. If it could read variables and files, it would get around the operator's limits.
@@ -82,12 +119,39 @@ fn looks_private(host: &str) -> bool {
 }
 
 impl Layers<'_> {
+    /// The URL of the manifest's webhook. `None` if there is no webhook, or a problem with its variable.
+    pub(super) fn webhook_url(&mut self, manifest: &Manifest) -> Option<WebhookUrl> {
+        let name = match &manifest.webhook.as_ref()?.url {
+            Url::Written(url) => return Some(url.clone()),
+            Url::Variable(name) => name,
+        };
+        let Operator { limits, environment, secrets, stands_in, is_offline, .. } = self.operator;
+        let runs_no_jobs = *stands_in || *is_offline || secrets.values().any(Option::is_none);
+        let url = match environment.get(name) {
+            Some(text) => WebhookUrl::parse(text.trim()).map_err(|why| format!("{name}: {why}")),
+            None if !limits.env.contains(name) && !stands_in => Err(format!(
+                "expected a variable that [ceiling] env in hourhand.toml lists, got {name}: add it there"
+            )),
+            None if runs_no_jobs => {
+                self.narrowing.note(&format!("webhook.url: {name} is not set here, and a runner needs it"));
+                WebhookUrl::parse(UNSET_URL)
+            }
+            None => {
+                Err(format!("expected a URL in {name}, which is not set: set it, and restart the runner"))
+            }
+        };
+        url.map_err(|why| self.problems.push(format!("{}: webhook.url: {why}", manifest.file))).ok()
+    }
+
     /// Adds the webhook to the other grants. If the operator excludes its URL or a secret, the handler doesn't serve, so
     /// that its jobs wait.
-    pub(super) fn add_webhook(&mut self, manifest: &Manifest, grants: &mut Grants) {
-        let Some(Webhook { url, secrets, headers }) = &manifest.webhook else { return };
+    pub(super) fn add_webhook(&mut self, manifest: &Manifest, url: &WebhookUrl, grants: &mut Grants) {
+        let Some(Webhook { ref secrets, ref headers, requires_outcome, parallel, .. }) = manifest.webhook
+        else {
+            return;
+        };
         let (limits, file) = (&self.operator.limits, &manifest.file);
-        if grants.http.allow.is_empty() {
+        if grants.http.allow.is_empty() && url.to_string() != UNSET_URL {
             let origin = &url.origin;
             self.problems
                 .push(format!("{file}: webhook.url: {origin} is not allowed by [ceiling.allow] http"));
@@ -125,9 +189,16 @@ impl Layers<'_> {
                 self.problems.push(format!("{origin}: {name} is not allowed by [ceiling.allow] secrets"));
             }
         }
-        let mut webhook = WebhookGrant { url: url.clone(), headers: headers.clone(), secrets: Vec::new() };
+        let mut webhook = WebhookGrant {
+            url: url.clone(),
+            headers: headers.clone(),
+            secrets: Vec::new(),
+            requires_outcome,
+            parallel,
+        };
         for ask in secrets {
             let Some(value) = self.value_of(ask) else { continue };
+            let value = value.map(SecretText::without_line_end);
             if let Some(value) = value.as_ref().filter(|_| !self.operator.stands_in) {
                 match WebhookGrant::key(value) {
                     Ok(_) => webhook.secrets.push(value.clone()),

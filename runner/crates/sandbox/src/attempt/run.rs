@@ -28,6 +28,7 @@ use super::{preview1, script, webhook};
 use crate::capabilities::Capabilities;
 use crate::capabilities::files::calls::{FileCalls, Opened, Threads};
 use crate::capabilities::files::{self as dirs, calls as file_calls};
+use crate::capabilities::http::webhook::{CONNECT_WITHIN, Delivery};
 use crate::capabilities::http::{Client, GuestHttp, Network};
 use crate::capabilities::outside::Outside;
 use crate::limits::cpu_slots::CpuSlots;
@@ -87,6 +88,15 @@ pub struct RunReport {
     pub memory_bytes_peak: u64,
     /// Jobs and state that are committed with its completion. `None` for every other end.
     pub effects: Option<Box<Effects>>,
+    /// What became of a webhook's request. `None` if the run shows nothing about a server.
+    pub delivery: Option<Delivery>,
+}
+
+impl RunReport {
+    /// The report of a run that ends before its handler starts.
+    pub fn before_start(end: RunEnd) -> Self {
+        Self { end, memory_bytes_peak: 0, effects: None, delivery: None }
+    }
 }
 
 /// The result of the guest's function, or why there is none.
@@ -134,13 +144,14 @@ impl Sandbox {
     ) -> RunReport {
         let shared = &self.shared;
         if let Some(why) = stop.get() {
-            return RunReport { end: classify::stopped(why), memory_bytes_peak: 0, effects: None };
+            return RunReport::before_start(classify::stopped(why));
         }
         log.begin(scrubber(module, &job, &mut access));
         let recorder = access.recorder.clone();
         let outside = Outside::new(access, &shared.network);
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
-        let deadline = clock::monotonic() + timeout;
+        let to_connect = if outside.grants.webhook.is_some() { CONNECT_WITHIN } else { Duration::ZERO };
+        let deadline = clock::monotonic() + to_connect + timeout;
         let ticking = shared.ticker.guest();
         let in_background = recorder.as_ref().is_some_and(|recorder| recorder.is_replay());
         let (slots, meter) = match in_background {
@@ -163,7 +174,7 @@ impl Sandbox {
         if !outside.grants.dirs.is_empty() {
             match with_dirs(shared, module, &outside.grants, wasi, outer, &stop).await {
                 Ok((given, threads)) => (wasi, file_threads) = (given, Some(threads)),
-                Err(end) => return RunReport { end, memory_bytes_peak: 0, effects: None },
+                Err(end) => return RunReport::before_start(end),
             }
         }
         let http = GuestHttp::new(&shared.http, &outside, module, deadline, &log);
@@ -180,7 +191,8 @@ impl Sandbox {
         let in_slots = slots.take(preempted, call(&mut store, module, &job, limits, ends_at));
         let guest = file_calls::on(file_threads.as_deref(), in_slots);
         let ended = until_end(AssertUnwindSafe(guest).catch_unwind(), outer, &stop).await;
-        let memory_bytes_peak = store.data().memory.peak();
+        let (memory_bytes_peak, delivery) =
+            (store.data().memory.peak(), store.data().capabilities.http.delivery);
         module.has_wanted(store.data().memory.wanted(), store.data().usage.files_wanted());
         let mut end = classify::run_end(ended, store.data(), limits);
         let completed = matches!(end, RunEnd::Completed(_));
@@ -203,7 +215,7 @@ impl Sandbox {
         if catch_unwind(AssertUnwindSafe(move || drop(store))).is_err() {
             tracing::error!(handler = module.name(), "panic while dropping a sandbox");
         }
-        RunReport { end, memory_bytes_peak, effects }
+        RunReport { end, memory_bytes_peak, effects, delivery }
     }
 }
 
@@ -328,7 +340,7 @@ async fn call(
         Entry::Program(program) => Err(preview1::run(program, store).await),
         Entry::Script(steps) => script::run(store.data_mut(), steps, job, limits.output_bytes).await,
         // Boxed, so that the future of other jobs stays small.
-        Entry::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits.output_bytes)).await,
+        Entry::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits)).await,
     }
 }
 

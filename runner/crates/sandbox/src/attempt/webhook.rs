@@ -1,11 +1,13 @@
 //! Runs a webhook handler: posts the job to the application, and turns the response into an outcome.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand_core::clock;
 use hourhand_util::units::rfc3339;
-use http::header::{DATE, RETRY_AFTER};
+use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER};
+use http::response::Parts;
 use http::{HeaderMap, HeaderName, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -13,15 +15,15 @@ use serde_json::json;
 use super::bindings::hourhand::job::types::{Failure, Retry};
 use super::guest::GuestState;
 use super::run::Called;
-use crate::capabilities::http::webhook::Post;
-use crate::{GuestJob, sha256_of};
+use crate::capabilities::http::webhook::{Delivery, Post};
+use crate::{GuestJob, Limits, sha256_of};
 
 /// How much of a failure's response goes into its message, in bytes.
 const SHOWN_BYTES: usize = 500;
 /// How much longer than the backoff `Retry-After` can make a job wait, in milliseconds. The SDK has the same bound.
 const BEYOND_BACKOFF_MS_MAX: u64 = 2 * 3_600_000;
 
-pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, output_bytes: usize) -> Called {
+pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits) -> Called {
     let retry = |message, after_ms| Ok(Err(Failure::Retry(Retry { message, after_ms })));
     let Some(to) = guest.capabilities.grants().webhook.clone() else {
         return retry(format!("{} needs a table [webhook]", guest.manifest()), None);
@@ -30,29 +32,94 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, output_bytes: us
     // A trial has no store, and so no key.
     let of_trial = || sha256_of(format!("{}/{}/{}", job.queue, job.enqueued_ms, job.id).as_bytes());
     let id = format!("msg_{:.32}", fact(GuestJob::KEY_FACT).map_or_else(of_trial, str::to_owned));
-    let post = Post { to: &to, id: &id, traceparent: fact("traceparent"), body: body(job).into() };
-    let (head, answer) = match post.send(guest, output_bytes).await? {
+    let timeout = Duration::from_millis(limits.timeout_ms.max(1));
+    let post = Post { to: &to, id: &id, traceparent: fact("traceparent"), body: body(job).into(), timeout };
+    let (head, answer) = match post.send(guest, limits.output_bytes).await? {
         Ok(response) => response.into_parts(),
         Err(why) => return retry(format!("POST {}: {why}", to.url), None),
     };
-    let status = head.status;
-    if status.is_success() {
+    let (status, mark) = (head.status, Mark::of(&head));
+    let is_foreign = mark.is_none() && to.requires_outcome;
+    let meaning = mark.unwrap_or(if is_foreign { Mark::Unavailable } else { Mark::by_status(status) });
+    guest.capabilities.http.delivery = Some(match meaning {
+        Mark::Busy => Delivery::Busy,
+        Mark::Unavailable => Delivery::TurnedAway,
+        _ if mark.is_none() && matches!(status.as_u16(), 429 | 502..=504) => Delivery::Strained,
+        _ => Delivery::Answered,
+    });
+    if meaning == Mark::Completed {
+        if mark.is_none() && is_page(&head.headers, &answer.bytes) {
+            guest.log.warn(
+                "the response is an HTML page, which may report a crash: set webhook.require_outcome to tell them apart",
+            );
+        }
         // The application has done the work, so a bad body must not repeat the job.
         let Some(why) = answer.cut else { return Ok(Ok(answer.bytes)) };
         guest.log.line("WARN", &format!("the response's body is not kept as the result: {why}"));
         return Ok(Ok(Vec::new()));
     }
     let text = guest.log.scrub().message(String::from_utf8_lossy(&answer.bytes).into_owned(), SHOWN_BYTES);
-    let mut message = format!("POST {}: status {}{}", to.url, status.as_u16(), advice(status));
+    let lacks = if is_foreign { " without a valid Hourhand-Outcome" } else { "" };
+    let advice = if mark.is_none() { advice(status) } else { "" };
+    let mut message = format!("POST {}: status {}{lacks}{advice}", to.url, status.as_u16());
+    if is_foreign {
+        // Alerts show this message, and an error page may quote the payload.
+        guest.log.note(&format!("the response begins: {text}"));
+        return retry(message, None);
+    }
     for (place, word) in text.split_whitespace().enumerate() {
         message.extend([if place == 0 { ": " } else { " " }, word]);
     }
-    if is_final(status) {
-        return Ok(Err(Failure::Permanent(message)));
-    }
     let backoff: u64 = fact(GuestJob::BACKOFF_FACT).and_then(|ms| ms.parse().ok()).unwrap_or(0);
     let bounded = |ms: u64| ms.clamp(backoff, backoff.saturating_add(BEYOND_BACKOFF_MS_MAX));
-    retry(message, retry_after_ms(&head.headers).map(bounded))
+    let asked_ms = retry_after_ms(&head.headers);
+    match meaning {
+        Mark::Permanent => Ok(Err(Failure::Permanent(message))),
+        Mark::Snooze => Ok(Err(Failure::Snooze(asked_ms.unwrap_or(backoff)))),
+        // The job's own code has chosen the delay, as a module can.
+        _ if mark == Some(Mark::Retry) => retry(message, asked_ms),
+        _ => retry(message, asked_ms.map(bounded)),
+    }
+}
+
+/// What an answer means: a value of the header `Hourhand-Outcome`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mark {
+    Completed,
+    Retry,
+    Permanent,
+    Snooze,
+    Busy,
+    Unavailable,
+}
+
+impl Mark {
+    fn of(head: &Parts) -> Option<Self> {
+        Some(match head.headers.get("hourhand-outcome")?.as_bytes() {
+            b"completed" if head.status.is_success() => Self::Completed,
+            // A framework can fail after the header is set, for example at its commit.
+            b"completed" | b"retry" => Self::Retry,
+            b"permanent" => Self::Permanent,
+            b"snooze" => Self::Snooze,
+            b"busy" => Self::Busy,
+            b"unavailable" => Self::Unavailable,
+            _ => return None,
+        })
+    }
+
+    fn by_status(status: StatusCode) -> Self {
+        match status {
+            _ if status.is_success() => Self::Completed,
+            _ if is_final(status) => Self::Permanent,
+            _ => Self::Retry,
+        }
+    }
+}
+
+/// Whether a body is a page for people. Many frameworks also call a plain "ok" HTML.
+fn is_page(headers: &HeaderMap, body: &[u8]) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/html"))
+        && body.windows(2).any(|pair| pair == b"</")
 }
 
 /// Whether the application rejects this job itself, so that no retry can help.

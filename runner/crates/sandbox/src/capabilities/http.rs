@@ -67,6 +67,8 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
 pub(crate) struct GuestHttp {
     pub(crate) context: WasiHttpCtx,
     pub(crate) hooks: Hooks,
+    /// What became of the request, if the handler is a webhook.
+    pub(crate) delivery: Option<webhook::Delivery>,
     current: host::Current,
 }
 
@@ -102,7 +104,7 @@ impl GuestHttp {
             log: Arc::clone(log),
             calls: None,
         };
-        Self { context, hooks, current: host::Current::default() }
+        Self { context, hooks, delivery: None, current: host::Current::default() }
     }
 
     /// Memory and connections that its requests hold.

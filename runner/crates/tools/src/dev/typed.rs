@@ -7,6 +7,7 @@ use bytes::Bytes;
 use hourhand_core::job::{NewJob, PAYLOAD_BYTES_MAX};
 use hourhand_core::names::Name;
 use hourhand_engine::Parts;
+use hourhand_handlers::patterns::covers;
 
 use super::screen::News;
 
@@ -41,7 +42,7 @@ fn enqueue(parts: &Parts, job: &NewJob) -> News {
         Ok(answers) => match answers.first() {
             Some(answer) => News::Enqueued {
                 id: answer.id.to_string(),
-                served: parts.registry.snapshot().handlers.contains_key(&job.kind),
+                served: parts.registry.snapshot().handlers.keys().any(|it| covers(it, job.kind.as_str())),
                 kind,
             },
             None => News::Remark("the store returned no answer for the job".to_owned()),

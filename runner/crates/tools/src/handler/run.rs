@@ -75,7 +75,7 @@ pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCod
     let databases = args.databases.read(context, &args.file)?;
     let mut job = job(args)?;
     let loaded = LoadedHandlers::load(context, &[artifact(args)?]).await?;
-    let handler = loaded.handler(args.kind.as_ref()).map_err(|message| flag("--kind", &message))?;
+    let handler = &loaded.handler(args.kind.as_ref()).map_err(|message| flag("--kind", &message))?;
     job.validate(&handler.kind).map_err(CliError::usage)?;
     databases.check(&loaded).await?;
     // Last, so that stdin is read only if the module loads.

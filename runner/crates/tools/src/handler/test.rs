@@ -134,7 +134,7 @@ async fn run_case(
     bless: bool,
 ) -> Result<Ran, CliError> {
     let wrong = |message: String| CliError::usage(format!("{}: {message}", case.file.display()));
-    let handler = loaded.handler(case.kind.as_ref()).map_err(|message| wrong(format!("kind: {message}")))?;
+    let handler = &loaded.handler(case.kind.as_ref()).map_err(|message| wrong(format!("kind: {message}")))?;
     case.job.validate(&handler.kind).map_err(wrong)?;
     let trial = trial::run(&loaded.sandbox, handler, case.job.clone(), databases).await.map_err(wrong)?;
     let mut differences = match &case.expect {

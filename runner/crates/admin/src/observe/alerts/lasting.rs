@@ -50,9 +50,10 @@ fn what(problem: &Problem) -> &str {
 fn subject(problem: &Problem) -> Option<Subject> {
     match (problem.state, problem.cause) {
         (State::Held, Delay::HeldKey) => Some(Subject::Held),
-        (State::Failing, Delay::Failing | Delay::UnavailableDatabase | Delay::RefusingStore) => {
-            Some(Subject::Failing)
-        }
+        (
+            State::Failing,
+            Delay::Failing | Delay::UnavailableDatabase | Delay::UnavailableOrigin | Delay::RefusingStore,
+        ) => Some(Subject::Failing),
         (State::Broken, Delay::BrokenModule | Delay::BrokenSchedule) => Some(Subject::Broken),
         _ => None,
     }
@@ -137,6 +138,7 @@ fn end(Known { cause, what, .. }: &Known) -> String {
         Delay::RefusingStore => "the store takes new jobs again".to_owned(),
         Delay::Failing => format!("most attempts of kind {what} no longer fail"),
         Delay::UnavailableDatabase => format!("no live runner finds database {what} unavailable any more"),
+        Delay::UnavailableOrigin => format!("no live runner finds {what} unavailable any more"),
         _ => format!("no live runner fails to load {what} any more"),
     }
 }

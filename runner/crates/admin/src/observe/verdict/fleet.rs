@@ -1,4 +1,4 @@
-//! The problems that runners report about themselves: files that don't load, databases, outbox tables, and claims.
+//! The problems that runners report about themselves: files that don't load, databases, applications, outbox tables, and claims.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,12 @@ use crate::fleet::differences::{Difference, What};
 use crate::fleet::outbox_report::{OutboxReport, STUCK_AFTER, outboxes, refused_rows};
 use crate::fleet::report::LiveRunner;
 
+pub(super) const REPAIR_ORIGIN: &str =
+    "start or repair the application; its jobs wait, and one of them probes";
+
+pub(super) const DRAIN_IT: &str =
+    "check that a runner with the setting `outbox` runs, and reaches the database";
+
 /// A thing by its name, and its error on a runner.
 type Fault = (String, String);
 
@@ -21,6 +27,7 @@ fn fault(name: &str, error: &str) -> Fault {
 pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Vec<Problem> {
     let tables = outboxes(runners);
     let mut problems = of_outboxes(&tables);
+    problems.extend(expired_holds(runners));
     let broken = |cause, what: &str, name: &str| {
         Problem::new(State::Broken, cause, format!("{what} {name} doesn’t load"))
     };
@@ -73,8 +80,23 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
         },
         |_| failing_claims(),
     ));
+    problems.extend(of_origins(runners));
     problems.extend(differences.iter().filter(|one| one.is_fault()).map(of_difference));
     problems
+}
+
+fn of_origins(runners: &[LiveRunner]) -> Vec<Problem> {
+    let faults = |runner: &LiveRunner| {
+        runner
+            .origin_waits()
+            .filter(|it| it.is_unavailable())
+            .map(|it| fault(&it.origin, &it.message))
+            .collect()
+    };
+    shared(runners, faults, |origin| {
+        Problem::new(State::Failing, Delay::UnavailableOrigin, format!("application {origin} is unavailable"))
+            .next(REPAIR_ORIGIN)
+    })
 }
 
 pub(crate) fn failing_claims() -> Problem {
@@ -112,6 +134,19 @@ fn of_outboxes(tables: &BTreeMap<Name, OutboxReport>) -> Vec<Problem> {
         problems.extend(report.refused.filter(|rows| *rows > 0).map(|rows| refusing_outbox(database, rows)));
     }
     problems
+}
+
+fn expired_holds(runners: &[LiveRunner]) -> Vec<Problem> {
+    let expired = |runner: &LiveRunner| {
+        let holds = runner.report.iter().flat_map(|it| &it.holds).filter(|(_, hold)| hold.has_expired());
+        holds
+            .map(|(name, _)| fault(name.as_str(), "`outbox.hold` has passed, so cancels can come too late"))
+            .collect()
+    };
+    shared(runners, expired, |name| {
+        let summary = format!("jobs start although the outbox of {name} is not drained");
+        Problem::new(State::Held, Delay::Outbox, summary).next(DRAIN_IT)
+    })
 }
 
 pub(crate) fn stuck_outbox(database: &Name, report: &OutboxReport) -> Problem {

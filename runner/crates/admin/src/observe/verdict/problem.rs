@@ -37,7 +37,7 @@ pub struct Problem {
     pub cause: Delay,
     /// The queue of its jobs, if it is about one.
     pub queue: Option<Name>,
-    /// Otherwise, the kind, module, schedule or database that it is about.
+    /// Otherwise, the kind, module, schedule, database or origin that it is about.
     pub name: Option<String>,
     /// The first few kinds that it affects.
     pub kinds: Vec<Name>,
@@ -48,7 +48,7 @@ pub struct Problem {
     /// How long it has lasted at least; `None` if that is not known.
     #[serde(rename = "age_seconds", serialize_with = "seconds")]
     pub age: Option<Duration>,
-    /// What is wrong, in a few words. It names no runner, server or job.
+    /// What is wrong, in a few words. It names no runner, store or job.
     pub summary: String,
     /// Why, in full. It may be empty.
     pub detail: String,

@@ -9,6 +9,7 @@ use hourhand_store::store_view::Seen;
 use hourhand_store::{Backlog, HELD_KEYS_MAX, KeySeen, Lane, Pile, QueueCounts, StoreError};
 
 use super::failures::{LATELY, Runs};
+use super::fleet::REPAIR_ORIGIN;
 use super::words::{NAMED_MAX, jobs, listed, span};
 use super::{Problem, State};
 use crate::fleet::delay::Delay;
@@ -177,6 +178,11 @@ fn described(queue: &Name, cause: Delay, Alike { pile, kinds, note }: Alike<'_>,
         Delay::BusyDatabase => late("all connections to a database are busy")
             .because(note)
             .next("shorten the transactions, or raise the database's `connections`"),
+        Delay::UnavailableOrigin => late("its application is unavailable").because(note).next(REPAIR_ORIGIN),
+        Delay::BusyOrigin => late("its application is busy")
+            .because(note)
+            .next("give the application more workers, or set `parallel` in `[webhook]` of the manifest"),
+        Delay::Outbox => late("an outbox table is not drained").because(note).next(super::fleet::DRAIN_IT),
         Delay::FailingClaims => {
             late("claims fail").because(note).next("run `hourhand doctor` on a runner's machine")
         }

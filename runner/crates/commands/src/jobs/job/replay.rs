@@ -96,7 +96,7 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     let journal = Journal::read(&stored.journal).map_err(CliError::failed)?;
     let loaded = load(context, args, &journal, stored.at_ms).await?;
     let kind = Name::new(&journal.job.kind).map_err(|error| CliError::failed(error.to_string()))?;
-    let handler = loaded.handler(Some(&kind)).map_err(|message| flag("--handler", &message))?;
+    let handler = &loaded.handler(Some(&kind)).map_err(|message| flag("--handler", &message))?;
 
     // What the journal hides stays hidden, also if this manifest has no `record_without`.
     let mut grants = Grants::clone(&handler.grants);

@@ -20,8 +20,8 @@ impl Lanes {
     /// Picks up to `size` lanes for a claim, round-robin by kind, so that a kind with a thousand queues can't crowd out a kind
     /// with one. `most` returns how many jobs of a kind may start now, or `None` if there is no limit.
     pub(crate) fn window(&mut self, size: usize, most: impl Fn(&Name) -> Option<u32>) -> Window {
-        let open = self.kinds.iter().filter(|(_, kind)| !kind.due.is_empty() || !kind.unseen.is_empty());
-        let all: Vec<(Name, Option<u32>)> = open.map(|(name, _)| (name.clone(), most(name))).collect();
+        let all: Vec<(Name, Option<u32>)> =
+            self.open_kinds().map(|name| (name.clone(), most(name))).collect();
         let count = all.len();
         let late = all.iter().any(|(name, most)| *most == Some(0) && !self.kinds[name].due.is_empty());
         let mut order: Vec<_> = all.into_iter().filter(|(_, most)| *most != Some(0)).collect();
@@ -54,6 +54,14 @@ impl Lanes {
             });
         }
         window
+    }
+
+    /// The kinds that have due jobs or unchecked lanes.
+    pub(crate) fn open_kinds(&self) -> impl Iterator<Item = &Name> {
+        self.kinds
+            .iter()
+            .filter(|(_, kind)| !kind.due.is_empty() || !kind.unseen.is_empty())
+            .map(|(name, _)| name)
     }
 
     /// Counts the claimed jobs against their kinds, so that weights also hold across many small claims.

@@ -137,8 +137,8 @@ impl Served {
         let has_stable = state.release.as_ref().is_some_and(|release| release.has_stable);
         for file in snapshot.files.iter().filter(|file| !has_stable && file.status == Status::Broken) {
             let error = capped(file.error.clone().unwrap_or_default(), ERROR_BYTES_MAX);
-            let of_module = snapshot.handlers.values().filter(|handler| handler.name == file.kind);
-            let mut kinds: Vec<Name> = of_module.map(|handler| handler.kind.clone()).collect();
+            let of_module = snapshot.handlers.iter().filter(|(_, handler)| handler.name == file.kind);
+            let mut kinds: Vec<Name> = of_module.map(|(kind, _)| kind.clone()).collect();
             if kinds.is_empty() && !snapshot.handlers.keys().any(|kind| kind.as_str() == file.kind) {
                 broken.push(BrokenModule { kind: file.kind.clone(), error });
                 continue;

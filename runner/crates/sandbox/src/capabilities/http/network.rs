@@ -37,6 +37,7 @@ use super::job_requests::{JobRequests, Times};
 use super::log::Exchange;
 use super::request_error::RequestError;
 use super::target::Target;
+use super::webhook::Signature;
 use crate::limits::kernel;
 
 /// The maximum number of idle connections. They also take at most an eighth of the files that the process may open.
@@ -129,7 +130,10 @@ impl Network {
         connection.had_body = asked.has_body;
         let (idle_max, is_empty) = (asked.idle_max(&response), response.body().is_end_stream());
         let gzip = (unpacks && !is_empty).then(|| Unpacker::of(response.headers_mut())).flatten();
+        drop(upload);
+        let is_success = response.status().is_success();
         let mut response = response.map(|incoming| Download {
+            is_success,
             incoming,
             connection: Some(connection),
             pool: Arc::clone(&self.pool),
@@ -140,7 +144,7 @@ impl Network {
             turn: (!is_empty).then(|| Arc::new(turn)),
         });
         if is_empty {
-            response.body_mut().release();
+            response.body_mut().release(job).await;
         }
         Ok(response)
     }
@@ -184,7 +188,8 @@ impl Network {
         upload: &Upload,
         times: Times,
     ) -> Result<Answer, RequestError> {
-        let stream = self.connector.open(&route, times.connect.min(job.remaining())).await?;
+        let stream = self.connector.open(&route, times.connect.min(job.remaining())).await;
+        let stream = stream.map_err(|error| RequestError { is_unsent: true, ..error })?;
         self.opened.fetch_add(1, Relaxed);
         self.resumed.fetch_add(stream.is_resumed().into(), Relaxed);
         let connection = Connection::new(route, stream).await;
@@ -197,11 +202,14 @@ impl Network {
 async fn exchange(
     job: &JobRequests,
     connection: &mut Connection,
-    head: Parts,
+    mut head: Parts,
     upload: &Upload,
     times: Times,
 ) -> Result<Response<Incoming>, RequestError> {
     let first_byte = times.first_byte.min(job.remaining());
+    if let Some(signature) = head.extensions.remove::<Signature>() {
+        signature.add_to(&mut head.headers, first_byte);
+    }
     let response = tokio::select! {
         biased;
         response = connection.send(Request::from_parts(head, upload.clone())) => response,

@@ -5,26 +5,30 @@ use std::io;
 
 use wasmtime_wasi_http::Error;
 
+pub(super) const NEEDS_HTTP_1: &str = "expected HTTP/1.1: if the server speaks only HTTP/2, turn on HTTP/1.1 there, or put a proxy in front of it";
+
 /// The failure of a request or a response.
 pub(crate) struct RequestError {
     pub(super) code: Error,
     pub(super) why: String,
     /// The request is not allowed.
     pub(super) denied: bool,
+    /// No connection came about, so the server has seen nothing of the request.
+    pub(super) is_unsent: bool,
 }
 
 impl RequestError {
     pub(super) fn new(code: Error, why: &str) -> Self {
-        Self { code, why: why.to_owned(), denied: false }
+        Self { code, why: why.to_owned(), denied: false, is_unsent: false }
     }
 
     pub(super) fn denied(why: String) -> Self {
-        Self { code: Error::HttpRequestDenied, why, denied: true }
+        Self { code: Error::HttpRequestDenied, why, denied: true, is_unsent: false }
     }
 
     /// The job has reached a limit. WASI has no code for most of them, only a text.
     pub(super) fn limit(why: String) -> Self {
-        Self { code: Error::InternalError(Some(why.clone())), why, denied: false }
+        Self { code: Error::InternalError(Some(why.clone())), why, denied: false, is_unsent: false }
     }
 
     /// The runner has lost contact with its store, so another runner may have reclaimed the job.
@@ -47,7 +51,7 @@ impl RequestError {
 
     /// Rebuilds a failure recorded in a journal.
     pub(super) fn played((code, why): &(String, String)) -> Self {
-        Self { code: code_of(code, why), why: why.clone(), denied: code == "HttpRequestDenied" }
+        Self { denied: code == "HttpRequestDenied", ..Self::new(code_of(code, why), why) }
     }
 
     /// The failure as a journal records it: the name of the code, and the message.
@@ -62,7 +66,7 @@ impl RequestError {
         let code = if error.is_parse_too_large() {
             Error::HttpResponseHeaderSectionSize(None)
         } else if error.is_parse() {
-            Error::HttpProtocolError
+            return Self::new(Error::HttpProtocolError, &format!("{error}: {NEEDS_HTTP_1}"));
         } else {
             Error::ConnectionTerminated
         };

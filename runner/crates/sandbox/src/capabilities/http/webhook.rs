@@ -1,6 +1,7 @@
 //! The request of a webhook handler: where it goes, its signature by Standard Webhooks, and its response.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 use ring::hmac;
+use wasmtime_wasi_http::{Error, RequestOptions};
 
 use super::body::Outgoing;
 use super::send::{self, ResponseBody};
@@ -22,6 +24,27 @@ use crate::limits::host_usage;
 const KEY_BYTES_MIN: usize = 16;
 /// The shortest value in a query that counts as a secret, in bytes.
 const TOKEN_BYTES_MIN: usize = 16;
+/// How long a webhook may take to connect. Its timeout begins after that.
+pub(crate) const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+
+/// What became of a webhook's request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivery {
+    /// The application has answered, and its answer decides about the job.
+    Answered,
+    /// The same, with a status that servers and proxies send under too much load.
+    Strained,
+    /// The receiver had no free slot, and has run nothing.
+    Busy,
+    /// No connection came about.
+    Unsent,
+    /// Something has answered in the receiver's place, or the receiver takes no jobs now.
+    TurnedAway,
+    /// The connection ended without an answer.
+    Dropped,
+    /// No answer came in time.
+    TimedOut,
+}
 
 /// The URL of a webhook.
 #[derive(Debug, Clone, PartialEq)]
@@ -85,12 +108,22 @@ pub struct WebhookGrant {
     pub headers: Vec<(String, String)>,
     /// The secrets that sign each request. Commands that send nothing have none.
     pub secrets: Vec<SecretText>,
+    /// Whether only an answer with `Hourhand-Outcome` is the application's.
+    pub requires_outcome: bool,
+    /// A fixed limit of parallel requests to its origin.
+    pub parallel: Option<u32>,
 }
 
 impl WebhookGrant {
     /// The headers that the runner sets.
-    pub const HEADERS: [&str; 5] =
-        ["content-type", "traceparent", "webhook-id", "webhook-signature", "webhook-timestamp"];
+    pub const HEADERS: [&str; 6] = [
+        "content-type",
+        "hourhand-deadline",
+        "traceparent",
+        "webhook-id",
+        "webhook-signature",
+        "webhook-timestamp",
+    ];
 
     /// The signing key in a secret.
     ///
@@ -132,7 +165,9 @@ pub(super) struct Signature {
 }
 
 impl Signature {
-    pub(super) fn add_to(self, headers: &mut HeaderMap) {
+    /// Also adds the deadline of a request that is sent now.
+    pub(super) fn add_to(self, headers: &mut HeaderMap, timeout: Duration) {
+        headers.insert("hourhand-deadline", (clock::wall_ms() + timeout.as_millis() as u64).into());
         headers.insert("webhook-timestamp", self.seconds.into());
         if let Ok(list) = HeaderValue::try_from(self.list) {
             headers.insert("webhook-signature", list);
@@ -146,6 +181,7 @@ pub(crate) struct Post<'a> {
     pub(crate) id: &'a str,
     pub(crate) traceparent: Option<&'a str>,
     pub(crate) body: Bytes,
+    pub(crate) timeout: Duration,
 }
 
 /// The body of a response, as far as it was read.
@@ -180,14 +216,37 @@ impl Post<'_> {
         }
         let body = Full::new(self.body).map_err(|never| match never {}).boxed_unsync();
         let request = request.body(Outgoing::new(body, io))?;
-        let (head, mut body) = match send::send(Arc::clone(&job), request, None).await {
+        let options = RequestOptions {
+            connect_timeout: Some(CONNECT_WITHIN),
+            first_byte_timeout: Some(self.timeout),
+            between_bytes_timeout: None,
+        };
+        let (head, mut body) = match send::send(Arc::clone(&job), request, Some(options)).await {
             Ok(response) => response.into_parts(),
-            // A module is interrupted at its timeout too, and so is the replay of this request.
-            Err(_) if job.remaining().is_zero() => return Err(wasmtime::Trap::Interrupt.into()),
-            Err(error) => return Ok(Err(error.why)),
+            Err(error) => {
+                let delivery = match error.code {
+                    _ if error.denied => None,
+                    _ if error.is_unsent => Some(Delivery::Unsent),
+                    Error::ConnectionReadTimeout => Some(Delivery::TimedOut),
+                    // With TLS 1.3, a server refuses a client's certificate after the handshake.
+                    Error::ConnectionTerminated
+                    | Error::HttpProtocolError
+                    | Error::TlsAlertReceived { .. } => Some(Delivery::Dropped),
+                    _ => None,
+                };
+                guest.capabilities.http.delivery = delivery;
+                // The job's timeout has the same reason as that of a module. `http_limits` may have a shorter one.
+                let is_the_jobs = self.timeout <= Duration::from_millis(job.grant().timeout_ms);
+                return match delivery {
+                    Some(Delivery::TimedOut) if is_the_jobs => Err(wasmtime::Trap::Interrupt.into()),
+                    _ => Ok(Err(error.why)),
+                };
+            }
         };
         let mut bytes = Vec::new();
-        let read = tokio::time::timeout(job.remaining(), read(&mut body, &mut bytes, bytes_max)).await;
+        let read =
+            tokio::time::timeout(job.remaining().min(self.timeout), read(&mut body, &mut bytes, bytes_max))
+                .await;
         let cut = read.unwrap_or_else(|_| Err("it did not end within the job's timeout".to_owned())).err();
         body.leave();
         Ok(Ok(Response::from_parts(head, Received { bytes, cut })))

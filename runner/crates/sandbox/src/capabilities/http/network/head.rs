@@ -17,7 +17,6 @@ use crate::capabilities::http::body::{Begins, Outgoing};
 use crate::capabilities::http::job_requests::JobRequests;
 use crate::capabilities::http::request_error::RequestError;
 use crate::capabilities::http::target::Target;
-use crate::capabilities::http::webhook::Signature;
 
 /// How long a request's head waits for the guest to begin or end its body.
 const BODY_BEGINS: Duration = Duration::from_millis(250);
@@ -41,9 +40,6 @@ pub(super) fn prepare(job: &JobRequests, target: &Target, head: &mut Parts) -> R
     head.headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
     if job.grant().keep_alive_ms == 0 {
         head.headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    }
-    if let Some(signature) = head.extensions.remove::<Signature>() {
-        signature.add_to(&mut head.headers);
     }
     inject(job, target, &mut head.headers)
 }
