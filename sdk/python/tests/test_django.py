@@ -152,7 +152,7 @@ def test_the_view_needs_a_signature_but_no_token_or_transaction() -> None:
 def test_a_fixture_has_no_jobs() -> None:
     once.enqueue()
     call_command("dumpdata", stdout=(dump := StringIO()))
-    assert dump.getvalue() == "[]"
+    assert dump.getvalue().strip() == "[]"
 
 
 def test_sqlite_needs_immediate_transactions(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -72,7 +72,7 @@ impl Newcomer {
     }
 
     /// A shell that runs this script in the terminal.
-    fn shell(&self, script: &str) -> Command {
+    pub(super) fn shell(&self, script: &str) -> Command {
         let installed = Path::new(env!("CARGO_BIN_EXE_hourhand")).parent().expect("a directory");
         let http = format!("127.0.0.1:{}", self.ports[0].1);
         let mut command = Command::new("sh");
