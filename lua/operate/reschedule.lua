@@ -20,7 +20,9 @@
 local DELAY_MAX = 3155760000000
 local lanes, _, at = lanes_read(2)
 local sign, ms = string.match(ARGV[at + 1], '^([+@])(%d+)$')
-local due = sign == '+' and NOW_MS + tonumber(ms) or math.max(tonumber(ms), NOW_MS)
+-- An outbox row keeps a due time that has passed.
+local earliest = string.sub(ARGV[at], 1, 10) == 'by outbox:' and 0 or NOW_MS
+local due = sign == '+' and NOW_MS + tonumber(ms) or math.max(tonumber(ms), earliest)
 if due > NOW_MS + DELAY_MAX then
   return { err = 'HOURHAND_INVALID due time ' .. digits(due) .. ' ms: expected at most 100 years ahead' }
 end

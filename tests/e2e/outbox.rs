@@ -3,8 +3,12 @@
 mod bad_rows;
 mod cancels;
 mod faults;
+mod holds;
 mod losses;
+mod model;
 mod operating;
+mod order;
+mod results;
 mod rules;
 mod runners;
 mod tables;
@@ -18,12 +22,15 @@ use serde_json::{Value, json};
 
 use crate::databases::shop::{PATIENCE, Shop, job};
 use crate::harness::backing::StoreKind;
+use crate::harness::hourhand::Runner;
 use crate::harness::servers::database::Database;
 use crate::harness::size::small_or_full;
 use crate::harness::waiting::poll;
 
 /// The setting, for [`Shop::configure`]. Kinds that begin with `order_` have no handler, so their jobs wait.
 const OUTBOX: &str = "outbox = { kinds = ['write', 'autocommit', 'echo', 'order_*'] }";
+/// The same, where a busy machine must not end a hold.
+const HOLDING: &str = "outbox = { kinds = ['write', 'echo', 'order_*'], hold = '1h' }";
 
 const WAITING: i64 = 0;
 const SENT: i64 = 1;
@@ -57,6 +64,14 @@ impl Shop {
         shop.db.sql(hourhand_sql::outbox::schema(shop.db.kind.dialect()));
         shop.configure(OUTBOX);
         shop
+    }
+
+    /// A runner without the setting `outbox`.
+    fn plain_runner(&self) -> Runner {
+        let settings = std::fs::read_to_string(self.here.dir.path().join("hourhand.toml")).unwrap();
+        std::fs::write(self.here.dir.path().join("plain.toml"), settings.replace("\noutbox =", "\n#"))
+            .unwrap();
+        self.here.runner(&["--lease", "5m", "--config", "plain.toml"])
     }
 
     /// A job of the kind `write` or `autocommit` that adds its id to `writes`.

@@ -184,16 +184,21 @@ fn a_spooled_job_stays_behind_one_whose_call_arrived_late() {
     let here = site(&redis.url(), "");
     let mut jobs: Vec<Value> = numbered(4, json!({"ordering_key": "k"})).collect();
     (jobs[2]["at"], jobs[2]["expires_in"]) = (json!("2020-01-01T00:00:00Z"), json!("1h"));
+    // It is overdue too, but due after the jobs that follow it.
+    jobs.insert(1, numbered(5, json!({"ordering_key": "k", "delay": "300ms"})).last().unwrap());
     // The call times out, and Redis drops it. The test makes it again, as a server that was only slow would have.
     command(&redis, &["CLIENT", "PAUSE", "600000", "WRITE"]);
     enqueue_with(&here, &["--spool"], [jobs[0].clone()]);
     enqueue_with(&here, &["--spool"], jobs[1..].iter().cloned());
     command(&redis, &["CLIENT", "UNPAUSE"]);
+    std::thread::sleep(Duration::from_millis(300));
     enqueue(&here, [jobs[0].clone()]);
     here.ok(&["spool", "drain"]);
-    assert_due_in_order(&here, "c", 4);
+    assert_due_in_order(&here, "c", 5);
     let _runner = here.runner(&[]);
-    here.job_in("0002", "completed", PATIENCE);
+    here.job_in("0004", "completed", PATIENCE);
+    let started = |id| here.job_in(id, "completed", PATIENCE)["started_at"].to_string();
+    assert!(["0002", "0003", "0004"].map(started).is_sorted());
 }
 
 fn spooled_jobs_of_a_key_run_by_their_due_times(on: StoreKind) {

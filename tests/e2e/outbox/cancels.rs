@@ -2,10 +2,9 @@
 
 use std::fs;
 
-use hourhand::clock::monotonic;
 use serde_json::json;
 
-use super::{REFUSED, SENT, cancel, enqueue, order, reschedule};
+use super::{HOLDING, REFUSED, SENT, cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, events, on_pairs, with};
 use crate::harness::backing::{Backing, StoreKind};
 use crate::harness::servers::database::DatabaseKind::{MariaDb, Postgres, Sqlite};
@@ -16,10 +15,13 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
     on_pairs(&[Postgres, MariaDb], |kind, store| {
         let shop = Shop::with_outbox(store, kind.start());
         shop.here.install("echo", "echo");
+        // So only the batches keep the jobs from starting.
+        shop.configure("outbox = { kinds = ['echo', 'order_*'], hold = '0s' }");
         let _runner = shop.runner();
         // The first changes are in the batch of their jobs, and the others behind it.
         let ids: Vec<String> = (0..700).map(|n| format!("paid-{n}")).collect();
-        let overdue = |id: &str| enqueue(json!({"kind": "echo", "id": id, "delay": "10m"}));
+        let delay = |id: &str| if id.ends_with(['1', '2', '3']) { "0s" } else { "10m" };
+        let overdue = |id: &str| enqueue(json!({"kind": "echo", "id": id, "delay": delay(id)}));
         let mut rows: Vec<_> =
             ["unpaid", "put-off"].into_iter().chain(ids.iter().map(String::as_str)).map(overdue).collect();
         // These leave their jobs overdue.
@@ -41,6 +43,7 @@ fn overdue_jobs_whose_cancels_wait_behind_them_do_not_start() {
 fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full() {
     let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
     shop.here.install("echo", "echo");
+    shop.configure(HOLDING);
     // The module is in the cache afterwards, so the next runner could claim at once.
     drop(shop.runner());
     shop.enqueue(&[
@@ -50,12 +53,9 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
         order("moved"),
     ]);
     shop.insert(&[cancel("paid")]);
-    let began = monotonic();
     let _runner = shop.runner();
     shop.here.job_in("unpaid", "completed", PATIENCE);
-    // On a slow machine, the runner has rightly stopped waiting.
-    let was_quick = began.elapsed().as_secs() < 3;
-    assert!(shop.here.job("paid")["state"] == "cancelled" || !was_quick);
+    assert_eq!(shop.here.job("paid")["state"], "cancelled");
 
     let Backing::Redis(server) = &shop.store else { unreachable!() };
     server.ask(&["CONFIG", "SET", "maxmemory", "1"]);

@@ -26,6 +26,7 @@ fn logged(runner: &Runner, text: &str, fault: impl FnOnce()) {
 fn rows_wait_for_the_table_its_rights_the_database_and_the_store() {
     for kind in small_or_full(vec![Postgres, MariaDb], vec![Postgres, MariaDb, Sqlite]) {
         let mut shop = Shop::with_outbox(StoreKind::Redis, kind.start());
+        shop.configure("outbox = { kinds = ['autocommit'] }");
         // Nothing but the table prevents a second job of such a row.
         let insert = |shop: &Shop, id| {
             shop.insert(&[enqueue(with(shop.writing("autocommit", id), "id_until", "ended"))])

@@ -1,12 +1,14 @@
 //! When the store loses data, the rows that it has lost are sent again, and no others.
 
+use hourhand::clock::monotonic;
 use serde_json::{Value, json};
 
 use super::{cancel, enqueue, order, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, job, on_pairs, with};
 use crate::harness::backing::StoreKind;
 use crate::harness::servers::cluster::Cluster;
-use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Sqlite};
+use crate::harness::servers::database::DatabaseKind::{self, MariaDb, Postgres, Sqlite};
+use crate::harness::size::small_or_full;
 use crate::harness::waiting::eventually;
 
 #[test]
@@ -67,6 +69,22 @@ fn only_lost_rows_are_sent_again(kind: DatabaseKind, store: StoreKind) {
         shop.runner()
     };
     completed(&shop);
+}
+
+#[test]
+fn all_rows_of_a_large_table_wait_again() {
+    for kind in small_or_full(vec![Sqlite], vec![Sqlite, Postgres, MariaDb]) {
+        let (shop, side) = (Shop::with_outbox(StoreKind::Redis, kind.start()), small_or_full(50, 1_000));
+        shop.db.sql(&format!(
+            r#"insert into hourhand_outbox (job, state, sent_at)
+            with recursive n (i) as (select 1 union all select i + 1 from n where i < {side})
+            select '{{"kind": "order_mail"}}', 1, {} from n, n m"#,
+            shop.ago(60)
+        ));
+        let (runner, began, line) = (shop.runner(), monotonic(), format!("rows={}", side * side));
+        eventually(&line, PATIENCE * 5, || runner.log().contains(&line).then_some(()));
+        println!("{line} wait again after {:?}", began.elapsed());
+    }
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Draining the spool: its jobs go to the store in order, batch by batch.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::job::{Due, Key, META_EXPIRES, NewJob, OnConflict, reserved};
 use hourhand_core::names::Name;
 use hourhand_sqlite::spool::{Drainer, RowKey, Spool, SpoolError, Waiting};
@@ -147,6 +147,8 @@ impl Drain<'_> {
             }
             let jobs = batch.len();
             match self.send(batch).await? {
+                // The order by due time holds only within a batch then.
+                Ok(()) if !TAKEN_LATE.lock().is_empty() => size = size_max,
                 Ok(()) => size = (size * 2).min(size_max),
                 Err(StoreError::Unreachable(_)) if jobs > 1 => (size, size_max) = (1, jobs / 2),
                 Err(error) => return Err(error.into()),
@@ -186,19 +188,40 @@ impl Drain<'_> {
         batch.truncate(batch.iter().position(follows_unsure).unwrap_or(batch.len()));
     }
 
+    /// Puts the jobs of a key behind the one that the store took late. The overdue ones all become due on arrival, so they are
+    /// sent in the order of their due times. Rows with one id keep their order, and a batch's last job stays last.
+    fn line_up(&self, batch: Vec<Waiting>) -> Vec<Waiting> {
+        if TAKEN_LATE.lock().is_empty() {
+            return batch;
+        }
+        let (now_ms, mut ids) = (wall_ms(), HashMap::new());
+        let with_rank = |mut row: Waiting| {
+            let Ok(job) = &mut row.job else { return (0, row) };
+            let rank = ids.entry(job.id.clone()).or_insert(0);
+            if self.order_of(job).is_some_and(|key| TAKEN_LATE.lock().contains(&key)) {
+                *rank = job.times(now_ms).1.max(*rank);
+                *job = due_on_arrival(job.clone());
+            } else if matches!(job.key(), Some(Key::AfterBatch(_))) {
+                *rank = u64::MAX;
+            }
+            (*rank, row)
+        };
+        let mut ranked: Vec<_> = batch.into_iter().map(with_rank).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, row)| row).collect()
+    }
+
     /// Sends a batch, and records the result in the spool.
     async fn send(&mut self, batch: Vec<Waiting>) -> Result<Result<(), StoreError>, SpoolError> {
         let mut result = BatchResult::default();
         let (mut keys, mut pending) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         let last = batch.last().map_or(0, |last| last.key.place());
-        for Waiting { key, job, unsure, later } in batch {
+        for Waiting { key, job, unsure, later } in self.line_up(batch) {
             match job {
                 // An earlier job of its queue is refused: the order stays.
                 Ok(job) if self.refusals.queues.contains(&job.queue) => {}
                 Ok(job) => {
                     keys.push(key);
-                    let is_behind = self.order_of(&job).is_some_and(|key| TAKEN_LATE.lock().contains(&key));
-                    let job = if is_behind { due_on_arrival(job) } else { job };
                     pending.push(PendingJob { job, unsure, later });
                 }
                 Err(problem) => result.refused.push((key, format!("its row is damaged: {problem}"))),
@@ -247,7 +270,10 @@ impl Drain<'_> {
             Ok(answers) => {
                 self.refusals.in_a_row = 0;
                 for ((key, item), answer) in keys.iter().zip(pending.iter()).zip(answers) {
-                    if item.unsure && answer.disposition != Disposition::Created {
+                    if item.unsure
+                        && answer.disposition != Disposition::Created
+                        && !answer.state.is_finished()
+                    {
                         TAKEN_LATE.lock().extend(self.order_of(&item.job));
                     }
                     settle(key.clone(), item, &answer, result);
@@ -281,7 +307,7 @@ impl Drain<'_> {
 }
 
 /// Makes an overdue job due when the store gets it. An earlier due time would put it before a job that the store took late.
-pub fn due_on_arrival(mut job: NewJob) -> NewJob {
+fn due_on_arrival(mut job: NewJob) -> NewJob {
     let expires_in = reserved::value(&job.meta, META_EXPIRES).and_then(|ms| ms.parse::<u64>().ok());
     // A job that is due only after its deadline would not expire.
     if expires_in.is_some_and(|ms| ms <= job.age_ms) {

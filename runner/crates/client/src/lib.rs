@@ -26,7 +26,7 @@ mod prepare;
 #[cfg(test)]
 mod tests;
 
-pub use self::drain::{DrainError, Drained, due_on_arrival};
+pub use self::drain::{DrainError, Drained};
 
 /// How long a store may be silent before a job goes to the spool. A reply may take longer while data keeps arriving.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(1);

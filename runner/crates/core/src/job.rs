@@ -36,6 +36,8 @@ pub const DELAY_MS_MAX: u64 = 3_155_760_000_000;
 pub const DUE_MS_MAX: u64 = (1 << 53) - 1;
 /// Largest age of a job that was accepted elsewhere (by a spool), in milliseconds: 30 days.
 pub const AGE_MS_MAX: u64 = 2_592_000_000;
+/// How the source of an enqueue or a change by an outbox row begins. A store keeps its due time even if that has passed.
+pub const SOURCE_OUTBOX: &str = "outbox:";
 /// Attempts when neither the job nor its handler says otherwise.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
 /// The upper limit of `max_attempts`.
@@ -211,9 +213,11 @@ impl NewJob {
         let accepted_ms = now_ms.saturating_sub(self.age_ms);
         let due_ms = match self.due {
             Due::In(ms) => accepted_ms.saturating_add(ms),
+            // An age lacks the time that the call has taken.
+            Due::At(ms) if self.age_ms > 0 && self.source.starts_with(SOURCE_OUTBOX) => ms,
             Due::At(ms) => ms.max(accepted_ms),
         };
-        (accepted_ms, due_ms)
+        (accepted_ms.min(due_ms), due_ms)
     }
 
     /// The same job, which ends as cancelled if it has not started so many milliseconds after it was accepted. `now_ms`

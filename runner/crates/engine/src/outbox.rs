@@ -3,35 +3,45 @@
 //! Each runner looks at a table some times a second. If rows wait and no other runner has a turn, it reads a batch, sends it,
 //! moves the store's [`mark`], and marks the rows. After a crash between these steps the batch is sent again, which [`send`]
 //! makes harmless.
+//!
+//! Two rules keep a job from starting before its committed cancel:
+//! 1. A row is sent together with the later rows of its id ([`batch`]), and only the deciding row lets the job start ([`fold`]).
+//! 2. No runner starts jobs of a table's kinds while the table is behind ([`holds`]).
 
-mod later;
+mod batch;
+mod fold;
+mod holds;
 mod mark;
 mod request;
 mod send;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_admin::config::RunSettings;
-use hourhand_admin::fleet::outbox_report::Culprit;
+use hourhand_admin::fleet::outbox_report::{Culprit, Hold};
 use hourhand_admin::observe::metrics::{OutboxWatch, RowCounts};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_core::throttled::Throttled;
 use hourhand_sql::Settings;
-use hourhand_sql::outbox::{Drain, Outbox, Row, State, Table};
+use hourhand_sql::outbox::{Drain, Outbox, Row, RowResult, State, Table};
+use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::{Retention, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
-use tokio::sync::watch;
 
-use self::later::{Backlog, Reader};
+use self::batch::Batches;
+pub(crate) use self::holds::Holds;
 use self::mark::{LossWatch, Mark};
-use self::request::{ROW_BYTES_MAX, Request};
-use self::send::Sender;
+use self::request::Request;
+use self::send::{Answers, Sender};
 use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_health::RetryDelay;
 use crate::liveness::store_link::StoreLink;
+use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
 
 /// With the counts and the deletions, an idle runner stays below ten reads a second. A notification would be quicker, but
@@ -41,11 +51,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(112);
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const COUNT_EVERY: Duration = Duration::from_secs(3);
 const DELETE_AT_LEAST_EVERY: Duration = Duration::from_secs(30);
-/// How long the first claim of a runner waits for the rows from before its start.
-const CATCH_UP_FOR: Duration = Duration::from_secs(3);
-/// The rows of a batch, and the bytes after which it takes no further row.
-const BATCH_ROWS: usize = 1_000;
-const BATCH_BYTES: usize = 8 << 20;
 
 /// Why a batch was not finished.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +59,8 @@ enum Stop {
     Database(#[from] hourhand_sql::Error),
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error("it has rows that were sent to another store: if that store is out of use, run `hourhand dev --take-outbox`")]
+    OtherStore,
 }
 
 /// Drains one table.
@@ -65,13 +72,17 @@ pub(crate) struct OutboxDrainer {
     retention: Retention,
     /// Whether the store recognises a repeated id for as long as a row can be sent again.
     keeps_ids: bool,
+    /// Whether sent rows that the store lacks belong to another store. Otherwise this store has lost them.
+    yields: bool,
     losses: LossWatch,
     watch: Arc<OutboxWatch>,
     /// False while the table is known to have no row that the store lacks.
     pub(crate) may_have_rows: Arc<AtomicBool>,
-    /// Dropped once the rows from before the start are sent, or cannot be.
-    starting: Option<watch::Sender<()>>,
-    backlog: Backlog,
+    next_due: Arc<NextDue>,
+    batches: Batches,
+    has_result_column: bool,
+    /// For each of [`RowResult::IGNORED`], so that frequent cancels without a job hide no lost enqueue.
+    ignored_logged: [Throttled; 3],
     check_at: Monotonic,
     count_at: Monotonic,
     delete_at: Monotonic,
@@ -83,9 +94,12 @@ impl OutboxDrainer {
         settings: &RunSettings,
         link: &Arc<StoreLink>,
         heartbeat: &Arc<Heartbeat>,
+        yields: bool,
     ) -> Vec<Self> {
         let one = |database: &Arc<Settings>| {
             let (rules, name) = (database.outbox.clone()?, database.name.clone());
+            let terms = Hold { kinds: rules.kinds.clone(), max_ms: rules.hold_ms, ..Hold::default() };
+            link.holds.add_own(&name, terms);
             Some(Self {
                 table: Table::new(Arc::clone(database)),
                 link: Arc::clone(link),
@@ -94,28 +108,19 @@ impl OutboxDrainer {
                 losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
                 watch: link.metrics.outboxes.watch(&name),
                 may_have_rows: Arc::new(AtomicBool::new(true)),
-                starting: Some(watch::Sender::new(())),
-                backlog: Backlog::default(),
+                next_due: Arc::clone(&heartbeat.next_due),
+                batches: Batches::default(),
+                has_result_column: false,
+                ignored_logged: std::array::from_fn(|_| Throttled::new()),
                 check_at: monotonic(),
                 count_at: monotonic(),
                 delete_at: monotonic(),
+                yields,
                 name,
                 rules,
             })
         };
         settings.operator.databases.values().filter_map(one).collect()
-    }
-
-    /// Resolves when the runner may begin to claim. Cancels may have waited while no runner ran, for jobs that are overdue by now.
-    pub(crate) fn caught_up(all: &[Self]) -> impl Future<Output = ()> + use<> {
-        let starting: Vec<_> =
-            all.iter().flat_map(|drainer| &drainer.starting).map(watch::Sender::subscribe).collect();
-        let until = monotonic() + CATCH_UP_FOR;
-        async move {
-            for mut starting in starting {
-                drop(tokio::time::timeout_at(until.into(), starting.changed()).await);
-            }
-        }
     }
 
     /// Runs until the runner is over.
@@ -140,7 +145,7 @@ impl OutboxDrainer {
                 Err(stop) => {
                     let (why, is_database) = (stop.to_string(), matches!(stop, Stop::Database(_)));
                     if is_database {
-                        (self.check_at, self.starting) = (monotonic(), None);
+                        self.check_at = monotonic();
                     }
                     self.watch
                         .cannot_drain(if is_database { Culprit::Database } else { Culprit::Store }, &why);
@@ -157,9 +162,21 @@ impl OutboxDrainer {
 
     /// Looks at the table, and does what is due. True if there may be more to do at once.
     async fn round(&mut self) -> Result<bool, Stop> {
-        let has_rows = self.look().await.inspect_err(|error| self.watch.cannot_look(error))?;
+        let (began_ms, is_time) = (self.link.now_ms().unwrap_or(0), monotonic() >= self.count_at);
+        let oldest = self.look().await.inspect_err(|error| self.watch.cannot_look(error))?;
+        if is_time {
+            // Heartbeats and batches report a store that fails.
+            drop(tokio::time::timeout(COUNT_EVERY / 3, self.record_terms()).await);
+        }
         self.losses.look(&self.link, &self.name).await;
-        let has_work = has_rows || self.losses.is_in_doubt();
+        // A row without a valid time has the age 0.
+        if !self.losses.is_in_doubt() && oldest != Some(Duration::ZERO) {
+            self.drained(began_ms.saturating_sub(oldest.map_or(0, |age| age.as_millis() as u64 + 1)));
+        }
+        if oldest.is_none() {
+            self.batches = Batches::default();
+        }
+        let has_work = oldest.is_some() || self.losses.is_in_doubt();
         self.may_have_rows.store(has_work, SeqCst);
         if has_work && self.link.health.is_failing() {
             // A runner that is cut off from the store must not keep the others from their turns while it waits.
@@ -182,7 +199,9 @@ impl OutboxDrainer {
             drain.end().await?;
             self.losses.settled();
             self.watch.drained(counts);
-            self.starting.take_if(|_| !has_more);
+            if !has_more {
+                self.drained(began_ms);
+            }
         }
         if monotonic() >= self.delete_at {
             self.delete_at = monotonic() + DELETE_AT_LEAST_EVERY.min(self.rules.keep / 2);
@@ -194,10 +213,26 @@ impl OutboxDrainer {
         Ok(has_more)
     }
 
-    /// Whether a row waits.
-    async fn look(&mut self) -> Result<bool, hourhand_sql::Error> {
+    /// The store has the rows that were committed before this time of its clock.
+    fn drained(&self, at_ms: u64) {
+        if self.link.holds.drained(&self.name, at_ms, self.link.now_ms().unwrap_or(0)) {
+            self.next_due.wake();
+        }
+    }
+
+    /// Names the table to runners that start while no drainer is live.
+    async fn record_terms(&self) -> Result<(), StoreError> {
+        let terms = serde_json::json!({"kinds": self.rules.kinds, "max_ms": self.rules.hold_ms}).to_string();
+        match own::read_one(&*self.link.store, OutboxTerms(&self.name)).await? {
+            Some(stored) if stored == terms => Ok(()),
+            _ => own::write(&*self.link.store, OutboxTerms(&self.name), terms.as_bytes()).await,
+        }
+    }
+
+    /// The age of the first waiting row.
+    async fn look(&mut self) -> Result<Option<Duration>, hourhand_sql::Error> {
         if monotonic() >= self.check_at {
-            self.table.check().await?;
+            self.has_result_column = self.table.check().await?;
             self.check_at = monotonic() + CHECK_EVERY;
         }
         if monotonic() >= self.count_at {
@@ -206,14 +241,20 @@ impl OutboxDrainer {
         }
         let oldest = self.table.oldest().await?;
         self.watch.looked(oldest);
-        Ok(oldest.is_some())
+        Ok(oldest)
     }
 
     /// Sends a batch. If the store has lost rows, it lets those wait again instead, so that they go first.
     /// Also returns whether more rows wait.
     async fn batch(&mut self, drain: &mut Drain) -> Result<(RowCounts, bool), Stop> {
         let (store, database) = (&*self.link.store, self.name.as_str());
+        let first_offset_ms = self.offset_ms(drain.began_ms);
         let mark = Mark::read(store, &self.name).await?;
+        if self.yields && drain.has_sent_after(self.losses.trusted(&mark)).await? {
+            // No row will come, so no job needs to wait for one.
+            self.drained(self.link.now_ms().unwrap_or(0));
+            return Err(Stop::OtherStore);
+        }
         let resent = drain.rewind(self.losses.trusted(&mark)).await?;
         if resent > 0 {
             tracing::warn!(
@@ -223,63 +264,86 @@ impl OutboxDrainer {
             );
             return Ok((RowCounts { resent, ..RowCounts::default() }, true));
         }
-        let (rows, is_full) = read(drain).await?;
-        let Some(oldest_ms) = rows.iter().map(Row::inserted_ms).min() else {
+        let (rows, has_more) = self.batches.next(drain).await?;
+        let (Some(oldest_ms), Some(last)) = (rows.iter().map(Row::inserted_ms).min(), rows.last()) else {
             return Ok((RowCounts::default(), false));
         };
-        let offset_ms = mark.offset_ms(self.offset_ms(&rows[0]), oldest_ms);
+        let last_offset_ms = self.offset_ms(last.read_ms + last.read.elapsed().as_millis() as u64);
+        let offset_ms = mark.offset_ms(first_offset_ms.min(last_offset_ms), oldest_ms);
 
-        let (mut requests, mut refused) = (Vec::new(), Vec::new());
+        let (mut requests, mut answers, mut newest_ms) = (Vec::new(), Answers::new(), 0);
         for row in &rows {
-            match Request::read(row, &self.name, &self.rules) {
+            newest_ms = newest_ms.max(row.inserted_ms()).max(mark.earliest_ms(row.seq).min(row.read_ms));
+            match Request::read(row, newest_ms, &self.name, &self.rules) {
                 Ok(request) => requests.push(request),
-                Err(why) => refused.push((row.seq, why)),
+                Err(why) => _ = answers.insert(row.seq, Err(why)),
             }
         }
-        let mut reader = Reader { drain, database: &self.name, rules: &self.rules };
-        let mut later = reader.overtakers(&requests).await?;
-        let overtakers: Vec<i64> = later.iter().map(|request| request.origin.seq).collect();
-        match is_full {
-            true => later.extend(self.backlog.deciding(&mut reader, &requests, offset_ms).await?),
-            false => self.backlog = Backlog::default(),
-        }
-        requests.extend(later);
-        requests.sort_by_key(|request| request.origin.seq);
         let (retention, keeps_ids) = (self.retention, self.keeps_ids);
         let sender =
             Sender { store, database: &self.name, rules: &self.rules, retention, keeps_ids, offset_ms };
-        refused.extend(sender.send(drain, &requests).await?);
-        // The later rows have batches of their own.
-        refused.retain(|(seq, _)| rows.binary_search_by_key(seq, |row| row.seq).is_ok());
+        answers.extend(sender.send(drain, &requests).await?);
 
         drain.hold().await?;
-        let newest_ms = rows.iter().map(Row::inserted_ms).fold(oldest_ms, u64::max);
-        let sent_ms = mark.advance(store, drain.began_ms, offset_ms, newest_ms).await?;
-        for (seq, why) in &refused {
-            drain.refuse(*seq, why).await?;
+        let sent_ms = mark.advance(store, drain.began_ms, offset_ms, (last.seq, newest_ms)).await?;
+        Ok((self.mark_rows(drain, &rows, &answers, sent_ms).await?, has_more))
+    }
+
+    /// Writes, counts and logs what became of the rows. Those that were sent before also get the new time: after a loss of data,
+    /// they must be sent again with the rows that they follow.
+    async fn mark_rows(
+        &mut self,
+        drain: &mut Drain,
+        rows: &[Row],
+        answers: &Answers,
+        sent_ms: u64,
+    ) -> Result<RowCounts, Stop> {
+        let (mut counts, mut sent, mut refused) = (RowCounts::default(), BTreeMap::<_, Vec<_>>::new(), None);
+        for row in rows {
+            let answer = answers[&row.seq].as_ref();
+            if let (Err(why), true) = (answer, row.is_waiting) {
+                drain.refuse(row.seq, why).await?;
+                refused.get_or_insert((row.seq, why));
+                counts.refused += 1;
+                continue;
+            }
+            // A row keeps its first result, unless it has an effect only now.
+            let has_effect = |it: RowResult| it != RowResult::Superseded && it.why_ignored().is_none();
+            let result =
+                answer.ok().copied().filter(|it| !row.was_sent || row.error.is_some() && has_effect(*it));
+            sent.entry(result).or_default().push(row.seq);
+            counts.sent += u64::from(row.is_waiting);
         }
-        let sent = rows.iter().map(|row| row.seq).filter(|seq| refused.iter().all(|(other, _)| other != seq));
-        let sent: Vec<i64> = sent.collect();
-        // After a loss of data, an overtaker must be sent again with the row that it follows.
-        drain.mark_sent(&[&sent[..], &overtakers].concat(), sent_ms).await?;
-        if let Some((row, why)) = refused.first() {
-            let rows = refused.len();
+        for (result, rows) in &sent {
+            drain.mark_sent(rows, sent_ms, *result, self.has_result_column).await?;
+        }
+        let database = self.name.as_str();
+        if let Some((row, why)) = refused {
             tracing::warn!(
                 database,
-                rows,
+                rows = counts.refused,
                 row,
                 why,
                 "rows of the outbox table were refused: hourhand outbox list shows them"
             );
             self.count_at = monotonic();
         }
-        Ok((RowCounts { sent: sent.len() as u64, refused: refused.len() as u64, resent: 0 }, is_full))
+        for (place, result) in RowResult::IGNORED.into_iter().enumerate() {
+            let Some(rows) = sent.get(&Some(result)) else { continue };
+            counts.ignored[place] = rows.len() as u64;
+            if let Some(left_out) = self.ignored_logged[place].admit(monotonic()) {
+                tracing::warn!(
+                    %database, rows = rows.len(), row = rows[0], why = result.why_ignored(), left_out,
+                    "rows of the outbox table had no effect: hourhand outbox list --state ignored shows them"
+                );
+            }
+        }
+        Ok(counts)
     }
 
-    /// By how much the store's clock is ahead of the database's, at most.
-    fn offset_ms(&self, row: &Row) -> i64 {
-        let now_ms = self.link.now_ms().unwrap_or_default();
-        now_ms.cast_signed() - (row.read_ms + row.read.elapsed().as_millis() as u64).cast_signed() + 2
+    /// By how much the store's clock is ahead of the database's, at most, if that has just shown this time.
+    fn offset_ms(&self, database_ms: u64) -> i64 {
+        self.link.now_ms().unwrap_or_default().cast_signed() - database_ms.cast_signed() + 2
     }
 
     /// Deletes a page of old rows. True if there may be more.
@@ -288,19 +352,4 @@ impl OutboxDrainer {
         let has_more = drain.delete_old(self.rules.keep).await?;
         drain.end().await.map(|()| has_more)
     }
-}
-
-/// The rows of the next batch, each with all of its job, and whether the batch is full.
-async fn read(drain: &mut Drain) -> Result<(Vec<Row>, bool), hourhand_sql::Error> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
-    for mut row in drain.waiting(BATCH_ROWS).await? {
-        drain.complete(&mut row, ROW_BYTES_MAX).await?;
-        bytes += row.job.len();
-        rows.push(row);
-        if bytes > BATCH_BYTES {
-            break;
-        }
-    }
-    let is_full = rows.len() == BATCH_ROWS || bytes > BATCH_BYTES;
-    Ok((rows, is_full))
 }

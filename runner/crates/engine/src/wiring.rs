@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::FutureExt;
 use hourhand_admin::config::RunSettings;
 use hourhand_admin::observe::status::RunnerStatus;
 use hourhand_admin::observe::traces::Tracer;
@@ -178,7 +177,7 @@ impl Core {
             shutdown(),
             (health, monitored("claims")),
         );
-        serving.spawn(OutboxDrainer::caught_up(&outboxes).then(|()| claimer.run()));
+        serving.spawn(claimer.run());
         serving.spawn(listen_to_store(link(), next_due(), heartbeat(), monitored("wakes")));
         let metrics = status.metrics.clone();
         serving.spawn(follow_handlers(executor(), next_due(), heartbeat(), metrics, monitored("handlers")));

@@ -4,6 +4,7 @@
 
 mod check;
 mod drain;
+mod result;
 mod text;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 
 pub use self::drain::Drain;
+pub use self::result::RowResult;
 pub use self::text::schema;
 use self::text::{READ_ONLY, Text};
 use crate::database::{Database, in_time, own, own_bounds};
@@ -33,6 +35,8 @@ pub struct Outbox {
     pub queues: Vec<String>,
     /// How long a sent row stays, so that it can be sent again.
     pub keep: Duration,
+    /// How long jobs of these kinds wait while the table is not drained, in milliseconds.
+    pub hold_ms: u64,
 }
 
 /// The column `state`.
@@ -65,8 +69,12 @@ pub struct Row {
     pub read_ms: u64,
     /// When it was read, on this machine.
     pub read: Monotonic,
-    /// Why it was refused.
+    /// Why it was refused or ignored.
     pub error: Option<String>,
+    /// Whether its state is [`State::Waiting`].
+    pub is_waiting: bool,
+    /// Whether it has been marked as sent before.
+    pub was_sent: bool,
 }
 
 impl Row {
@@ -114,11 +122,11 @@ impl Table {
         Ok(Session { seat, text, used: None })
     }
 
-    /// Checks the table's columns, and the user's rights. Changes nothing.
+    /// Checks the table's columns, and the user's rights. Changes nothing. Returns whether it has the column `result`.
     ///
     /// # Errors
     /// The cause, and what to do.
-    pub async fn check(&self) -> Result<(), Error> {
+    pub async fn check(&self) -> Result<bool, Error> {
         let mut session = self.connect().await?;
         let checked = session.check().await;
         session.roll_back().await;
@@ -167,6 +175,12 @@ impl Table {
     /// Up to `limit` rows in a state, in order, after the row `after`.
     pub async fn list(&self, state: State, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
         self.connect().await?.rows(&text::in_state(state, after), limit).await
+    }
+
+    /// The same for the sent rows that had no effect.
+    pub async fn list_ignored(&self, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
+        let which = text::after(after.unwrap_or(-i64::MAX), "state in (1, 3) and error is not null");
+        self.connect().await?.rows(&which, limit).await
     }
 
     /// Lets these refused rows wait again. Returns how many of them were refused.
@@ -242,7 +256,9 @@ impl Session {
             let mut time = || values.next().map(|ms| u64::try_from(number(&ms)).unwrap_or(0));
             let (created_ms, read_ms) = (time()?, time()?);
             let error = values.next().filter(|error| *error != Value::Null).map(text);
-            Some(Row { seq, action, is_cut: job.len() > START_BYTES, job, created_ms, read_ms, read, error })
+            let (is_waiting, was_sent) = (number(&values.next()?) == 1, number(&values.next()?) == 1);
+            let is_cut = job.len() > START_BYTES;
+            Some(Row { seq, action, is_cut, job, created_ms, read_ms, read, error, is_waiting, was_sent })
         };
         Ok(std::iter::from_fn(&mut next).collect())
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_sandbox::grants::kind_covers;
 use hourhand_util::units::counted;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +42,11 @@ pub struct OutboxReport {
 impl OutboxReport {
     pub(crate) fn waited(&self) -> Duration {
         Duration::from_millis(self.waited_ms)
+    }
+
+    /// By how many milliseconds the store is behind the table, if the runner can read that.
+    pub fn behind_ms(&self) -> Option<u64> {
+        self.is_readable.then_some(self.waited_ms)
     }
 
     /// Why its rows wait, if they do.
@@ -93,6 +99,44 @@ impl OutboxReport {
             self.obstacle = other.obstacle;
         }
     }
+}
+
+/// How a runner holds back jobs for an outbox table. Times are in milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hold {
+    /// The setting `outbox.kinds`.
+    pub kinds: Vec<String>,
+    /// The setting `outbox.hold`.
+    pub max_ms: u64,
+    /// The store has the rows that were committed before this time of its clock.
+    pub drained_ms: u64,
+    /// Whether that time was too old at the last heartbeat.
+    pub is_behind: bool,
+    /// It grows while the table is behind, and shrinks while it isn't. So jobs are held for half of the time at most.
+    pub used_ms: u64,
+}
+
+impl Hold {
+    /// Whether jobs of a kind wait if the table is behind.
+    pub fn covers(&self, kind: &Name) -> bool {
+        self.used_ms < self.max_ms && self.kinds.iter().any(|pattern| kind_covers(pattern, kind.as_str()))
+    }
+
+    /// Whether jobs have waited in vain, and start again.
+    pub fn has_expired(&self) -> bool {
+        self.is_behind && (1..=self.used_ms).contains(&self.max_ms)
+    }
+}
+
+/// If all these runners hold back a kind: a text that follows the words "waits for".
+pub(crate) fn waits_for_outbox<'a>(kind: &Name, runners: &[&'a LiveRunner]) -> Option<String> {
+    let hold_of = |runner: &&'a LiveRunner| {
+        runner.report.as_ref()?.holds.iter().find(|(_, hold)| hold.is_behind && hold.covers(kind))
+    };
+    let (database, hold) = runners.iter().map(hold_of).collect::<Option<Vec<_>>>()?.pop()?;
+    let left = span(Duration::from_millis(hold.max_ms - hold.used_ms));
+    Some(format!("the outbox table of {database}, which may have cancels, for at most {left} more"))
 }
 
 /// A number of refused rows, with the words for them.

@@ -128,6 +128,13 @@ pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
     })
 }
 
+/// The id in the JSON of a job or a target, whose other values may be wrong.
+pub fn parse_id(text: &[u8]) -> Option<JobId> {
+    let (_, raw) =
+        fields(text, keys::JOB).ok()?.into_iter().find(|(name, raw)| *name == "id" && raw.get() != "null")?;
+    JobId::new(&label("id", raw.get()).ok()?).ok()
+}
+
 /// Parses an edit of a job: its new payload, and whether to retry it.
 ///
 /// # Errors

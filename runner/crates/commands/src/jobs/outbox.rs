@@ -25,7 +25,7 @@ const JOB_SHOWN: usize = 200;
 /// Commands of `outbox`.
 #[derive(Debug, Subcommand)]
 pub enum OutboxCommand {
-    /// List refused rows with their reasons, or waiting rows
+    /// List refused or ignored rows with their reasons, or waiting rows
     List {
         /// A database of the settings file; needed if several have an outbox
         database: Option<String>,
@@ -59,6 +59,8 @@ pub enum Listed {
     Refused,
     /// Rows that no runner has taken yet
     Waiting,
+    /// Sent rows that had no effect: the id was taken, or the job was not found or had started
+    Ignored,
 }
 
 /// Which refused rows to change.
@@ -171,11 +173,12 @@ async fn list(
     limit: usize,
     after: Option<i64>,
 ) -> Result<(), CliError> {
-    let (state, empty) = match listed {
-        Listed::Refused => (State::Refused, "no refused rows"),
-        Listed::Waiting => (State::Waiting, "no waiting rows"),
+    let (rows, empty) = match listed {
+        Listed::Refused => (table.list(State::Refused, after, limit + 1).await, "no refused rows"),
+        Listed::Waiting => (table.list(State::Waiting, after, limit + 1).await, "no waiting rows"),
+        Listed::Ignored => (table.list_ignored(after, limit + 1).await, "no ignored rows"),
     };
-    let mut rows = explained(table, table.list(state, after, limit + 1).await).await?;
+    let mut rows = explained(table, rows).await?;
     let cursor = (rows.len() > limit).then(|| rows[limit - 1].seq.to_string());
     rows.truncate(limit);
     if context.out.json() {

@@ -179,7 +179,7 @@ impl Claimer {
         // Where no prefetched job would have a slot, jobs that are not due yet are left to other runners.
         let look_ahead_ms = if room.ahead > 0 { self.look_ahead_ms() } else { 0 };
         let horizon_ms = self.link.now_ms().map_or(0, |now_ms| now_ms + look_ahead_ms);
-        let window = match self.window(room, horizon_ms, look_ahead_ms) {
+        let window = match self.window(&mut room, horizon_ms, look_ahead_ms) {
             Ok(window) => window,
             Err(Next::Later(_)) if self.is_behind => {
                 // Nothing is due any more: the next jobs can be prefetched.
@@ -220,8 +220,13 @@ impl Claimer {
         Next::Now
     }
 
-    /// The lanes to claim from now. If there are none, `Err` has what to wait for.
-    fn window(&mut self, room: Room, horizon_ms: u64, look_ahead_ms: u64) -> Result<Vec<LaneClaim>, Next> {
+    /// The lanes to claim from now, which may lower `room`. If there are none, `Err` has what to wait for.
+    fn window(
+        &mut self,
+        room: &mut Room,
+        horizon_ms: u64,
+        look_ahead_ms: u64,
+    ) -> Result<Vec<LaneClaim>, Next> {
         let next_due = Arc::clone(&self.next_due);
         next_due.lanes().ripen(horizon_ms, room.suspect);
         if room.due == 0 {
@@ -254,9 +259,11 @@ impl Claimer {
         let Window { lanes, held_back, late } = {
             let mut lanes = next_due.lanes();
             let shares = next_due.served.shares_of_origins(lanes.open_kinds(), most, &self.in_flight);
-            lanes.window(CLAIM_LANES_MAX, |kind| {
-                shares.get(kind).copied().or_else(|| most(kind)).filter(|most| (*most as usize) < all)
-            })
+            let mut window = lanes.window(CLAIM_LANES_MAX, |kind| {
+                shares.most(kind).or_else(|| most(kind)).filter(|most| (*most as usize) < all)
+            });
+            shares.bound(room, &mut window.lanes);
+            window
         };
         if !lanes.is_empty() {
             return Ok(lanes);

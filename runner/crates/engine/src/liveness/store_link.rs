@@ -9,6 +9,7 @@ use hourhand_store::Store;
 use parking_lot::Mutex;
 
 use super::store_health::StoreHealth;
+use crate::outbox::Holds;
 use crate::schedules::slot_runs::SlotRuns;
 use crate::shared::run_counts::RunCounts;
 
@@ -19,6 +20,7 @@ pub(crate) struct StoreLink {
     pub(crate) ends: Arc<Ends>,
     pub(crate) runs: RunCounts,
     pub(crate) slots: SlotRuns,
+    pub(crate) holds: Holds,
     clock: Mutex<ClockTracker>,
 }
 
@@ -26,7 +28,7 @@ impl StoreLink {
     pub(crate) fn new(store: Arc<dyn Store>, status: &RunnerStatus) -> Self {
         let (metrics, ends) = (Arc::clone(&status.metrics), Arc::clone(&status.ends));
         let (health, runs, slots) = (StoreHealth::default(), RunCounts::default(), SlotRuns::default());
-        Self { store, health, metrics, ends, runs, slots, clock: Mutex::default() }
+        Self { store, health, metrics, ends, runs, slots, holds: Holds::default(), clock: Mutex::default() }
     }
 
     /// Records a reading of the store's clock, in microseconds since 1970, from a call that was sent at `asked` and has just

@@ -34,6 +34,9 @@ struct Entry {
     /// When its newest row was inserted. That can be after `sent_ms`, which is the time before the rows were read.
     #[serde(default)]
     newest_ms: u64,
+    /// The number of its last row.
+    #[serde(default)]
+    last_row: i64,
 }
 
 /// The mark of one table. Batches write to two keys in turn. So an entry that was written just after a loss doesn't hide the
@@ -66,17 +69,27 @@ impl Mark {
         self.entry.offset_ms.saturating_sub(gap_ms).clamp(measured_ms, measured_ms + OFFSET_EXCESS_MS_MAX)
     }
 
+    /// A time before which this row cannot have been inserted, by the rows of the last batch.
+    pub(super) fn earliest_ms(&self, row: i64) -> u64 {
+        if row > self.entry.last_row { self.entry.newest_ms } else { 0 }
+    }
+
     /// Notes that the store has one more batch. Returns its `sent_at`.
     pub(super) async fn advance(
         self,
         store: &dyn HandlerState,
         now_ms: u64,
         offset_ms: i64,
-        newest_ms: u64,
+        (last_row, newest_ms): (i64, u64),
     ) -> Result<u64, StoreError> {
         let before_ms = self.entry.sent_ms;
-        let entry =
-            Entry { sent_ms: now_ms.max(before_ms.saturating_add(1)), before_ms, offset_ms, newest_ms };
+        let entry = Entry {
+            sent_ms: now_ms.max(before_ms.saturating_add(1)),
+            before_ms,
+            offset_ms,
+            newest_ms,
+            last_row,
+        };
         let key = OutboxMark(&self.database, self.next_key);
         own::write(store, key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
         Ok(entry.sent_ms)
@@ -146,8 +159,12 @@ mod tests {
     use super::*;
 
     fn mark(entries: [(u64, u64); 2]) -> Mark {
-        let entries =
-            entries.map(|(sent_ms, before_ms)| Entry { sent_ms, before_ms, offset_ms: 50, newest_ms: 0 });
+        let entries = entries.map(|(sent_ms, before_ms)| Entry {
+            sent_ms,
+            before_ms,
+            offset_ms: 50,
+            ..Entry::default()
+        });
         Mark::of(entries, Name::new("shop").expect("a name"))
     }
 

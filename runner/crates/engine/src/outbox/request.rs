@@ -3,27 +3,25 @@
 use std::time::Duration;
 
 use hourhand_admin::json::job_in::{self, Target};
-use hourhand_client::due_on_arrival;
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::hex;
 use hourhand_core::job::reserved::{self, META_EXPIRES, META_OUTBOX_ROW};
-use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob};
+use hourhand_core::job::{AGE_MS_MAX, Due, Job, JobView, Key, NewJob, SOURCE_OUTBOX};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::HistoryEvent;
 use hourhand_sandbox::grants::kind_covers;
 use hourhand_sql::outbox::{Outbox, Row};
+use hourhand_store::operate::change::is_by_outbox;
 use sha2::{Digest, Sha256};
 
 /// The longest `job`, in bytes. The largest payload fits in base64, with the largest metadata.
 pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
-/// A job that a cancel or a reschedule follows is not due before this time has passed, in milliseconds. A job that is due within
-/// it counts as due soon.
-const PARKED_MS: u64 = 60_000;
+/// No call of a store makes a cancelled job. So a job that its own batch cancels or replaces is first enqueued with at least
+/// this delay, in milliseconds.
+const DOOMED_DELAY_MS: u64 = 60_000;
 /// How much newer than a row an event of a job must seem to count as newer, in milliseconds. A table may have the start of
 /// the transaction in `created_at`, or whole seconds.
-const NEWER_BY_MS: u64 = 2_000;
-/// What the history has of a change by a row.
-const BY_A_ROW: &str = "by outbox:";
+pub(super) const NEWER_BY_MS: u64 = 2_000;
 
 /// A valid row.
 pub(super) struct Request {
@@ -32,7 +30,10 @@ pub(super) struct Request {
     pub(super) id: JobId,
     pub(super) action: Action,
     /// When it was inserted, on the database's clock.
-    pub(super) inserted_ms: u64,
+    inserted_ms: u64,
+    /// The same, but not before any earlier row. They differ if `created_at` is the start of the transaction.
+    in_turn_ms: u64,
+    pub(super) was_sent: bool,
     /// Its age, and when it had that.
     age: (Duration, Monotonic),
 }
@@ -52,10 +53,18 @@ pub(super) struct Origin {
     created_ms: u64,
 }
 
+impl Origin {
+    /// The row that has made a job.
+    pub(super) fn of(job: &Job) -> Option<Self> {
+        let (seq, created_ms) = reserved::value(&job.meta, META_OUTBOX_ROW)?.split_once('/')?;
+        Some(Self { seq: seq.parse().ok()?, created_ms: created_ms.parse().ok()? })
+    }
+}
+
 impl Request {
     /// # Errors
     /// Why the row is refused.
-    pub(super) fn read(row: &Row, database: &Name, rules: &Outbox) -> Result<Self, String> {
+    pub(super) fn read(row: &Row, in_turn_ms: u64, database: &Name, rules: &Outbox) -> Result<Self, String> {
         if row.is_cut {
             return Err(format!("job: expected at most {ROW_BYTES_MAX} bytes (2 MiB), got more"));
         }
@@ -86,68 +95,61 @@ impl Request {
                 return Err(format!("action: expected enqueue, cancel or reschedule, got {other:?}"));
             }
         };
-        Ok(Self { origin, id, action, inserted_ms: row.inserted_ms(), age })
-    }
-
-    pub(super) fn has_own_id(&self) -> bool {
-        !matches!(self.action, Action::Enqueue(_, false))
-    }
-
-    /// Whether it gives a job with an id a delay that has nearly or wholly passed.
-    pub(super) fn is_due_soon(&self, offset_ms: i64) -> bool {
-        match &self.action {
-            Action::Enqueue(job, true) => job.due != Due::NOW && self.is_soon(job.due, offset_ms),
-            Action::Reschedule(_, due) => self.is_soon(*due, offset_ms),
-            Action::Enqueue(_, false) | Action::Cancel(_) => false,
-        }
-    }
-
-    fn is_soon(&self, due: Due, offset_ms: i64) -> bool {
-        self.due_ms(due, offset_ms) < self.due_ms(Due::In(self.age_ms() + PARKED_MS), offset_ms)
+        Ok(Self {
+            origin,
+            id,
+            action,
+            inserted_ms: row.inserted_ms(),
+            in_turn_ms,
+            was_sent: row.was_sent,
+            age,
+        })
     }
 
     /// A due time on the store's clock. `offset_ms` turns a time of the database into one of the store.
-    fn due_ms(&self, due: Due, offset_ms: i64) -> u64 {
+    pub(super) fn due_ms(&self, due: Due, offset_ms: i64) -> u64 {
+        let inserted_ms = self.inserted_ms.saturating_add_signed(offset_ms);
         match due {
-            Due::In(ms) => self.inserted_ms.saturating_add_signed(offset_ms) + ms,
-            Due::At(ms) => ms,
+            Due::In(ms @ 1..) => inserted_ms + ms,
+            Due::At(ms) if ms > inserted_ms => ms,
+            _ => self.in_turn_ms.saturating_add_signed(offset_ms),
         }
     }
 
-    fn age_ms(&self) -> u64 {
+    pub(super) fn age_ms(&self) -> u64 {
         (self.age.0 + self.age.1.elapsed()).as_millis() as u64
     }
 
-    /// A due time that counts from the insert, for a call of the store that is made now. A job that `is_changed` by a later row
-    /// must not start between the two calls.
-    pub(super) fn due_now(&self, due: Due, offset_ms: i64, is_changed: bool) -> Due {
-        match due {
-            _ if is_changed && self.is_soon(due, offset_ms) => Due::In(PARKED_MS),
-            Due::In(ms) => Due::In(ms.saturating_sub(self.age_ms())),
-            at => at,
+    /// The new due time of a job, for a call of the store that is made now.
+    pub(super) fn due_now(&self, due: Due, job: &Job, offset_ms: i64) -> Due {
+        match (due, self.age_ms()) {
+            (Due::In(ms), age_ms) if ms > age_ms && !is_ordered(job.key()) => Due::In(ms - age_ms),
+            _ => Due::At(self.due_ms(due, offset_ms)),
         }
     }
 
-    /// The same for a new job.
-    pub(super) fn job_now(&self, job: &NewJob, offset_ms: i64, is_changed: bool) -> NewJob {
+    /// The same for a new job. `decider` is the later row of the batch that decides when it starts.
+    pub(super) fn job_now(&self, job: &NewJob, offset_ms: i64, decider: Option<&Self>) -> NewJob {
         let (mut job, age_ms) = (job.clone(), self.age_ms());
         job.age_ms = age_ms.min(AGE_MS_MAX);
         let excess_ms = age_ms - job.age_ms;
         if let Some((_, text)) = job.meta.iter_mut().find(|(key, _)| excess_ms > 0 && key == META_EXPIRES) {
             *text = text.parse::<u64>().map_or(1, |ms| ms.saturating_sub(excess_ms).max(1)).to_string();
         }
-        if is_changed && self.is_soon(job.due, offset_ms) {
-            return NewJob { due: Due::In(job.age_ms + PARKED_MS), ..job };
-        }
-        let is_ordered = matches!(job.key(), Some(Key::Ordering(_)));
-        // The jobs of a key run by their due times. With an age, those would vary with the time that each call takes.
-        job.due = match job.due {
-            Due::In(0) if is_ordered => Due::At(0),
-            _ if is_ordered => Due::At(self.due_ms(job.due, offset_ms)),
-            Due::In(ms) => Due::In(ms.saturating_sub(excess_ms)),
-            at => at,
+        let at = |request: &Self, due| request.due_ms(due, offset_ms);
+        job.due = match (decider, job.due) {
+            (Some(later @ Self { action: Action::Reschedule(_, due), .. }), _) => Due::At(at(later, *due)),
+            (Some(_), due) if at(self, due) < at(self, Due::In(age_ms + DOOMED_DELAY_MS)) => {
+                Due::In(job.age_ms + DOOMED_DELAY_MS)
+            }
+            (_, Due::In(ms)) if !is_ordered(job.key()) => Due::In(ms.saturating_sub(excess_ms)),
+            (_, due) => Due::At(at(self, due)),
         };
-        if is_ordered { due_on_arrival(job) } else { job }
+        if let Due::At(_) = job.due {
+            // Without an age, a store moves a past time to the present.
+            job.age_ms = job.age_ms.max(1);
+        }
+        job
     }
 
     /// Who has rescheduled a job, in its history.
@@ -164,11 +166,7 @@ impl Request {
 
     /// Whether this row or a later one has made the job; `None` if no row has.
     pub(super) fn is_overtaken_by(&self, job: &Job) -> Option<bool> {
-        let (seq, created_ms) = reserved::value(&job.meta, META_OUTBOX_ROW)?.split_once('/')?;
-        Some(
-            seq.parse::<i64>().ok()? >= self.origin.seq
-                && created_ms.parse::<u64>().ok()? >= self.origin.created_ms,
-        )
+        Origin::of(job).map(|it| it.seq >= self.origin.seq && it.created_ms >= self.origin.created_ms)
     }
 
     /// Whether the job was enqueued, or retried by an operator, after this row was inserted. A cancel or a reschedule then doesn't
@@ -178,7 +176,7 @@ impl Request {
         let overrules = |event: &&HistoryEvent| match (&*event.event, &self.action) {
             ("requeued", _) => true,
             ("rescheduled", Action::Reschedule(..)) => {
-                event.message.as_ref().is_some_and(|by| !by.starts_with(BY_A_ROW))
+                event.message.as_ref().is_some_and(|by| !is_by_outbox(by))
             }
             _ => false,
         };
@@ -187,9 +185,14 @@ impl Request {
     }
 }
 
+/// The jobs of such a key run by their due times. Those of delays would vary with the time that each call takes.
+fn is_ordered(key: Option<Key<'_>>) -> bool {
+    matches!(key, Some(Key::Ordering(_)))
+}
+
 /// Who has enqueued or changed a job, in its history.
 pub(super) fn source(database: &Name) -> String {
-    format!("outbox:{database}")
+    format!("{SOURCE_OUTBOX}{database}")
 }
 
 /// The id for a row without one.

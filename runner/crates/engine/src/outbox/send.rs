@@ -1,26 +1,37 @@
 //! Sends the requests of a batch to the store. The result is that of sending them one by one, and sending them again changes nothing.
 
 use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_admin::json::job_in::Target;
 use hourhand_admin::operate::act::change_released_all;
 use hourhand_admin::operate::enqueue::conflict;
 use hourhand_client::prefetched;
-use hourhand_core::job::{Due, Job, JobView, NewJob, OnConflict, id_until};
-use hourhand_core::names::{JobId, Name};
-use hourhand_sql::outbox::{Drain, Outbox};
+use hourhand_core::job::{Due, Job, JobView, NewJob, OnConflict, State, id_until};
+use hourhand_core::names::Name;
+use hourhand_sql::outbox::{Drain, Outbox, RowResult};
 use hourhand_store::batch::calls;
-use hourhand_store::{BATCH_MAX, Cause, Change, Disposition, JobRef, Retention, Store, StoreError, Verdict};
+use hourhand_store::{
+    BATCH_MAX, Cause, Change, Disposition, Enqueued, JobRef, Retention, Store, StoreError, Verdict,
+};
 
 use super::Stop;
-use super::request::{Action, Request, check, source};
+use super::fold::{Fold, has_made, means};
+use super::holds::BEHIND_MS_MAX;
+use super::request::{Action, NEWER_BY_MS, Origin, Request, check, source};
 
 /// The calls of the store that are under way at once.
 const CALLS_AT_ONCE: usize = 32;
+/// A job without a record counts as that of a row if their due times differ by less than this, in milliseconds.
+const SAME_DUE_MS: u64 = 100;
+/// How long a runner gets to release a job that it has claimed at the end of an outage.
+const RELEASE_WITHIN: Duration = Duration::from_millis(500);
 
-/// Rows, each with the reason for its refusal.
-type Refused = Vec<(i64, String)>;
+/// What became of a row, or why it is refused.
+pub(super) type Answer = Result<RowResult, String>;
+/// The answers by the numbers of the rows.
+pub(super) type Answers = HashMap<i64, Answer>;
 
 pub(super) struct Sender<'a> {
     pub(super) store: &'a dyn Store,
@@ -33,8 +44,8 @@ pub(super) struct Sender<'a> {
 
 impl Sender<'_> {
     /// Sends enqueues together, and then cancels and reschedules together, up to the next row with the id of one of those.
-    pub(super) async fn send(&self, drain: &mut Drain, mut requests: &[Request]) -> Result<Refused, Stop> {
-        let (mut refused, later, mut full) = (Vec::new(), Changes::of(requests), None);
+    pub(super) async fn send(&self, drain: &mut Drain, mut requests: &[Request]) -> Result<Answers, Stop> {
+        let (mut answers, fold, mut full) = (Answers::new(), self.fold(requests).await?, None);
         while !requests.is_empty() {
             let (mut enqueues, mut changes, mut changed) = (Vec::new(), Vec::new(), HashSet::new());
             while let Some(request) = requests.first().filter(|request| !changed.contains(&request.id)) {
@@ -51,7 +62,7 @@ impl Sender<'_> {
                 if full.is_some() {
                     break;
                 }
-                match self.enqueue(drain, call, &later, &mut refused).await {
+                match self.enqueue(drain, call, &fold, &mut answers).await {
                     Err(stop @ Stop::Store(StoreError::Full(_))) => full = Some(stop),
                     sent => sent?,
                 }
@@ -59,41 +70,72 @@ impl Sender<'_> {
             // A reschedule could start a job that an unsent row replaces.
             changes.retain(|(.., due)| full.is_none() || due.is_none());
             for call in changes.chunks(BATCH_MAX) {
-                self.change(drain, call, &later, &mut refused).await?;
+                self.change(drain, call, &fold, &mut answers).await?;
             }
         }
-        full.map_or(Ok(refused), Err)
+        full.map_or(Ok(answers), Err)
+    }
+
+    /// A row whose id is in several queues will be refused, so it must not change the rows before it.
+    async fn fold<'a>(&self, requests: &'a [Request]) -> Result<Fold<'a>, StoreError> {
+        let mut fold = Fold::of(requests);
+        let checks = requests.iter().map(|request| self.is_ambiguous(request, fold.around(request).0));
+        let ambiguous = all(checks.collect()).await?;
+        requests.iter().zip(ambiguous).filter(|(_, is)| *is).for_each(|(request, _)| fold.remove(request));
+        Ok(fold)
+    }
+
+    async fn is_ambiguous(&self, request: &Request, before: &[&Request]) -> Result<bool, StoreError> {
+        let (Action::Cancel(target) | Action::Reschedule(target, _)) = &request.action else {
+            return Ok(false);
+        };
+        if before.is_empty() || target.queue.is_some() {
+            return Ok(false);
+        }
+        let found = self.find(request, target).await?;
+        let open = found.iter().filter(|view| self.is_open(request, view));
+        let mut lanes: HashSet<_> = open.map(|view| (&view.job.kind, &view.job.queue)).collect();
+        for earlier in before {
+            match &earlier.action {
+                Action::Enqueue(job, _) => _ = lanes.insert((&job.kind, &job.queue)),
+                Action::Cancel(other) if other.queue.is_some() || lanes.len() == 1 => {
+                    lanes.retain(|(kind, queue)| !means(other, kind, queue));
+                }
+                _ => {}
+            }
+        }
+        let queues: HashSet<_> = lanes.iter().filter(|it| means(target, it.0, it.1)).map(|it| it.1).collect();
+        Ok(queues.len() > 1 && target.kind.as_ref().is_none_or(|kind| !queues.contains(kind)))
     }
 
     async fn enqueue(
         &self,
         drain: &mut Drain,
-        call: Vec<(&Request, &NewJob)>,
-        later: &Changes<'_>,
-        refused: &mut Refused,
+        mut call: Vec<(&Request, &NewJob)>,
+        fold: &Fold<'_>,
+        answers: &mut Answers,
     ) -> Result<(), Stop> {
-        let seen = all(call.iter().map(|(request, job)| self.was_sent(request, job)).collect()).await?;
-        let call: Vec<_> =
-            call.into_iter().zip(seen).filter_map(|(item, was_sent)| (!was_sent).then_some(item)).collect();
+        let seen =
+            all(call.iter().map(|(request, job)| self.earlier_result(request, job, fold)).collect()).await?;
+        answers.extend(call.iter().zip(seen).filter_map(|((it, _), seen)| Some((it.origin.seq, Ok(seen?)))));
+        call.retain(|(request, _)| !answers.contains_key(&request.origin.seq));
         let mut parts = vec![&call[..]];
         while let Some(part) = parts.pop().filter(|part| !part.is_empty()) {
             drain.hold().await?;
             let jobs: Vec<NewJob> = part
                 .iter()
-                .map(|(request, job)| {
-                    request.job_now(job, self.offset_ms, later.follow(request, &job.kind, &job.queue))
-                })
+                .map(|(it, job)| it.job_now(job, self.offset_ms, fold.decider(it, &job.kind, &job.queue)))
                 .collect();
             match (prefetched::enqueue(self.store, &jobs).await, part) {
-                (Ok(answers), _) => {
-                    for ((request, job), answer) in part.iter().zip(answers) {
-                        if answer.disposition == Disposition::Conflict {
-                            refused
-                                .push((request.origin.seq, conflict(self.store, job, &answer).await.message));
-                        }
-                    }
+                (Ok(replies), _) => {
+                    let each =
+                        part.iter().zip(replies).map(|((it, job), reply)| self.answer(it, job, reply, fold));
+                    let each = all(each.collect()).await?;
+                    answers.extend(part.iter().map(|(request, _)| request.origin.seq).zip(each));
                 }
-                (Err(error), [(request, _)]) => refused.push((request.origin.seq, of_one_job(error)?)),
+                (Err(error), [(request, _)]) => {
+                    _ = answers.insert(request.origin.seq, Err(of_one_job(error)?))
+                }
                 // One job fails a whole call.
                 (Err(error), _) => {
                     of_one_job(error)?;
@@ -105,13 +147,44 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Whether the store has the job of this row, or of a later one. It is asked only if the id would not stop a repeat.
-    async fn was_sent(&self, request: &Request, job: &NewJob) -> Result<bool, StoreError> {
+    /// `Some` if the store has the job of this row, or of a later one. It is asked only if the id would not stop a repeat.
+    async fn earlier_result(
+        &self,
+        request: &Request,
+        job: &NewJob,
+        fold: &Fold<'_>,
+    ) -> Result<Option<RowResult>, StoreError> {
         if self.keeps_ids && job.on_conflict == OnConflict::Keep && id_until(&job.meta).is_none() {
-            return Ok(false);
+            return Ok(None);
         }
         let found = self.store.find(Some(&job.queue), &request.id).await?;
-        Ok(found.iter().any(|view| request.is_overtaken_by(&view.job) == Some(true)))
+        let owner = found.iter().find(|view| request.is_overtaken_by(&view.job) == Some(true));
+        Ok(owner.map(|view| id_taken(request, &view.job, fold)))
+    }
+
+    async fn answer(
+        &self,
+        request: &Request,
+        job: &NewJob,
+        reply: Enqueued,
+        fold: &Fold<'_>,
+    ) -> Result<Answer, StoreError> {
+        Ok(Ok(match reply.disposition {
+            Disposition::Conflict => return Ok(Err(conflict(self.store, job, &reply).await.message)),
+            Disposition::Created => RowResult::Created,
+            Disposition::Replaced => RowResult::Replaced,
+            Disposition::Rescheduled => RowResult::Rescheduled,
+            Disposition::Kept if matches!(request.action, Action::Enqueue(_, false)) => RowResult::Created,
+            // The row keeps its first result.
+            Disposition::Kept if request.was_sent => RowResult::Kept,
+            Disposition::Kept => match self.store.find(Some(&job.queue), &request.id).await?.first() {
+                Some(view) => id_taken(request, &view.job, fold),
+                None if reply.due_ms.abs_diff(request.due_ms(job.due, self.offset_ms)) < SAME_DUE_MS => {
+                    RowResult::Created
+                }
+                None => RowResult::Kept,
+            },
+        }))
     }
 
     /// Cancels jobs, or gives them the due time. No two have the same id.
@@ -119,111 +192,127 @@ impl Sender<'_> {
         &self,
         drain: &mut Drain,
         call: &[(&Request, &Target, Option<Due>)],
-        later: &Changes<'_>,
-        refused: &mut Refused,
+        fold: &Fold<'_>,
+        answers: &mut Answers,
     ) -> Result<(), Stop> {
-        let found =
-            all(call.iter().map(|(request, target, _)| self.job_of(request, target)).collect()).await?;
+        let found = all(call.iter().map(|(request, target, _)| self.find(request, target)).collect()).await?;
         let (mut cancels, mut reschedules) = (Vec::new(), Vec::new());
-        for ((request, _, due), found) in call.iter().zip(found) {
-            match (found, due) {
-                (Ok(None), _) => {}
-                (Ok(Some((job, _))), None) => cancels.push(job),
-                (Ok(Some((job, kind))), Some(due)) => {
-                    let is_changed = later.follow(request, &kind, &job.queue);
-                    reschedules.push(self.reschedule(request, job, *due, is_changed));
-                }
-                (Err(why), _) => refused.push((request.origin.seq, why)),
+        for ((request, _, due), found) in call.iter().zip(&found) {
+            let seq = request.origin.seq;
+            match (self.job_of(request, found), due) {
+                (Err(answer), _) => _ = answers.insert(seq, answer),
+                (Ok(view), None) => cancels.push((seq, place_of(&view.job))),
+                (Ok(view), Some(due)) => reschedules.push((seq, self.reschedule(request, view, *due, fold))),
             }
         }
         drain.hold().await?;
-        if !cancels.is_empty() {
-            self.store.change(&cancels, Change::Cancel(self.retention), &source(self.database)).await?;
+        let (rows, jobs): (Vec<_>, Vec<_>) = cancels.into_iter().unzip();
+        if !jobs.is_empty() {
+            let verdicts =
+                self.store.change(&jobs, Change::Cancel(self.retention), &source(self.database)).await?;
+            let result = |verdict| match verdict {
+                Verdict::Done | Verdict::Asked => Ok(RowResult::Cancelled),
+                Verdict::NotFound | Verdict::Conflict(_) => Ok(RowResult::TooLate),
+            };
+            answers.extend(rows.into_iter().zip(verdicts.into_iter().map(result)));
         }
-        refused.extend(all(reschedules).await?.into_iter().flatten());
+        let (rows, calls): (Vec<_>, Vec<_>) = reschedules.into_iter().unzip();
+        answers.extend(rows.into_iter().zip(all(calls).await?));
         Ok(())
     }
 
-    /// Returns the row's refusal, if there is one.
     async fn reschedule(
         &self,
         request: &Request,
-        job: JobRef,
+        view: &JobView,
         due: Due,
-        is_changed: bool,
-    ) -> Result<Option<(i64, String)>, StoreError> {
-        let change = Change::Reschedule(request.due_now(due, self.offset_ms, is_changed));
-        let why = match change_released_all(self.store, &[job], change, &request.by(self.database)).await {
-            Ok(verdicts) if verdicts.contains(&Verdict::Asked) => {
-                "a runner has prefetched the job, and did not release it".to_owned()
-            }
-            Ok(_) => return Ok(None),
-            Err(error) => of_one_job(error)?,
-        };
-        Ok(Some((request.origin.seq, why)))
+        fold: &Fold<'_>,
+    ) -> Result<Answer, StoreError> {
+        let job = &view.job;
+        // A job that has started may have freed its id, so that a later enqueue makes a second job.
+        let overrides = |later: &Request| view.attempt == 0 || !matches!(later.action, Action::Enqueue(..));
+        if fold.decider(request, &job.kind, &job.queue).is_some_and(overrides) {
+            return Ok(Ok(RowResult::Superseded));
+        }
+        // Such a job was enqueued with this due time, and may have started.
+        let is_folded = has_made(fold.around(request).0, job)
+            && view.state != State::Cancelled
+            && view.due_ms + NEWER_BY_MS > request.due_ms(due, self.offset_ms);
+        if is_folded && view.attempt > 0 || request.has_moved(view, self.database) {
+            return Ok(Ok(RowResult::Rescheduled));
+        }
+        let (place, by, mut may_be_held) =
+            ([place_of(job)], request.by(self.database), request.age_ms() > BEHIND_MS_MAX);
+        loop {
+            let change = Change::Reschedule(request.due_now(due, job, self.offset_ms));
+            return Ok(match change_released_all(self.store, &place, change, &by).await.as_deref() {
+                Ok([Verdict::Done]) => Ok(RowResult::Rescheduled),
+                Ok(_) if is_folded => Ok(RowResult::Rescheduled),
+                Ok([Verdict::Asked]) => {
+                    Err("a runner has prefetched the job, and did not release it".to_owned())
+                }
+                Ok([Verdict::Conflict(State::Running)]) if std::mem::take(&mut may_be_held) => {
+                    tokio::time::sleep(RELEASE_WITHIN).await;
+                    continue;
+                }
+                Ok(_) => Ok(RowResult::TooLate),
+                Err(error) => Err(of_one_job(error.clone())?),
+            });
+        }
     }
 
-    /// The job that a cancel or a reschedule means and its kind, unless it has ended; or why the row is refused.
-    async fn job_of(
-        &self,
-        request: &Request,
-        target: &Target,
-    ) -> Result<Result<Option<(JobRef, Name)>, String>, StoreError> {
-        let is_meant = |view: &JobView| {
-            let Job { kind, queue, .. } = &view.job;
-            // The id may also belong to a job of another application.
-            let is_listed = check(self.rules, Some(kind), Some(queue)).is_ok();
-            is_listed
-                && means(target, kind, queue)
-                && !view.state.is_finished()
-                && !request.is_older_than(view, self.offset_ms)
-        };
+    /// The jobs that have the id, the kind and the queue of a cancel or a reschedule.
+    async fn find(&self, request: &Request, target: &Target) -> Result<Vec<JobView>, StoreError> {
+        let is_meant = |view: &JobView| means(target, &view.job.kind, &view.job.queue);
         // Most jobs are in the queue of their kind, which spares a search of all queues.
         let mut found = self.store.find(target.queue.as_ref().or(target.kind.as_ref()), &request.id).await?;
-        if target.queue.is_none() && target.kind.is_some() && !found.iter().any(is_meant) {
+        let is_found = found.iter().any(|view| is_meant(view) && self.is_open(request, view));
+        if target.queue.is_none() && target.kind.is_some() && !is_found {
             found = self.store.find(None, &request.id).await?;
         }
         found.retain(is_meant);
-        Ok(match &found[..] {
-            [] => Ok(None),
-            [view] if request.has_moved(view, self.database) => Ok(None),
-            [view] => {
-                let Job { queue, id, kind, .. } = &view.job;
-                Ok(Some((JobRef { queue: queue.clone(), id: id.clone() }, kind.clone())))
-            }
-            [one, two, ..] => Err(format!(
+        Ok(found)
+    }
+
+    /// The id may also belong to a job of another application.
+    fn check(&self, view: &JobView) -> Result<(), String> {
+        check(self.rules, Some(&view.job.kind), Some(&view.job.queue))
+    }
+
+    /// Whether a row can change this job.
+    fn is_open(&self, request: &Request, view: &JobView) -> bool {
+        self.check(view).is_ok() && !view.state.is_finished() && !request.is_older_than(view, self.offset_ms)
+    }
+
+    /// The one among these jobs that a cancel or a reschedule means, or else the row's answer.
+    fn job_of<'a>(&self, request: &Request, found: &'a [JobView]) -> Result<&'a JobView, Answer> {
+        let mut open = found.iter().filter(|view| self.is_open(request, view));
+        match (open.next().or_else(|| found.iter().find(|view| self.check(view).is_ok())), open.next()) {
+            (Some(one), Some(two)) => Err(Err(format!(
                 "queue: expected the queue of the job, got none, and {} is in both {} and {}",
                 request.id, one.job.queue, two.job.queue
-            )),
-        })
-    }
-}
-
-/// The cancels and reschedules of a batch, by id.
-struct Changes<'a>(HashMap<&'a JobId, Vec<(i64, &'a Target)>>);
-
-impl<'a> Changes<'a> {
-    fn of(requests: &'a [Request]) -> Self {
-        let mut all = HashMap::<_, Vec<_>>::new();
-        for request in requests {
-            if let Action::Cancel(target) | Action::Reschedule(target, _) = &request.action {
-                all.entry(&request.id).or_default().push((request.origin.seq, target));
+            ))),
+            (Some(view), _) if request.is_older_than(view, self.offset_ms) => Err(Ok(RowResult::Superseded)),
+            (Some(view), _) => Ok(view),
+            (None, _) => {
+                let mut unlisted = found.iter().filter(|view| !request.was_sent && !view.state.is_finished());
+                Err(unlisted.try_for_each(|view| self.check(view)).map(|()| RowResult::NotFound))
             }
         }
-        Self(all)
-    }
-
-    /// Whether a later row changes the job of this one, which has this kind and queue.
-    fn follow(&self, request: &Request, kind: &Name, queue: &Name) -> bool {
-        let last_first = self.0.get(&request.id).into_iter().flatten().rev();
-        last_first
-            .take_while(|(seq, _)| *seq > request.origin.seq)
-            .any(|(_, target)| means(target, kind, queue))
     }
 }
 
-fn means(target: &Target, kind: &Name, queue: &Name) -> bool {
-    target.kind.as_ref().is_none_or(|own| own == kind) && target.queue.as_ref().is_none_or(|own| own == queue)
+/// The result of an enqueue whose id this job has. A runner may have sent the batch before, and failed to mark its rows.
+fn id_taken(request: &Request, job: &Job, fold: &Fold<'_>) -> RowResult {
+    match Origin::of(job) {
+        Some(origin) if origin == request.origin => RowResult::Created,
+        _ if has_made(fold.around(request).1, job) => RowResult::Superseded,
+        _ => RowResult::Kept,
+    }
+}
+
+fn place_of(job: &Job) -> JobRef {
+    JobRef { queue: job.queue.clone(), id: job.id.clone() }
 }
 
 /// Runs calls of the store side by side, and keeps their order.

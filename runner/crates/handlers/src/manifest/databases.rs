@@ -15,6 +15,7 @@ use hourhand_util::secret_source::SecretSource;
 use super::CONCURRENCY_MAX;
 
 const KEEP_SENT_ROWS: Duration = Duration::from_secs(3_600);
+const HOLD_JOBS_MS: u64 = 30_000;
 const KEEP_MS: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 /// MySQL counts this timeout in whole seconds.
 const IDLE_TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1_000..=3_600_000;
@@ -67,10 +68,11 @@ fn outbox(item: Item<'_>) -> Option<Outbox> {
     let (kinds, queues) = (keys.take("kinds", kind_patterns), keys.take("queues", kind_patterns));
     let keep =
         keys.take("keep", |item| item.duration_ms(KEEP_MS)).map_or(KEEP_SENT_ROWS, Duration::from_millis);
+    let hold_ms = keys.take("hold", |item| item.duration_ms(0..=86_400_000)).unwrap_or(HOLD_JOBS_MS);
     let has_kinds = keys.item("kinds").is_some();
     keys.end();
     if !has_kinds {
         return item.wrong("expected kinds, the kinds that rows may name, such as [\"order_*\"], got none");
     }
-    Some(Outbox { kinds: kinds?, queues: queues.unwrap_or_else(|| vec!["*".to_owned()]), keep })
+    Some(Outbox { kinds: kinds?, queues: queues.unwrap_or_else(|| vec!["*".to_owned()]), keep, hold_ms })
 }

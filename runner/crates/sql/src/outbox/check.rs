@@ -17,9 +17,9 @@ const POLICY: &str = "row security may hide rows from the runner: give its role 
 const INDEXES: &str = "hourhand_outbox lacks the index on (state, seq) or on (sent_at), so each batch reads all rows: `hourhand database schema NAME` prints them";
 const JOURNAL: &str = "it is not in WAL mode, so the application's reads can wait for the runner: run `pragma journal_mode = wal`";
 
-/// The flaws with which rows are lost, or wait without a trace.
-fn faults(dialect: Dialect) -> Vec<Flaw> {
-    let column = |which: &str| match dialect {
+/// Whether the table has such a column.
+fn has_column(dialect: Dialect, which: &str) -> String {
+    match dialect {
         Dialect::Postgres => {
             format!(
                 "exists (select from pg_attribute where attrelid = 'hourhand_outbox'::regclass and {which})"
@@ -29,7 +29,12 @@ fn faults(dialect: Dialect) -> Vec<Flaw> {
         Dialect::Sqlite => {
             format!("exists (select 1 from pragma_table_info('hourhand_outbox') where {which})")
         }
-    };
+    }
+}
+
+/// The flaws with which rows are lost, or wait without a trace.
+fn faults(dialect: Dialect) -> Vec<Flaw> {
+    let column = |which: &str| has_column(dialect, which);
     // For how many of select, update and delete the user has such a policy.
     let verbs = |sort: &str, is: &str| {
         format!(
@@ -117,20 +122,29 @@ fn of_mysql(view: &str, which: &str) -> String {
 }
 
 impl Session {
-    pub(super) async fn check(&mut self) -> Result<(), Error> {
+    pub(super) async fn check(&mut self) -> Result<bool, Error> {
         self.rows("sent_at is null and state = 0 and false", 1).await?;
         if let Some(fault) = self.first_of(faults(self.text.0)).await? {
             return Err(Error::Invalid(fault.to_owned()));
         }
+        let result = match self.text.0 {
+            Dialect::Postgres => {
+                "attname = 'result' and atttypid in ('text'::regtype, 'varchar'::regtype) and atttypmod not between 0 and 19"
+            }
+            Dialect::Mysql => "column_name = 'result' and character_maximum_length >= 16",
+            Dialect::Sqlite => "name = 'result'",
+        };
+        let has_result =
+            numbers(&self.read(&format!("select {}", has_column(self.text.0, result))).await?) == [1];
         if self.text.0 == Dialect::Sqlite {
             // A write would take the lock of the whole file.
-            return Ok(());
+            return Ok(has_result);
         }
         let update = self.text.update("state = 0, sent_at = null, error = null", &[0]);
         for statement in [update, self.text.delete(&[0])] {
             self.write(&format!("{statement} and false"), &[]).await?;
         }
-        Ok(())
+        Ok(has_result)
     }
 
     pub(super) async fn brakes(&mut self) -> Result<Vec<&'static str>, Error> {

@@ -7,8 +7,8 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::Duration;
 
-use super::text::{in_state, seqs};
-use super::{Row, Session, State, bytes, numbers};
+use super::text::{after, in_state, seqs};
+use super::{Row, RowResult, Session, State, bytes, numbers};
 use crate::{Address, Error, Settings, Trouble, Value};
 
 /// The rows that one statement changes, apart from those of a batch.
@@ -58,9 +58,11 @@ impl Drain {
         self.session.rows(&in_state(State::Waiting, None), limit).await
     }
 
-    /// A page of the cancels and reschedules in a state after this row, in order.
-    pub async fn changes(&mut self, state: State, after: i64) -> Result<Vec<Row>, Error> {
-        self.session.rows(&format!("action <> 'enqueue' and {}", in_state(state, Some(after))), PAGE).await
+    /// A page of the rows after `seq`, in order: the sent cancels and reschedules, and the waiting rows after `waiting_seq`.
+    pub async fn later(&mut self, seq: i64, waiting_seq: i64) -> Result<Vec<Row>, Error> {
+        let which =
+            format!("case state when 0 then seq > {waiting_seq} else state <> 2 and action <> 'enqueue' end");
+        self.session.rows(&after(seq, &which), PAGE).await
     }
 
     /// The rows with these numbers.
@@ -87,9 +89,22 @@ impl Drain {
         Ok(())
     }
 
-    /// Marks rows as sent at this time.
-    pub async fn mark_sent(&mut self, rows: &[i64], at_ms: u64) -> Result<(), Error> {
-        self.update(&format!("state = 1, sent_at = {}", self.session.text.time(at_ms)), rows, &[]).await
+    /// Marks rows as sent at this time. Without a result, they keep the one that they have.
+    pub async fn mark_sent(
+        &mut self,
+        rows: &[i64],
+        at_ms: u64,
+        result: Option<RowResult>,
+        has_column: bool,
+    ) -> Result<(), Error> {
+        let mut set = vec![format!("state = 1, sent_at = {}", self.session.text.time(at_ms))];
+        if let Some(result) = result {
+            set.push(
+                result.why_ignored().map_or("error = null".to_owned(), |why| format!("error = '{why}'")),
+            );
+            set.extend(has_column.then(|| format!("result = '{}'", result.as_str())));
+        }
+        self.update(&set.join(", "), rows, &[]).await
     }
 
     /// Marks a row as refused.
@@ -103,15 +118,24 @@ impl Drain {
         self.update(&set, &[row], &[Value::Text(text)]).await
     }
 
-    /// Lets the rows that were sent after this time wait again. Returns their number.
+    /// Whether a row was sent after this time.
+    pub async fn has_sent_after(&mut self, ms: u64) -> Result<bool, Error> {
+        let which = format!("sent_at > {} and state + 0 = 1 order by sent_at", self.session.text.time(ms));
+        Ok(self.session.read(&seqs(&which, 1)).await?.number().is_some())
+    }
+
+    /// Lets the rows that were sent after this time wait again. They keep `sent_at`. Returns their number.
     pub async fn rewind(&mut self, after_ms: u64) -> Result<u64, Error> {
-        let (select, mut count) = (seqs(&self.session.text.sent('>', after_ms), PAGE), 0);
+        let lost = format!("sent_at > {} and state + 0 = 1", self.session.text.time(after_ms));
+        // The sums leave the server only the index of times.
+        let first = format!("select min(seq - 1) from hourhand_outbox where {lost}");
+        let Some(mut cursor) = self.session.read(&first).await?.number() else { return Ok(0) };
+        let mut count = 0;
         loop {
-            let rows = numbers(&self.session.read(&select).await?);
-            if rows.is_empty() {
-                return Ok(count);
-            }
-            self.update("state = 0, sent_at = null", &rows, &[]).await?;
+            let rows = numbers(&self.session.read(&seqs(&after(cursor, &lost), PAGE)).await?);
+            let Some(last) = rows.last() else { return Ok(count) };
+            cursor = *last;
+            self.update("state = 0", &rows, &[]).await?;
             count += rows.len() as u64;
         }
     }
@@ -123,7 +147,7 @@ impl Drain {
             let first = numbers(&self.session.read(&seqs(&in_state(state, None), 1)).await?);
             first_open = first.into_iter().fold(first_open, i64::min);
         }
-        let old = self.session.text.sent('<', self.began_ms.saturating_sub(keep.as_millis() as u64));
+        let old = self.session.text.sent_before(self.began_ms.saturating_sub(keep.as_millis() as u64));
         let select = format!("select seq, action <> 'enqueue' from hourhand_outbox where {old} limit {PAGE}");
         let (mut held, mut gone) = (Vec::new(), Vec::new());
         for row in numbers(&self.session.read(&select).await?).chunks_exact(2) {

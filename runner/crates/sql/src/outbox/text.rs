@@ -17,7 +17,8 @@ pub fn schema(dialect: Dialect) -> &'static str {
   created_at timestamptz not null default clock_timestamp(),
   state      smallint not null default 0,
   sent_at    timestamptz,
-  error      text
+  error      text,
+  result     varchar(16)
 );
 create index hourhand_outbox_state on hourhand_outbox (state, seq);
 create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
@@ -32,6 +33,7 @@ create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
   state      smallint not null default 0,
   sent_at    timestamp(3) null,
   error      text,
+  result     varchar(16),
   index hourhand_outbox_state (state, seq),
   index hourhand_outbox_sent_at (sent_at)
 ) engine = InnoDB, character set = utf8mb4;
@@ -45,7 +47,8 @@ create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
   created_at text not null default (strftime('%Y-%m-%d %H:%M:%f', 'now')),
   state      integer not null default 0,
   sent_at    text,
-  error      text
+  error      text,
+  result     text
 );
 create index hourhand_outbox_state on hourhand_outbox (state, seq);
 create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
@@ -59,6 +62,11 @@ create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
 pub(super) fn in_state(state: State, after: Option<i64>) -> String {
     let (state, after) = (state as u8, after.map_or(String::new(), |seq| format!(" and seq > {seq}")));
     format!("state between {state} and {state}{after} order by state, seq")
+}
+
+/// Some rows after this one, in order. `case` hides the condition from the planner, which would sort all rows for each page.
+pub(super) fn after(seq: i64, condition: &str) -> String {
+    format!("seq > {seq} and case when {condition} then true else false end order by seq")
 }
 
 pub(super) fn count(state: State) -> String {
@@ -79,6 +87,7 @@ impl Text {
             // A plan for the empty table must not be used for the full one.
             Dialect::Postgres => {
                 "set_config('enable_seqscan', 'off', true) is not null \
+                 and set_config('enable_sort', 'off', true) is not null \
                  and pg_try_advisory_xact_lock(1215264114, 'hourhand_outbox'::regclass::oid::int4)"
             }
             // All databases of a server share its locks, whose names have at most 64 characters.
@@ -108,7 +117,8 @@ impl Text {
         let (action, job) = (self.start_of("action", 40), self.start_of("job", job_length));
         let (created, now) = (self.ms("created_at"), self.now_ms());
         format!(
-            "select seq, {action}, {job}, {created}, {now}, error from hourhand_outbox where {which} limit {limit}"
+            "select seq, {action}, {job}, {created}, {now}, error, state = 0, sent_at is not null or state = 3 \
+             from hourhand_outbox where {which} limit {limit}"
         )
     }
 
@@ -116,9 +126,9 @@ impl Text {
         format!("select {} from hourhand_outbox where seq = {seq}", self.start_of("job", length))
     }
 
-    /// The sent rows on one side of a time. The sum keeps the server from using the index of states.
-    pub(super) fn sent(self, side: char, ms: u64) -> String {
-        format!("sent_at {side} {} and state + 0 = 1 order by sent_at", self.time(ms))
+    /// The sent rows before a time. The sum keeps the server from using the index of states.
+    pub(super) fn sent_before(self, ms: u64) -> String {
+        format!("sent_at < {} and state + 0 = 1 order by sent_at", self.time(ms))
     }
 
     pub(super) fn update(self, set: &str, rows: &[i64]) -> String {

@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use async_trait::async_trait;
 use hourhand_core::job::{DELAY_MS_MAX, Due, State};
 use hourhand_store::history::letter_of;
-use hourhand_store::operate::change::{CANCELLING, message_of};
+use hourhand_store::operate::change::{CANCELLING, is_by_outbox, message_of};
 use hourhand_store::{BATCH_MAX, Change, ChangeJobs, Edit, JobRef, SessionId, StoreError, Verdict};
 
 use super::edit;
@@ -184,6 +184,7 @@ impl<'a> Acting<'a> {
         let tx = self.tx;
         let due_ms = match due {
             Due::In(ms) => tx.now_ms.saturating_add(ms),
+            Due::At(ms) if is_by_outbox(self.message) => ms,
             Due::At(ms) => ms.max(tx.now_ms),
         };
         if due_ms > tx.now_ms + DELAY_MS_MAX {

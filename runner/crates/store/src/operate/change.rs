@@ -1,6 +1,6 @@
 //! The changes that operators make to jobs, and how the history names the actor.
 
-use hourhand_core::job::{Due, State};
+use hourhand_core::job::{Due, SOURCE_OUTBOX, State};
 
 use crate::{Retention, StoreError};
 
@@ -64,6 +64,11 @@ impl Change {
     pub fn only_if_dead(self) -> bool {
         matches!(self, Self::RequeueDead(_) | Self::DeleteDead(_))
     }
+}
+
+/// Whether this is the message of a change by an outbox row.
+pub fn is_by_outbox(message: &str) -> bool {
+    message.strip_prefix("by ").is_some_and(|by| by.starts_with(SOURCE_OUTBOX))
 }
 
 /// The message of the events of a change, such as `by http:shop`. Empty if nobody is named.

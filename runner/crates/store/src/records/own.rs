@@ -39,7 +39,7 @@ pub enum Bucket {
     Charts,
     /// See [`OpenAlerts`].
     Alerts,
-    /// See [`OutboxMark`].
+    /// See [`OutboxMark`] and [`OutboxTerms`].
     OutboxMarks,
 }
 
@@ -115,6 +115,10 @@ pub struct FormerOpenAlerts<'a>(pub &'a str);
 #[derive(Debug)]
 pub struct OutboxMark<'a>(pub &'a Name, pub usize);
 
+/// The kinds that wait for a database's outbox table, and for how long.
+#[derive(Debug)]
+pub struct OutboxTerms<'a>(pub &'a Name);
+
 impl Key for ReleasePiece<'_> {
     const BUCKET: Bucket = Bucket::ReleasePieces;
 
@@ -161,6 +165,15 @@ impl Key for OutboxMark<'_> {
 
     fn text(&self) -> String {
         format!("{}/{}", self.0, ["a", "b"][self.1])
+    }
+}
+
+impl Key for OutboxTerms<'_> {
+    const BUCKET: Bucket = Bucket::OutboxMarks;
+    const PREFIX: &'static str = "terms:";
+
+    fn text(&self) -> String {
+        self.0.to_string()
     }
 }
 
@@ -247,6 +260,7 @@ mod tests {
         assert_eq!(place(&FormerOpenAlerts("ab")), "hourhand.charts alerts/ab");
         assert_eq!(place(&OutboxMark(&shop, 0)), "hourhand.outbox shop/a");
         assert_eq!(place(&OutboxMark(&shop, 1)), "hourhand.outbox shop/b");
+        assert_eq!(place(&OutboxTerms(&shop)), "hourhand.outbox terms:shop");
     }
 
     #[test]

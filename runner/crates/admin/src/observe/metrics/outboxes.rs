@@ -42,6 +42,8 @@ pub struct RowCounts {
     pub refused: u64,
     /// Sent rows that wait again, because the store has lost data.
     pub resent: u64,
+    /// Sent rows without an effect, for each of [`IGNORED`](hourhand_sql::outbox::RowResult::IGNORED).
+    pub ignored: [u64; 3],
 }
 
 impl Outboxes {
@@ -106,6 +108,7 @@ impl OutboxWatch {
         seen.rows.sent += rows.sent;
         seen.rows.refused += rows.refused;
         seen.rows.resent += rows.resent;
+        seen.rows.ignored.iter_mut().zip(rows.ignored).for_each(|(sum, rows)| *sum += rows);
     }
 }
 

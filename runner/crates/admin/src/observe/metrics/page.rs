@@ -9,6 +9,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::What;
 use hourhand_sandbox::HttpConnections;
+use hourhand_sql::outbox::RowResult;
 use hourhand_store::records::minutes::OUTCOMES;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
@@ -308,7 +309,14 @@ impl Page {
             "Rows of the outbox table that this runner has drained. `resent` counts sent rows that wait \
              again because the store has lost data",
             drained,
-        )
+        )?;
+        let ignored = self.outboxes.iter().flat_map(|(name, _, rows)| {
+            let labels = RowResult::IGNORED.map(|it| [("database", name.as_str()), ("result", it.as_str())]);
+            labels.into_iter().zip(rows.ignored)
+        });
+        let help =
+            "Sent rows that had no effect. `kept` counts enqueues that made no job, because the id was taken";
+        metrics.counters("hourhand_outbox_ignored_rows", help, ignored)
     }
 
     /// What this runner runs with.

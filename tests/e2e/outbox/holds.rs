@@ -1,0 +1,55 @@
+//! Jobs wait for a table that is not drained, visibly and for a limited time. The model tests that their cancels hold.
+
+use serde_json::json;
+
+use super::{HOLDING, cancel, enqueue, order};
+use crate::databases::shop::{PATIENCE, Shop};
+use crate::databases::waiting::shows;
+use crate::harness::backing::StoreKind;
+use crate::harness::servers::database::DatabaseKind::Sqlite;
+use crate::harness::waiting::eventually;
+
+/// The store's record of the table, or nothing.
+pub(super) fn terms(shop: &Shop) -> String {
+    let (bucket, keys) = (hourhand::names::Name::new("hourhand.outbox").unwrap(), ["terms:shop".to_owned()]);
+    let read = async { shop.store.open().read_state(&bucket, &keys).await.unwrap() };
+    let found = tokio::runtime::Runtime::new().unwrap().block_on(read);
+    found.values.iter().flatten().map(|it| String::from_utf8_lossy(&it.value)).collect()
+}
+
+#[test]
+fn a_hold_is_shown_spares_other_kinds_and_ends_for_a_removed_table() {
+    let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
+    let stats = || String::from_utf8(shop.here.run(&["stats"]).stdout).unwrap();
+    shop.configure(HOLDING);
+    let mut drainer = shop.runner();
+    shop.send(&[enqueue(order("a"))]);
+    shows(&["3600000"], || terms(&shop));
+    drainer.stop();
+
+    shop.enqueue(&[
+        shop.writing("write", "paid"),
+        shop.writing("write", "unpaid"),
+        shop.writing("autocommit", "other"),
+    ]);
+    shop.insert(&[cancel("paid")]);
+    let plain = shop.plain_runner();
+    shop.here.job_in("other", "completed", PATIENCE);
+    shows(&["the outbox table of shop, which may have cancels"], || shop.here.ok(&["job", "show", "paid"]));
+    shows(&["late because an outbox table is not drained"], stats);
+    drainer = shop.runner();
+    shop.here.job_in("unpaid", "completed", PATIENCE);
+    assert_eq!((shop.writes("paid"), &shop.here.job("paid")["state"]), (0, &json!("cancelled")));
+    drop((drainer.stop(), plain));
+
+    shop.configure("outbox = { kinds = ['write'], hold = '1s' }");
+    drainer = shop.runner();
+    shows(&["1000"], || terms(&shop));
+    drainer.stop();
+    shop.enqueue(&[shop.writing("write", "after")]);
+    let plain = shop.plain_runner();
+    shop.here.job_in("after", "completed", PATIENCE);
+    plain.logs("jobs start without waiting for its cancels");
+    shows(&["jobs start although the outbox of shop is not drained"], stats);
+    eventually("the next runner doesn't wait", PATIENCE, || terms(&shop).is_empty().then_some(()));
+}
