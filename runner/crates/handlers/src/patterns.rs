@@ -34,25 +34,19 @@ pub fn covers(served: &Name, kind: &str) -> bool {
 }
 
 impl Snapshot {
-    /// The handler of the longest pattern that covers a kind.
+    /// The handler of the longest pattern that covers a kind. A kind whose own handler or pattern is broken waits for that.
     pub fn by_pattern(&self, kind: &Name) -> Option<&Arc<Handler>> {
-        let kind = kind.as_str();
-        kind.rmatch_indices('.').find_map(|(dot, _)| {
-            self.handlers.get(&Name::new(&kind[..=dot]).ok()?).filter(|it| it.grants.webhook.is_some())
-        })
-    }
-
-    /// Whether a pattern is to serve a kind. A kind that has a file of its own waits for that file, even if it is broken.
-    pub fn may_cover(&self, kind: &Name) -> bool {
-        self.by_pattern(kind).is_some() && self.files.iter().all(|file| file.kind != kind.as_str())
+        let text = kind.as_str();
+        let mut patterns = text.rmatch_indices('.').flat_map(|(dot, _)| Name::new(&text[..=dot]));
+        let longest = patterns.find(|it| self.handlers.contains_key(it) || self.reserved.contains(it))?;
+        self.handlers.get(&longest).filter(|it| it.grants.webhook.is_some() && !self.reserved.contains(kind))
     }
 
     /// Adds the kinds that patterns cover.
     pub(crate) fn cover(&mut self, kinds: &BTreeSet<Name>) {
         for kind in kinds {
-            let Some(handler) = self.by_pattern(kind).filter(|_| self.may_cover(kind)).cloned() else {
-                continue;
-            };
+            let handler = self.by_pattern(kind).filter(|_| !self.handlers.contains_key(kind));
+            let Some(handler) = handler.cloned() else { continue };
             let pattern = &handler.kind;
             self.sources.insert(kind.clone(), self.sources[pattern]);
             self.candidates.extend(self.candidates.get(pattern).map(|it| (kind.clone(), Arc::clone(it))));

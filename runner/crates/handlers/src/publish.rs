@@ -27,6 +27,8 @@ pub(crate) struct Choice {
     pub(crate) chosen: Vec<Option<Chosen>>,
     pub(crate) decision: Decision,
     pub(crate) broken: Vec<HandlerStatus>,
+    /// The kinds of the modules that don't serve, as far as they are known.
+    pub(crate) reserved: BTreeSet<Name>,
 }
 
 /// The version of one name.
@@ -90,13 +92,16 @@ impl Published {
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
         next.files.extend(choice.broken.iter().cloned());
-        let is_free = |kind: &&Name| is_settled && !choice.decision.by_kind.contains_key(*kind);
-        next.cover(&self.covered.iter().filter(is_free).cloned().collect());
+        next.reserved.clone_from(&choice.reserved);
+        if is_settled {
+            next.cover(&self.covered);
+        }
         self.retire(&next, wall_ms);
         next.files.extend(self.retired.iter().map(|retired| retired.status.clone()));
         next.files
             .sort_by(|a, b| (&a.kind, &a.file, a.status as u8).cmp(&(&b.kind, &b.file, b.status as u8)));
         if next.files == self.last.files
+            && next.reserved == self.last.reserved
             && same_handlers(&next.handlers, &self.last.handlers)
             && same_handlers(&next.candidates, &self.last.candidates)
         {

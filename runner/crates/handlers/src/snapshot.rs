@@ -1,6 +1,6 @@
 //! An immutable snapshot of the serving handlers and their statuses, for the runner and for listings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -259,6 +259,8 @@ pub struct Trial {
 pub struct Snapshot {
     /// Counts the changes.
     pub generation: u64,
+    /// The kinds of modules that are broken or still load. No pattern takes their jobs.
+    pub reserved: BTreeSet<Name>,
     /// The handler that serves each kind.
     pub handlers: BTreeMap<Name, Arc<Handler>>,
     /// Where each of them comes from.

@@ -22,6 +22,11 @@ const DIALECTS: [(&str, Dialect); 5] = [
 const ASK_FOR: Duration = Duration::from_secs(5);
 const UNKNOWN_ZONE: &str = "jobs use UTC. If the server has another time zone, now() in a job is hours away from DATETIME \
                             values that the application wrote with now(): then set time_zone = \"server\" for the database";
+/// The same in all dialects. Only the application's receivers use this table.
+const RECEIVED: &str =
+    "create table hourhand_received (id varchar(64) not null primary key, received_ms bigint not null);
+create index hourhand_received_ms on hourhand_received (received_ms);
+";
 
 /// Commands of `database`.
 #[derive(Debug, Subcommand)]
@@ -43,6 +48,8 @@ pub enum Table {
     Receipts,
     /// hourhand_outbox, for jobs that the application enqueues in its transactions
     Outbox,
+    /// hourhand_received, for writes of the application's own functions that count exactly once
+    Received,
 }
 
 /// Runs `database`.
@@ -65,6 +72,7 @@ pub async fn run(context: &mut Context, command: &DatabaseCommand) -> Result<Exi
     }
     let sql = match table {
         Some(Table::Outbox) => outbox::schema(dialect).to_owned(),
+        Some(Table::Received) => RECEIVED.to_owned(),
         None if has_outbox => [receipts::schema(dialect), outbox::schema(dialect)].join("\n"),
         Some(Table::Receipts) | None => receipts::schema(dialect).to_owned(),
     };

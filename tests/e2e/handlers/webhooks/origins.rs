@@ -12,6 +12,7 @@ use super::*;
 
 on_both_stores! {
     jobs_wait_for_an_application_that_is_down_and_use_no_attempt
+    the_places_of_an_origin_go_by_priority_and_then_by_turns
 }
 
 fn marked(status: u16, outcome: &str) -> Reply {
@@ -56,6 +57,24 @@ fn jobs_wait_for_an_application_that_is_down_and_use_no_attempt(on: StoreKind) {
     let history = here.job("j0")["history"].to_string();
     assert!(history.contains("completed") && !history.contains("released"), "{history}");
     runner.logs("application available again");
+}
+
+fn the_places_of_an_origin_go_by_priority_and_then_by_turns(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let web = Web::start(|_| Reply::status(204));
+    settings(&here, "");
+    put(&here, "all.toml", format!("kinds = ['a', 'b', 'c']\n{}parallel = 1", table(&web.url("/"))));
+    let jobs = [("a", "low"), ("b", "low"), ("c", "high")];
+    enqueue(
+        &here,
+        jobs.iter().flat_map(|(kind, priority)| vec![json!({"kind": kind, "priority": priority}); 3]),
+    );
+    let _runner = here.runner(&[]);
+    web.wait_for_requests(9);
+    let order: String =
+        web.seen().iter().map(|seen| job_of(seen)["kind"].as_str().unwrap().to_owned()).collect();
+    assert_eq!(order, "cccababab");
 }
 
 #[test]

@@ -18,7 +18,8 @@ fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
     put(&here, "mail.toml", manifest("shop.mail.*", "/mail"));
     put(&here, "exact.toml", manifest("shop.mail.bill", "/exact"));
     put(&here, "shop.broken.wasm", "no module");
-    for kind in ["shop.broken", "shopping", "shop.early"] {
+    put(&here, "pay.toml", manifest("shop.pay", "/pay").replace("'key'", "'lost'"));
+    for kind in ["shop.broken", "shop.pay", "shopping", "shop.early"] {
         here.ok(&["enqueue", kind, "--id", kind]);
     }
     let mut unset = here.runner(&[]);
@@ -30,7 +31,7 @@ fn a_pattern_serves_new_kinds_at_the_url_of_a_variable(on: StoreKind) {
     for (kind, path) in [("shop.a.b", "/shop"), ("shop.mail.news", "/mail"), ("shop.mail.bill", "/exact")] {
         assert_eq!(here.json(&["enqueue", kind, "--id", kind, "--wait"])["result"], format!("{path} {kind}"));
     }
-    assert_eq!(["shop.broken", "shopping"].map(|id| here.job(id)["state"].clone()), ["ready"; 2]);
+    assert_eq!(["shop.broken", "shop.pay", "shopping"].map(|id| here.job(id)["state"].clone()), ["ready"; 3]);
     assert_eq!(here.json(&["job", "replay", "shop.mail.news"])["same"], true);
     let run = here.json(&["handler", "run", "handlers/mail.toml", "--kind", "shop.mail.x"]);
     assert_eq!(run["result"], "/mail shop.mail.x");

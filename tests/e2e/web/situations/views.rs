@@ -44,7 +44,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn names(text: &str, about: &str) -> bool {
-    about.is_empty() || words(text).any(|word| word == about)
+    about.is_empty() || words(text).chain(text.split(' ')).any(|word| word == about)
 }
 
 /// The problems of these situations, each with the name of its situation.

@@ -17,7 +17,7 @@ pub(super) struct WebhookRun<'a> {
     origin: Origin,
     /// `None` once it has ended.
     request: Option<Request>,
-    /// A candidate with another `[webhook]` must fail if it doesn't get through, or its canary would never be aborted.
+    /// A candidate with another [`way`] must fail if it doesn't get through, or its canary would never be aborted.
     has_other_way: bool,
 }
 
@@ -26,13 +26,9 @@ impl<'a> WebhookRun<'a> {
     pub(super) fn begin(served: &'a Served, job: &ActiveJob, handler: &Handler) -> Option<Box<Self>> {
         let stable = served.handler(&job.job.kind)?;
         let (origins, origin) = (&served.origins, origin_of(&stable)?.clone());
-        let request = Some(origins.begin(&origin, &job.job.kind, job.lease.record));
-        Some(Box::new(Self {
-            origins,
-            origin,
-            request,
-            has_other_way: stable.grants.webhook != handler.grants.webhook,
-        }))
+        let request = Some(origins.begin(&origin, &job.job.kind, &stable.name, job.lease.record));
+        let has_other_way = way(&stable) != way(handler);
+        Some(Box::new(Self { origins, origin, request, has_other_way }))
     }
 
     pub(super) fn finish(&mut self, job: &ActiveJob, handler: &Handler, report: RunReport) -> Finished {
@@ -44,7 +40,11 @@ impl<'a> WebhookRun<'a> {
         };
         let Some(to) = &handler.grants.webhook else { return Finished::Now(report) };
         let prefix = format!("POST {}: ", to.url);
-        let counts = |it: &Delivery| !self.has_other_way || matches!(it, Delivery::Answered | Delivery::Busy);
+        let counts = |delivery: &Delivery| match delivery {
+            Delivery::Answered => true,
+            Delivery::Busy => to.url.origin == self.origin,
+            _ => !self.has_other_way,
+        };
         let end = report.delivery.filter(counts).map(|delivery| End {
             delivery,
             // Alerts show it, and a path may be a secret.
@@ -59,6 +59,8 @@ impl<'a> WebhookRun<'a> {
             Verdict::Waits => Finished::Unstarted(RunReport { end: RunEnd::Released(why), ..report }),
             Verdict::StepsAside(time) => {
                 job.log.note(&why);
+                // A job that crashes its receiver must not meet the same others each time.
+                let time = time.mul_f64(1.0 - crate::random_unit() / 2.0);
                 Finished::Now(RunReport { end: RunEnd::Snoozed(time.as_millis() as u64), ..report })
             }
         }
@@ -67,6 +69,12 @@ impl<'a> WebhookRun<'a> {
     fn end(&mut self, end: Option<End>) -> Verdict {
         self.request.take().map_or(Verdict::Counts, |request| self.origins.end(&self.origin, request, end))
     }
+}
+
+/// The settings that decide whether a request gets through.
+fn way(handler: &Handler) -> Option<impl PartialEq> {
+    let to = handler.grants.webhook.as_ref()?;
+    Some((&to.url, &to.secrets, &to.headers, to.requires_outcome, &handler.grants.secrets))
 }
 
 impl Drop for WebhookRun<'_> {

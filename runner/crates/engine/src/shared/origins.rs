@@ -11,11 +11,12 @@ use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_handlers::{Handler, Snapshot};
 use hourhand_sandbox::grants::Origin;
+use hourhand_store::LaneClaim;
 use parking_lot::Mutex;
 
 pub(crate) use self::server::{End, Request, Verdict};
 use self::server::{Server, Want};
-use super::in_flight::InFlight;
+use super::in_flight::{InFlight, Room};
 use super::served::Served;
 
 mod health;
@@ -30,6 +31,29 @@ const BUSY_FOR: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct Origins(Mutex<HashMap<Origin, Server>>);
 
+/// What one claim may take of the kinds that are webhooks.
+#[derive(Default)]
+pub(crate) struct Shares {
+    /// For each kind: the most jobs, and its turn at its origin.
+    kinds: BTreeMap<Name, (u32, usize)>,
+    /// The places of an origin whose kinds could take more together.
+    contested: Option<u32>,
+}
+
+impl Shares {
+    pub(crate) fn most(&self, kind: &Name) -> Option<u32> {
+        self.kinds.get(kind).map(|(most, _)| *most)
+    }
+
+    /// Cuts a claim down to contested places. The store then gives them out by priority, and else in the lanes' order.
+    pub(crate) fn bound(&self, room: &mut Room, lanes: &mut [LaneClaim]) {
+        if let Some(places) = self.contested {
+            (room.due, room.ahead) = (room.due.min(places as usize), 0);
+            lanes.sort_by_key(|it| self.kinds.get(&it.lane.kind).map_or(0, |(_, turn)| *turn));
+        }
+    }
+}
+
 pub(crate) fn origin_of(handler: &Handler) -> Option<&Origin> {
     Some(&handler.grants.webhook.as_ref()?.url.origin)
 }
@@ -41,20 +65,20 @@ impl Served {
         kinds: impl Iterator<Item = &'a Name>,
         most: impl Fn(&Name) -> Option<u32>,
         in_flight: &InFlight,
-    ) -> BTreeMap<Name, u32> {
-        let (snapshot, mut shares) = (self.registry.snapshot(), BTreeMap::new());
+    ) -> Shares {
+        let (snapshot, mut shares) = (self.registry.snapshot(), Shares::default());
         let mut all: HashMap<&Origin, Vec<Want<'_>>> = HashMap::new();
         for (kind, handler) in kinds.filter_map(|kind| snapshot.handlers.get_key_value(kind)) {
             let Some(origin) = origin_of(handler) else { continue };
             let (most, busy) = (most(kind).unwrap_or(u32::MAX), in_flight.busy(kind));
-            shares.insert(kind.clone(), 0);
+            shares.kinds.insert(kind.clone(), (0, 0));
             if most > 0 {
                 all.entry(origin).or_default().push(Want {
                     kind,
                     weight: handler.weight,
                     busy,
                     most,
-                    share: 0,
+                    manifest: &handler.name,
                 });
             }
         }
@@ -62,8 +86,13 @@ impl Served {
             let its = || snapshot.handlers.iter().filter(|(_, handler)| origin_of(handler) == Some(origin));
             let fixed = its().filter_map(|(_, handler)| handler.grants.webhook.as_ref()?.parallel).min();
             let busy = its().map(|(kind, _)| in_flight.busy(kind)).sum();
-            self.origins.with(origin, |server| server.share(&mut wants, busy, fixed, monotonic()));
-            shares.extend(wants.iter().map(|want| (want.kind.clone(), want.share)));
+            let free = self.origins.with(origin, |server| server.share(&mut wants, busy, fixed, monotonic()));
+            shares
+                .kinds
+                .extend(wants.iter().enumerate().map(|(turn, it)| (it.kind.clone(), (it.most, turn))));
+            if wants.iter().map(|want| want.most).sum::<u32>() > free {
+                shares.contested = Some(shares.contested.unwrap_or(free).min(free));
+            }
         }
         shares
     }
@@ -75,21 +104,21 @@ impl Origins {
     }
 
     /// Counts the request of the job with this record number, until [`Self::end`].
-    pub(crate) fn begin(&self, origin: &Origin, kind: &Name, record: u64) -> Request {
-        self.with(origin, |server| server.begin(kind, record, monotonic()))
+    pub(crate) fn begin(&self, origin: &Origin, kind: &Name, manifest: &str, record: u64) -> Request {
+        self.with(origin, |server| server.begin(kind, manifest, record, monotonic()))
     }
 
     /// Closes a request, and logs the beginning and the end of an outage.
     pub(crate) fn end(&self, origin: &Origin, request: Request, end: Option<End>) -> Verdict {
         self.with(origin, |server| {
-            let kind = &request.kind;
-            let was_down = server.kinds[kind].health.trouble().is_some();
+            let handler = &request.manifest;
+            let was_down = server.trouble(handler).is_some();
             let verdict = server.end(&request, end, monotonic());
-            match server.kinds[kind].health.trouble() {
+            match server.trouble(handler) {
                 Some(why) if !was_down => {
-                    tracing::warn!(%origin, %kind, why, "application unavailable: its jobs wait")
+                    tracing::warn!(%origin, handler, why, "application unavailable: its jobs wait")
                 }
-                None if was_down => tracing::info!(%origin, %kind, "application available again"),
+                None if was_down => tracing::info!(%origin, handler, "application available again"),
                 _ => {}
             }
             verdict
@@ -103,15 +132,18 @@ impl Origins {
         for (origin, server) in &*servers {
             let busy = format!("it takes no more requests now, with {} open", server.open());
             for (name, kind) in &server.kinds {
-                let (state, why) = match kind.health.trouble() {
-                    _ if snapshot.handlers.get(name).and_then(|it| origin_of(it)) != Some(origin) => continue,
+                let Some(handler) = snapshot.handlers.get(name).filter(|it| origin_of(it) == Some(origin))
+                else {
+                    continue;
+                };
+                let (state, why) = match server.trouble(&handler.name) {
                     Some(why) => (State::Unavailable, why),
                     None if kind.refused.is_some_and(|at| now < at + BUSY_FOR) => (State::Busy, &*busy),
                     None => continue,
                 };
                 let (origin, message) = (origin.to_string(), capped(why.to_owned(), MESSAGE_BYTES_MAX));
                 let new = OriginWait { origin: origin.clone(), state, kinds: Vec::new(), message };
-                waits.entry((state, origin)).or_insert(new).kinds.push(name.clone());
+                waits.entry((state, origin, why.to_owned())).or_insert(new).kinds.push(name.clone());
             }
         }
         waits.into_values().collect()

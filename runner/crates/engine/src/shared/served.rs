@@ -52,7 +52,11 @@ impl Served {
 
     /// Whether the settings let this runner serve a kind.
     pub(crate) fn wants(&self, kind: &Name) -> bool {
-        self.kinds.is_empty() || self.kinds.contains(kind)
+        self.kinds.is_empty() || self.kinds.contains(kind) || self.wants_pattern_of(kind)
+    }
+
+    fn wants_pattern_of(&self, kind: &Name) -> bool {
+        self.registry.snapshot().by_pattern(kind).is_some_and(|handler| self.kinds.contains(&handler.kind))
     }
 
     /// Whether this runner claims from a lane.
@@ -60,7 +64,7 @@ impl Served {
         let snapshot = self.registry.snapshot();
         self.wants(&lane.kind)
             && (self.queues.is_empty() || self.queues.contains(&lane.queue))
-            && (snapshot.handlers.contains_key(&lane.kind) || snapshot.may_cover(&lane.kind))
+            && (snapshot.handlers.contains_key(&lane.kind) || snapshot.by_pattern(&lane.kind).is_some())
     }
 
     /// The kinds that are served now, in order.

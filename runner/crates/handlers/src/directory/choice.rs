@@ -68,7 +68,9 @@ impl Directory {
         });
         let chosen = chosen.collect();
         let broken = self.iter().flat_map(|(path, entry)| entry.broken_files(path, now)).collect();
-        Choice { chosen, decision, broken }
+        let idle = self.iter().zip(&decision.sources).filter(|(_, source)| source.is_none());
+        let reserved = idle.flat_map(|((_, entry), _)| entry.intended_kinds(now)).collect();
+        Choice { chosen, decision, broken, reserved }
     }
 }
 

@@ -276,6 +276,19 @@ impl Entry {
         }
     }
 
+    /// The kinds that it is meant to serve, as far as its files can be read.
+    pub(crate) fn intended_kinds(&self, now: Monotonic) -> Vec<Name> {
+        let declared = self.module.module.as_ref().map_or(&[][..], |module| module.declared());
+        let kinds = match self.manifest.state(now) {
+            _ if stable_stem(&self.stem).is_some() => return Vec::new(),
+            FileState::Ready(Some(parsed), _) => {
+                manifest::kinds(&self.stem, declared, Some(&parsed.manifest))
+            }
+            _ => manifest::kinds(&self.stem, declared, None),
+        };
+        [kinds.unwrap_or_default(), self.expected.clone()].concat()
+    }
+
     pub(crate) fn loaded(&mut self, order: &LoadOrder, loaded: Loaded, now: Monotonic, wall_ms: u64) {
         self.module.loaded(order, loaded, now, wall_ms);
         self.log_new_problem(&order.path, now);

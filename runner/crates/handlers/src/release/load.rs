@@ -204,9 +204,11 @@ pub(crate) fn prepare(
         ..Candidates::of(stem)
     });
     let decision = decide(&versions.collect::<Vec<_>>());
+    let failed = contents.modules.iter().filter(|module| chosen.iter().all(|(stem, _)| *stem != module.name));
+    let reserved = failed.flat_map(|module| module.kinds().unwrap_or_default()).collect();
     let chosen = chosen.into_iter().map(|(_, chosen)| Some(chosen)).collect();
     Prepared {
-        choice: Choice { chosen, decision, broken },
+        choice: Choice { chosen, decision, broken, reserved },
         schedules: Arc::new(schedules),
         problems,
         lacking,

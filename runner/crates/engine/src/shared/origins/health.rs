@@ -1,4 +1,4 @@
-//! Whether the requests of one kind get through, and whose fault it is if one doesn't. No IO and no clock.
+//! Whether the requests of one manifest get through, and whose fault it is if one doesn't. No IO and no clock.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use hourhand_core::clock::Monotonic;
 
 /// After so many failures in a row, only probes are sent.
 const FAILURES_MIN: u32 = 2;
-/// The pause after a failed probe grows by this step, up to that maximum.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// The pause after a failed probe grows by this step.
+const PAUSE_STEP: Duration = Duration::from_millis(100);
 /// A probe that takes longer may be a long job, or one that hangs. The next one doesn't wait for it.
 const PROBE_AT_LEAST_EVERY: Duration = Duration::from_secs(5);
 /// A job that was turned away steps aside for the first time, and then for twice as long each time, up to the second.
@@ -53,9 +53,9 @@ impl Health {
         self.jobs.remove(&record);
     }
 
-    pub(super) fn failed(&mut self, why: String, now: Monotonic) {
+    pub(super) fn failed(&mut self, why: String, pause_max: Duration, now: Monotonic) {
         let failures = self.outage.as_ref().map_or(0, |outage| outage.failures).saturating_add(1);
-        self.outage = Some(Outage { failures, why, probe_at: now + (PAUSE.0 * failures).min(PAUSE.1) });
+        self.outage = Some(Outage { failures, why, probe_at: now + (PAUSE_STEP * failures).min(pause_max) });
     }
 
     /// Notes that the request of a job was sent, and has failed. Returns how often in a row it has, or `None` if the job

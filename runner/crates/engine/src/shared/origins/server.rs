@@ -14,6 +14,10 @@ use super::limit::{Limit, Pace};
 const FULL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// If long jobs have filled the limit for this time, one job of another kind may start beside them.
 const SPARE_AFTER: Duration = Duration::from_secs(1);
+/// The longest pause between two probes.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The same after a job has stepped aside, divided by how often it has. Good jobs may wait behind a row of bad ones.
+const PAUSE_ASIDE_MAX: Duration = Duration::from_millis(250);
 /// A kind without a request for this time starts small again, and its outage is no longer reported.
 const FORGET_AFTER: Duration = ASIDE.1.saturating_mul(2);
 
@@ -23,15 +27,16 @@ pub(super) struct Server {
     /// When the receiver last had no free slot, and how many of this runner's requests it had then.
     full: Option<(Monotonic, u32)>,
     pub(super) kinds: BTreeMap<Name, Kind>,
+    /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get through and another not.
+    health: BTreeMap<String, Health>,
 }
 
-/// Kinds differ in their paths, secrets and work, so each shows by itself that it gets through, and how fast.
 #[derive(Default)]
 pub(super) struct Kind {
     /// Keeps slow jobs from filling a limit that quick jobs have raised.
     limit: Limit,
     pace: Pace,
-    pub(super) health: Health,
+    manifest: String,
     open: u32,
     /// When one of its requests last began or ended.
     used: Option<Monotonic>,
@@ -42,18 +47,18 @@ pub(super) struct Kind {
 /// A kind that may have due jobs.
 pub(super) struct Want<'a> {
     pub(super) kind: &'a Name,
+    pub(super) manifest: &'a str,
     pub(super) weight: u32,
     /// Its claimed jobs.
     pub(super) busy: u32,
-    /// How many more may start, by its other limits.
+    /// How many more may start.
     pub(super) most: u32,
-    /// How many it gets.
-    pub(super) share: u32,
 }
 
 /// An open request.
 pub(crate) struct Request {
-    pub(super) kind: Name,
+    kind: Name,
+    pub(super) manifest: String,
     record: u64,
     sent: Monotonic,
     /// The open requests at that time, with this one: to its origin, and of its kind.
@@ -87,39 +92,60 @@ impl Server {
         self.kinds.values().map(|kind| kind.open).sum()
     }
 
-    /// Shares the free places among the kinds. `busy` counts the claimed jobs of all kinds, and `fixed` is a manifest's limit.
-    pub(super) fn share(&mut self, wants: &mut [Want<'_>], busy: u32, fixed: Option<u32>, now: Monotonic) {
+    /// Why only probes are sent for a manifest, if so.
+    pub(super) fn trouble(&self, manifest: &str) -> Option<&str> {
+        self.health.get(manifest)?.trouble()
+    }
+
+    /// Lowers what each kind may start, sorts the kinds by their turn, and returns the places that they have together.
+    /// `busy` counts the claimed jobs of all kinds, and `fixed` is a manifest's limit.
+    pub(super) fn share(
+        &mut self,
+        wants: &mut [Want<'_>],
+        busy: u32,
+        fixed: Option<u32>,
+        now: Monotonic,
+    ) -> u32 {
         let taken = self.full.filter(|(at, _)| now < *at + FULL.1);
         let taken = taken.map(|(at, open)| open.max((now >= at + FULL.0).into()));
         let limit = fixed.unwrap_or(self.limit.get()).min(taken.unwrap_or(u32::MAX));
         let is_still = |kind: &Kind| kind.open == 0 || kind.used.is_some_and(|at| at + SPARE_AFTER <= now);
-        let has_spare = fixed.or(taken).is_none() && busy == self.open() && self.kinds.values().all(is_still);
-        for want in &mut *wants {
+        let are_all_sent = busy <= self.open();
+        let is_spare =
+            fixed.or(taken).is_none() && busy == limit && are_all_sent && self.kinds.values().all(is_still);
+        let (free, mut may_probe) = (limit.saturating_sub(busy) + u32::from(is_spare), are_all_sent);
+        // The kind with the fewest places comes first, and then the one that has waited longest.
+        wants.sort_by_key(|it| {
+            (it.busy * 1_000 / it.weight, self.kinds.get(it.kind).and_then(|kind| kind.used))
+        });
+        for want in wants {
             let kind = self.kinds.entry(want.kind.clone()).or_default();
-            want.most = want.most.min(match kind.health.trouble() {
-                Some(_) => (!kind.health.pauses(now) && want.busy <= kind.open).into(),
+            let own = match self.health.get(want.manifest).filter(|health| health.trouble().is_some()) {
+                _ if is_spare && want.busy > 0 => 0,
+                Some(health) => (!health.pauses(now) && std::mem::take(&mut may_probe)).into(),
                 None => fixed.unwrap_or(kind.limit.get()).saturating_sub(want.busy),
-            });
+            };
+            want.most = want.most.min(own).min(free);
+            if want.most == 0 {
+                kind.refused = Some(now);
+            }
         }
-        // Of kinds with as many places, the one that has waited longest comes first.
-        wants.sort_by_key(|want| self.kinds[want.kind].used);
-        let is_spare = has_spare && busy == limit;
-        for _ in busy..limit + u32::from(is_spare) {
-            let open = wants.iter_mut().filter(|it| it.share < it.most && (!is_spare || it.busy == 0));
-            let Some(want) = open.min_by_key(|it| (it.busy + it.share) * 1_000 / it.weight) else { break };
-            want.share += 1;
-        }
-        for want in wants.iter().filter(|want| want.share == 0) {
-            self.kinds.entry(want.kind.clone()).or_default().refused = Some(now);
-        }
+        free
     }
 
-    pub(super) fn begin(&mut self, name: &Name, record: u64, now: Monotonic) -> Request {
+    pub(super) fn begin(&mut self, name: &Name, manifest: &str, record: u64, now: Monotonic) -> Request {
         let all = self.open() + 1;
         let kind = self.kinds.entry(name.clone()).or_default();
         (kind.open, kind.used) = (kind.open + 1, Some(now));
-        kind.health.sent(now);
-        Request { kind: name.clone(), record, sent: now, open: (all, kind.open) }
+        manifest.clone_into(&mut kind.manifest);
+        self.health.entry(manifest.to_owned()).or_default().sent(now);
+        Request {
+            kind: name.clone(),
+            manifest: manifest.to_owned(),
+            record,
+            sent: now,
+            open: (all, kind.open),
+        }
     }
 
     /// Closes a request. Without an `end`, it shows nothing about the server.
@@ -128,16 +154,18 @@ impl Server {
         let kind = self.kinds.entry(request.kind.clone()).or_default();
         (kind.open, kind.used) = (kind.open - 1, Some(now));
         let Some(End { delivery, why, timeout, requires_outcome }) = end else { return Verdict::Counts };
+        let health = self.health.entry(request.manifest.clone()).or_default();
+        let mut pause_max = PAUSE_MAX;
         let limits = [(&mut self.limit, open.0), (&mut kind.limit, open.1)];
         let verdict = match delivery {
             Delivery::Busy => {
-                kind.health.answered(*record, *sent);
+                health.answered(*record, *sent);
                 self.full = Some((now, others));
                 limits.into_iter().for_each(|(limit, _)| limit.lower());
                 return Verdict::Waits;
             }
             Delivery::Answered | Delivery::Strained => {
-                kind.health.answered(*record, *sent);
+                health.answered(*record, *sent);
                 let took = now.saturating_duration_since(*sent);
                 // An error may be quick because no work was done.
                 if why.is_none() && kind.pace.is_quick(took, open.0, timeout) {
@@ -151,11 +179,14 @@ impl Server {
             Delivery::TurnedAway | Delivery::Dropped | Delivery::TimedOut => {
                 let is_free =
                     delivery == Delivery::TurnedAway || delivery == Delivery::Dropped && requires_outcome;
-                match kind.health.blame(*record, now) {
+                match health.blame(*record, now) {
                     None if delivery == Delivery::TurnedAway => return Verdict::NeverLast,
-                    Some(count) if is_free => Verdict::StepsAside(
-                        ASIDE.0.saturating_mul(2u32.saturating_pow(count - 1)).min(ASIDE.1),
-                    ),
+                    Some(count) if is_free => {
+                        pause_max = PAUSE_ASIDE_MAX / count;
+                        Verdict::StepsAside(
+                            ASIDE.0.saturating_mul(2u32.saturating_pow(count - 1)).min(ASIDE.1),
+                        )
+                    }
                     Some(1) => Verdict::Counts,
                     // The attempts of one job show no outage.
                     _ => {
@@ -166,7 +197,7 @@ impl Server {
             }
         };
         limits.into_iter().for_each(|(limit, open)| limit.halve(open));
-        kind.health.failed(why.unwrap_or_default(), now);
+        health.failed(why.unwrap_or_default(), pause_max, now);
         verdict
     }
 
@@ -175,6 +206,7 @@ impl Server {
         self.kinds.retain(|_, kind| {
             kind.open > 0 || kind.used.max(kind.refused).is_some_and(|at| now < at + FORGET_AFTER)
         });
+        self.health.retain(|manifest, _| self.kinds.values().any(|kind| kind.manifest == *manifest));
         !self.kinds.is_empty()
     }
 }

@@ -26,7 +26,7 @@ impl Scene {
         Self { server: Server::default(), now: monotonic() }
     }
 
-    /// The shares of kinds that have so many claimed jobs.
+    /// The most that each kind may start, if it has so many claimed jobs.
     fn shares<const N: usize>(&mut self, kinds: [(&str, u32); N], fixed: Option<u32>) -> [u32; N] {
         let kinds = kinds.map(|(kind, busy)| (name(kind), busy));
         let mut wants = kinds.each_ref().map(|(kind, busy)| Want {
@@ -34,10 +34,10 @@ impl Scene {
             weight: 1,
             busy: *busy,
             most: 128 - busy,
-            share: 0,
+            manifest: kind.as_str(),
         });
         self.server.share(&mut wants, kinds.iter().map(|(_, busy)| busy).sum(), fixed, self.now);
-        kinds.each_ref().map(|(kind, _)| wants.iter().find(|want| want.kind == kind).unwrap().share)
+        kinds.each_ref().map(|(kind, _)| wants.iter().find(|want| want.kind == kind).unwrap().most)
     }
 
     fn end(&mut self, request: &Request, delivery: Delivery) -> Verdict {
@@ -51,7 +51,7 @@ impl Scene {
 
     fn request(&mut self, record: u64, delivery: Delivery) -> Verdict {
         self.now += Duration::from_millis(1);
-        let request = self.server.begin(&name("k"), record, self.now);
+        let request = self.server.begin(&name("k"), "k", record, self.now);
         self.end(&request, delivery)
     }
 
@@ -67,7 +67,7 @@ impl Scene {
                 *worker = self.now + Duration::from_secs_f64(wait + work(job));
                 (longest_wait, longest_request) =
                     (longest_wait.max(wait), longest_request.max(wait + work(job)));
-                open.insert((*worker, job), self.server.begin(&name(kind), job, self.now));
+                open.insert((*worker, job), self.server.begin(&name(kind), kind, job, self.now));
             }
             let Some(((at, _), request)) = open.pop_first() else { break };
             self.now = at;
@@ -120,12 +120,12 @@ fn slow_jobs_do_not_fill_a_limit_that_quick_ones_have_raised() {
 #[test]
 fn kinds_share_one_limit_and_long_jobs_leave_a_place() {
     let mut scene = Scene::new();
-    assert_eq!(scene.shares([("a", 0), ("b", 0), ("c", 0)], None), [1, 1, 0]);
-    assert_eq!(scene.shares([("a", 4), ("b", 0)], Some(10)), [1, 5]);
-    let _open = [1, 2].map(|record| scene.server.begin(&name("a"), record, scene.now));
+    assert_eq!(scene.shares([("a", 0), ("b", 0), ("c", 0)], None), [2, 2, 2]);
+    assert_eq!(scene.shares([("a", 4), ("b", 0)], Some(10)), [6, 6]);
+    let _open = [1, 2].map(|record| scene.server.begin(&name("a"), "a", record, scene.now));
     assert_eq!(scene.shares([("a", 2), ("b", 0), ("c", 0)], None), [0, 0, 0]);
     scene.now += Duration::from_secs(1);
-    assert_eq!(scene.shares([("a", 2), ("b", 0), ("c", 0)], None), [0, 1, 0]);
+    assert_eq!(scene.shares([("a", 2), ("b", 0), ("c", 0)], None), [0, 1, 1]);
     assert_eq!(scene.shares([("a", 2), ("b", 0)], Some(2)), [0, 0]);
 }
 

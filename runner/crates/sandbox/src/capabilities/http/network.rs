@@ -131,9 +131,12 @@ impl Network {
         let (idle_max, is_empty) = (asked.idle_max(&response), response.body().is_end_stream());
         let gzip = (unpacks && !is_empty).then(|| Unpacker::of(response.headers_mut())).flatten();
         drop(upload);
-        let is_success = response.status().is_success();
+        // Handlers stop writing when they see a response. But a stream in both directions may wait for its head.
+        let is_duplex = length.is_none() && response.body().size_hint().exact().is_none();
+        if response.status().is_success() && !is_duplex && !connection.send_rest(job).await {
+            job.note_cut_body(target);
+        }
         let mut response = response.map(|incoming| Download {
-            is_success,
             incoming,
             connection: Some(connection),
             pool: Arc::clone(&self.pool),
@@ -144,7 +147,7 @@ impl Network {
             turn: (!is_empty).then(|| Arc::new(turn)),
         });
         if is_empty {
-            response.body_mut().release(job).await;
+            response.body_mut().release();
         }
         Ok(response)
     }
