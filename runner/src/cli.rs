@@ -39,6 +39,7 @@ use hourhand_tools::database::{self, DatabaseCommand};
 use hourhand_tools::deploy::{self, DeployArgs};
 use hourhand_tools::dev::{self, args::DevArgs};
 use hourhand_tools::handler::{self, HandlerCommand};
+use hourhand_tools::init::{self, InitArgs};
 use hourhand_tools::plan::{self, PlanArgs};
 
 mod flags;
@@ -90,6 +91,13 @@ enum Command {
         #[arg(long, conflicts_with = "until_idle")]
         observe: bool,
     },
+    /// Set up the application in the working directory to run its own functions as jobs
+    ///
+    /// The command writes the package vendor/hourhand, hourhand.toml, handlers/app.toml and hourhand.env. The last file has a
+    /// new secret, and gets a line in .gitignore.
+    ///
+    /// If one of these files exists with other contents, the command writes nothing and exits with 4.
+    Init(InitArgs),
     /// Develop handlers: build and load them after every change, and show their jobs as they run
     Dev(DevArgs),
     /// Enqueue a job and print its id, or enqueue many from NDJSON
@@ -253,6 +261,7 @@ fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
         Command::Dev(args) => dev::run(context, args),
         Command::Plan(args) => plan::run(context, args, cli.common.config.as_deref()),
         Command::Bench(args) => bench::run(context, args, cli.common.config.as_deref()),
+        Command::Init(args) => init::run(context, args),
         Command::Enqueue(args) => finish(enqueue::run(context, args)),
         Command::Cron(command) => finish(cron::run(context, command)),
         Command::Spool(command) => finish(spool::run(context, command)),

@@ -5,5 +5,6 @@ pub(crate) mod dev;
 pub(crate) mod handler_check;
 pub(crate) mod handler_new;
 pub(crate) mod handler_run;
+mod init;
 pub(crate) mod languages;
 mod packages;

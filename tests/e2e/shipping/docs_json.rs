@@ -121,6 +121,7 @@ fn the_keys_of_json_answers_are_those_of_the_page() {
         "handler versions echo",
         "handler run handlers/echo.wasm",
         "handler new fresh",
+        "init --lang js --client-only",
         "deploy handlers",
         "deploy list",
         "deploy key key.pem",

@@ -63,6 +63,7 @@ pub struct Runner {
     reread: Option<Reread>,
     warns: bool,
     drains_outboxes: bool,
+    yields_outboxes: bool,
     traces: bool,
     status: RunnerStatus,
 }
@@ -76,6 +77,7 @@ impl Runner {
             reread: None,
             warns: true,
             drains_outboxes: false,
+            yields_outboxes: false,
             traces: false,
             status: RunnerStatus::default(),
         }
@@ -97,6 +99,12 @@ impl Runner {
     #[must_use]
     pub fn draining_outboxes(self) -> Self {
         Self { drains_outboxes: true, ..self }
+    }
+
+    /// Whether the runner leaves alone an outbox table with rows that were sent to another store.
+    #[must_use]
+    pub fn yielding_outboxes(self, yields_outboxes: bool) -> Self {
+        Self { yields_outboxes, ..self }
     }
 
     /// Makes the runner export traces if the environment names a collector. The jobs of benchmarks and checks get none.
@@ -138,7 +146,7 @@ impl Runner {
         parts: oneshot::Sender<Parts>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerEnd> {
-        let Self { settings, events, reread, warns, drains_outboxes, traces, status } = self;
+        let Self { settings, events, reread, warns, drains_outboxes, yields_outboxes, traces, status } = self;
         let mut signals = StopSignals::new()?;
         let hang_up = hang_up()?;
         let operator = Arc::new(setup::operator_for_runner(&settings.operator)?);
@@ -172,7 +180,7 @@ impl Runner {
         }
         let (spool, spool_wanted) = watch::channel(reload::drained(&settings.spool));
         let outboxes = if drains_outboxes {
-            OutboxDrainer::all(&settings, &core.link, &core.heartbeat)
+            OutboxDrainer::all(&settings, &core.link, &core.heartbeat, yields_outboxes)
         } else {
             Vec::new()
         };

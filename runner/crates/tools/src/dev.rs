@@ -27,7 +27,7 @@ use hourhand_commands::print::output::note;
 use hourhand_commands::runners::dashboard::ANY_PORT;
 use hourhand_commands::runners::run::{beside, code_of};
 use hourhand_engine::{Runner, RunnerEnd, RunnerEvents, RunnerHandle};
-use hourhand_handlers::{Snapshot, Status};
+use hourhand_handlers::{Snapshot, Status, is_webhook};
 use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, Settlement};
 use hourhand_web::api::Certificate;
@@ -56,12 +56,12 @@ pub fn store(flag: Option<&String>) -> String {
 
 /// Runs `dev` until SIGTERM or SIGINT.
 pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> {
-    let projects = projects(&args.dirs)?;
     let folder = Path::new(FOLDER);
     let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
+    let projects = projects(&args.dirs, &settings.handlers)?;
     let (handlers, lock) = make_folder(folder)
         .map_err(|error| CliError::failed(format!("cannot make {}: {error}", folder.display())))?;
-    settings.use_directory(handlers.clone());
+    settings.use_directory(if projects.is_empty() { &settings.handlers } else { &handlers }.clone());
     // Ctrl-C should end `dev` quickly, even while a job runs.
     settings.grace = settings.grace.min(GRACE);
     // `dev` installs module and manifest together, so a short wait is enough.
@@ -79,6 +79,7 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     let installed = HandlersFolder::new(handlers, lock, projects.len());
     let events = Arc::new(Reporter(news.clone()));
     let runner = Runner::new(settings.clone()).with_events(Some(events)).tracing();
+    let runner = runner.draining_outboxes().yielding_outboxes(!args.take_outbox);
     let status = runner.status();
     let _beside = beside(status, settings, certificate, true)?;
     let runner = runner.start();
@@ -127,8 +128,13 @@ fn spawn<T: Send + 'static>(
     thread.map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))
 }
 
-fn projects(dirs: &[PathBuf]) -> Result<Vec<Project>, CliError> {
+/// None in an application, whose `handlers` directory serves as it is. The application's own build makes no handler.
+fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, CliError> {
     let here = [PathBuf::from(".")];
+    let is_application = is_webhook(Path::new(crate::init::MANIFEST)) || Project::find(&here[0]).is_none();
+    if dirs.is_empty() && is_application && Project::find(handlers).is_some() {
+        return Ok(Vec::new());
+    }
     let dirs = if dirs.is_empty() { &here } else { dirs };
     let mut projects: Vec<Project> = Vec::new();
     for dir in dirs {
@@ -159,7 +165,11 @@ fn make_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
 /// Prints usage hints to stderr.
 fn introduce(projects: &[Project], settings: &RunSettings) {
     let names: Vec<String> = projects.iter().map(Project::name).collect();
-    note(&format!("working on {}; Ctrl-C ends it", names.join(", ")));
+    let names = if names.is_empty() { settings.handlers.display().to_string() } else { names.join(", ") };
+    note(&format!("working on {names}; Ctrl-C ends it"));
+    for database in settings.operator.databases.values().filter(|database| database.outbox.is_some()) {
+        note(&format!("draining the outbox table of the database {}", database.name));
+    }
     note("to enqueue a job, type KIND PAYLOAD here, or in another terminal:");
     note(&format!("  hourhand enqueue KIND PAYLOAD {}", store_flags(&settings.store)));
 }

@@ -12,7 +12,7 @@ mod check;
 mod fleet;
 mod from_store;
 mod list;
-mod new;
+pub(crate) mod new;
 mod pin;
 mod run;
 mod snapshot;

@@ -5,4 +5,6 @@ pub mod database;
 pub mod deploy;
 pub mod dev;
 pub mod handler;
+pub mod init;
+mod new_files;
 pub mod plan;

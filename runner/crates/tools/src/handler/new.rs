@@ -1,14 +1,12 @@
 //! `handler new`: creates a project for a new handler.
 
 mod names;
-mod packages;
+pub(crate) mod packages;
 mod sdk;
-mod template;
+pub(crate) mod template;
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use clap::Args;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
@@ -19,6 +17,8 @@ use names::Names;
 use sdk::Sdk;
 use serde_json::json;
 use template::{Lang, Values, files};
+
+use crate::new_files::NewFiles;
 
 /// Flags of `handler new`.
 #[derive(Debug, Args)]
@@ -64,11 +64,7 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Cli
     let values = Values { names: &names, sdk: sdk.as_ref().map(|sdk| sdk.dependency.as_str()) };
     let mut files = files(args.lang, &values);
     files.extend(sdk.iter().flat_map(|sdk| sdk.files.iter().cloned()));
-    for (path, text) in &files {
-        write_new(&dir.join(path), text).map_err(|error| {
-            CliError::failed(format!("cannot write {}: {error}", dir.join(path).display()))
-        })?;
-    }
+    NewFiles::write(&dir, &files)?.keep();
     if context.out.json() {
         let names: Vec<&str> = files.iter().map(|(path, _)| path.as_str()).collect();
         let sdk = sdk.as_ref().map(|sdk| &sdk.dependency);
@@ -108,7 +104,7 @@ fn say_next(lang: Lang, dir: &Path) {
         // The Python project's build script installs its dependencies.
         Lang::Python => "",
         Lang::Sql => "# before `hourhand dev`: name your database in hourhand.toml, as README.md shows",
-        Lang::Webhook => "export WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)",
+        Lang::Webhook => "export HOURHAND_WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)",
     };
     note("next:");
     note(&format!("  cd {}", dir.display()));
@@ -117,13 +113,4 @@ fn say_next(lang: Lang, dir: &Path) {
     }
     note("  hourhand handler test             # builds it, and runs the cases in fixtures/");
     note("  hourhand dev                      # builds and runs it whenever a file changes");
-}
-
-/// Writes a new file, and creates its directories. A script is executable.
-fn write_new(path: &Path, text: &str) -> io::Result<()> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
-    }
-    let mode = if text.starts_with("#!/") { 0o777 } else { 0o666 };
-    File::options().write(true).create_new(true).mode(mode).open(path)?.write_all(text.as_bytes())
 }

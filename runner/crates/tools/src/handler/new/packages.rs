@@ -4,14 +4,14 @@
 use super::template::{File, Lang};
 
 /// Where the copy lies in the project.
-const DIRECTORY: &str = "vendor/hourhand";
+pub(crate) const DIRECTORY: &str = "vendor/hourhand";
 
 // The files of each package, by their paths in its directory. `build.rs` lists them.
 const JS: &[File] = &include!(concat!(env!("OUT_DIR"), "/js.rs"));
 const PYTHON: &[File] = &include!(concat!(env!("OUT_DIR"), "/python.rs"));
 
 /// The files of the language's package, if it has one: paths in the project, and texts.
-pub(super) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
     let files = match lang {
         Lang::Ts | Lang::Js => JS,
         Lang::Python => PYTHON,

@@ -7,7 +7,7 @@ use super::packages::vendored;
 
 /// The language of a new handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(super) enum Lang {
+pub(crate) enum Lang {
     /// Rust, with hourhand-sdk
     #[default]
     Rust,

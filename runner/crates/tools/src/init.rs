@@ -1,0 +1,144 @@
+//! `init`: adds the package, the settings and a webhook handler to an existing application.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, ValueEnum};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_commands::context::Context;
+use hourhand_commands::print::output::note;
+use hourhand_core::names::Name;
+use hourhand_sql::Address;
+use serde_json::json;
+
+use crate::handler::new::packages::{DIRECTORY, vendored};
+use crate::handler::new::template::Lang;
+use crate::new_files::{NewFiles, cannot_write};
+
+/// The manifest that posts jobs to the application.
+pub(crate) const MANIFEST: &str = "handlers/app.toml";
+const VARIABLES: &str = "hourhand.env";
+
+/// Flags of `init`.
+#[derive(Debug, Args)]
+pub struct InitArgs {
+    /// Language of the application
+    #[arg(long, value_parser = PossibleValuesParser::new(["python", "ts", "js"]).try_map(|it| Lang::from_str(&it, false)))]
+    lang: Lang,
+    /// URL of the application's database, to enqueue jobs in its transactions
+    #[arg(long, value_name = "URL")]
+    database: Option<String>,
+    /// Kinds that the application runs, separated by commas: names, or prefixes with *
+    #[arg(long, value_delimiter = ',', default_value = "app.*")]
+    kinds: Vec<String>,
+    /// Write only the package. It replaces an earlier copy in vendor/hourhand, with any changes to that copy
+    #[arg(long, conflicts_with_all = ["database", "kinds"])]
+    client_only: bool,
+}
+
+/// Runs `init` in the working directory.
+pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError> {
+    let mut files = if args.client_only { Vec::new() } else { settings(args)? };
+    files.extend(vendored(args.lang));
+    if args.client_only && fs::symlink_metadata(DIRECTORY).is_ok() {
+        replace_package(args.lang, &files)?;
+    } else {
+        // In a fresh clone, only the variables are missing.
+        files.retain(|(path, text)| !fs::read(path).is_ok_and(|there| there == text.as_bytes()));
+        if let Some((path, _)) = files.iter().find(|(path, _)| fs::symlink_metadata(path).is_ok()) {
+            return Err(CliError::conflict(format!(
+                "{path} exists, so nothing was written: move it away, or refresh only the package with --client-only"
+            )));
+        }
+        let new = NewFiles::write(Path::new(""), &files)?;
+        if !args.client_only {
+            ignore_variables().map_err(|error| cannot_write(".gitignore", &error))?;
+        }
+        new.keep();
+    }
+    let mut written: Vec<&str> =
+        files.iter().map(|(path, _)| if path.starts_with(DIRECTORY) { DIRECTORY } else { path }).collect();
+    written.dedup();
+    if context.out.json() {
+        context.out.value(&json!({"files": written, "next": next_steps(args)}));
+    } else {
+        written.iter().for_each(|path| context.out.line(path));
+        context.out.flush();
+        note("next:");
+        next_steps(args).iter().for_each(|step| note(&format!("  {step}")));
+    }
+    Ok(ExitCode::Done)
+}
+
+/// The paths and texts of all files but the package's.
+fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
+    if let Some(kind) = args.kinds.iter().find(|it| Name::new(it.strip_suffix('*').unwrap_or(it)).is_err()) {
+        return Err(CliError::usage(format!(
+            "--kinds: expected a kind or a prefix such as 'app.*', got {kind:?}"
+        )));
+    }
+    let mut key = [0; 32];
+    getrandom::fill(&mut key).map_err(|error| CliError::failed(format!("cannot make a secret: {error}")))?;
+    let mut variables = format!("export HOURHAND_WEBHOOK_SECRET=whsec_{}\n", BASE64_STANDARD.encode(key));
+    variables += "export HOURHAND_WEBHOOK_URL=http://127.0.0.1:7677\n";
+    let mut settings = include_str!("../templates/init/hourhand.toml.txt").to_owned();
+    if let Some(url) = args.database.as_deref().map(str::trim) {
+        Address::parse(url).map_err(|why| CliError::usage(format!("--database: {why}")))?;
+        variables += &format!("export HOURHAND_DATABASE_URL='{}'\n", url.replace('\'', r"'\''"));
+        settings += include_str!("../templates/init/database.toml.txt");
+    }
+    let filled = |text: &str| text.replace("{{kinds}}", &format!("{:?}", args.kinds));
+    Ok(vec![
+        ("hourhand.toml".to_owned(), filled(&settings)),
+        (MANIFEST.to_owned(), filled(include_str!("../templates/init/app.toml.txt"))),
+        (VARIABLES.to_owned(), variables),
+    ])
+}
+
+/// Swaps the whole directory, so that no module of an older version stays.
+fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), CliError> {
+    let mark = if lang == Lang::Python { "pyproject.toml" } else { "package.json" };
+    if !fs::read_to_string(Path::new(DIRECTORY).join(mark)).is_ok_and(|text| text.contains("\"hourhand\"")) {
+        return Err(CliError::conflict(format!(
+            "{DIRECTORY}: expected the package hourhand with its {mark}, got other files: check --lang, or move them away"
+        )));
+    }
+    let staged = tempfile::tempdir_in("vendor").map_err(|error| cannot_write("vendor", &error))?;
+    NewFiles::write(staged.path(), files)?.keep();
+    let (old, new) = (staged.path().join("old"), staged.path().join(DIRECTORY));
+    fs::rename(DIRECTORY, &old)
+        .and_then(|()| fs::rename(new, DIRECTORY).inspect_err(|_| drop(fs::rename(&old, DIRECTORY))))
+        .map_err(|error| cannot_write(DIRECTORY, &error))
+}
+
+fn ignore_variables() -> io::Result<()> {
+    let before = fs::read(".gitignore").unwrap_or_default();
+    if String::from_utf8_lossy(&before).lines().any(|line| line == VARIABLES) {
+        return Ok(());
+    }
+    let gap = if before.last().is_some_and(|last| *last != b'\n') { "\n" } else { "" };
+    writeln!(File::options().append(true).create(true).open(".gitignore")?, "{gap}{VARIABLES}")
+}
+
+fn next_steps(args: &InitArgs) -> Vec<&'static str> {
+    let (install, serve) = match args.lang {
+        Lang::Python => (
+            "pip install ./vendor/hourhand",
+            "python -m hourhand.receiver jobs:receiver   # after you write jobs.py",
+        ),
+        _ => (
+            "npm install ./vendor/hourhand",
+            "node_modules/.bin/hourhand-receiver jobs.js   # after you write jobs.js",
+        ),
+    };
+    let mut steps = vec![install];
+    if !args.client_only {
+        let table = "hourhand database schema app --table outbox   # prints the SQL for your migrations";
+        steps.push(". ./hourhand.env   # in each terminal");
+        steps.extend(args.database.as_ref().map(|_| table).into_iter().chain([serve, "hourhand dev"]));
+    }
+    steps
+}
