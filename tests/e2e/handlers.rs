@@ -13,6 +13,7 @@ mod from_store;
 pub(crate) mod http;
 pub(crate) mod manifest;
 pub(crate) mod manifest_reach;
+mod odd_servers;
 pub(crate) mod promotions;
 pub(crate) mod proxy;
 mod release_files;

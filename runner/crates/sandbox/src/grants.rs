@@ -56,6 +56,12 @@ impl Grants {
 pub struct SecretText(pub String);
 
 impl SecretText {
+    /// For a header or a signing key, where a final line break can only be a mistake.
+    #[must_use]
+    pub fn without_line_end(self) -> Self {
+        Self(self.0.trim_end_matches(['\r', '\n']).to_owned())
+    }
+
     /// The placeholder that replaces the named secret in messages, logs and journals.
     pub fn stand_in(name: &str) -> Self {
         Self(format!("(secret {name})"))

@@ -2,6 +2,7 @@
 
 pub mod document;
 pub mod file;
+pub mod happy_eyeballs;
 pub mod loop_monitor;
 pub mod memory;
 pub mod own_dir;

@@ -32,7 +32,7 @@ impl HttpAnswers for Always {
 
 /// Sends each request in both worlds, and says which are refused.
 async fn both_say_the_same(asks: Vec<(Value, bool)>) {
-    let mut grants = grants(&["http://*.example", "http://[::1]:8080"], &[]);
+    let mut grants = grants(&["http://*.example", "http://[::1]:8080"], &["::1/128"]);
     grants.http.requests_max = 1_000;
     let offer = HostAccess {
         grants: Arc::new(grants),

@@ -95,7 +95,10 @@ pub(crate) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> O
 
 /// The token in `HOURHAND_TOKEN`.
 pub fn given_token() -> Option<String> {
-    std::env::var("HOURHAND_TOKEN").ok().filter(|token| !token.is_empty())
+    std::env::var("HOURHAND_TOKEN")
+        .ok()
+        .map(|token| token.trim().to_owned())
+        .filter(|token| !token.is_empty())
 }
 
 /// The token in `HOURHAND_TOKEN`, or else the local token of the runner's user.

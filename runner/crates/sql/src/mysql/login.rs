@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use hourhand_util::happy_eyeballs;
 use mysql_async::{ClientIdentity, Conn, DriverError, OptsBuilder, SslOpts};
 use rustls::RootCertStore;
 
@@ -15,6 +16,8 @@ use crate::address::{Host, Server, SslMode, Tls};
 
 /// The silence after which TCP asks whether the server is still there.
 const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Longer than a usual login, because the server logs each aborted one.
+const HEAD_START: Duration = Duration::from_secs(1);
 /// The codes for a login that the server rejects, which it may take with TLS.
 const REJECTED: [u16; 2] = [1045, 3159];
 
@@ -29,6 +32,19 @@ pub(super) async fn login(server: &Server, counts_as_client: bool) -> Result<Con
     };
     poll_fn(|context| catch_unwind(AssertUnwindSafe(|| login.as_mut().poll(context))).unwrap_or_else(unknown))
         .await
+}
+
+/// The library opens the socket itself, so whole logins race for the addresses of a name.
+async fn open(server: &Server, options: OptsBuilder) -> mysql_async::Result<Conn> {
+    let Host::Tcp(name) = &server.host else { return Conn::new(options).await };
+    let (addresses, options) = (tokio::net::lookup_host((&**name, server.port)).await?.collect(), &options);
+    let answer = happy_eyeballs::first(addresses, HEAD_START, |address| async move {
+        match Conn::new(options.clone().resolved_ips(Some(vec![address.ip()]))).await {
+            Err(error @ mysql_async::Error::Io(_)) if !is_of_tls(&error) => Err(error),
+            answer => Ok(answer),
+        }
+    });
+    answer.await.map_err(|last| last.unwrap_or_else(|| std::io::Error::other("no address").into()))?
 }
 
 async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trouble> {
@@ -48,10 +64,10 @@ async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trou
         Host::Socket(file) => plain.socket(Some(file.to_string_lossy())),
     };
     let secure =
-        || async { Ok::<_, Trouble>(Conn::new(plain.clone().ssl_opts(tls(&server.tls).await?)).await) };
+        || async { Ok::<_, Trouble>(open(server, plain.clone().ssl_opts(tls(&server.tls).await?)).await) };
     let result = match server.tls.mode {
-        SslMode::Disable => Conn::new(plain).await,
-        SslMode::Allow => match Conn::new(plain.clone()).await {
+        SslMode::Disable => open(server, plain).await,
+        SslMode::Allow => match open(server, plain.clone()).await {
             Err(mysql_async::Error::Server(error)) if REJECTED.contains(&error.code) => match secure().await?
             {
                 Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) => Err(error.into()),
@@ -60,7 +76,7 @@ async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trou
             result => result,
         },
         SslMode::Prefer => match secure().await? {
-            Err(error) if is_of_tls(&error) => Conn::new(plain).await,
+            Err(error) if is_of_tls(&error) => open(server, plain).await,
             result => result,
         },
         SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => secure().await?,

@@ -1,16 +1,18 @@
 //! Connects, negotiates TLS and logs in. A cancel request goes the same way.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use hourhand_util::happy_eyeballs::{self, HEAD_START};
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{self, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
 use postgres_protocol::message::frontend;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream, lookup_host};
 
 use super::wire::{Fields, Wire, malformed};
 use crate::address::{ChannelBinding, Host, Server, SslMode};
@@ -105,7 +107,9 @@ async fn open(server: &Server, wants_tls: bool) -> Result<(Wire, Route, Option<V
             ));
         }
     };
-    let mut stream = TcpStream::connect((host, server.port)).await?;
+    let addresses = lookup_host((host, server.port)).await?.collect();
+    let stream = happy_eyeballs::first(addresses, HEAD_START, TcpStream::connect).await;
+    let mut stream = stream.map_err(|last| last.unwrap_or_else(|| ErrorKind::AddrNotAvailable.into()))?;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let peer = stream.peer_addr()?;

@@ -50,10 +50,28 @@ const V6: &[(Ipv6Addr, u32, &str)] = &[
     (Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8, "multicast"),
 ];
 
+/// Where clouds serve metadata within `100.64.0.0/10` and `fc00::/7`. A list with these two networks doesn't allow them.
+const METADATA: [&str; 8] = [
+    "100.96.0.96/32",         // Volcengine
+    "100.100.100.200/32",     // Alibaba Cloud
+    "fd00:42::42/128",        // Scaleway
+    "fd00:c1::a9fe:a9fe/128", // Oracle Cloud
+    "fd00:100::100:200/128",  // Alibaba Cloud
+    "fd00:ec2::/32",          // AWS
+    "fd00:a9fe:a9fe::1/128",  // Akamai
+    "fd20:ce::254/128",       // Google Cloud
+];
+
+fn allows(listed: &IpNet, address: &IpAddr) -> bool {
+    let is_whole_range = listed.prefix_len() == if address.is_ipv4() { 10 } else { 7 };
+    let mut metadata = METADATA.iter().flat_map(|net| net.parse::<IpNet>());
+    listed.contains(address) && !(is_whole_range && metadata.any(|net| net.contains(address)))
+}
+
 /// Why a handler may not reach this address; `None` if it may.
 pub(super) fn refused(address: IpAddr, private: &[IpNet]) -> Option<&'static str> {
     let what = special(address)?;
-    let listed = |address: &IpAddr| private.iter().any(|net| net.contains(address));
+    let listed = |address: &IpAddr| private.iter().any(|net| allows(net, address));
     let inner = inner(address).map(|(inner, _)| IpAddr::V4(inner));
     if listed(&address) || inner.as_ref().is_some_and(listed) { None } else { Some(what) }
 }
@@ -234,6 +252,20 @@ mod tests {
             "2002:101:101::1",
         ] {
             assert_eq!(class(address), None, "{address}");
+        }
+    }
+
+    #[test]
+    fn the_two_wide_networks_leave_out_metadata_unless_it_is_listed_itself() {
+        let wide = ["100.64.0.0/10", "fc00::/7"].map(|net| net.parse().unwrap());
+        for address in ["100.64.0.1", "100.100.100.201", "fd7a:115c:a1e0::1", "fdaa::3"] {
+            assert_eq!(refused(address.parse().unwrap(), &wide), None, "{address}");
+        }
+        let further = ["fd00:ec2::254", "fd00:ec2::23", "::ffff:100.100.100.200", "64:ff9b::100.100.100.200"];
+        let listed = METADATA.map(|net| net.parse::<IpNet>().unwrap().addr());
+        for address in listed.into_iter().chain(further.map(|address| address.parse().unwrap())) {
+            assert!(refused(address, &wide).is_some(), "{address}");
+            assert_eq!(refused(address, &[address.into()]), None, "{address}");
         }
     }
 

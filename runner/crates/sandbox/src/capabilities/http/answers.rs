@@ -7,6 +7,7 @@ use wasmtime_wasi_http::Error;
 use crate::capabilities::outside::HttpAnswers;
 
 use super::body::{Outgoing, collected};
+use super::connect::Route;
 use super::job_requests::JobRequests;
 use super::log::{BodyEnd, Exchange, Played};
 use super::request_error::RequestError;
@@ -54,6 +55,7 @@ pub(super) async fn answer(
     target: &Target,
     request: Request<Outgoing>,
 ) -> Result<Response<Bytes>, RequestError> {
+    Route::check_mocked(job, target)?;
     let (mut head, body) = request.into_parts();
     head.uri = absolute(&head.uri, target)?;
     let body = collected(body, job).await?;

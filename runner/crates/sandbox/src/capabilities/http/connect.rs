@@ -9,11 +9,12 @@ pub(super) mod tls;
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hourhand_core::clock::{self, Monotonic};
+use hourhand_util::happy_eyeballs::{self, HEAD_START};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
@@ -30,8 +31,6 @@ use super::origin::Scheme;
 use super::request_error::RequestError;
 use super::target::{Host, Target};
 
-/// The maximum number of addresses tried per name.
-const ADDRESSES_MAX: usize = 8;
 /// The maximum number of concurrent DNS lookups per handler. The global limit is far higher, so a handler whose names
 /// never resolve delays only its own jobs.
 pub(super) const LOOKUPS_OF_HANDLER_MAX: usize = 8;
@@ -70,6 +69,15 @@ impl Route {
             reachable(&route, &[address])?;
         }
         Ok(route)
+    }
+
+    /// Denies a mocked request like a real one, as far as that needs no lookup.
+    pub(super) fn check_mocked(job: &JobRequests, target: &Target) -> Result<(), RequestError> {
+        let route = Self::of(job, target)?;
+        if matches!(&target.host, Host::Name(name) if name.rsplit('.').next() == Some("localhost")) {
+            reachable(&route, &[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()])?;
+        }
+        Ok(())
     }
 
     /// The denial for an address that it may not lead to.
@@ -151,7 +159,7 @@ impl Connector {
                 }
             }
         };
-        first_that_connects(&reachable(route, &addresses)?, until, |address, until| async move {
+        first_that_connects(reachable(route, &addresses)?, |address| async move {
             match proxy.filter(|proxy| !proxy.except.has_address(address.ip())) {
                 Some(proxy) => self.tunnel(proxy, &address.to_string(), until).await,
                 None => direct(address, until, within).await,
@@ -192,8 +200,7 @@ impl Connector {
                     .map_err(|error| unreachable(&error.to_string()))?,
             };
             let addresses: Vec<_> = addresses.into_iter().map(|ip| SocketAddr::new(ip, proxy.port)).collect();
-            let stream =
-                first_that_connects(&addresses, until, |address, until| direct(address, until, within));
+            let stream = first_that_connects(addresses, |address| direct(address, until, within));
             let mut stream = stream.await.map_err(|error| unreachable(&error.why))?;
             proxy.tunnel(&mut stream, to).await?;
             Ok(stream)
@@ -232,23 +239,12 @@ impl Connector {
     }
 }
 
-/// Tries the addresses in order. Each gets a share of the remaining time, so that a silent one leaves time for the others.
 async fn first_that_connects<F: Future<Output = Result<TcpStream, RequestError>>>(
-    addresses: &[SocketAddr],
-    until: Monotonic,
-    connect: impl Fn(SocketAddr, Monotonic) -> F,
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
 ) -> Result<TcpStream, RequestError> {
-    let mut last = RequestError::new(Error::DestinationNotFound, "the name has no address");
-    for (n, address) in addresses.iter().enumerate() {
-        let now = clock::monotonic();
-        match connect(*address, now + until.saturating_duration_since(now) / (addresses.len() - n) as u32)
-            .await
-        {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+    let none = || RequestError::new(Error::DestinationNotFound, "the name has no address");
+    happy_eyeballs::first(addresses, HEAD_START, connect).await.map_err(|last| last.unwrap_or_else(none))
 }
 
 /// Connects without a proxy. `within` is the time that a timeout names.
@@ -264,7 +260,7 @@ async fn direct(address: SocketAddr, until: Monotonic, within: Duration) -> Resu
 fn reachable(route: &Route, addresses: &[IpAddr]) -> Result<Vec<SocketAddr>, RequestError> {
     let mut refused = None;
     let mut allowed = Vec::new();
-    for address in addresses.iter().copied().map(address::plain).take(ADDRESSES_MAX) {
+    for address in addresses.iter().copied().map(address::plain) {
         match route.refused(address) {
             None => allowed.push(SocketAddr::new(address, route.target.port)),
             denial => refused = refused.or(denial),

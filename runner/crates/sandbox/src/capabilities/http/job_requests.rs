@@ -107,6 +107,11 @@ impl JobRequests {
         }
     }
 
+    pub(super) fn note_cut_body(&self, target: &Target) {
+        let line = format!("http: {} answered 2xx, but has read only a part of the body", target.origin());
+        self.log.line("WARN", &line);
+    }
+
     /// Logs that a body began too late and was not sent.
     pub(super) fn note_late_body(&self, method: &Method, within: Duration) {
         let within = within.as_millis();

@@ -15,7 +15,7 @@ use wasmtime_wasi_http::Error as HttpError;
 use super::Route;
 use super::certificate::ClientCertificate;
 use crate::capabilities::http::network::stream::Socket;
-use crate::capabilities::http::request_error::RequestError;
+use crate::capabilities::http::request_error::{NEEDS_HTTP_1, RequestError};
 use crate::capabilities::http::target::{Host, Target};
 
 /// The maximum number of session stores. The one that was unused for longest is dropped.
@@ -136,6 +136,7 @@ fn remedy(alert: AlertDescription) -> Option<&'static str> {
             "the server rejects the client certificate, or its absence: grant a valid one with its chain \
              (allow.secrets with certificate = true)"
         }
+        Alert::NoApplicationProtocol => NEEDS_HTTP_1,
         Alert::ProtocolVersion => "the server needs TLS 1.2 or 1.3",
         _ => return None,
     })

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -10,10 +11,12 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 
 use super::stream::{Fate, SharedStream, Stream};
-use super::upload::Upload;
+use super::upload::{self, Upload};
 use crate::capabilities::http::connect::Route;
+use crate::capabilities::http::job_requests::JobRequests;
 
 /// The maximum size of a response head, in bytes. Also the size of the read-ahead buffer for the body.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -24,6 +27,8 @@ const RESET_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// A server that closes after each response without saying so does that within this time.
 const CLOSES_WITHIN: Duration = Duration::from_millis(30);
+/// The longest pause in an upload after its response. Some servers neither read on nor close.
+const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Connection {
     pub(super) route: Route,
@@ -33,6 +38,10 @@ pub(super) struct Connection {
     /// Reads and writes; `None` once the connection is over.
     driver: Option<http1::Connection<TokioIo<SharedStream>, Upload>>,
     stream: SharedStream,
+    /// The body of the present request. hyper drops it after its last chunk.
+    upload: Weak<Mutex<upload::State>>,
+    /// The connection has ended before that chunk.
+    is_cut: bool,
     /// The bytes written before the present request.
     written_before: u64,
     /// Its server is known to keep connections open.
@@ -49,6 +58,10 @@ impl Connection {
         let (sender, driver) = http1::Builder::new()
             .max_buf_size(HEAD_BYTES_MAX)
             .max_headers(FIELDS_MAX)
+            // The server has acted on the request, so an untidy header must not hide its status.
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .allow_spaces_after_header_name_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
             .handshake(TokioIo::new(stream.clone()))
             .await?;
         let (opened, driver) = (clock::monotonic(), Some(driver));
@@ -58,6 +71,8 @@ impl Connection {
             sender,
             driver,
             stream,
+            upload: Weak::new(),
+            is_cut: false,
             written_before: 0,
             is_trusted: false,
             opened,
@@ -69,8 +84,30 @@ impl Connection {
     /// Sends a request, and waits for the head of its response.
     pub(super) async fn send(&mut self, request: Request<Upload>) -> hyper::Result<Response<Incoming>> {
         self.written_before = self.stream.written();
+        self.upload = Arc::downgrade(&request.body().0);
         let response = self.sender.send_request(request);
         self.drive(response).await
+    }
+
+    /// Sends what an early response has left of the request. False if the server closes, or the upload stalls.
+    pub(super) async fn send_rest(&mut self, job: &JobRequests) -> bool {
+        while self.has_unsent() && self.send_more(UPLOAD_PAUSE_MAX.min(job.remaining() / 2)).await {}
+        !self.has_unsent()
+    }
+
+    fn has_unsent(&self) -> bool {
+        self.is_cut || self.upload.strong_count() > 0 || self.stream.has_unsent()
+    }
+
+    /// Sends more of the request for at most `within`. Returns whether any bytes were sent.
+    async fn send_more(&mut self, within: Duration) -> bool {
+        let before = self.stream.written();
+        let sent = poll_fn(|cx| {
+            self.poll(cx);
+            let goes_on = self.has_unsent() && self.driver.is_some() && !self.stream.is_over();
+            if goes_on && self.stream.written() == before { Poll::Pending } else { Poll::Ready(()) }
+        });
+        tokio::time::timeout(within, sent).await.is_ok() && self.stream.written() > before
     }
 
     /// Does the connection's I/O until `future` is ready.
@@ -89,7 +126,8 @@ impl Connection {
 
     fn poll(&mut self, cx: &mut Context<'_>) {
         // The request or its body reports a failure.
-        self.driver.take_if(|driver| Pin::new(driver).poll(cx).is_ready());
+        let ended = self.driver.take_if(|driver| Pin::new(driver).poll(cx).is_ready());
+        self.is_cut |= ended.is_some() && self.upload.strong_count() > 0;
     }
 
     /// Whether the server had closed the connection before any of the request arrived, which then had no effect. Its
@@ -106,7 +144,7 @@ impl Connection {
     pub(super) fn rest(&mut self, idle_max: Duration) -> bool {
         self.idle_since = clock::monotonic();
         self.expires = (self.opened + self.route.keep_alive).min(self.idle_since + idle_max);
-        self.is_ready()
+        self.is_ready() && !self.stream.has_unsent()
     }
 
     /// Waits until it shows whether the server keeps this idle connection open.

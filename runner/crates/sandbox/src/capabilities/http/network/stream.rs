@@ -34,6 +34,8 @@ struct Watched {
     end: Option<End>,
     /// Bytes have arrived that the kernel may not have acknowledged yet.
     owes_ack: bool,
+    /// The last write did not succeed, so hyper or TLS still has bytes to send.
+    has_unsent: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -107,12 +109,20 @@ impl Stream {
 
 impl SharedStream {
     pub(super) fn new(stream: Stream) -> Self {
-        Self(Arc::new(Mutex::new(Watched { stream, end: None, owes_ack: false })))
+        Self(Arc::new(Mutex::new(Watched { stream, end: None, owes_ack: false, has_unsent: false })))
     }
 
     /// Whether the server has neither closed it nor sent anything that is still unread.
     pub(super) fn is_silent(&self) -> bool {
         self.0.lock().stream.socket().is_silent()
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        self.0.lock().has_unsent
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.0.lock().end.is_some()
     }
 
     /// The bytes written so far.
@@ -148,7 +158,9 @@ impl SharedStream {
 
     fn write<T>(&self, write: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let mut watched = self.0.lock();
-        let error = match ready!(write(watched.stream.io())) {
+        let polled = write(watched.stream.io());
+        watched.has_unsent = !matches!(polled, Poll::Ready(Ok(_)));
+        let error = match ready!(polled) {
             Ok(written) => return Poll::Ready(Ok(written)),
             Err(error) => error,
         };

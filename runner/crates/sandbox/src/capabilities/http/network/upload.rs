@@ -21,9 +21,9 @@ pub(super) const KEPT_BYTES_MAX: usize = 512 << 10;
 
 /// hyper has one handle, and the task that waits for the response has another.
 #[derive(Clone)]
-pub(super) struct Upload(Arc<Mutex<State>>);
+pub(super) struct Upload(pub(super) Arc<Mutex<State>>);
 
-struct State {
+pub(super) struct State {
     body: Outgoing,
     job: Arc<JobRequests>,
     /// Records the sent bytes for the journal.
