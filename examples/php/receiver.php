@@ -39,11 +39,14 @@ function receive(array $functions): never
         error_log("job {$job['id']} failed: $error");
         answer('retry', 500, $error::class . ': ' . $error->getMessage());
     }
+    if ($result instanceof \Generator) {
+        answer('permanent', 422, 'expected a result, got a generator that has not run: remove yield, or loop over it');
+    }
     $json = $result === null ? '' : json_encode($result);
     if ($json === false) {
-        answer('permanent', 422, 'the result cannot be written as JSON: ' . json_last_error_msg());
+        error_log("job {$job['id']} completes without a result: " . json_last_error_msg());
     }
-    answer('completed', 200, $json);
+    answer('completed', 200, (string) $json);
 }
 
 function verified_body(): string
@@ -77,6 +80,9 @@ function answer(string $outcome, int $status, string $body): never
         if ($printed = ob_get_clean()) {
             error_log("a job printed: $printed");
         }
+    }
+    if (headers_sent()) {
+        exit("flush() or ob_flush() sent a failure before the function ended: remove it. The outcome was $outcome $body");
     }
     header("Hourhand-Outcome: $outcome", true, $status);
     exit($body);

@@ -30,6 +30,7 @@ for (const [name, transaction] of Object.entries(url.startsWith("mysql") ? { mys
   const firsts = [];
   receiver.handler("a", (fails, job) =>
     transaction(async (tx, query) => {
+      if (fails === "outside") await query("rollback");
       firsts.push(await job.firstTime(tx));
       // It fails if the insert has aborted the transaction.
       await query("select 1");
@@ -37,6 +38,7 @@ for (const [name, transaction] of Object.entries(url.startsWith("mysql") ? { mys
     }),
   );
   const run = (fails) => receiver.run("a", fails, { webhookId: name });
+  if (name !== "knex") await assert.rejects(run("outside"), /expected an open transaction/);
   await assert.rejects(run(true), /rolled back/);
   await Promise.all([run(), run(), run()]);
   assert.deepEqual(firsts, [true, true, false, false], name);

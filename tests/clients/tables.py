@@ -59,9 +59,9 @@ def shape() -> set[str]:
     found, inspector = set(), sa.inspect(engine)
     for table in metadata.tables:
         key = inspector.get_pk_constraint(table)["constrained_columns"]
-        columns = [
-            {**each, "nullable": each["nullable"] and each["name"] not in key} for each in inspector.get_columns(table)
-        ]
+        columns = inspector.get_columns(table)
+        # SQLite calls the keys of the other tables nullable.
+        columns[0]["nullable"] &= table == "hourhand_received"
         found |= {f"{table} {part}".lower() for part in (key, *enumerate(columns), *inspector.get_indexes(table))}
     return found
 
@@ -71,7 +71,7 @@ def check_alembic(expected: set[str]) -> None:
         context = MigrationContext.configure(db)
         for change in compare_metadata(context, metadata):
             # SQLite allows null in a primary key that is no integer.
-            assert (dialect, change[0][0]) == ("sqlite", "modify_nullable") and change[0][3] in ("id", "job_key")
+            assert (dialect, change[0][0]) == ("sqlite", "modify_nullable") and change[0][3] == "job_key"
         metadata.drop_all(db)
         steps: Any = produce_migrations(context, metadata).upgrade_ops
         code = render_python_code(steps, migration_context=context)
@@ -97,12 +97,15 @@ def check_django(expected: set[str]) -> None:
         # As TransactionTestCase does.
         call_command("flush", interactive=False, reset_sequences=False)
         assert not outbox_jobs(connection)
-    for db in (connection, connection.connection):
+    at_once = engine.execution_options(isolation_level="AUTOCOMMIT")
+    for db in (connection, connection.connection, at_once.connect(), Session(at_once)):
         try:
             job("autocommit").first_time(db)
         except RuntimeError:
             continue
         raise AssertionError(f"{db} has no transaction")
+    with engine.begin() as db:
+        assert job("autocommit").first_time(db)
 
 
 def job(id: str) -> ReceivedJob:

@@ -73,13 +73,18 @@ function describeIssue({ message, path = [] }) {
   return place ? `${place}: ${message}` : message;
 }
 
-/** @type {(returned: unknown) => Uint8Array} */
-export function toResult(returned) {
+/** @type {(returned: any, warn?: (cause: unknown) => void) => Uint8Array} */
+export function toResult(returned, warn) {
+  if (["Generator", "AsyncGenerator"].includes(returned?.[Symbol.toStringTag])) {
+    throw new Permanent("expected a result, got a generator that has not run: remove yield, or loop over it");
+  }
   try {
     return toBytes(returned);
   } catch (cause) {
     // The work is done, and another attempt would return the same value.
-    throw new Permanent("the result cannot be written as JSON", { cause });
+    if (!warn || typeof returned === "function") throw new Permanent("the result cannot be written as JSON", { cause });
+    warn(cause);
+    return new Uint8Array();
   }
 }
 

@@ -41,11 +41,14 @@ const turn = () => new Promise((resolve) => setImmediate(resolve));
 
 test("what a function returns or throws decides the answer", async (t) => {
   const logged = t.mock.method(console, "error", () => {});
+  const warned = t.mock.method(console, "warn", () => {});
   const throws = (error) => () => Promise.reject(error);
   for (const [run, expected] of [
     [() => {}, /^200 completed$/],
     [() => ({ n: 1 }), /^200 completed {"n":1}$/],
-    [() => Symbol(), /^422 permanent the result cannot be written/],
+    [() => Symbol(), /^200 completed$/],
+    [function* () {}, /^422 permanent .*has not run/],
+    [async function* () {}, /^422 permanent .*has not run/],
     [throws(new Retry("later")), /^500 retry later$/],
     [throws(new Retry("later", { after: 1500 })), /^500 retry 2 later$/],
     [throws(new Permanent("never")), /^422 permanent never$/],
@@ -55,7 +58,7 @@ test("what a function returns or throws decides the answer", async (t) => {
   ]) {
     assert.match(await receiverOf(run).send(), expected);
   }
-  assert.equal(logged.mock.callCount(), 2);
+  assert.deepEqual([logged.mock.callCount(), warned.mock.callCount()], [2, 1]);
 });
 
 test("a function gets its job, with long integers and bytes", async () => {
@@ -153,6 +156,8 @@ test("firstTime reads each library's result, and rejects one without a count", a
       /number of inserted rows/,
     );
   await assert.rejects(firstTime({ totalCount: 0 }), /firstTime: .*got a pool/);
+  for (const key of ["inTransaction", "isTransaction"])
+    await assert.rejects(firstTime({ prepare: assert.fail, exec: assert.fail, [key]: false }), /open transaction/);
 });
 
 test("the command finds a receiver from another copy of the package", async (t) => {
@@ -171,18 +176,20 @@ function command(t, file, env) {
   return child;
 }
 
-test("the command serves a CommonJS module, and finishes its jobs at SIGTERM", async (t) => {
-  const child = command(t, "test/jobs.cjs", { HOURHAND_WEBHOOK_SECRET: secret, NODE_NO_WARNINGS: "1" });
-  const ended = once(child, "exit");
-  const lines = createInterface(child.stderr)[Symbol.asyncIterator]();
-  const answer = shown(fetch(post({}, { url: (await lines.next()).value.split(" ").at(-1) })));
-  assert.equal((await lines.next()).value, "started");
-  child.kill("SIGTERM");
-  assert.match((await lines.next()).value, /stops after its running jobs/);
-  child.stdin.end("done");
-  assert.equal(await answer, '200 completed "done"');
-  assert.deepEqual(await ended, [0, null]);
-});
+for (const rejects of [false, true])
+  test(`the command finishes its jobs at ${rejects ? "an unhandled rejection" : "SIGTERM"}`, async (t) => {
+    const child = command(t, "test/jobs.cjs", { HOURHAND_WEBHOOK_SECRET: secret, NODE_NO_WARNINGS: "1" });
+    const ended = Promise.all([once(child, "exit"), text(child.stdout)]);
+    const lines = createInterface(child.stderr)[Symbol.asyncIterator]();
+    const answer = shown(fetch(post({ payload: rejects }, { url: (await lines.next()).value.split(" ").at(-1) })));
+    assert.equal((await lines.next()).value, "started");
+    if (rejects) assert.match((await lines.next()).value, /unhandled error.*forgotten/);
+    else child.kill("SIGTERM");
+    while (!(await lines.next()).value.includes("stops after its running jobs"));
+    child.stdin.end("done");
+    assert.equal(await answer, '200 completed "done"');
+    assert.deepEqual(await ended, [[rejects ? 1 : 7, null], "own listener\n"]);
+  });
 
 test("the command doesn't start without a receiver or a secret", async (t) => {
   assert.match(await text(command(t, "src/index.js", {}).stderr), /error: .*exports one Receiver, got 0/);

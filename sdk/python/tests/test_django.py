@@ -16,9 +16,11 @@ from django.core.management import call_command
 from django.db import connection, transaction
 from django.test import Client, override_settings
 from django.urls import path
+from django.utils import timezone as zones
+from django.utils import translation
 from signed import SECRET, signed
 
-from hourhand import Decode, Snooze
+from hourhand import Decode, Permanent, Snooze
 from hourhand.receiver import current_job
 from hourhand.testing import outbox_jobs
 
@@ -26,7 +28,7 @@ BACKEND = {"BACKEND": "hourhand.django.backend.Backend", "QUEUES": []}
 settings.configure(
     ALLOWED_HOSTS=["testserver"],
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "ATOMIC_REQUESTS": True}},
-    INSTALLED_APPS=["hourhand.django"],
+    INSTALLED_APPS=["hourhand.django", __name__],
     MIDDLEWARE=["django.middleware.csrf.CsrfViewMiddleware"],
     ROOT_URLCONF=__name__,
     TASKS={"default": BACKEND, "other": BACKEND | {"OPTIONS": {"prefix": "other."}}},
@@ -59,13 +61,21 @@ def divide(a: int, by: int = 1) -> float:
 @tasks.task(takes_context=True)
 async def describe(context: Any) -> list[object]:
     task = context.task_result.task
-    return [current_job().id, context.attempt, task.priority, task.queue_name, task.run_after, task.backend]
+    return [current_job().id, context.attempt, task.priority, task.queue_name, str(task.run_after), task.backend]
 
 
 @tasks.task
 def once() -> bool:
     with transaction.atomic(durable=True):
         return current_job().first_time(connection)
+
+
+@tasks.task
+def travel(as_set: bool = False) -> object:
+    before = [translation.get_language(), zones.get_current_timezone_name()]
+    translation.activate("de")
+    zones.activate("Asia/Tokyo")
+    return set(before) if as_set else before
 
 
 def plain() -> None:
@@ -90,7 +100,7 @@ def test_the_settings_of_a_task_reach_its_job_and_its_context() -> None:
         describe.using(priority=1, run_after=datetime(2040, 1, 1, 9)).enqueue()
     job, naive = outbox_jobs(connection)
     assert (job.kind, job.priority, job.queue, job.at) == ("other.test_django.describe", "low", "mail", AT)
-    assert run_task(job, attempt=3) == [result.id, 3, -7, "mail", AT, "other"]
+    assert run_task(job, attempt=3) == [result.id, 3, -7, "mail", str(AT), "other"]
     assert (naive.priority, naive.at) == ("high", AT)
 
 
@@ -125,6 +135,8 @@ def test_only_tasks_run() -> None:
 def test_a_task_that_could_not_run_is_refused() -> None:
     with pytest.raises(Exception, match="write @task above"):
         tasks.task(plain).enqueue()
+    with override_settings(INSTALLED_APPS=["hourhand.django"]), pytest.raises(Exception, match="INSTALLED_APPS"):
+        once.enqueue()
     with pytest.raises(Exception, match="1 to 128 characters.*Rename the task"):
         Backend("long", {"OPTIONS": {"prefix": "x" * 120}}).validate_task(divide)
     with pytest.raises(ImproperlyConfigured, match="prefx"):
@@ -159,3 +171,9 @@ def test_sqlite_needs_immediate_transactions(monkeypatch: pytest.MonkeyPatch) ->
     assert [message.id for message in checks.run_checks()] == ["hourhand.W001"]
     monkeypatch.setitem(connection.settings_dict["OPTIONS"], "transaction_mode", "immediate")
     assert not checks.run_checks()
+
+
+def test_a_task_leaves_no_language_or_zone_and_must_return_json() -> None:
+    with pytest.raises(Permanent, match="django.tasks expects JSON"):
+        TaskReceiver().run("app.test_django.travel", {"args": [True]})
+    assert TaskReceiver().run("app.test_django.travel") == ["en-us", "UTC"]

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -52,7 +53,8 @@ def outcome(answer: httpx.Response) -> str:
     ("end", "expected", "after"),
     [
         ({"é": 1}, '200 completed {"é":1}', None),
-        ({1}, "422 permanent the result cannot be written", None),
+        ({1}, "200 completed", None),
+        ((n for n in [1]), "422 permanent expected a result, got a generator", None),
         (Retry("later", after="1500ms"), "500 retry later", "2"),
         (Permanent("never \ud800"), "422 permanent never", None),
         (Snooze("1m"), "503 snooze", "60"),
@@ -75,6 +77,7 @@ def test_the_end_of_a_function_decides(jobs: Receiver, post: Post, end: object, 
     for kind in ("plain", "async", "async"):
         answer = post(signed(kind))
         assert outcome(answer).startswith(expected) and answer.headers.get("retry-after") == after
+    assert ("gunicorn" in post(signed("plain")).text) == isinstance(end, SystemExit)
 
 
 def test_a_payload_arrives_unchanged(jobs: Receiver, post: Post) -> None:
@@ -167,8 +170,20 @@ def test_serving_needs_a_valid_secret(secret: str, monkeypatch: pytest.MonkeyPat
             start()
 
 
-def test_the_command_finishes_its_jobs_at_sigterm(tmp_path: Path) -> None:
-    source = "from hourhand.receiver import *\njobs = Receiver()\njobs.handler('a')(lambda: input('started\\n'))"
+@pytest.mark.parametrize(("number", "printed"), [(signal.SIGTERM, ""), (signal.SIGINT, "own handler\n")])
+def test_a_signal_ends_a_child_at_once_and_the_command_after_its_jobs(
+    tmp_path: Path, number: int, printed: str
+) -> None:
+    source = """import multiprocessing, signal, time, hourhand.receiver
+signal.signal(signal.SIGINT, lambda *_: print("own handler"))
+jobs = hourhand.receiver.Receiver()
+@jobs.handler("a")
+def a():
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[60])
+    child.start(), child.terminate(), child.join()
+    good = type(child)(target=int)
+    good.start(), good.join()
+    return input(f"child {child.exitcode} {good.exitcode}\\n")"""
     (tmp_path / "shop.py").write_text(source)
     command = [sys.executable, "-m", "hourhand.receiver", "shop:jobs", "--listen", "127.0.0.1:0"]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
@@ -182,12 +197,12 @@ def test_the_command_finishes_its_jobs_at_sigterm(tmp_path: Path) -> None:
 
         assert outcome(client.get("/")).startswith("405 unavailable")
         running = ThreadPoolExecutor().submit(post, "a")
-        assert server.stdout.readline() == "started\n"
-        server.terminate()
+        assert server.stdout.readline() == "child -15 0\n"
+        server.send_signal(number)
         while (answer := post("b")).startswith("404"):
             pass
         assert answer == "503 unavailable the receiver is shutting down"
-        assert server.communicate("done\n", 600) == ("", "") and server.returncode == 0
+        assert server.communicate("done\n", 600) == (printed, "") and server.returncode == 0
         assert running.result() == '200 completed "done"'
     finally:
         server.kill()

@@ -15,15 +15,21 @@ const MORE_FUNCTIONS: &str = r"
     'app.exits' => fn () => exit('gone'),
     'app.crashes' => fn () => str_repeat('x', 1 << 30),
     'app.warns' => fn () => [$undefined],
+    'app.flushes' => fn () => flush(),
+    'app.yields' => fn () => yield,
+    'app.nan' => fn () => NAN,
 ]);";
 /// The kind and payload of a job, its last state, and a part of its error or its whole result.
-const CASES: [(&str, &str, &str, &str); 7] = [
+const CASES: [(&str, &str, &str, &str); 10] = [
     ("app.order_close", r#"{"id": 7}"#, "completed", r#"{"closed":7}"#),
     ("app.warns", "1", "completed", "[null]"),
     ("app.order_close", "{}", "dead", "expected an id"),
     ("app.throws", "1", "dead", "RuntimeException: no database"),
     ("app.exits", "1", "dead", "gone"),
     ("app.crashes", "1", "dead", "Allowed memory size"),
+    ("app.flushes", "1", "dead", "flush() or"),
+    ("app.yields", "{}", "dead", "has not run"),
+    ("app.nan", "1", "completed", ""),
     ("app.unknown", "1", "dead", "no function for the kind"),
 ];
 

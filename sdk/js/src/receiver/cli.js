@@ -3,8 +3,9 @@
 import { existsSync } from "node:fs";
 import { createServer } from "node:http";
 import { pathToFileURL } from "node:url";
+import { DAY_MS } from "../settings.js";
 
-/** How long clients get to read the last answers. */
+/** How long clients get to read the last answers, and the application's signal listeners to finish. */
 const LINGER_MS = 5_000;
 
 /** @type {(message: string, code?: number) => never} */
@@ -26,19 +27,46 @@ const values = new Set([...Object.values(exported), ...Object.values(exported.de
 const found = [...values].filter((value) => value?.[Symbol.toStringTag] === "hourhand.Receiver");
 if (found.length !== 1) exit(`error: expected that ${file} exports one Receiver, got ${found.length}`);
 
-const server = createServer();
+let lastDeadline = 0;
+const server = createServer(({ headers }) => {
+  lastDeadline = Math.max(lastDeadline, Number(headers["hourhand-deadline"]) || Date.now() + 30_000);
+});
 try {
   server.on("request", found[0].listener);
   await new Promise((resolve, reject) => server.once("error", reject).listen(Number(port), host, () => resolve(null)));
 } catch (/** @type {any} */ error) {
   exit(`error: ${error.message}${error.code ? ": choose another address with --listen" : ""}`);
 }
-const stopped = new Promise((resolve) => process.once("SIGTERM", resolve).once("SIGINT", resolve));
+const events = /** @type {any} */ (process);
+const emit = events.emit.bind(process);
+const stopped = new Promise((stop) => {
+  // Holds a signal back from the application's listeners, which may exit. A second one doesn't wait.
+  const signals = ["SIGTERM", "SIGINT"];
+  events.emit = (/** @type {string} */ name, /** @type {unknown[]} */ ...rest) => {
+    if (!signals.includes(name)) return emit(name, ...rest);
+    return server.listening ? stop(name) : exit(`stopped at once by ${name}`);
+  };
+  for (const signal of signals) {
+    // Node.js binds `emit` when a signal gets its first listener.
+    const own = events.rawListeners(signal);
+    events.removeAllListeners(signal);
+    for (const listener of [() => {}, ...own]) events.on(signal, listener);
+  }
+  // An unhandled rejection arrives here too. The job that caused the error may never end.
+  process.on("uncaughtException", (error) => {
+    console.error("hourhand: unhandled error:", error);
+    process.once("exit", () => Object.assign(process, { exitCode: 1 }));
+    const leftMs = Math.min(Math.max(lastDeadline - Date.now(), 0), DAY_MS);
+    setTimeout(exit, leftMs + LINGER_MS, "stopped after the last deadline of the running jobs");
+    stop("SIGTERM");
+  });
+});
 console.error(`receiving jobs at http://${host.includes(":") ? `[${host}]` : host}:${Object(server.address()).port}`);
-await stopped;
+const signal = await stopped;
 console.error("the receiver stops after its running jobs");
 const closed = new Promise((resolve) => server.close(resolve));
 await found[0].close();
 await Promise.race([closed, new Promise((resolve) => setTimeout(resolve, LINGER_MS))]);
 // The application's connection pools would keep the process alive.
-process.exit(0);
+setTimeout(process.exit, events.listenerCount(signal) > 1 ? LINGER_MS : 0);
+emit(signal, signal);

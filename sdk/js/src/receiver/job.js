@@ -1,6 +1,6 @@
 // The second argument of a received job's function.
 /** @import { ReceivedJob } from "../../types/receiver.js" */
-import { after, runnerOf } from "../client/connections.js";
+import { after, isSqlite, runnerOf } from "../client/connections.js";
 import { wrong } from "../values.js";
 
 /** @type {(fields: Omit<ReceivedJob, "isLastAttempt" | "firstTime">) => ReceivedJob} */
@@ -20,11 +20,25 @@ function firstTime(webhookId, db, dialect) {
   const strings = isMysql
     ? [insert, ", ", ")"]
     : [insert, ", cast(cast(", " as text) as bigint)) on conflict (id) do nothing returning id"];
-  return after(run(Object.assign(strings, { raw: [...strings] }), webhookId, String(Date.now())), (ran) => {
+  const write = () => run(Object.assign(strings, { raw: [...strings] }), webhookId, String(Date.now()));
+  return after(after(checkTransaction(db), write), (ran) => {
     // In turn: mysql2, Kysely, SQLite. Other libraries return the rows, or only their number.
     const counted = (ran?.[0] ?? ran)?.affectedRows ?? ran?.numAffectedRows ?? ran?.changes;
     const count = counted ?? (isMysql ? undefined : (ran?.rows ?? ran)?.length) ?? ran;
     if ([0, 1, 0n, 1n].includes(count)) return count > 0;
     throw wrong("the function of firstTime", "that it returns the number of inserted rows", ran);
   });
+}
+
+/** @type {(db: any) => unknown} */
+function checkTransaction(db) {
+  const refuse = (/** @type {unknown} */ cause) => {
+    throw new TypeError("firstTime: expected an open transaction, got none: begin that of your work first", { cause });
+  };
+  if (isSqlite(db)) return (db.inTransaction ?? db.isTransaction) === false && refuse(undefined);
+  // Knex is checked already. A function may hide a pool of SQLite, where a savepoint would leave a transaction open.
+  if (typeof db === "function" && !db.unsafe) return;
+  const send = (/** @type {string} */ text) => db.unsafe?.(text) ?? (db.promise?.() ?? db).query(text);
+  // Outside a transaction, PostgreSQL rejects the first statement, and MySQL the second.
+  return after(send("savepoint hourhand"), () => send("release savepoint hourhand")).catch(refuse);
 }

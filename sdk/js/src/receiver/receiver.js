@@ -129,7 +129,9 @@ export class Receiver {
   /** @type {(payload: unknown, job: ReceivedJob) => Promise<Uint8Array>} */
   async #call(payload, job) {
     const { parser, run } = this.#handlers.get(job.kind);
-    return toResult(await run(parser ? await parse(parser, payload) : payload, job));
+    return toResult(await run(parser ? await parse(parser, payload) : payload, job), (cause) => {
+      console.warn("hourhand: job %s of kind %s completes without a result: %s", job.id, job.kind, describe(cause));
+    });
   }
 
   /** @type {(webhookId: string, completed: Answer) => Answer} */

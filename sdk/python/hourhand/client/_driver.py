@@ -32,19 +32,14 @@ class Driver:
         name = db.dialect.name if self._package == "sqlalchemy" else getattr(db, "vendor", " ".join(self._packages))
         return bool(re.search("(?i)mysql|mariadb|asyncmy", name))
 
-    def commits_at_once(self) -> bool:
-        """Whether a statement would run outside a transaction. False if the library doesn't show that."""
+    def commits_at_once(self, cursor: Any) -> bool:
+        """Whether Django or SQLite would run the statement after this cursor's outside a transaction."""
         db = self._connection
-        autocommit = getattr(db, "autocommit", None) is True
-        if self._package == "django":
-            return db.get_autocommit()
-        if self._package == "asyncpg":
-            return not db.is_in_transaction()
+        if self._package == "sqlalchemy" and cursor.connection.dialect.name == "sqlite":
+            return Driver(cursor.connection.connection.driver_connection).commits_at_once(None)
         if "sqlite" in self._package:
-            return (autocommit or db.isolation_level is None) and not db.in_transaction
-        if "pymysql" in self._packages:
-            return db.get_autocommit() and not db.server_status & 1
-        return "psycopg" in self._packages and autocommit and not db.info.transaction_status
+            return (getattr(db, "autocommit", None) is True or db.isolation_level is None) and not db.in_transaction
+        return self._package == "django" and db.get_autocommit()
 
     def execute(self, statement: str, *values: object, read: Callable[[Any], Any] = lambda _: None) -> Any:
         """The statement has `{}` for each value. Returns what `read` makes of the cursor."""

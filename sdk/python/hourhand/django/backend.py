@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import Any
 
 import django
+from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -42,8 +43,8 @@ class Backend(import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend):
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
-        if not isinstance(getattr(import_module(task.func.__module__), task.func.__qualname__, None), base.Task):
-            raise _invalid(f"expected a task at {task.module_path}: write @task above a function of the module")
+        if not task_at(path := task.module_path):
+            raise _invalid(f"expected a task at {path}: write @task above a function of a package in INSTALLED_APPS")
         result = new_result(task, str(uuid.uuid4()), args, kwargs, timezone.now())
         at = task.run_after
         # The receiver restores these for the task's context and signals.
@@ -59,6 +60,13 @@ class Backend(import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend):
         )
         signals.task_enqueued.send(type(self), task_result=result)
         return result
+
+
+def task_at(path: str) -> Any:
+    """An import runs code, so a job can cause one only within the installed apps."""
+    module, _, name = path.rpartition(".")
+    is_of_app = any(path.startswith(f"{app.name}.") for app in apps.get_app_configs()) and "__main__" not in module
+    return task if is_of_app and isinstance(task := vars(import_module(module)).get(name), base.Task) else None
 
 
 def new_result(task: Any, id: str, args: Any, kwargs: Any, enqueued_at: object) -> Any:

@@ -3,24 +3,21 @@
 
 import os
 import socket
-import sys
 import traceback
 from collections.abc import Callable
 from datetime import datetime
-from importlib import import_module
 from typing import Any
 
-from django.apps import apps
 from django.conf import settings
 from django.db import connections, transaction
 from django.http import HttpResponse
-from django.utils import timezone
+from django.utils import timezone, translation
 
-from .._failures import Snooze
+from .._failures import Permanent, Snooze
 from .._handler import Handler, inspected
 from ..receiver import ReceivedJob, Receiver
 from ..receiver._endpoint import UnknownKind
-from .backend import Backend, base, new_result, signals, tasks
+from .backend import Backend, base, new_result, signals, task_at, tasks
 
 
 class TaskReceiver(Receiver):
@@ -44,26 +41,24 @@ class TaskReceiver(Receiver):
 
     def _find(self, kind: str) -> Handler:
         prefixes = [each.prefix for each in tasks.task_backends.all() if isinstance(each, Backend)]
-        found = (_at_path(kind.removeprefix(prefix)) for prefix in prefixes if kind.startswith(prefix))
+        found = (task_at(kind.removeprefix(prefix)) for prefix in prefixes if kind.startswith(prefix))
         if kind in self._handlers:
             return self._handlers[kind]
-        if (task := next((each for each in found if isinstance(each, base.Task)), None)) is None:
+        if (task := next(filter(None, found), None)) is None:
             raise UnknownKind(
                 f"expected a prefix of {prefixes} and the path of a @task in an installed app, got {kind}"
             )
-        return inspected(kind, lambda given, job: _run(task, given, job), _arguments, {})
+
+        def run(given: Any, job: ReceivedJob) -> object:
+            with translation.override(settings.LANGUAGE_CODE), timezone.override(None):
+                return _run(task, given, job)
+
+        return inspected(kind, run, _arguments, {})
 
 
 def run_task(job: Any, **fields: Any) -> Any:
     """Runs a job of `hourhand.testing.outbox_jobs` in a test, like `Receiver.run`."""
     return TaskReceiver().run(job.kind, job.payload_bytes, id=job.id, queue=job.queue, meta=job.meta, **fields)
-
-
-def _at_path(path: str) -> object:
-    """An import runs code, so a job can cause one only within the installed apps."""
-    module, _, name = path.rpartition(".")
-    is_of_app = any(path.startswith(f"{app.name}.") for app in apps.get_app_configs()) and "__main__" not in module
-    return vars(import_module(module)).get(name) if is_of_app or module in sys.modules else None
 
 
 def _arguments(payload: Any) -> tuple[list[Any], dict[str, Any]]:
@@ -96,6 +91,10 @@ def _run(task: Any, given: tuple[list[Any], dict[str, Any]], job: ReceivedJob) -
         report(signals.task_started.send, "RUNNING", started_at=now, last_attempted_at=now)
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
         value = task.call(*context, *result.args, **result.kwargs)
+        try:
+            value = base.normalize_json(value)
+        except (TypeError, ValueError, RecursionError) as error:
+            raise Permanent(f"django.tasks expects JSON or None as a task's return value: {error}") from None
         # The work is done, so an error in a signal's receiver must not repeat it.
         report(signals.task_finished.send_robust, "SUCCESSFUL", finished_at=timezone.now(), _return_value=value)
         return value

@@ -12,10 +12,10 @@ from http import HTTPStatus
 from typing import Any
 
 from .._handler import Handler
-from .._runtime import arguments, result_bytes, summary
+from .._runtime import arguments, summary
 from ..client._async import in_thread
 from ._job import ReceivedJob, running
-from ._protocol import Answer, Header, body_length, failure, verified
+from ._protocol import Answer, Header, body_length, completion, failure, verified
 from ._slots import Slots
 
 Loop = asyncio.AbstractEventLoop | None
@@ -42,7 +42,7 @@ class Endpoint:
 
         def work() -> Answer:
             try:
-                return Answer("completed", 200, result_bytes(call(self.find(job.kind), job, payload, loop)))
+                return completion(job, call(self.find(job.kind), job, payload, loop))
             except UnknownKind as error:
                 return Answer("retry", 404, str(error))
             except BaseException as error:

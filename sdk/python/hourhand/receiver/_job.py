@@ -1,11 +1,14 @@
 """The job that a function of the application runs, and its row in `hourhand_received`."""
 
 import time
+from collections.abc import Generator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import Any
 
+from .._rules import require
 from ..client._driver import Driver
 
 
@@ -27,18 +30,31 @@ class ReceivedJob:
     def first_time(self, connection: object) -> bool:
         """Records the job in the connection's transaction. False if an earlier run has committed that record."""
         driver = Driver(connection)
+        with _transaction_probe() as (save, release):
+            driver.execute(save)
+            require(not driver.execute(release, read=driver.commits_at_once), "autocommit")
         return driver.execute(*self._insertion(driver), read=_has_inserted)
 
     async def first_time_async(self, connection: object) -> bool:
         driver = Driver(connection)
+        with _transaction_probe() as (save, release):
+            await driver.execute_async(save)
+            require(not await driver.execute_async(release, read=driver.commits_at_once), "autocommit")
         return await driver.execute_async(*self._insertion(driver), read=_has_inserted)
 
     def _insertion(self, driver: Driver) -> tuple[str, str, int]:
-        if driver.commits_at_once():
-            raise RuntimeError("first_time: expected a transaction, got autocommit. Call it in your work's transaction")
         row = "into hourhand_received (id, received_ms) values ({}, {})"
         statement = f"insert ignore {row}" if driver.is_mysql() else f"insert {row} on conflict (id) do nothing"
         return statement, self.webhook_id, time.time_ns() // 1_000_000
+
+
+@contextmanager
+def _transaction_probe() -> Generator[tuple[str, str]]:
+    """Outside a transaction, PostgreSQL rejects the first statement, and MySQL the second."""
+    try:
+        yield "savepoint hourhand", "release savepoint hourhand"
+    except Exception as error:
+        raise RuntimeError(f"first_time: expected the open transaction of your work, got: {error}") from error
 
 
 def _has_inserted(cursor: Any) -> bool:

@@ -7,15 +7,15 @@ import math
 import os
 import re
 import time
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import islice
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 from .._failures import Decode, Failure, Permanent, Retry, Snooze
-from .._runtime import summary
+from .._runtime import result_bytes, summary
 from .._values import from_json, instant, message, text, to_bytes
 from ..client._client import parse_time
 from ._job import ReceivedJob
@@ -48,6 +48,17 @@ class Answer(Exception):
         return {"hourhand-outcome": self.outcome, **plain, **wait}
 
 
+def completion(job: ReceivedJob, result: Any) -> Answer:
+    for part in cast(list[object], result) if type(result) in (list, tuple) else [result]:
+        if issubclass(type(part), Generator | AsyncGenerator | Coroutine | map | filter):
+            raise Permanent(f"expected a result, got a {type(part).__name__} that has not run: loop over or await it")
+    try:
+        return Answer("completed", 200, result_bytes(result))
+    except Exception as error:
+        log.warning("job %s of kind %s completes without a result: %s", job.id, job.kind, error)
+        return Answer("completed", 200, b"")
+
+
 def failure(job: ReceivedJob, error: BaseException) -> Answer:
     if unexpected := error.__cause__ if isinstance(error, Failure) else error:
         log.error("job %s of kind %s failed", job.id, job.kind, exc_info=unexpected)
@@ -57,6 +68,8 @@ def failure(job: ReceivedJob, error: BaseException) -> Answer:
         return Answer("snooze", 503, "snoozed", error.delay)
     if isinstance(error, Retry):
         return Answer("retry", 500, str(error), error.after)
+    if isinstance(error, SystemExit):
+        return Answer("retry", 500, f"{error!r}: the server stopped its worker (see gunicorn's --timeout), or sys.exit")
     return Answer("retry", 500, summary(error))
 
 

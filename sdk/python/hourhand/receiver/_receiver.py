@@ -8,11 +8,10 @@ from typing import Any
 
 from .._handler import F, Handler, inspected
 from .._rules import check_kind, require
-from .._runtime import result_bytes
 from .._values import text, to_bytes, whole
 from ._endpoint import Endpoint, UnknownKind, call
 from ._job import ReceivedJob
-from ._protocol import signing_keys
+from ._protocol import completion, signing_keys
 from ._server import LISTEN, serve
 from ._slots import Slots
 
@@ -53,8 +52,8 @@ class Receiver:
         """Runs a job in a test, and returns or raises what its function does. `fields` are those of `ReceivedJob`."""
         id = str(fields.pop("id", uuid.uuid4()))
         fields = {"queue": kind, "webhook_id": hashlib.sha256(f"{kind} {id}".encode()).hexdigest(), **fields}
-        result = call(self._find(kind), ReceivedJob(kind=kind, id=id, **fields), to_bytes(payload))
-        result_bytes(result)
+        job = ReceivedJob(kind=kind, id=id, **fields)
+        completion(job, result := call(self._find(kind), job, to_bytes(payload)))
         return result
 
     def _endpoint(self, has_pool: bool) -> Endpoint:

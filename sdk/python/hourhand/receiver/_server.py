@@ -1,10 +1,12 @@
 """Serves a receiver on a port of its own."""
 
+import os
 import signal
 import socket
 import sys
 import threading
 from contextlib import suppress
+from functools import partial
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 
@@ -45,10 +47,28 @@ def serve(endpoint: Endpoint, listen: str) -> None:
 
     def stop(number: int, _: object) -> None:
         signal.signal(number, signal.SIG_DFL)
+        received.append(number)
         threading.Thread(target=lambda: (endpoint.slots.close(), server.shutdown())).start()
 
+    def leave() -> None:
+        """A forked child, as in multiprocessing, must end at SIGTERM and must not hold the port."""
+        server.socket.close()
+        # Python 3.11 would have the child join its own thread at the end, and exit with 1.
+        getattr(sys.modules["concurrent.futures.thread"], "_threads_queues", set[object]()).clear()
+        for number in earlier:
+            if signal.getsignal(number) is stop:
+                signal.signal(number, earlier[number])
+        unblock()
+
+    received: list[int] = []
     with Server((host.strip("[]"), int(port)), Request) as server:
-        signal.signal(signal.SIGTERM, stop)
-        signal.signal(signal.SIGINT, stop)
+        earlier = {int(number): signal.signal(number, stop) for number in (signal.SIGTERM, signal.SIGINT)}
+        if sys.platform != "win32":
+            # A child would lose a signal that came before `leave`.
+            block = partial(signal.pthread_sigmask, signal.SIG_BLOCK, earlier)
+            unblock = partial(signal.pthread_sigmask, signal.SIG_UNBLOCK, earlier)
+            os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=leave)
         print(f"receiving jobs at http://{host}:{server.server_address[1]}", file=sys.stderr, flush=True)
         server.serve_forever()
+    if callable(own := earlier[received[0]]) and own is not signal.default_int_handler:
+        own(received[0], None)

@@ -33,7 +33,8 @@ def create(_: object, editor: Any) -> None:
         if all(column.name != "result" for column in db.introspection.get_table_description(cursor, "hourhand_outbox")):
             run(f"alter table hourhand_outbox add column result {'text' if db.vendor == 'sqlite' else 'varchar(16)'}")
         if "hourhand_received" not in tables:
-            run(f"create table hourhand_received (id varchar(64) primary key, received_ms bigint not null){engine}")
+            columns = "id varchar(64) not null primary key, received_ms bigint not null"
+            run(f"create table hourhand_received ({columns}){engine}")
             run("create index hourhand_received_ms on hourhand_received (received_ms)")
 
 
