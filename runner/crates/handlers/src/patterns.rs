@@ -14,7 +14,10 @@ use crate::{Handler, Snapshot};
 pub(crate) const COVERED_MAX: usize = 1_000;
 
 /// Parses an entry of `kinds`.
-pub(crate) fn parse(text: &str, is_webhook: bool) -> Result<Name, String> {
+///
+/// # Errors
+/// What it is instead.
+pub fn parse(text: &str, is_webhook: bool) -> Result<Name, String> {
     match text.strip_suffix('*') {
         Some(prefix) if is_webhook && prefix.ends_with('.') => Name::new(prefix),
         Some(_) => {

@@ -256,16 +256,14 @@ impl Claimer {
             }
             most.into_iter().flatten().min()
         };
-        let Window { lanes, held_back, late } = {
-            let mut lanes = next_due.lanes();
-            let shares = next_due.served.shares_of_origins(lanes.open_kinds(), most, &self.in_flight);
-            let mut window = lanes.window(CLAIM_LANES_MAX, |kind| {
-                shares.most(kind).or_else(|| most(kind)).filter(|most| (*most as usize) < all)
-            });
-            shares.bound(room, &mut window.lanes);
-            window
-        };
+        let mut known = next_due.lanes();
+        let shares = next_due.served.shares_of_origins(known.open_kinds(), most, &self.in_flight);
+        let Window { mut lanes, held_back, late } = known.window(CLAIM_LANES_MAX, |kind| {
+            shares.most.get(kind).copied().or_else(|| most(kind)).filter(|most| (*most as usize) < all)
+        });
+        drop(known);
         if !lanes.is_empty() {
+            shares.bound(room, &mut lanes);
             return Ok(lanes);
         }
         let suspects = next_due.lanes().has_suspects();
@@ -274,6 +272,7 @@ impl Claimer {
         self.stalled.check(if late { Some(Cause::Limits) } else { suspects.then_some(Cause::Suspects) });
         let next = next_due.lanes().next_ms().zip(self.link.clock());
         let at = next.map(|(due_ms, clock)| clock.instant_of(due_ms.saturating_sub(look_ahead_ms)));
+        let at = at.into_iter().chain(shares.opens_at).min();
         Err(if held_back || suspects { Next::Slot(at) } else { Next::Later(at) })
     }
 

@@ -34,22 +34,24 @@ pub(crate) struct Origins(Mutex<HashMap<Origin, Server>>);
 /// What one claim may take of the kinds that are webhooks.
 #[derive(Default)]
 pub(crate) struct Shares {
-    /// For each kind: the most jobs, and its turn at its origin.
-    kinds: BTreeMap<Name, (u32, usize)>,
-    /// The places of an origin whose kinds could take more together.
-    contested: Option<u32>,
+    /// The most jobs of each kind.
+    pub(crate) most: BTreeMap<Name, u32>,
+    /// For each origin whose kinds could take more than it has: its places, and those kinds by their turn.
+    contested: Vec<(u32, Vec<Name>)>,
+    /// When a pause ends that holds a kind back.
+    pub(crate) opens_at: Option<Monotonic>,
 }
 
 impl Shares {
-    pub(crate) fn most(&self, kind: &Name) -> Option<u32> {
-        self.kinds.get(kind).map(|(most, _)| *most)
-    }
-
     /// Cuts a claim down to contested places. The store then gives them out by priority, and else in the lanes' order.
     pub(crate) fn bound(&self, room: &mut Room, lanes: &mut [LaneClaim]) {
-        if let Some(places) = self.contested {
-            (room.due, room.ahead) = (room.due.min(places as usize), 0);
-            lanes.sort_by_key(|it| self.kinds.get(&it.lane.kind).map_or(0, |(_, turn)| *turn));
+        for (places, kinds) in &self.contested {
+            (room.due, room.ahead) = (room.due.min(*places as usize), 0);
+            // All other lanes keep their positions.
+            let turn = |claim: &LaneClaim| kinds.iter().position(|kind| *kind == claim.lane.kind);
+            let mut own: Vec<LaneClaim> = lanes.iter().filter(|it| turn(it).is_some()).cloned().collect();
+            own.sort_by_cached_key(turn);
+            lanes.iter_mut().filter(|it| turn(it).is_some()).zip(own).for_each(|(at, claim)| *at = claim);
         }
     }
 }
@@ -71,7 +73,7 @@ impl Served {
         for (kind, handler) in kinds.filter_map(|kind| snapshot.handlers.get_key_value(kind)) {
             let Some(origin) = origin_of(handler) else { continue };
             let (most, busy) = (most(kind).unwrap_or(u32::MAX), in_flight.busy(kind));
-            shares.kinds.insert(kind.clone(), (0, 0));
+            shares.most.insert(kind.clone(), 0);
             if most > 0 {
                 all.entry(origin).or_default().push(Want {
                     kind,
@@ -86,12 +88,13 @@ impl Served {
             let its = || snapshot.handlers.iter().filter(|(_, handler)| origin_of(handler) == Some(origin));
             let fixed = its().filter_map(|(_, handler)| handler.grants.webhook.as_ref()?.parallel).min();
             let busy = its().map(|(kind, _)| in_flight.busy(kind)).sum();
-            let free = self.origins.with(origin, |server| server.share(&mut wants, busy, fixed, monotonic()));
-            shares
-                .kinds
-                .extend(wants.iter().enumerate().map(|(turn, it)| (it.kind.clone(), (it.most, turn))));
+            let now = monotonic();
+            let (free, opens_at) =
+                self.origins.with(origin, |it| (it.share(&mut wants, busy, fixed, now), it.opens_at(now)));
+            shares.opens_at = shares.opens_at.into_iter().chain(opens_at).min();
+            shares.most.extend(wants.iter().map(|want| (want.kind.clone(), want.most)));
             if wants.iter().map(|want| want.most).sum::<u32>() > free {
-                shares.contested = Some(shares.contested.unwrap_or(free).min(free));
+                shares.contested.push((free, wants.iter().map(|want| want.kind.clone()).collect()));
             }
         }
         shares

@@ -37,9 +37,14 @@ impl Health {
         self.outage.as_ref().filter(|it| it.failures >= FAILURES_MIN).map(|it| it.why.as_str())
     }
 
-    /// Whether the next probe must still wait.
-    pub(super) fn pauses(&self, now: Monotonic) -> bool {
-        self.outage.as_ref().is_some_and(|outage| now < outage.probe_at)
+    /// When the next probe may be sent, if only probes are.
+    pub(super) fn probe_at(&self) -> Option<Monotonic> {
+        self.trouble().and(self.outage.as_ref()).map(|outage| outage.probe_at)
+    }
+
+    /// Whether requests get through, and one has since that time.
+    pub(super) fn has_worked_since(&self, then: Monotonic) -> bool {
+        self.trouble().is_none() && self.worked > Some(then)
     }
 
     pub(super) fn sent(&mut self, now: Monotonic) {
@@ -67,7 +72,7 @@ impl Health {
         }
         let count = before.map_or(0, |(count, _)| count).saturating_add(1);
         self.jobs.insert(record, (count, now));
-        let is_own = self.trouble().is_none() && before.is_some_and(|(_, then)| self.worked > Some(then));
+        let is_own = before.is_some_and(|(_, then)| self.has_worked_since(then));
         (!is_own).then_some(count)
     }
 }

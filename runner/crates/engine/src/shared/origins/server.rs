@@ -16,8 +16,10 @@ const FULL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_s
 const SPARE_AFTER: Duration = Duration::from_secs(1);
 /// The longest pause between two probes.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The same after a job has stepped aside, divided by how often it has. Good jobs may wait behind a row of bad ones.
-const PAUSE_ASIDE_MAX: Duration = Duration::from_millis(250);
+/// The same after a job has stepped aside. Good jobs may wait behind a row of bad ones.
+const PAUSE_ASIDE_MAX: Duration = Duration::from_millis(200);
+/// For how long a request that got through shows that the failures of another kind are no outage.
+const WORKS_FOR: Duration = Duration::from_secs(10);
 /// A kind without a request for this time starts small again, and its outage is no longer reported.
 const FORGET_AFTER: Duration = ASIDE.1.saturating_mul(2);
 
@@ -40,6 +42,8 @@ pub(super) struct Kind {
     open: u32,
     /// When one of its requests last began or ended.
     used: Option<Monotonic>,
+    /// Since when none of its requests has got through.
+    failing: Option<Monotonic>,
     /// When a claim last got no place for it.
     pub(super) refused: Option<Monotonic>,
 }
@@ -97,6 +101,12 @@ impl Server {
         self.health.get(manifest)?.trouble()
     }
 
+    /// The next time at which a pause ends.
+    pub(super) fn opens_at(&self, now: Monotonic) -> Option<Monotonic> {
+        let probes = self.health.values().filter_map(Health::probe_at);
+        probes.chain(self.full.map(|(at, _)| at + FULL.0)).filter(|at| *at > now).min()
+    }
+
     /// Lowers what each kind may start, sorts the kinds by their turn, and returns the places that they have together.
     /// `busy` counts the claimed jobs of all kinds, and `fixed` is a manifest's limit.
     pub(super) fn share(
@@ -120,9 +130,9 @@ impl Server {
         });
         for want in wants {
             let kind = self.kinds.entry(want.kind.clone()).or_default();
-            let own = match self.health.get(want.manifest).filter(|health| health.trouble().is_some()) {
+            let own = match self.health.get(want.manifest).and_then(Health::probe_at) {
                 _ if is_spare && want.busy > 0 => 0,
-                Some(health) => (!health.pauses(now) && std::mem::take(&mut may_probe)).into(),
+                Some(at) => (at <= now && std::mem::take(&mut may_probe)).into(),
                 None => fixed.unwrap_or(kind.limit.get()).saturating_sub(want.busy),
             };
             want.most = want.most.min(own).min(free);
@@ -166,6 +176,7 @@ impl Server {
             }
             Delivery::Answered | Delivery::Strained => {
                 health.answered(*record, *sent);
+                kind.failing = None;
                 let took = now.saturating_duration_since(*sent);
                 // An error may be quick because no work was done.
                 if why.is_none() && kind.pace.is_quick(took, open.0, timeout) {
@@ -182,7 +193,7 @@ impl Server {
                 match health.blame(*record, now) {
                     None if delivery == Delivery::TurnedAway => return Verdict::NeverLast,
                     Some(count) if is_free => {
-                        pause_max = PAUSE_ASIDE_MAX / count;
+                        pause_max = PAUSE_ASIDE_MAX;
                         Verdict::StepsAside(
                             ASIDE.0.saturating_mul(2u32.saturating_pow(count - 1)).min(ASIDE.1),
                         )
@@ -196,8 +207,12 @@ impl Server {
                 }
             }
         };
-        limits.into_iter().for_each(|(limit, open)| limit.halve(open));
-        health.failed(why.unwrap_or_default(), pause_max, now);
+        kind.limit.halve(open.1);
+        let since = now - now.saturating_duration_since(*kind.failing.get_or_insert(now)).min(WORKS_FOR);
+        if verdict == Verdict::Waits || !health.has_worked_since(since) {
+            self.limit.halve(open.0);
+            health.failed(why.unwrap_or_default(), pause_max, now);
+        }
         verdict
     }
 

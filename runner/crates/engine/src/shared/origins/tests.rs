@@ -161,3 +161,19 @@ fn a_job_is_blamed_only_if_others_get_through() {
     scene.request(2, TimedOut);
     assert_eq!(scene.shares([("k", 0)], None), [0]);
 }
+
+#[test]
+fn a_kind_that_fails_beside_one_that_works_is_no_outage() {
+    let mut scene = Scene::new();
+    let fail = |scene: &mut Scene, record| {
+        let request = scene.server.begin(&name("bad"), "k", record, scene.now);
+        scene.end(&request, TurnedAway);
+        scene.server.trouble("k").is_some()
+    };
+    assert_eq!([1, 2].map(|record| fail(&mut scene, record)), [false, true]);
+    assert_eq!(scene.server.opens_at(scene.now), Some(scene.now + Duration::from_millis(200)));
+    scene.request(3, Answered);
+    assert_eq!([4, 5, 6].map(|record| fail(&mut scene, record)), [false; 3]);
+    scene.now += Duration::from_secs(10);
+    assert_eq!([7, 8].map(|record| fail(&mut scene, record)), [false, true]);
+}
