@@ -96,7 +96,8 @@ enum Command {
     /// The command writes the package vendor/hourhand, hourhand.toml, handlers/app.toml and hourhand.env. The last file has a
     /// new secret, and gets a line in .gitignore.
     ///
-    /// If one of these files exists with other contents, the command writes nothing and exits with 4.
+    /// If only hourhand.env is missing, as in a fresh clone, the command writes that file alone. Otherwise,
+    /// if one of these files exists with other contents, the command writes nothing and exits with 4.
     Init(InitArgs),
     /// Develop handlers: build and load them after every change, and show their jobs as they run
     Dev(DevArgs),

@@ -71,6 +71,10 @@ fn a_server_with_only_http_2_gets_a_remedy() {
         let (_, all) = post(&here, &format!("{scheme}://{at}"), 1, &[]);
         assert!(all.contains("turn on HTTP/1.1 there"), "{all}");
     }
+    let web =
+        Web::start(|_| Reply::Raw("HTTP/1.1 200\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n".into()));
+    let (_, all) = post(&here, &web.url(""), 1, &[]);
+    assert!(all.contains("invalid content-length") && !all.contains("HTTP/2"), "{all}");
 }
 
 #[test]
@@ -79,6 +83,12 @@ fn a_server_that_answers_2xx_early_gets_the_whole_upload() {
     // This module uses wasi:http.
     fs::write(sites[1].handlers().join("fetch.wasm"), include_bytes!("../../released/6014989/fetch.wasm"))
         .unwrap();
+    let web =
+        Web::start(|_| Reply::Raw("HTTP/1.1 200\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".into()));
+    for (here, bytes) in sites.iter().flat_map(|here| [(here, 0), (here, 1)]) {
+        let (got, all) = post(here, &web.url(""), bytes, &[]);
+        assert!(got["status"] == 200 && !all.contains("only a part"), "{bytes}: {all}");
+    }
     for (early, late) in [
         ("200 OK\r\nContent-Length: 0\r\n\r\n", ""),
         ("200 OK\r\nContent-Length: 2\r\n\r\n", "ok"),
@@ -113,15 +123,19 @@ fn an_upload_that_the_server_leaves_unread_after_2xx_ends_with_a_warning() {
 }
 
 #[test]
-fn a_mock_answers_for_a_private_address_only_if_a_runner_would_reach_it() {
+fn a_mock_answers_for_a_private_address_with_a_warning_if_a_runner_would_deny_it() {
     let web = Web::start(|_| Reply::status(500));
-    for (settings, expected) in [("", "is not public"), (LOOPBACK, "mocked")] {
+    for (settings, warns) in [("", true), (LOOPBACK, false)] {
         let here = site(settings, &["fetch"]);
         for origin in ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{}", web.port())) {
             let mock = format!("[[http]]\nrequest.url = '{origin}/'\nresponse.body_text = 'mocked'");
-            fs::write(here.dir.path().join("mock.toml"), mock).unwrap();
-            let (_, all) = post(&here, &origin, 1, &["--http", "mock.toml"]);
-            assert!(all.contains(expected), "{all}");
+            fs::write(here.dir.path().join("mock.toml"), &mock).unwrap();
+            let (got, all) = post(&here, &origin, 1, &["--http", "mock.toml"]);
+            assert!(got["body"] == "mocked" && all.contains("is not public") == warns, "{all}");
+            let case = format!("payload = [{{ url = '{origin}' }}]\nexpect.outcome = 'completed'\n{mock}");
+            fs::write(here.dir.path().join("case.toml"), case).unwrap();
+            let ran = here.run(&["handler", "test", "handlers/fetch.wasm", "--fixtures=.", "--only=case"]);
+            assert!(ran.status.success() && text(&ran.stderr).contains("is not public") == warns, "{ran:?}");
         }
     }
     assert_eq!(web.connections(), 0);

@@ -1,6 +1,5 @@
 //! `init` in an existing application, and `dev` in its directory.
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
@@ -51,7 +50,7 @@ fn init_keeps_secrets_private_and_gives_a_fresh_clone_its_own() {
     );
     let (file, secret) = (here.dir.path().join("hourhand.env"), variable(&here, "HOURHAND_WEBHOOK_SECRET"));
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    fs::remove_file(file).unwrap();
+    shell(&here, "rm hourhand.env; echo '# edited' >> handlers/app.toml");
     assert_eq!(here.json(&args)["files"], json!(["hourhand.env"]));
     assert_ne!(variable(&here, "HOURHAND_WEBHOOK_SECRET"), secret);
     assert_eq!(shell(&here, "cat .gitignore"), "dist\nhourhand.env\n");
@@ -60,7 +59,7 @@ fn init_keeps_secrets_private_and_gives_a_fresh_clone_its_own() {
 #[test]
 fn init_writes_all_files_or_none() {
     let here = Session::folder();
-    fails_without_a_change(&here, "--lang js --kinds a*b", 2, "--kinds: expected");
+    fails_without_a_change(&here, "--lang js --kinds a*b", 2, "--kinds: invalid name");
     fails_without_a_change(&here, "--lang js --database shop", 2, "--database: expected");
     fails_without_a_change(&here, "--lang rust", 2, "python, ts, js");
     shell(&here, "echo '# mine' > hourhand.toml");
@@ -91,6 +90,7 @@ fn dev_runs_the_rows_of_an_application_unless_another_store_drains_its_table() {
         Web::start(|_| Reply::Plain(200, vec![("Hourhand-Outcome", "completed".to_owned())], Vec::new()));
     shell(&here, r#"echo '{"scripts": {"build": "false"}}' > package.json; touch pyproject.toml"#);
     here.ok(&["init", "--lang", "js", "--database", &db.url()]);
+    shell(&here, "mv handlers/app.toml handlers/shop.toml; mkdir module; touch module/build.sh");
     let command = |args: &[&str]| {
         let mut command = here.command(args);
         command.envs(
@@ -112,23 +112,28 @@ fn dev_runs_the_rows_of_an_application_unless_another_store_drains_its_table() {
         ));
         here.spawned(command(args), |_| {})
     };
-    for (before, id) in ["first", "after-a-restart"].into_iter().enumerate() {
-        let mut dev = start(id, &["dev"]);
+    for (before, (id, args)) in
+        [("first", &["dev"][..]), ("as-a-project", &["dev", "handlers"])].into_iter().enumerate()
+    {
+        let mut dev = start(id, args);
         dev.logs("draining the outbox table of the database app");
         web.wait_for_requests(before + 1);
         here.job_in(id, "completed", LONG);
         assert!(dev.stop().success());
     }
 
+    let mut dev = start("waits", &["dev", "module"]);
+    dev.logs("dev doesn't drain the outbox table");
+    dev.stop();
     shell(&here, "rm -r .hourhand");
-    let mut dev = start("waits", &["dev"]);
+    let mut dev = here.spawned(command(&["dev"]), |_| {});
     dev.logs("--take-outbox");
     dev.stop();
     assert_eq!(
         (db.sql("select state from hourhand_outbox order by seq").as_str(), web.seen().len()),
         ("1\n1\n0", 2)
     );
-    let _dev = start("taken", &["dev", "--take-outbox"]);
+    let _dev = start("taken", &["dev", "module", "handlers", "--take-outbox"]);
     web.wait_for_requests(5);
     here.job_in("waits", "completed", LONG);
 }

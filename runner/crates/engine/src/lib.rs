@@ -95,10 +95,10 @@ impl Runner {
         Self { reread: Some(reread), ..self }
     }
 
-    /// Makes the runner drain the outbox tables of its databases. A runner with a store for trials must not take their rows.
+    /// Whether the runner drains the outbox tables of its databases. A runner with a store for trials must not take their rows.
     #[must_use]
-    pub fn draining_outboxes(self) -> Self {
-        Self { drains_outboxes: true, ..self }
+    pub fn draining_outboxes(self, drains_outboxes: bool) -> Self {
+        Self { drains_outboxes, ..self }
     }
 
     /// Whether the runner leaves alone an outbox table with rows that were sent to another store.

@@ -35,6 +35,7 @@ use install::{HandlersFolder, own_folder};
 use screen::{Begun, News, Screen, Served};
 
 use super::dev::args::DevArgs;
+use crate::init::{MANIFEST, VARIABLES};
 
 /// The directory for all files of `dev`, below the working directory.
 const FOLDER: &str = ".hourhand";
@@ -67,7 +68,8 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     // `dev` installs module and manifest together, so a short wait is enough.
     settings.handlers_follow = Some(FOLLOW);
     settings.state_dir = folder.join("state");
-    introduce(&projects, &settings);
+    let drains = args.take_outbox || projects.iter().all(Project::is_webhook);
+    introduce(&projects, &settings, drains);
     // Alerts and the usual port are for unattended runners.
     settings.alerts.after = None;
     settings.http.address = settings.http.address.map(|_| ANY_PORT);
@@ -79,7 +81,7 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     let installed = HandlersFolder::new(handlers, lock, projects.len());
     let events = Arc::new(Reporter(news.clone()));
     let runner = Runner::new(settings.clone()).with_events(Some(events)).tracing();
-    let runner = runner.draining_outboxes().yielding_outboxes(!args.take_outbox);
+    let runner = runner.draining_outboxes(drains).yielding_outboxes(!args.take_outbox);
     let status = runner.status();
     let _beside = beside(status, settings, certificate, true)?;
     let runner = runner.start();
@@ -131,7 +133,8 @@ fn spawn<T: Send + 'static>(
 /// None in an application, whose `handlers` directory serves as it is. The application's own build makes no handler.
 fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, CliError> {
     let here = [PathBuf::from(".")];
-    let is_application = is_webhook(Path::new(crate::init::MANIFEST)) || Project::find(&here[0]).is_none();
+    let is_application =
+        Path::new(VARIABLES).exists() || is_webhook(Path::new(MANIFEST)) || Project::find(&here[0]).is_none();
     if dirs.is_empty() && is_application && Project::find(handlers).is_some() {
         return Ok(Vec::new());
     }
@@ -163,12 +166,13 @@ fn make_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
 }
 
 /// Prints usage hints to stderr.
-fn introduce(projects: &[Project], settings: &RunSettings) {
+fn introduce(projects: &[Project], settings: &RunSettings, drains: bool) {
     let names: Vec<String> = projects.iter().map(Project::name).collect();
     let names = if names.is_empty() { settings.handlers.display().to_string() } else { names.join(", ") };
     note(&format!("working on {names}; Ctrl-C ends it"));
     for database in settings.operator.databases.values().filter(|database| database.outbox.is_some()) {
-        note(&format!("draining the outbox table of the database {}", database.name));
+        let verb = if drains { "draining" } else { "without --take-outbox, dev doesn't drain" };
+        note(&format!("{verb} the outbox table of the database {}", database.name));
     }
     note("to enqueue a job, type KIND PAYLOAD here, or in another terminal:");
     note(&format!("  hourhand enqueue KIND PAYLOAD {}", store_flags(&settings.store)));

@@ -9,8 +9,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
+use hourhand_commands::local::project::Project;
 use hourhand_commands::print::output::note;
-use hourhand_core::names::Name;
+use hourhand_handlers::patterns;
 use hourhand_sql::Address;
 use serde_json::json;
 
@@ -20,7 +21,7 @@ use crate::new_files::{NewFiles, cannot_write};
 
 /// The manifest that posts jobs to the application.
 pub(crate) const MANIFEST: &str = "handlers/app.toml";
-const VARIABLES: &str = "hourhand.env";
+pub(crate) const VARIABLES: &str = "hourhand.env";
 
 /// Flags of `init`.
 #[derive(Debug, Args)]
@@ -31,7 +32,7 @@ pub struct InitArgs {
     /// URL of the application's database, to enqueue jobs in its transactions
     #[arg(long, value_name = "URL")]
     database: Option<String>,
-    /// Kinds that the application runs, separated by commas: names, or prefixes with *
+    /// Kinds that the application runs, separated by commas: names, or patterns that end with .*
     #[arg(long, value_delimiter = ',', default_value = "app.*")]
     kinds: Vec<String>,
     /// Write only the package. It replaces an earlier copy in vendor/hourhand, with any changes to that copy
@@ -46,7 +47,12 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError>
     if args.client_only && fs::symlink_metadata(DIRECTORY).is_ok() {
         replace_package(args.lang, &files)?;
     } else {
-        // In a fresh clone, only the variables are missing.
+        if is_fresh_clone() {
+            files.retain(|(path, _)| path == VARIABLES);
+            note(
+                "already set up: writing only hourhand.env, which has a database's URL only with --database",
+            );
+        }
         files.retain(|(path, text)| !fs::read(path).is_ok_and(|there| there == text.as_bytes()));
         if let Some((path, _)) = files.iter().find(|(path, _)| fs::symlink_metadata(path).is_ok()) {
             return Err(CliError::conflict(format!(
@@ -73,12 +79,16 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError>
     Ok(ExitCode::Done)
 }
 
+/// Whether only the variables are missing. The other files may have been edited.
+fn is_fresh_clone() -> bool {
+    ["hourhand.toml", DIRECTORY, VARIABLES].map(|path| Path::new(path).exists()) == [true, true, false]
+        && Project::find(Path::new("handlers")).is_some()
+}
+
 /// The paths and texts of all files but the package's.
 fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
-    if let Some(kind) = args.kinds.iter().find(|it| Name::new(it.strip_suffix('*').unwrap_or(it)).is_err()) {
-        return Err(CliError::usage(format!(
-            "--kinds: expected a kind or a prefix such as 'app.*', got {kind:?}"
-        )));
+    for kind in &args.kinds {
+        patterns::parse(kind, true).map_err(|why| CliError::usage(format!("--kinds: {why}")))?;
     }
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(|error| CliError::failed(format!("cannot make a secret: {error}")))?;
@@ -138,7 +148,7 @@ fn next_steps(args: &InitArgs) -> Vec<&'static str> {
     if !args.client_only {
         let table = "hourhand database schema app --table outbox   # prints the SQL for your migrations";
         steps.push(". ./hourhand.env   # in each terminal");
-        steps.extend(args.database.as_ref().map(|_| table).into_iter().chain([serve, "hourhand dev"]));
+        steps.extend(args.database.as_ref().map(|_| table).into_iter().chain([serve, "hourhand run"]));
     }
     steps
 }

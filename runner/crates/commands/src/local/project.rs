@@ -93,6 +93,12 @@ impl Project {
         Some(Self { dir: dir.to_owned(), tool })
     }
 
+    /// Whether all its handlers are webhooks.
+    pub fn is_webhook(&self) -> bool {
+        self.tool == Tool::Copy
+            && native_handlers_in(&self.dir).iter().all(|it| it.module.extension() == Some("toml".as_ref()))
+    }
+
     /// Its name in messages.
     pub fn name(&self) -> String {
         let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());

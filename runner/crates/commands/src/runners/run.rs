@@ -28,7 +28,7 @@ pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, CliError
     let reread = Reread::new(&context.layers, &context.machine);
     let certificate =
         settings.http.tls.as_ref().map(Certificate::load).transpose().map_err(CliError::usage)?;
-    let runner = Runner::new(settings.clone()).rereading(reread).draining_outboxes().tracing();
+    let runner = Runner::new(settings.clone()).rereading(reread).draining_outboxes(true).tracing();
     let status = runner.status();
     // No sign-in link with `--json`: a JSON log must contain only JSON lines.
     let shows_link = !context.out.json();

@@ -14,7 +14,7 @@ pub struct DevArgs {
     /// Directories of handler projects [default: the working directory, or after `init` its handlers directory]
     #[arg(value_name = "DIR")]
     pub(crate) dirs: Vec<PathBuf>,
-    /// Drain an outbox table even if it has rows that were sent to another store. Those rows become jobs again
+    /// Drain an outbox table even in a handler project, or if it has rows that were sent to another store. Those rows become jobs again
     #[arg(long)]
     pub(crate) take_outbox: bool,
 }

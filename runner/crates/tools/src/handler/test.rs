@@ -137,6 +137,9 @@ async fn run_case(
     let handler = &loaded.handler(case.kind.as_ref()).map_err(|message| wrong(format!("kind: {message}")))?;
     case.job.validate(&handler.kind).map_err(wrong)?;
     let trial = trial::run(&loaded.sandbox, handler, case.job.clone(), databases).await.map_err(wrong)?;
+    for warning in trial.log.lines().filter_map(|line| line.strip_prefix("WARN mock: ")) {
+        note(&plain(&format!("warning: {}: {warning}", case.name)));
+    }
     let mut differences = match &case.expect {
         Some(expect) => differences(expect, &trial),
         None => vec![Difference {

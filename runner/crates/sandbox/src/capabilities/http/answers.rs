@@ -55,7 +55,10 @@ pub(super) async fn answer(
     target: &Target,
     request: Request<Outgoing>,
 ) -> Result<Response<Bytes>, RequestError> {
-    Route::check_mocked(job, target)?;
+    if let Err(RequestError { why, .. }) = Route::check_mocked(job, target) {
+        job.log()
+            .line("WARN", &format!("mock: with these settings, a runner denies {}: {why}", target.origin()));
+    }
     let (mut head, body) = request.into_parts();
     head.uri = absolute(&head.uri, target)?;
     let body = collected(body, job).await?;

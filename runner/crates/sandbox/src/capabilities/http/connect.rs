@@ -71,7 +71,7 @@ impl Route {
         Ok(route)
     }
 
-    /// Denies a mocked request like a real one, as far as that needs no lookup.
+    /// The denial that a mocked request would get if it were real, as far as that needs no lookup.
     pub(super) fn check_mocked(job: &JobRequests, target: &Target) -> Result<(), RequestError> {
         let route = Self::of(job, target)?;
         if matches!(&target.host, Host::Name(name) if name.rsplit('.').next() == Some("localhost")) {

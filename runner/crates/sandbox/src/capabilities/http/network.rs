@@ -130,10 +130,9 @@ impl Network {
         connection.had_body = asked.has_body;
         let (idle_max, is_empty) = (asked.idle_max(&response), response.body().is_end_stream());
         let gzip = (unpacks && !is_empty).then(|| Unpacker::of(response.headers_mut())).flatten();
-        drop(upload);
         // Handlers stop writing when they see a response. But a stream in both directions may wait for its head.
         let is_duplex = length.is_none() && response.body().size_hint().exact().is_none();
-        if response.status().is_success() && !is_duplex && !connection.send_rest(job).await {
+        if response.status().is_success() && !is_duplex && !connection.send_rest(job, &upload).await {
             job.note_cut_body(target);
         }
         let mut response = response.map(|incoming| Download {

@@ -65,8 +65,10 @@ impl RequestError {
     pub(super) fn exchange(error: &hyper::Error) -> Self {
         let code = if error.is_parse_too_large() {
             Error::HttpResponseHeaderSectionSize(None)
-        } else if error.is_parse() {
+        } else if error.is_parse() && error.to_string().contains("HTTP version") {
             return Self::new(Error::HttpProtocolError, &format!("{error}: {NEEDS_HTTP_1}"));
+        } else if error.is_parse() {
+            Error::HttpProtocolError
         } else {
             Error::ConnectionTerminated
         };

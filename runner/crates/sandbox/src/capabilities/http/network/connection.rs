@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -11,10 +10,9 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 
 use super::stream::{Fate, SharedStream, Stream};
-use super::upload::{self, Upload};
+use super::upload::Upload;
 use crate::capabilities::http::connect::Route;
 use crate::capabilities::http::job_requests::JobRequests;
 
@@ -38,10 +36,6 @@ pub(super) struct Connection {
     /// Reads and writes; `None` once the connection is over.
     driver: Option<http1::Connection<TokioIo<SharedStream>, Upload>>,
     stream: SharedStream,
-    /// The body of the present request. hyper drops it after its last chunk.
-    upload: Weak<Mutex<upload::State>>,
-    /// The connection has ended before that chunk.
-    is_cut: bool,
     /// The bytes written before the present request.
     written_before: u64,
     /// Its server is known to keep connections open.
@@ -71,8 +65,6 @@ impl Connection {
             sender,
             driver,
             stream,
-            upload: Weak::new(),
-            is_cut: false,
             written_before: 0,
             is_trusted: false,
             opened,
@@ -84,27 +76,29 @@ impl Connection {
     /// Sends a request, and waits for the head of its response.
     pub(super) async fn send(&mut self, request: Request<Upload>) -> hyper::Result<Response<Incoming>> {
         self.written_before = self.stream.written();
-        self.upload = Arc::downgrade(&request.body().0);
+        request.body().begin(super::length(request.headers()));
         let response = self.sender.send_request(request);
         self.drive(response).await
     }
 
     /// Sends what an early response has left of the request. False if the server closes, or the upload stalls.
-    pub(super) async fn send_rest(&mut self, job: &JobRequests) -> bool {
-        while self.has_unsent() && self.send_more(UPLOAD_PAUSE_MAX.min(job.remaining() / 2)).await {}
-        !self.has_unsent()
+    pub(super) async fn send_rest(&mut self, job: &JobRequests, upload: &Upload) -> bool {
+        while self.has_unsent(upload)
+            && self.send_more(upload, UPLOAD_PAUSE_MAX.min(job.remaining() / 2)).await
+        {}
+        !self.has_unsent(upload)
     }
 
-    fn has_unsent(&self) -> bool {
-        self.is_cut || self.upload.strong_count() > 0 || self.stream.has_unsent()
+    fn has_unsent(&self, upload: &Upload) -> bool {
+        !upload.is_taken() || self.stream.has_unsent()
     }
 
     /// Sends more of the request for at most `within`. Returns whether any bytes were sent.
-    async fn send_more(&mut self, within: Duration) -> bool {
+    async fn send_more(&mut self, upload: &Upload, within: Duration) -> bool {
         let before = self.stream.written();
         let sent = poll_fn(|cx| {
             self.poll(cx);
-            let goes_on = self.has_unsent() && self.driver.is_some() && !self.stream.is_over();
+            let goes_on = self.has_unsent(upload) && self.driver.is_some() && !self.stream.is_over();
             if goes_on && self.stream.written() == before { Poll::Pending } else { Poll::Ready(()) }
         });
         tokio::time::timeout(within, sent).await.is_ok() && self.stream.written() > before
@@ -126,8 +120,7 @@ impl Connection {
 
     fn poll(&mut self, cx: &mut Context<'_>) {
         // The request or its body reports a failure.
-        let ended = self.driver.take_if(|driver| Pin::new(driver).poll(cx).is_ready());
-        self.is_cut |= ended.is_some() && self.upload.strong_count() > 0;
+        self.driver.take_if(|driver| Pin::new(driver).poll(cx).is_ready());
     }
 
     /// Whether the server had closed the connection before any of the request arrived, which then had no effect. Its

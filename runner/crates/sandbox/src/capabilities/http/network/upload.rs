@@ -21,9 +21,9 @@ pub(super) const KEPT_BYTES_MAX: usize = 512 << 10;
 
 /// hyper has one handle, and the task that waits for the response has another.
 #[derive(Clone)]
-pub(super) struct Upload(pub(super) Arc<Mutex<State>>);
+pub(super) struct Upload(Arc<Mutex<State>>);
 
-pub(super) struct State {
+struct State {
     body: Outgoing,
     job: Arc<JobRequests>,
     /// Records the sent bytes for the journal.
@@ -34,6 +34,8 @@ pub(super) struct State {
     again: VecDeque<Bytes>,
     /// When the last chunk was taken; `None` while the guest owes the next one.
     last: Option<Monotonic>,
+    /// The bytes that hyper has yet to take, if known. It doesn't ask for the end of a body with a length.
+    left: Option<u64>,
     too_much: bool,
 }
 
@@ -45,8 +47,18 @@ struct Kept {
 impl Upload {
     pub(super) fn new(body: Outgoing, job: &Arc<JobRequests>, exchange: Option<Exchange>) -> Self {
         let (job, again, last) = (Arc::clone(job), VecDeque::new(), Some(clock::monotonic()));
-        let state = State { body, job, exchange, kept: None, again, last, too_much: false };
+        let state = State { body, job, exchange, kept: None, again, last, left: None, too_much: false };
         Self(Arc::new(Mutex::new(state)))
+    }
+
+    /// Begins a request with this `Content-Length`.
+    pub(super) fn begin(&self, length: Option<u64>) {
+        self.0.lock().left = length;
+    }
+
+    /// Whether hyper has taken the last chunk.
+    pub(super) fn is_taken(&self) -> bool {
+        self.is_end_stream() || self.0.lock().left == Some(0)
     }
 
     /// Keeps what is sent from now on.
@@ -125,6 +137,11 @@ impl Body for Upload {
             Some(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
             None => Pin::new(&mut state.body).poll_frame(cx).map(|frame| Some(state.took(frame?))),
         };
+        if let Poll::Ready(Some(Ok(frame))) = &polled {
+            // Trailers end a body.
+            state.left =
+                frame.data_ref().map_or(Some(0), |it| Some(state.left?.saturating_sub(it.len() as u64)));
+        }
         state.last = polled.is_ready().then(clock::monotonic);
         polled
     }
