@@ -42,17 +42,11 @@ pub fn error_group(view: &JobView) -> String {
     group.unwrap_or_else(|| OTHER.to_owned())
 }
 
-/// The reason and the first line of the error, with every number but a webhook's status as `#`. Programs rely on this
-/// form of `dead list --by error`.
+/// The reason and the first line of the error, with every number as `#`. Programs rely on this form of `dead list --by error`.
 pub fn coarse_group(view: &JobView) -> String {
     let Some(error) = &view.error else { return OTHER.to_owned() };
     let line: String = error.message.lines().next().unwrap_or_default().chars().take(KEY_CHARS_MAX).collect();
-    let line = line.replace(char::is_control, " ");
-    let status =
-        line.split_once(": status ").filter(|_| line.starts_with("POST ")).and_then(|it| it.1.get(..3));
-    let key =
-        without_numbers(&line).replacen(": status #", &format!(": status {}", status.unwrap_or("#")), 1);
-    format!("{}: {key}", error.reason)
+    format!("{}: {}", error.reason, without_numbers(&line.replace(char::is_control, " ")))
 }
 
 /// The first line of a message. If that ends with a colon, as a panic's does, the second line follows.

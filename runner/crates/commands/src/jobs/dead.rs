@@ -59,7 +59,7 @@ pub enum By {
     Day,
     /// The kind
     Kind,
-    /// The reason and the first line of the error, with numbers shown as #
+    /// The reason and the first line of the error, with numbers shown as #. Status codes stay, except with --json
     Error,
     /// The error as the dashboard groups it: status codes and the message of a panic stay
     Message,
@@ -132,11 +132,13 @@ async fn list(
         query.cursor.clone_from(&page.cursor);
         return listing::jobs(context, &*store, query, &Wanted::default(), page.limit).await;
     };
+    // People need the status codes. Programs rely on the groups without them.
+    let key = if matches!(by, By::Error) && !context.out.json() { By::Message } else { by };
     let mut groups = Groups::default();
     loop {
         let page = store.list(&query).await?;
         for view in &page.items {
-            groups.add(key_of(by, view), view.ended_us.unwrap_or_default() / 1_000);
+            groups.add(key_of(key, view), view.ended_us.unwrap_or_default() / 1_000);
         }
         query.cursor = page.cursor;
         if query.cursor.is_none() {
