@@ -51,6 +51,8 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
         json!({"kind": "echo", "id": "unpaid"}),
         order("stored"),
         order("moved"),
+        order("put-off"),
+        order("sooner"),
     ]);
     shop.insert(&[cancel("paid")]);
     let _runner = shop.runner();
@@ -60,6 +62,11 @@ fn cancels_reach_stored_jobs_before_the_first_claim_and_while_the_store_is_full(
     let Backing::Redis(server) = &shop.store else { unreachable!() };
     server.ask(&["CONFIG", "SET", "maxmemory", "1"]);
     shop.insert(&[reschedule("moved", "2h"), cancel("waits"), enqueue(order("waits")), cancel("stored")]);
+    shop.insert(&[reschedule("sooner", "0s"), reschedule("put-off", "2h")]);
+    eventually("it is postponed", PATIENCE, || {
+        events(&shop.here.job("put-off"), "rescheduled").pop().map(drop)
+    });
+    assert_eq!(shop.here.job("sooner")["state"], "scheduled");
     shop.here.job_in("stored", "cancelled", PATIENCE);
     server.ask(&["CONFIG", "SET", "maxmemory", "0"]);
     shop.drained();

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{HOLDING, cancel, enqueue, order};
-use crate::databases::shop::{PATIENCE, Shop};
+use crate::databases::shop::{PATIENCE, Shop, job};
 use crate::databases::waiting::shows;
 use crate::harness::backing::StoreKind;
 use crate::harness::servers::database::DatabaseKind::Sqlite;
@@ -52,4 +52,16 @@ fn a_hold_is_shown_spares_other_kinds_and_ends_for_a_removed_table() {
     plain.logs("jobs start without waiting for its cancels");
     shows(&["jobs start although the outbox of shop is not drained"], stats);
     eventually("the next runner doesn't wait", PATIENCE, || terms(&shop).is_empty().then_some(()));
+}
+
+#[test]
+fn a_stopping_runner_drains_until_its_jobs_have_ended() {
+    let shop = Shop::with_outbox(StoreKind::Redis, Sqlite.start());
+    let runner = shop.here.runner(&["--lease", "5m", "--grace", "10m"]);
+    shop.send(&[enqueue(job("autocommit", "long", &[shop.gates.step("long")]))]);
+    shop.gates.wait_for("long", 1);
+    runner.signal(libc::SIGTERM);
+    runner.logs("the runner stops");
+    shop.send(&[enqueue(order("a"))]);
+    shop.gates.open("long");
 }

@@ -196,7 +196,9 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
     shows(&["late: the outbox of shop is stuck", "permission denied"], || {
         shop.prints("doctor --config none.toml").1
     });
-    shop.db.sql("grant update on hourhand_outbox to shop");
+    shop.db.sql("grant update (state, sent_at, error) on hourhand_outbox to shop");
+    shop.answers("doctor", 1, &["grant update (result) on hourhand_outbox"]);
+    shop.db.sql("grant update (result) on hourhand_outbox to shop");
     message(json!({"key": stuck["key"], "status": "resolved"}));
     eventually("the overview is done with it", PATIENCE, || {
         (!browser.get("/").text.contains("outbox")).then_some(())

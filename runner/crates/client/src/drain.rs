@@ -127,13 +127,15 @@ struct BatchResult {
 }
 
 impl Drain<'_> {
-    /// Sends batch after batch. A batch too large for a slow link would time out forever. So the first has one job, and the
+    /// Sends batch after batch. A batch too large for a slow link would time out forever. So the first is minimal, and the
     /// size doubles after each success. After a timeout it starts again, with half of that batch as the limit.
     async fn run(&mut self) -> Result<(), DrainError> {
         let (mut size, mut size_max) = (1, BATCH_MAX);
         loop {
             let after = self.refusals.after;
-            let mut batch = self.on_spool(move |spool, drainer| spool.next(drainer, after, size)).await?;
+            let mut batch = self.on_spool(move |spool, drainer| spool.next(drainer, after, size_max)).await?;
+            let has_timed_out = size == 1 && size_max < BATCH_MAX;
+            batch.truncate(if has_timed_out { 1 } else { size.max(self.inseparable(&batch)) });
             self.cut_at_doubt(&mut batch);
             if batch.is_empty() {
                 let address = self.store.address();
@@ -171,6 +173,21 @@ impl Drain<'_> {
     fn order_of(&self, job: &NewJob) -> Option<Order> {
         let Key::Ordering(key) = job.key()? else { return None };
         Some((self.store.address(), job.queue.clone(), key.to_owned()))
+    }
+
+    /// How many rows must go in one call, or a runner would start an overdue job before an earlier due one of its key arrives.
+    fn inseparable(&self, page: &[Waiting]) -> usize {
+        let (now_ms, mut latest, mut rows) = (wall_ms(), HashMap::new(), 0);
+        for (at, row) in page.iter().enumerate() {
+            let Ok(job) = &row.job else { continue };
+            let due_ms = job.times(now_ms).1;
+            let Some(key) = self.order_of(job).filter(|_| due_ms <= now_ms) else { continue };
+            match latest.entry(key).or_insert(0) {
+                latest_ms if due_ms < *latest_ms => rows = at + 1,
+                latest_ms => *latest_ms = due_ms,
+            }
+        }
+        rows
     }
 
     /// Ends a batch before the second job of an ordering key whose first the store may have. The answer shows whether it has.

@@ -59,7 +59,9 @@ enum Stop {
     Database(#[from] hourhand_sql::Error),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("it has rows that were sent to another store: if that store is out of use, run `hourhand dev --take-outbox`")]
+    #[error(
+        "it has rows that were sent to another store: if that store is out of use, run `hourhand dev --take-outbox`"
+    )]
     OtherStore,
 }
 
@@ -123,13 +125,13 @@ impl OutboxDrainer {
         settings.operator.databases.values().filter_map(one).collect()
     }
 
-    /// Runs until the runner is over.
+    /// Runs until the runner is over, because other runners wait for the table while this one stops.
     pub(crate) async fn run(mut self, shutdown: Arc<Shutdown>, monitored: MonitoredLoop) {
         let (mut delay, mut logged) = (RetryDelay::default(), None);
         while !shutdown.is_over() {
             // It waits for a database or for the store, each with a timeout, and a restart would help neither.
             let _idle = monitored.idle();
-            let round = if shutdown.is_begun() { Ok(false) } else { self.round().await };
+            let round = self.round().await;
             let database = self.name.as_str();
             let pause = match round {
                 Ok(has_more) => {

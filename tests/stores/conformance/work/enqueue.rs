@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use hourhand_core::job::{AGE_MS_MAX, DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State};
-use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Disposition, Enqueued, Lane, Store, StoreError};
+use hourhand_store::{
+    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, Disposition, Enqueued, Lane, Store, StoreError,
+};
 
 use crate::conformance::fixture::*;
 
@@ -132,6 +134,19 @@ pub(crate) async fn instants_in_the_past_mean_now<B: Fixture>(fixture: B) {
         let enqueued = enqueue(store, NewJob { due, ..job("a") }).await;
         assert_eq!(enqueued.state, State::Ready, "{due:?}");
         assert!(enqueued.due_ms >= now && enqueued.due_ms < now + 60_000, "{due:?}");
+    }
+}
+
+pub(crate) async fn an_outbox_keeps_instants_in_the_past<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let past = enqueue(store, job("a")).await.due_ms - 3_600_000;
+    for (text, source, keeps) in [("row", "outbox:shop", true), ("call", "http:shop", false)] {
+        let new =
+            NewJob { id: Some(id(text)), due: Due::At(past), age_ms: 1, source: source.into(), ..job("a") };
+        assert_eq!(enqueue(store, new).await.due_ms == past, keeps, "enqueued by {source}");
+        let change = Change::Reschedule(Due::At(past + 1));
+        store.change(&[job_ref("a", text)], change, source).await.expect("a reschedule");
+        assert_eq!(view(store, &id(text)).await.due_ms == past + 1, keeps, "rescheduled by {source}");
     }
 }
 

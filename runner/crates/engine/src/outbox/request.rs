@@ -186,7 +186,7 @@ impl Request {
 }
 
 /// The jobs of such a key run by their due times. Those of delays would vary with the time that each call takes.
-fn is_ordered(key: Option<Key<'_>>) -> bool {
+pub(super) fn is_ordered(key: Option<Key<'_>>) -> bool {
     matches!(key, Some(Key::Ordering(_)))
 }
 

@@ -8,7 +8,7 @@ use hourhand_admin::json::job_in::Target;
 use hourhand_admin::operate::act::change_released_all;
 use hourhand_admin::operate::enqueue::conflict;
 use hourhand_client::prefetched;
-use hourhand_core::job::{Due, Job, JobView, NewJob, OnConflict, State, id_until};
+use hourhand_core::job::{Due, Job, JobView, Key, NewJob, OnConflict, State, id_until};
 use hourhand_core::names::Name;
 use hourhand_sql::outbox::{Drain, Outbox, RowResult};
 use hourhand_store::batch::calls;
@@ -19,7 +19,7 @@ use hourhand_store::{
 use super::Stop;
 use super::fold::{Fold, has_made, means};
 use super::holds::BEHIND_MS_MAX;
-use super::request::{Action, NEWER_BY_MS, Origin, Request, check, source};
+use super::request::{Action, NEWER_BY_MS, Origin, Request, check, is_ordered, source};
 
 /// The calls of the store that are under way at once.
 const CALLS_AT_ONCE: usize = 32;
@@ -43,17 +43,23 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends enqueues together, and then cancels and reschedules together, up to the next row with the id of one of those.
-    pub(super) async fn send(&self, drain: &mut Drain, mut requests: &[Request]) -> Result<Answers, Stop> {
+    /// Sends enqueues together, and then cancels and reschedules together, up to the next row with the id of one of those,
+    /// or the next job with an ordering key that could overtake a rescheduled one.
+    pub(super) async fn send(&self, drain: &mut Drain, requests: &[Request]) -> Result<Answers, Stop> {
         let (mut answers, fold, mut full) = (Answers::new(), self.fold(requests).await?, None);
+        let mut requests = &self.line_up(requests, &fold)[..];
         while !requests.is_empty() {
+            let mut starts_job = false;
             let (mut enqueues, mut changes, mut changed) = (Vec::new(), Vec::new(), HashSet::new());
-            while let Some(request) = requests.first().filter(|request| !changed.contains(&request.id)) {
+            while let Some(&request) = requests.first().filter(|request| !changed.contains(&request.id)) {
                 match &request.action {
+                    Action::Enqueue(job, _) if starts_job && is_ordered(job.key()) => break,
                     Action::Enqueue(job, _) => enqueues.push((request, &**job)),
                     Action::Cancel(target) => changes.push((request, target, None)),
                     Action::Reschedule(target, due) => changes.push((request, target, Some(*due))),
                 }
+                starts_job |= matches!(request.action, Action::Reschedule(..))
+                    && self.due_since(request, &fold).is_some();
                 changed.extend(changes.last().map(|(request, ..)| &request.id));
                 requests = &requests[1..];
             }
@@ -67,13 +73,47 @@ impl Sender<'_> {
                     sent => sent?,
                 }
             }
-            // A reschedule could start a job that an unsent row replaces.
-            changes.retain(|(.., due)| full.is_none() || due.is_none());
             for call in changes.chunks(BATCH_MAX) {
-                self.change(drain, call, &fold, &mut answers).await?;
+                self.change(drain, call, &fold, full.is_some(), &mut answers).await?;
             }
         }
         full.map_or(Ok(answers), Err)
+    }
+
+    /// Sorts overdue jobs by due time, as runners claim between two calls. Rows with one id keep their order, and a job with
+    /// `after_batch` stays behind all earlier rows.
+    fn line_up<'a>(&self, requests: &'a [Request], fold: &Fold<'_>) -> Vec<&'a Request> {
+        let (mut ids, mut highest, mut ranked) = (HashMap::new(), 0, Vec::new());
+        for request in requests {
+            let own = match &request.action {
+                Action::Enqueue(job, _) if matches!(job.key(), Some(Key::AfterBatch(_))) => highest,
+                _ => self.due_since(request, fold).unwrap_or(0),
+            };
+            let rank = ids.entry(&request.id).or_insert(0);
+            *rank = own.max(*rank).max(request.due_ms(Due::NOW, self.offset_ms));
+            highest = u64::max(highest, *rank);
+            ranked.push((*rank, request));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.into_iter().map(|(_, request)| request).collect()
+    }
+
+    /// The due time of a reschedule, or of a job with an ordering key, if it has come.
+    fn due_since(&self, request: &Request, fold: &Fold<'_>) -> Option<u64> {
+        let due = match &request.action {
+            Action::Reschedule(_, due) => *due,
+            Action::Enqueue(job, _) if is_ordered(job.key()) => {
+                match fold.decider(request, &job.kind, &job.queue) {
+                    Some(later @ Request { action: Action::Reschedule(..), .. }) => {
+                        return self.due_since(later, fold);
+                    }
+                    _ => job.due,
+                }
+            }
+            _ => return None,
+        };
+        let at = |due| request.due_ms(due, self.offset_ms);
+        Some(at(due)).filter(|ms| *ms <= at(Due::In(request.age_ms() + 1)))
     }
 
     /// A row whose id is in several queues will be refused, so it must not change the rows before it.
@@ -193,6 +233,7 @@ impl Sender<'_> {
         drain: &mut Drain,
         call: &[(&Request, &Target, Option<Due>)],
         fold: &Fold<'_>,
+        is_full: bool,
         answers: &mut Answers,
     ) -> Result<(), Stop> {
         let found = all(call.iter().map(|(request, target, _)| self.find(request, target)).collect()).await?;
@@ -202,6 +243,8 @@ impl Sender<'_> {
             match (self.job_of(request, found), due) {
                 (Err(answer), _) => _ = answers.insert(seq, answer),
                 (Ok(view), None) => cancels.push((seq, place_of(&view.job))),
+                // An earlier time could start a job that an unsent row replaces.
+                (Ok(view), Some(due)) if is_full && request.due_ms(*due, self.offset_ms) <= view.due_ms => {}
                 (Ok(view), Some(due)) => reschedules.push((seq, self.reschedule(request, view, *due, fold))),
             }
         }

@@ -13,6 +13,7 @@ type Flaw = (String, &'static str);
 const TIMES: &str = "expected created_at and sent_at with a time zone and milliseconds: timestamptz, or timestamp(3) in MySQL";
 const ERROR: &str = "expected the type text for the column error";
 const STATE: &str = "expected not null for the column state";
+const RESULT: &str = "the column result needs `grant update (result) on hourhand_outbox to USER`";
 const POLICY: &str = "row security may hide rows from the runner: give its role a policy `using (true)`, and no restrictive one";
 const INDEXES: &str = "hourhand_outbox lacks the index on (state, seq) or on (sent_at), so each batch reads all rows: `hourhand database schema NAME` prints them";
 const JOURNAL: &str = "it is not in WAL mode, so the application's reads can wait for the runner: run `pragma journal_mode = wal`";
@@ -143,6 +144,13 @@ impl Session {
         let update = self.text.update("state = 0, sent_at = null, error = null", &[0]);
         for statement in [update, self.text.delete(&[0])] {
             self.write(&format!("{statement} and false"), &[]).await?;
+        }
+        if has_result {
+            let probe = format!("{} and false", self.text.update("result = null", &[0]));
+            self.write(&probe, &[]).await.map_err(|error| match error {
+                Error::Failed(_) => Error::Invalid(format!("{error}: {RESULT}")),
+                other => other,
+            })?;
         }
         Ok(has_result)
     }

@@ -15,7 +15,7 @@ pub(super) const REPAIR_ORIGIN: &str =
     "start or repair the application; its jobs wait, and one of them probes";
 
 pub(super) const DRAIN_IT: &str =
-    "check that a runner with the setting `outbox` runs, and reaches the database";
+    "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
 
 /// A thing by its name, and its error on a runner.
 type Fault = (String, String);
