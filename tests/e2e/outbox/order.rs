@@ -28,8 +28,15 @@ fn the_jobs_of_a_key_run_by_their_due_times_after_an_outage(store: StoreKind) {
     shop.drained();
     runner.stop();
 
-    let mut rows =
-        vec![job("revoke", "40m"), job("moved", "5h"), reschedule("moved", "0s"), job("grant", "0s")];
+    let replacing =
+        with(with(shop.writing("write", "replaced"), "ordering_key", "k"), "on_conflict", "replace");
+    let mut rows = vec![job("revoke", "40m"), job("replaced", "1m"), enqueue(replacing)];
+    rows.extend([
+        job("moved", "5h"),
+        reschedule("moved", "1m"),
+        reschedule("moved", "0s"),
+        job("grant", "0s"),
+    ]);
     rows.extend((0..1_000).map(|n| enqueue(order(&format!("order-{n}")))));
     rows.extend([reschedule("stored", "30m"), job("remind", "20m"), job("next-batch", "0s")]);
     insert(&rows, 60);
@@ -37,8 +44,8 @@ fn the_jobs_of_a_key_run_by_their_due_times_after_an_outage(store: StoreKind) {
     insert(&[job("began-earlier", "0s")], 65);
     let _runner = shop.runner();
     assert_eq!(
-        json!(written(&shop, 7)),
-        json!(["moved", "grant", "next-batch", "began-earlier", "remind", "stored", "revoke"])
+        json!(written(&shop, 8)),
+        json!(["replaced", "moved", "grant", "next-batch", "began-earlier", "remind", "stored", "revoke"])
     );
 }
 

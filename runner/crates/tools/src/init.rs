@@ -9,9 +9,8 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::context::Context;
-use hourhand_commands::local::project::Project;
 use hourhand_commands::print::output::note;
-use hourhand_handlers::patterns;
+use hourhand_handlers::{is_webhook, patterns};
 use hourhand_sql::Address;
 use serde_json::json;
 
@@ -82,7 +81,7 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError>
 /// Whether only the variables are missing. The other files may have been edited.
 fn is_fresh_clone() -> bool {
     ["hourhand.toml", DIRECTORY, VARIABLES].map(|path| Path::new(path).exists()) == [true, true, false]
-        && Project::find(Path::new("handlers")).is_some()
+        && fs::read_dir("handlers").into_iter().flatten().flatten().any(|file| is_webhook(&file.path()))
 }
 
 /// The paths and texts of all files but the package's.

@@ -42,9 +42,10 @@ const emit = events.emit.bind(process);
 const stopped = new Promise((stop) => {
   // Holds a signal back from the application's listeners, which may exit. A second one doesn't wait.
   const signals = ["SIGTERM", "SIGINT"];
+  let count = 0;
   events.emit = (/** @type {string} */ name, /** @type {unknown[]} */ ...rest) => {
     if (!signals.includes(name)) return emit(name, ...rest);
-    return server.listening ? stop(name) : exit(`stopped at once by ${name}`);
+    return ++count === 1 ? stop(name) : exit(`stopped at once by ${name}`);
   };
   for (const signal of signals) {
     // Node.js binds `emit` when a signal gets its first listener.
@@ -52,9 +53,12 @@ const stopped = new Promise((stop) => {
     events.removeAllListeners(signal);
     for (const listener of [() => {}, ...own]) events.on(signal, listener);
   }
+  // A closed pipe must not raise the next error while one is logged.
+  process.stderr.on("error", () => {});
   // An unhandled rejection arrives here too. The job that caused the error may never end.
   process.on("uncaughtException", (error) => {
     console.error("hourhand: unhandled error:", error);
+    if (events.listenerCount("uncaughtException") > 1) return;
     process.once("exit", () => Object.assign(process, { exitCode: 1 }));
     const leftMs = Math.min(Math.max(lastDeadline - Date.now(), 0), DAY_MS);
     setTimeout(exit, leftMs + LINGER_MS, "stopped after the last deadline of the running jobs");

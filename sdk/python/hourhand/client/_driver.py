@@ -27,10 +27,11 @@ class Driver:
         self._packages = [base.__module__.partition(".")[0] for base in inspect.getmro(connection.__class__)]
         self._package = next((package for package in self._packages if package in _PLACEHOLDERS), "")
 
-    def is_mysql(self) -> bool:
+    def is_of(self, dialects: str) -> bool:
+        """`dialects` is a pattern for the names of databases and their packages."""
         db = self._connection.get_bind() if hasattr(self._connection, "get_bind") else self._connection
         name = db.dialect.name if self._package == "sqlalchemy" else getattr(db, "vendor", " ".join(self._packages))
-        return bool(re.search("(?i)mysql|mariadb|asyncmy", name))
+        return bool(re.search(dialects, name.lower()))
 
     def commits_at_once(self, cursor: Any) -> bool:
         """Whether Django or SQLite would run the statement after this cursor's outside a transaction."""

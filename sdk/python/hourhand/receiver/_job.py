@@ -11,6 +11,8 @@ from typing import Any
 from .._rules import require
 from ..client._driver import Driver
 
+_NOTHING = "select 1 where 0"
+
 
 @dataclass(frozen=True, kw_only=True)
 class ReceivedJob:
@@ -30,29 +32,31 @@ class ReceivedJob:
     def first_time(self, connection: object) -> bool:
         """Records the job in the connection's transaction. False if an earlier run has committed that record."""
         driver = Driver(connection)
-        with _transaction_probe() as (save, release):
+        with _transaction_probe(driver) as (save, release):
             driver.execute(save)
             require(not driver.execute(release, read=driver.commits_at_once), "autocommit")
         return driver.execute(*self._insertion(driver), read=_has_inserted)
 
     async def first_time_async(self, connection: object) -> bool:
         driver = Driver(connection)
-        with _transaction_probe() as (save, release):
+        with _transaction_probe(driver) as (save, release):
             await driver.execute_async(save)
             require(not await driver.execute_async(release, read=driver.commits_at_once), "autocommit")
         return await driver.execute_async(*self._insertion(driver), read=_has_inserted)
 
     def _insertion(self, driver: Driver) -> tuple[str, str, int]:
         row = "into hourhand_received (id, received_ms) values ({}, {})"
-        statement = f"insert ignore {row}" if driver.is_mysql() else f"insert {row} on conflict (id) do nothing"
+        is_mysql = driver.is_of("mysql|mariadb|asyncmy")
+        statement = f"insert ignore {row}" if is_mysql else f"insert {row} on conflict (id) do nothing"
         return statement, self.webhook_id, time.time_ns() // 1_000_000
 
 
 @contextmanager
-def _transaction_probe() -> Generator[tuple[str, str]]:
+def _transaction_probe(driver: Driver) -> Generator[tuple[str, str]]:
     """Outside a transaction, PostgreSQL rejects the first statement, and MySQL the second."""
     try:
-        yield "savepoint hourhand", "release savepoint hourhand"
+        # SQLite takes no savepoint while a cursor of the application still has rows.
+        yield (_NOTHING, _NOTHING) if driver.is_of("sqlite") else ("savepoint hourhand", "release savepoint hourhand")
     except Exception as error:
         raise RuntimeError(f"first_time: expected the open transaction of your work, got: {error}") from error
 

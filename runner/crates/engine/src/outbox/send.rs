@@ -98,16 +98,18 @@ impl Sender<'_> {
         ranked.into_iter().map(|(_, request)| request).collect()
     }
 
-    /// The due time of a reschedule, or of a job with an ordering key, if it has come.
+    /// The due time of a reschedule, or of a job with an ordering key, if it has come and no later row overrides it.
     fn due_since(&self, request: &Request, fold: &Fold<'_>) -> Option<u64> {
+        let keeps = |later: &&Request| matches!(&later.action, Action::Enqueue(job, _) if job.on_conflict == OnConflict::Keep);
         let due = match &request.action {
-            Action::Reschedule(_, due) => *due,
+            Action::Reschedule(_, due) if fold.around(request).1.iter().all(keeps) => *due,
             Action::Enqueue(job, _) if is_ordered(job.key()) => {
                 match fold.decider(request, &job.kind, &job.queue) {
                     Some(later @ Request { action: Action::Reschedule(..), .. }) => {
                         return self.due_since(later, fold);
                     }
-                    _ => job.due,
+                    Some(_) => return None,
+                    None => job.due,
                 }
             }
             _ => return None,
