@@ -159,7 +159,8 @@ fn is_alert(message: &Value, wanted: &Wanted) -> bool {
         && (message["state"] == wanted.state && message["cause"] == wanted.cause)
         && message["size"].as_u64().is_some_and(|size| wanted.sizes.contains(&size))
         && message["next_step"].as_str().is_some_and(|step| !step.is_empty())
-        && names(message["text"].as_str().expect("a text"), wanted.about)
+        // The text of an alert has no links.
+        && names(message["text"].as_str().expect("a text"), &wanted.about.replace("://", "[:]//"))
 }
 
 fn messages(webhook: &Web) -> Vec<Value> {
