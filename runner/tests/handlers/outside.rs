@@ -60,7 +60,17 @@ const HOST_FUNCTIONS: &[(&str, &[i32], &[Reached])] = &[
 ];
 
 /// The other functions: `a_replay_sends_no_request` calls them.
-const OF_REQUESTS: [&str; 3] = ["http.send", "http.write", "http.read"];
+/// Those of `requests` take the same steps, and `languages::event_loop` replays them.
+const OF_REQUESTS: [&str; 8] = [
+    "http.send",
+    "http.write",
+    "http.read",
+    "requests.open-max",
+    "requests.start",
+    "requests.write",
+    "requests.wait",
+    "requests.abort",
+];
 
 /// Every package of WASI with the number of its stable functions, and why a replay reaches nothing through it.
 const WASI: &[(&str, usize, &str)] = &[
@@ -197,7 +207,9 @@ fn calling(arguments: Vec<I<'static>>, results: usize) -> Guest {
 #[test]
 fn no_host_function_reaches_the_outside_from_a_replay() {
     let (wit, outside) = (wit(), Outside::new());
-    let functions = wit.functions(true);
+    let mut functions = wit.functions(true);
+    // These only compute.
+    functions.retain(|(interface, _)| !interface.starts_with("hourhand:job/crypto@"));
     for (interface, function) in &functions {
         let short = interface.trim_start_matches("hourhand:job/").trim_end_matches("@0.1.0");
         let name = format!("{short}.{}", function.name);

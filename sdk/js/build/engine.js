@@ -9,7 +9,7 @@ import { findPackage } from "./tools.js";
 
 const WORLD = `
 world engine {
-  include job-handler;
+  include interpreter;
   import wasi:cli/environment@0.2.12;
   export prepare: func(bundle: list<u8>) -> result<list<u8>, string>;
 }

@@ -1,14 +1,15 @@
 // The only source in the engine. A change of this file makes every machine build and compile a new engine.
 
+import * as crypto from "hourhand:job/crypto@0.1.0";
 import * as host from "hourhand:job/host@0.1.0";
-import * as http from "hourhand:job/http@0.1.0";
 import * as jobs from "hourhand:job/jobs@0.1.0";
+import * as requests from "hourhand:job/requests@0.1.0";
 import * as sql from "hourhand:job/sql@0.1.0";
 import * as state from "hourhand:job/state@0.1.0";
 import * as environment from "wasi:cli/environment@0.2.12";
 
 /** @type {{ imports: object, data?: Uint8Array, handle?: (job: object) => Promise<Uint8Array> }} */
-const engine = { imports: { environment, host, http, jobs, sql, state } };
+const engine = { imports: { crypto, environment, host, jobs, requests, sql, state } };
 
 /** @param {Uint8Array} bundle The length of a script in four bytes, the script, and data for it. */
 export function prepare(bundle) {

@@ -178,7 +178,8 @@ fn every_answer_withstands_a_module_that_gives_bad_memory_for_it() {
             let answers = function.result.as_ref().is_some_and(|ty| {
                 wit.placed(ty, 0, &[]).iter().any(|placed| matches!(placed.spot, Spot::List { .. }))
             });
-            if !answers {
+            // Without an open request, `wait` answers nothing.
+            if !answers || function.name == "wait" {
                 continue;
             }
             tried += 1;

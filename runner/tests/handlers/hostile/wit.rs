@@ -23,7 +23,7 @@ pub struct Wit {
 pub fn wit() -> Wit {
     let mut resolve = Resolve::default();
     let package = resolve.push_str("job.wit", WIT).expect("valid WIT");
-    let world = resolve.select_world(&[package], Some("job-handler")).expect("the world is there");
+    let world = resolve.select_world(&[package], Some("interpreter")).expect("the world is there");
     let mut sizes = SizeAlign::default();
     sizes.fill(&resolve);
     Wit { resolve, world, sizes }
@@ -120,7 +120,12 @@ impl Wit {
     pub fn by_value(&self, function: &Function) -> Vec<(usize, Spot)> {
         let mut spots = Vec::new();
         let mut position = 0;
-        let kind = |ty: &Type| if let Type::Id(id) = ty { Some(&self.resolve.types[*id].kind) } else { None };
+        let named =
+            |ty: &Type| if let Type::Id(id) = ty { Some(&self.resolve.types[*id].kind) } else { None };
+        let kind = |ty: &Type| match named(ty) {
+            Some(TypeDefKind::Type(used)) => named(used),
+            kind => kind,
+        };
         // Each field of a record is an argument of its own.
         let types = function.params.iter().flat_map(|param| match kind(&param.ty) {
             Some(TypeDefKind::Record(record)) => record.fields.iter().map(|field| field.ty).collect(),

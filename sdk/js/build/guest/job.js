@@ -2,17 +2,22 @@
 /** @import { Imports, WitJob } from "../../types/runtime.js" */
 
 /**
- * @typedef {object} Http The bindings of hourhand:job/http.
- * @property {(request: object) => HttpResponse | undefined} send
- * @property {(piece: Uint8Array) => HttpResponse | undefined} write
- * @property {() => [Uint8Array, boolean]} read
+ * @typedef {object} Requests The bindings of hourhand:job/requests.
+ * @property {() => number} openMax
+ * @property {(request: object) => number} start
+ * @property {(number: number, piece: Uint8Array) => void} write
+ * @property {(timeoutNs: bigint | undefined) => [number, HttpEvent] | undefined} wait
+ * @property {(number: number) => void} abort
+ * @typedef {{ tag: "writable" } | { tag: "response", val: HttpResponse } | { tag: "piece", val: [Uint8Array, boolean] }
+ *   | { tag: "failed", val: { tag: import("./redirects.js").Fault, val: string } }} HttpEvent
  * @typedef {{ status: number, headers: string, body: Uint8Array, hasMore: boolean }} HttpResponse
  */
 /**
  * @typedef {object} Engine The glue sets the first two, and start.js the others.
- * @property {Imports & { http: Http, environment: { getEnvironment(): [string, string][] } }} imports
+ * @property {Imports & { requests: Requests, environment: { getEnvironment(): [string, string][] } }} imports
  * @property {Uint8Array} data The line table.
  * @property {(job: WitJob) => Promise<Uint8Array>} handle
+ * @property {(name: string) => string} whyNoModule
  * @property {() => Promise<Uint8Array>} finish Runs after the top-level code.
  * @property {(thrown: unknown) => never} fail Runs if the top-level code throws.
  */
@@ -22,8 +27,8 @@
 export const engine = __engine;
 export const { imports } = engine;
 
-/** @type {{ job: WitJob | undefined, fail: (thrown: unknown) => void }} */
-export const current = { job: undefined, fail() {} };
+/** @type {{ job: WitJob | undefined, fail: (thrown: unknown) => void, beforeEffect: () => void }} loop.js sets them. */
+export const current = { job: undefined, fail() {}, beforeEffect() {} };
 
 /** @param {string} what */
 export function needJob(what) {

@@ -1,84 +1,128 @@
-// Timers that `fetch` can ask about, and a clock that starts with the job.
+// Timers as in Node.js, which loop.js runs, and a clock that starts with the job.
 import { current, needJob } from "./job.js";
 
-const { setTimeout, setInterval, clearTimeout } = globalThis;
-/** When each timer is due next. @type {Map<number, number>} */
-const timers = new Map();
-/** The signals of `AbortSignal.timeout`. @type {Map<AbortSignal, { due: number, expire: () => void }>} */
-export const timeouts = new Map();
+const DELAY_MS_MAX = 2 ** 31 - 1;
+/** The engine's clock, in milliseconds since a time of the build. */
+export const now = performance.now.bind(performance);
+/** The pending timers, the earliest first. @type {Timeout[]} */
+export const timers = [];
+/** The timers of `AbortSignal.timeout`. @type {WeakMap<AbortSignal, Timeout>} */
+export const timeouts = new WeakMap();
+/** Timers that were converted to a number, which is the index plus 1. @type {Timeout[]} */
+const numbered = [];
 
-/**
- * Whether a request may block the job: nothing but the request's own timeout is due before the job's deadline.
- * @param {AbortSignal | null | undefined} signal
- */
-export function mayBlock(signal) {
-  if (timers.size === 0 && (!signal || timeouts.has(signal))) return true;
-  const deadline = Number(current.job?.deadline);
-  // Another signal can follow any timeout.
-  const followed = signal && !timeouts.has(signal) ? Array.from(timeouts.values(), ({ due }) => due) : [];
-  return [...timers.values(), ...followed].every((due) => due > deadline);
+export class Timeout {
+  due = 0;
+  isCleared = false;
+  #hasRef = true;
+  #number = 0;
+
+  /**
+   * @param {() => void} callback
+   * @param {number} ms
+   * @param {boolean} repeats
+   */
+  constructor(callback, ms, repeats) {
+    this.callback = callback;
+    this.ms = ms;
+    this.repeats = repeats;
+    this.start(ms);
+  }
+
+  /** @param {number} ms */
+  start(ms) {
+    current.beforeEffect();
+    this.due = now() + ms;
+    timers.splice(placeAfter(this.due), 0, this);
+  }
+
+  /** Returns whether the timer was pending. */
+  stop() {
+    const at = timers.lastIndexOf(this, placeAfter(this.due));
+    return at >= 0 && timers.splice(at, 1).length > 0;
+  }
+
+  fire() {
+    this.stop();
+    if (this.repeats) this.start(this.ms);
+    this.callback();
+  }
+
+  refresh() {
+    this.stop();
+    if (!this.isCleared) this.start(this.ms);
+    return this;
+  }
+
+  ref() {
+    this.#hasRef = true;
+    return this;
+  }
+
+  unref() {
+    this.#hasRef = false;
+    return this;
+  }
+
+  hasRef() {
+    return this.#hasRef;
+  }
+
+  [Symbol.toPrimitive]() {
+    this.#number ||= numbered.push(this);
+    return this.#number;
+  }
 }
 
-const NOTHING = new Blob();
-
-/** Resolves when no other code is ready to run. The engine reads a `Blob` in a task. A timer would call the runner. */
-export function afterMicrotasks() {
-  return NOTHING.stream().getReader().read();
+/** @param {number} due */
+function placeAfter(due) {
+  let low = 0;
+  for (let high = timers.length; low < high; ) {
+    const middle = (low + high) >> 1;
+    if (timers[middle].due <= due) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }
 
-/**
- * @param {string} name
- * @param {typeof setInterval} start
- */
-function timer(name, start) {
-  /** @type {(callback: (...values: unknown[]) => void, ms?: number, ...values: unknown[]) => number} */
-  return (callback, ms = 0, ...values) => {
-    needJob(name);
-    const id = Number(
-      start(() => {
-        if (start === setTimeout) timers.delete(id);
-        try {
-          callback(...values);
-        } catch (thrown) {
-          current.fail(thrown);
-        }
-      }, ms),
-    );
-    timers.set(id, Date.now() + (ms | 0));
-    return id;
-  };
+/** @type {(name: string, callback: unknown, ms: number, values: unknown[]) => Timeout} */
+function set(name, callback, ms, values) {
+  needJob(name);
+  if (typeof callback !== "function") throw new TypeError(`${name}: expected a function, got ${typeof callback}`);
+  const delay = ms >= 1 && ms <= DELAY_MS_MAX ? Math.trunc(ms) : 1;
+  return new Timeout(() => callback(...values), name === "setImmediate" ? 0 : delay, name === "setInterval");
 }
 
-/** @param {number} id */
-function clear(id) {
-  if (timers.delete(id)) clearTimeout(id);
+/** @param {unknown} given */
+function clear(given) {
+  const timer = given instanceof Timeout ? given : numbered[Number(given) - 1];
+  if (!timer) return;
+  timer.isCleared = true;
+  timer.stop();
 }
 
-Object.assign(globalThis, {
-  setTimeout: timer("setTimeout", setTimeout),
-  setInterval: timer("setInterval", setInterval),
-  clearTimeout: clear,
-  clearInterval: clear,
-});
+/** @type {Record<string, (...values: any[]) => unknown>} */
+const functions = {
+  setTimeout: (callback, ms, ...values) => set("setTimeout", callback, ms, values),
+  setInterval: (callback, ms, ...values) => set("setInterval", callback, ms, values),
+  setImmediate: (callback, ...values) => set("setImmediate", callback, 0, values),
+};
+Object.assign(globalThis, functions, { clearTimeout: clear, clearInterval: clear, clearImmediate: clear });
 
 AbortSignal.timeout = (ms) => {
-  needJob("AbortSignal.timeout");
   const controller = new AbortController();
-  const expire = () => controller.abort(new DOMException(`not done within ${ms} ms`, "TimeoutError"));
-  timeouts.set(controller.signal, { due: Date.now() + Math.ceil(ms), expire });
-  setTimeout(expire, ms);
+  const expire = () => controller.abort(new DOMException("The operation was aborted due to timeout", "TimeoutError"));
+  timeouts.set(controller.signal, set("AbortSignal.timeout", expire, ms, []).unref());
   return controller.signal;
 };
 
-// The engine's origin is a time of the build.
-const sinceBuild = performance.now.bind(performance);
 /** @type {{ now: number, date: number } | undefined} */
 let origin;
 function originOfJob() {
-  if (current.job) origin ??= { now: sinceBuild(), date: Date.now() };
+  if (current.job) origin ??= { now: now(), date: Date.now() };
   return origin ?? { now: 0, date: Date.now() };
 }
 Object.defineProperties(performance, {
-  now: { value: () => -originOfJob().now + (current.job ? sinceBuild() : 0) },
+  now: { value: () => (current.job ? -originOfJob().now + now() : 0) },
   timeOrigin: { get: () => originOfJob().date },
 });

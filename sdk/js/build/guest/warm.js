@@ -5,10 +5,10 @@ import { current, engine, imports } from "./job.js";
 
 /** Runs a job that sends a request to a fake host. */
 export async function warmUp() {
-  const { http } = imports;
+  const { requests } = imports;
   const payload = new TextEncoder().encode('[{"id":1,"name":"a"}]');
   const answer = { status: 200, headers: "content-type:application/json\n", body: payload, hasMore: false };
-  imports.http = { ...http, send: () => answer };
+  imports.requests = { ...requests, start: () => 1, wait: () => [1, { tag: "response", val: answer }] };
   const kind = "hourhand_warm_up";
   handler(kind, async (/** @type {unknown} */ order) => {
     const headers = { "Content-Type": "application/json" };
@@ -30,6 +30,6 @@ export async function warmUp() {
     payload,
   });
   handlers.pop();
-  imports.http = http;
+  imports.requests = requests;
   current.job = undefined;
 }

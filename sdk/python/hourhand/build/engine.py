@@ -16,7 +16,7 @@ HERE = Path(__file__).parent
 UNUSED_SECONDS_MAX = 30 * 86_400
 WORLD = """package hourhand:engine;
 world engine {
-    include hourhand:job/job-handler@0.1.0;
+    include hourhand:job/interpreter@0.1.0;
     import wasi:cli/environment@0.2.0;
     export prepare: func(bundle: list<u8>) -> result<list<u8>, string>;
 }

@@ -7,7 +7,7 @@
 
 wasmtime::component::bindgen!({
     path: "wit",
-    world: "job-handler",
+    world: "interpreter",
     ownership: Borrowing { duplicate_if_necessary: true },
     exports: { default: async },
     require_store_data_send: true,

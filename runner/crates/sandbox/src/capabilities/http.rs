@@ -1,5 +1,5 @@
-//! HTTP requests of guests, only to targets that their grants allow. The SDK sends them through `host.rs`, and all other
-//! modules through `wasi.rs`.
+//! HTTP requests of guests, only to targets that their grants allow. The SDKs send them through `host.rs` or
+//! `concurrent.rs`, and all other modules through `wasi.rs`.
 //!
 //! The HTTP client is our own. It normalises the target, compares it with the grants, resolves its name once, checks the
 //! address and connects to that address. So neither a second lookup nor another notation bypasses the check. Requests
@@ -9,6 +9,7 @@ mod address;
 mod answers;
 mod body;
 mod client;
+mod concurrent;
 pub(crate) mod connect;
 pub(crate) mod grant;
 mod host;
@@ -20,6 +21,7 @@ mod own_client;
 mod request_error;
 mod send;
 mod span;
+mod steps;
 mod target;
 mod wasi;
 pub(crate) mod webhook;
@@ -61,6 +63,7 @@ pub(crate) const BODY_BYTES: usize = 2 * WRITE_BYTES_MAX;
 
 pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
     host::link(linkers)?;
+    concurrent::link(linkers)?;
     wasi::link(linkers)
 }
 
@@ -70,6 +73,7 @@ pub(crate) struct GuestHttp {
     /// What became of the request, if the handler is a webhook.
     pub(crate) delivery: Option<webhook::Delivery>,
     current: host::Current,
+    concurrent: concurrent::Concurrent,
 }
 
 /// Replaces the HTTP client of wasmtime-wasi-http with ours.
@@ -104,13 +108,19 @@ impl GuestHttp {
             log: Arc::clone(log),
             calls: None,
         };
-        Self { context, hooks, delivery: None, current: host::Current::default() }
+        Self {
+            context,
+            hooks,
+            delivery: None,
+            current: host::Current::default(),
+            concurrent: concurrent::Concurrent::default(),
+        }
     }
 
     /// Memory and connections that its requests hold.
     pub(crate) fn held(&self) -> Held {
         let is_webhook = self.hooks.module.format() == Format::Webhook;
-        let connections_min = (is_webhook || self.current.is_under_way()).into();
+        let connections_min = self.concurrent.open().max((is_webhook || self.current.is_under_way()).into());
         self.hooks.calls.as_ref().map_or_else(Held::default, |(calls, _)| calls.held(connections_min))
     }
 

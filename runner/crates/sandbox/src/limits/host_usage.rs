@@ -257,6 +257,9 @@ mod tests {
 
     /// Functions outside resources that take texts or lists, and where the memory for them is counted.
     const CALLS: &[(&str, &str)] = &[
+        ("hourhand:job/crypto.pbkdf2-block", "nothing is kept"),
+        ("hourhand:job/crypto.rsa-sign", "nothing is kept"),
+        ("hourhand:job/crypto.rsa-verify", "nothing is kept"),
         ("hourhand:job/host.log", "the job's log"),
         ("hourhand:job/host.report-panic", "the last one is kept, and cut"),
         ("hourhand:job/host.progress", "the last one is kept, and cut"),
@@ -264,6 +267,8 @@ mod tests {
         ("hourhand:job/http.send", "the request under way, with its connection"),
         ("hourhand:job/http.write", "the request under way, with its connection"),
         ("hourhand:job/jobs.enqueue", "the jobs that it enqueues"),
+        ("hourhand:job/requests.start", "the open requests, with their connections"),
+        ("hourhand:job/requests.write", "the open requests, with their connections"),
         ("hourhand:job/sql.run", "the largest statement or answer"),
         ("hourhand:job/state.get", "the state in its hands"),
         ("hourhand:job/state.set", "the state in its hands"),

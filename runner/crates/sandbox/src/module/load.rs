@@ -18,7 +18,7 @@ use super::image::IMAGE;
 use super::module_info::{self, ModuleInfo};
 use super::script::Script;
 use super::{check, file_type, size_limits};
-use crate::attempt::bindings::JobHandlerPre;
+use crate::attempt::bindings::InterpreterPre;
 use crate::attempt::direct::DirectHandler;
 use crate::attempt::guest::GuestState;
 use crate::attempt::imports;
@@ -98,7 +98,7 @@ struct Loaded {
 /// The function that runs a job.
 pub(crate) enum Entry {
     /// The handler of `hourhand:job`.
-    Handler(JobHandlerPre<GuestState>),
+    Handler(InterpreterPre<GuestState>),
     /// The `hourhand:job` handler of a core module that is not wrapped.
     Direct(DirectHandler),
     /// A command's `wasi:cli/run`.
@@ -300,7 +300,7 @@ impl Loader {
                 LoadError::Refused(format!("its wasi:cli/run differs from that of WASI 0.2 ({error:#})"))
             });
         }
-        JobHandlerPre::new(pre).map(Entry::Handler).map_err(|error| {
+        InterpreterPre::new(pre).map(Entry::Handler).map_err(|error| {
             LoadError::Refused(format!(
                 "its handler has another signature than hourhand:job asks for ({error:#}); build it with the \
                  hourhand-sdk of this runner's version"

@@ -58,7 +58,7 @@ struct World {
 }
 
 /// The parsed worlds. A test checks that all of them parse.
-static JOB: LazyLock<Result<World, String>> = LazyLock::new(|| parsed(JOB_WIT, "job-handler"));
+static JOB: LazyLock<Result<World, String>> = LazyLock::new(|| parsed(JOB_WIT, "interpreter"));
 static EXIT: LazyLock<Result<World, String>> = LazyLock::new(|| parsed(EXIT_WIT, "exits"));
 
 static WASI: LazyLock<Result<World, String>> = LazyLock::new(|| parsed_all(&WASI_WIT, "imports"));

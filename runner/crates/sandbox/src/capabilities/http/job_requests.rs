@@ -133,7 +133,7 @@ impl JobRequests {
         held
     }
 
-    /// `connections_min` counts a connection that is about to be used.
+    /// `connections_min` counts connections that are about to be used.
     pub(super) fn held(&self, connections_min: usize) -> Held {
         let connections_max = self.grant().connections_max.max(1) as usize;
         let connections =
@@ -159,7 +159,9 @@ impl JobRequests {
 
     fn too_many_requests(&self) -> RequestError {
         let max = self.grant().requests_max;
-        RequestError::limit(format!("an attempt may send at most {max} requests"))
+        RequestError::limit(format!(
+            "an attempt may send at most {max} requests (`requests` in [allow.http_limits])"
+        ))
     }
 
     /// Refuses a request at once if too many are in progress or over the limit. Only the first refusals are logged.
@@ -211,13 +213,17 @@ impl JobRequests {
 
     pub(super) fn sent_too_much(&self) -> RequestError {
         let max = self.grant().sent_bytes_max;
-        let why = format!("an attempt may send at most {max} bytes in request bodies");
+        let why = format!(
+            "an attempt may send at most {max} bytes in request bodies (`sent` in [allow.http_limits])"
+        );
         RequestError::new(Error::HttpRequestBodySize(Some(max)), &why)
     }
 
     pub(super) fn received_too_much(&self) -> RequestError {
         let max = self.grant().received_bytes_max;
-        let why = format!("an attempt may receive at most {max} bytes in responses");
+        let why = format!(
+            "an attempt may receive at most {max} bytes in responses (`received` in [allow.http_limits])"
+        );
         RequestError::new(Error::HttpResponseBodySize(Some(max)), &why)
     }
 

@@ -1,4 +1,4 @@
-//! Handles one request of a guest: checks it, and gets its response. Both interfaces of HTTP end here.
+//! Handles one request of a guest: checks it, and gets its response. All interfaces of HTTP end here.
 
 use std::pin::pin;
 use std::sync::Arc;

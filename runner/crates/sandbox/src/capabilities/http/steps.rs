@@ -1,0 +1,289 @@
+//! The steps of a request that the guest's own thread drives. Bodies pass in pieces, so the host never holds a large one.
+
+use std::borrow::Cow;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hourhand_core::clock::{self, Monotonic};
+use http::header::CONTENT_LENGTH;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Frame;
+use tokio::runtime::Handle;
+use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error};
+
+use super::body::{self, Outgoing, Pieces};
+use super::job_requests::HeldBytes;
+use super::network::length;
+use super::request_error::RequestError;
+use super::send::{self, ResponseBody};
+use super::target::AUTHORITY_BYTES_MAX;
+use super::{FIELDS_BYTES_MAX, Hooks, METHOD_BYTES_MAX, PATH_BYTES_MAX};
+use crate::attempt::bindings::hourhand::job::http::{self as wit, Fault};
+
+/// The longest piece of a body, in bytes.
+const PIECE_BYTES: usize = 64 << 10;
+/// What a header field counts in addition to its name and value, in bytes. The SDK checks with the same number.
+const FIELD_BYTES: usize = 72;
+
+/// When a request's timeout ends, and how long that is.
+pub(super) type Timeout = Option<(Monotonic, Duration)>;
+
+/// How the bytes of a header's value pass as text.
+#[derive(Clone, Copy)]
+pub(super) enum Encoding {
+    Utf8,
+    Latin1,
+}
+
+pub(super) enum Step {
+    Sending(Sending),
+    Receiving(Box<Receiving>),
+}
+
+pub(super) struct Receiving {
+    body: ResponseBody,
+    /// What the last piece has left of a chunk.
+    rest: Bytes,
+}
+
+pub(super) struct Sending {
+    response: BoxFuture<'static, Result<Response<ResponseBody>, RequestError>>,
+    /// Takes the body's pieces, and how many bytes are still to come; `None` if the request has all of it.
+    rest: Option<(Pieces, u64)>,
+    _held: HeldBytes,
+}
+
+pub(super) fn timeout_of(request: &wit::Request) -> Timeout {
+    request.timeout_ns.map(Duration::from_nanos).map(|span| (clock::monotonic() + span, span))
+}
+
+impl Sending {
+    /// Checks a request. Also returns the piece of its body that is still to be written.
+    pub(super) fn begin(
+        hooks: &mut Hooks,
+        mut request: wit::Request,
+        encoding: Encoding,
+    ) -> Result<(Self, Vec<u8>), Fault> {
+        let (head, mut first) = (head(&request, encoding)?, std::mem::take(&mut request.body));
+        let job = Arc::clone(&hooks.calls().0);
+        if let Some(code) = job.refused_unseen(head.method(), 0) {
+            return Err(fault(&RequestError::new(code, "")));
+        }
+        let bytes = request.body_length.unwrap_or(0);
+        check_piece(&first, bytes)?;
+        let (rest, body) = if first.len() as u64 == bytes {
+            let whole = Full::new(Bytes::from(std::mem::take(&mut first)));
+            (None, whole.map_err(|never| match never {}).boxed_unsync())
+        } else {
+            let (pieces, body) = body::in_pieces(None);
+            (Some((pieces, bytes)), body)
+        };
+        let _held = job.hold(&head);
+        let request = head.map(|()| Outgoing::new(body, hooks.io()));
+        let response = Box::pin(send::send(job, request, None));
+        Ok((Self { response, rest, _held }, first))
+    }
+
+    /// Adds a piece to the body. Returns the response unless the next piece is due, and leaves the next step in `next`.
+    pub(super) async fn advance(
+        mut self,
+        piece: Vec<u8>,
+        encoding: Encoding,
+        next: &mut Option<Step>,
+    ) -> Result<Option<wit::Response>, Fault> {
+        let Some(response) = self.write(piece).await? else {
+            *next = Some(Step::Sending(self));
+            return Ok(None);
+        };
+        let (head, body) = response.into_parts();
+        let mut body = Receiving { body, rest: Bytes::new() };
+        let (piece, has_more) = body.piece().await?;
+        *next = has_more.then(|| Step::Receiving(Box::new(body)));
+        let (status, headers) = (head.status.as_u16(), lines(&head.headers, encoding));
+        Ok(Some(wit::Response { status, headers, body: piece, has_more }))
+    }
+
+    /// Checks a piece before the host keeps it.
+    pub(super) fn check(&self, piece: &[u8]) -> Result<(), Fault> {
+        check_piece(piece, self.rest.as_ref().map_or(0, |(_, left)| *left))
+    }
+
+    async fn write(&mut self, piece: Vec<u8>) -> Result<Option<Response<ResponseBody>>, Fault> {
+        let Some((pieces, left)) = &mut self.rest else {
+            return (&mut self.response).await.map(Some).map_err(|error| fault(&error));
+        };
+        check_piece(&piece, *left)?;
+        *left -= piece.len() as u64;
+        let written = async {
+            let is_wanted = pieces.send(Some(Ok(Frame::data(piece.into())))).await;
+            if is_wanted && *left > 0 {
+                return;
+            }
+            pieces.send(None).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            response = &mut self.response => response.map(Some).map_err(|error| fault(&error)),
+            () = written => Ok(None),
+        }
+    }
+}
+
+fn check_piece(piece: &[u8], left: u64) -> Result<(), Fault> {
+    let (bytes, max) = (piece.len(), left.min(PIECE_BYTES as u64));
+    if bytes as u64 <= max {
+        return Ok(());
+    }
+    Err(Fault::Invalid(format!("a piece of its body has {bytes} bytes, expected at most {max}")))
+}
+
+impl Receiving {
+    /// The next piece, and whether more may follow. All but the last are full, so that a replay gets the same ones.
+    pub(super) async fn piece(&mut self) -> Result<(Vec<u8>, bool), Fault> {
+        let mut piece = Vec::new();
+        loop {
+            piece.extend_from_slice(&self.rest.split_to(self.rest.len().min(PIECE_BYTES - piece.len())));
+            if piece.len() == PIECE_BYTES {
+                return Ok((piece, true));
+            }
+            let Some(frame) = self.body.frame().await.map_err(|error| fault(&error))? else {
+                return Ok((piece, false));
+            };
+            self.rest = frame.into_data().unwrap_or_default();
+        }
+    }
+}
+
+/// Waits for a step until the request's timeout.
+pub(super) async fn in_time<T>(
+    timeout: Timeout,
+    step: Pin<&mut impl Future<Output = Result<T, Fault>>>,
+) -> Result<T, Fault> {
+    let Some((end, span)) = timeout else { return step.await };
+    let late = || Fault::TimedOut(format!("not done within {} ms", span.as_millis()));
+    tokio::time::timeout_at(end.into(), step).await.unwrap_or_else(|_| Err(late()))
+}
+
+/// `io` replaces a runtime that has no sockets.
+pub(super) async fn with_sockets<F: Future>(io: Option<&Handle>, mut future: Pin<&mut F>) -> F::Output {
+    poll_fn(|cx| {
+        let _entered = io.map(Handle::enter);
+        future.as_mut().poll(cx)
+    })
+    .await
+}
+
+/// Checks the head of a request by the rules of `wasi:http`.
+fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault> {
+    fn parsed<'a, T: TryFrom<&'a str>>(text: &'a str, bytes_max: usize, what: &str) -> Result<T, Fault> {
+        let parsed = (text.len() <= bytes_max).then(|| T::try_from(text).ok()).flatten();
+        parsed.ok_or_else(|| Fault::Invalid(format!("{what} cannot be sent")))
+    }
+    let mut head = Request::new(());
+    *head.headers_mut() = fields(&request.headers, encoding)?;
+    match request.body_length {
+        Some(bytes) => drop(head.headers_mut().insert(CONTENT_LENGTH, bytes.into())),
+        None if length(head.headers()).is_none_or(|bytes| bytes == 0) => {}
+        None => return Err(Fault::Invalid("there is no body of the Content-Length that it says".to_owned())),
+    }
+    *head.method_mut() = parsed::<Method>(&request.method, METHOD_BYTES_MAX, "its method")?;
+    *head.uri_mut() = Uri::builder()
+        .scheme(if request.https { Scheme::HTTPS } else { Scheme::HTTP })
+        .authority(parsed::<Authority>(&request.authority, AUTHORITY_BYTES_MAX, "its host and port")?)
+        .path_and_query(parsed::<PathAndQuery>(&request.path, PATH_BYTES_MAX, "its path and query")?)
+        .build()
+        .map_err(|_| Fault::Invalid("the URL is not valid".to_owned()))?;
+    Ok(head)
+}
+
+fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap, Fault> {
+    let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len() + FIELD_BYTES).sum();
+    if bytes > FIELDS_BYTES_MAX {
+        let why = format!("its header fields count {bytes} bytes, expected at most {FIELDS_BYTES_MAX}");
+        return Err(Fault::Invalid(why));
+    }
+    // With room for the runner's own.
+    let mut fields = HeaderMap::with_capacity(headers.len() + 4);
+    for (name, value) in headers {
+        let invalid = || Fault::Invalid(format!("{name:?} and its value are no header field"));
+        let (Ok(field), Some(value)) = (HeaderName::try_from(name), encoding.value(value)) else {
+            return Err(invalid());
+        };
+        if DEFAULT_FORBIDDEN_HEADERS.contains(&field) {
+            return Err(Fault::Invalid(format!("the header {name} is the runner's to say")));
+        }
+        let is_length = field == CONTENT_LENGTH;
+        let is_repeated = fields.append(field, value);
+        if is_length && (is_repeated || length(&fields).is_none()) {
+            return Err(invalid());
+        }
+    }
+    Ok(fields)
+}
+
+/// The fields of a response, without those that are about the connection.
+fn lines(headers: &HeaderMap, encoding: Encoding) -> String {
+    let mut lines = String::with_capacity(256);
+    for (name, value) in headers.iter().filter(|(name, _)| !DEFAULT_FORBIDDEN_HEADERS.contains(name)) {
+        lines.extend([name.as_str(), ":", &encoding.text(value.as_bytes()), "\n"]);
+    }
+    lines
+}
+
+impl Encoding {
+    fn value(self, text: &str) -> Option<HeaderValue> {
+        match self {
+            Self::Latin1 if !text.is_ascii() => {
+                let bytes: Option<Vec<u8>> = text.chars().map(|letter| letter.try_into().ok()).collect();
+                bytes?.try_into().ok()
+            }
+            _ => text.as_bytes().try_into().ok(),
+        }
+    }
+
+    fn text(self, bytes: &[u8]) -> Cow<'_, str> {
+        match self {
+            Self::Latin1 if !bytes.is_ascii() => bytes.iter().copied().map(char::from).collect(),
+            _ => String::from_utf8_lossy(bytes),
+        }
+    }
+}
+
+/// A failure in the words that the guest gets. The job's log has the details.
+fn fault(error: &RequestError) -> Fault {
+    let (kind, words): (fn(String) -> Fault, &str) = match &error.code {
+        Error::HttpRequestDenied => (Fault::Denied, "denied: the job's log says what its manifest lacks"),
+        Error::InternalError(Some(why)) => (Fault::Limit, why),
+        Error::ConnectionLimitReached => (Fault::Limit, "no connection was free in time"),
+        Error::HttpRequestBodySize(_) => (Fault::Limit, "too many bytes sent"),
+        Error::HttpResponseBodySize(_) => (Fault::Limit, "too many bytes received"),
+        Error::ConnectionTimeout => (Fault::TimedOut, "no connection in time"),
+        Error::ConnectionReadTimeout => (Fault::TimedOut, "the server does not answer in time"),
+        Error::DnsError { .. } | Error::DestinationNotFound => {
+            (Fault::Connection, "the name does not resolve")
+        }
+        Error::DestinationUnavailable | Error::DestinationIpUnroutable => (Fault::Connection, "out of reach"),
+        Error::ConnectionRefused => (Fault::Connection, "connection refused"),
+        Error::ConnectionTerminated => (Fault::Connection, "the connection broke"),
+        Error::TlsCertificateError => {
+            (Fault::Connection, "its certificate is not one to be trusted for this name")
+        }
+        Error::HttpRequestUriInvalid => (Fault::Invalid, "the URL is not valid"),
+        Error::HttpRequestMethodInvalid => (Fault::Invalid, "the method is not allowed"),
+        Error::ConfigurationError => (Fault::Invalid, "it cannot be sent as it is: the job's log says why"),
+        Error::HttpResponseIncomplete => (Fault::Response, "the response ends in the middle"),
+        Error::HttpResponseHeaderSectionSize(_) => {
+            (Fault::Response, "the response's header fields are too many")
+        }
+        Error::HttpProtocolError => (Fault::Response, "what came is no HTTP"),
+        _ => (Fault::Connection, &error.why),
+    };
+    kind(words.to_owned())
+}

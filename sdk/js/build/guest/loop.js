@@ -1,0 +1,157 @@
+// The event loop of a job. It runs timers and requests until the handler, and all that it has started, has ended.
+/** @import { WitFailure, WitJob } from "../../types/runtime.js" */
+/** @import { HttpEvent } from "./job.js" */
+/** @import { Timeout } from "./timers.js" */
+import { Permanent, Retry } from "../../src/errors.js";
+import { toFailure } from "../../src/handler.js";
+import { run } from "../../src/runtime.js";
+import { idle } from "./idle.js";
+import { current, imports } from "./job.js";
+import { unhandled } from "./rejections.js";
+import { open, startNext, waiting } from "./requests.js";
+import { now, timers } from "./timers.js";
+
+/** How long open requests go on after the attempt has failed. */
+const GRACE_MS = 1_000;
+const NEVER_SETTLES =
+  "the handler waits for a promise that never settles: no timer or request is left. " +
+  "Look for a `new Promise` that doesn't call resolve or reject on every path";
+
+/** An event that comes after the timers that are due. @type {[number, HttpEvent] | undefined} */
+let held;
+let lastWasTimer = false;
+
+/** @param {WitJob} job */
+export async function handle(job) {
+  /** @type {Uint8Array | undefined} */
+  let result;
+  /** @type {WitFailure | undefined} */
+  let failure;
+  current.job = job;
+  current.fail = (thrown) => {
+    const next = toFailure(thrown, imports);
+    failure ??= next;
+  };
+  run(job).then(
+    (bytes) => {
+      result = bytes;
+    },
+    (failed) => {
+      failure ??= failed;
+    },
+  );
+  for (let hasWarned = false; ; ) {
+    await idle();
+    const rejected = unhandled();
+    if (rejected) {
+      imports.host.log("error", "a promise was rejected, and nothing awaits it: add `await` or `.catch(...)`");
+      await rejected.catch(current.fail);
+    }
+    if (failure) break;
+    if (startNext()) continue;
+    if (result && open.size === 0) {
+      if (timers.length === 0 || !runLeftTimer()) return result;
+    } else if (open.size === 0 && timers.length === 0) {
+      current.fail(new Retry(NEVER_SETTLES));
+    } else {
+      if (result && !hasWarned) imports.host.log("info", `the handler has returned, and the job finishes ${unfinished()}`);
+      hasWarned = Boolean(result);
+      turn();
+    }
+  }
+  if (open.size > 0) finishOpenRequests();
+  if (open.size + waiting.size > 0) imports.host.log("warn", `the attempt has failed, and drops ${unfinished()}`);
+  throw failure;
+}
+
+/**
+ * Runs the next timer, or passes on the next event. The clock decides between them, because a replay has the recorded
+ * clock, and gets each response at once.
+ */
+function turn() {
+  const timer = timers[0];
+  const leftMs = timer ? timer.due - now() : Infinity;
+  if (open.size > 0 || leftMs > 0) held ??= wait(leftMs);
+  // Timers that are always due take turns with the requests.
+  lastWasTimer = (timer && timer.due <= now() && (leftMs > 0 || !lastWasTimer)) || !held;
+  if (lastWasTimer) fire(timer);
+  else passOn();
+}
+
+function passOn() {
+  if (held) open.get(held[0])?.take(held[1]);
+  held = undefined;
+}
+
+/** @param {number} ms */
+function wait(ms) {
+  return imports.requests.wait(ms === Infinity ? undefined : BigInt(Math.max(Math.ceil(ms * 1e6), 0)));
+}
+
+/** @param {Timeout} timer */
+function fire(timer) {
+  try {
+    timer.fire();
+  } catch (thrown) {
+    current.fail(thrown);
+  }
+}
+
+/**
+ * Most timers that outlive the handler have lost a `Promise.race`, and waiting for them would hold the job's transaction.
+ * So such a timer runs early, and waits for its time only before its first effect. Returns whether there was one.
+ */
+function runLeftTimer() {
+  const timer = timers.find((one) => one.hasRef() && !one.repeats);
+  if (!timer) {
+    const why = "the job ends, and with it an interval: call clearInterval, or unref() if it may end";
+    if (timers.some((one) => one.hasRef())) imports.host.log("warn", why);
+    return false;
+  }
+  if (!areEffectsWatched) watchEffects();
+  current.beforeEffect = () => {
+    const leftMs = timer.due - now();
+    if (leftMs >= remainingMs()) {
+      const why = `a timer of ${timer.ms} ms has work to do after the job's timeout`;
+      const error = new Permanent(`${why}: clear it, or use job.enqueue with a delay`);
+      current.fail(error);
+      throw error;
+    }
+    current.beforeEffect = () => {};
+    if (leftMs > 0) wait(leftMs);
+  };
+  fire(timer);
+  return true;
+}
+
+let areEffectsWatched = false;
+function watchEffects() {
+  areEffectsWatched = true;
+  for (const functions of /** @type {Record<string, Function>[]} */ ([imports.jobs, imports.sql, imports.state])) {
+    for (const [name, call] of Object.entries(functions)) {
+      functions[name] = (/** @type {unknown[]} */ ...values) => {
+        current.beforeEffect();
+        return call(...values);
+      };
+    }
+  }
+}
+// The namespace of a module can't be changed.
+Object.assign(imports, { jobs: { ...imports.jobs }, sql: { ...imports.sql }, state: { ...imports.state } });
+
+/** A request may report the failure. The code that waits for it doesn't run any more. */
+function finishOpenRequests() {
+  for (const exchange of open.values()) exchange.resolve = exchange.reject = () => {};
+  const end = now() + Math.min(GRACE_MS, remainingMs() / 2);
+  for (passOn(); open.size > 0 && now() < end; passOn()) held = wait(end - now());
+}
+
+function remainingMs() {
+  return Number(current.job?.deadline) - Date.now();
+}
+
+function unfinished() {
+  const all = [...open.values(), ...waiting];
+  const { method, url } = all[0].sent;
+  return `${method} ${url.origin}${all.length > 1 ? ` and ${all.length - 1} more` : ""}`;
+}
