@@ -23,7 +23,7 @@ fn web_apis_work_in_jobs_and_top_level_code_is_checked() {
     };
     for (source, parts) in [
         ("\ncrypto.randomUUID();", &["crypto.randomUUID works only inside a handler", "at handler.ts:2"][..]),
-        ("console.log(process.env.MODE);", &["process.env works only inside a handler"]),
+        ("await new Promise(() => {});", &["top-level code awaits a promise that never settles"]),
         ("console.log('loading');", &["loading", "the module has no handler"]),
     ] {
         let error = built(source).expect_err(source);

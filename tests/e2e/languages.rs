@@ -1,7 +1,14 @@
 //! Rust, TypeScript and Python behave the same: one table of cases, and the same handlers in each language.
 
+mod awaits;
+mod engine_state;
+mod event_loop;
+mod differential;
+mod intl;
 mod on_a_runner;
+mod packages;
 mod table;
+mod top_level;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -90,6 +97,7 @@ fn check(module: &Path) {
 /// The settings that a module declares. The JSON of `handler check` lacks the jitter.
 fn declared(module: &Path) -> Vec<HandlerMetadata> {
     let mut handlers = declared_in(&fs::read(module).expect("a module")).expect("valid settings");
+    handlers.iter_mut().for_each(|handler| handler.early_env.clear());
     handlers.sort_by(|a, b| a.kind.as_str().cmp(b.kind.as_str()));
     handlers
 }

@@ -1,18 +1,19 @@
 // Bundles a handler with its packages and the code in guest/, as the input of the engine's `prepare`.
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { STATUS_CODES } from "node:http";
-import { builtinModules } from "node:module";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { intlScript } from "./intl/script.js";
 import { lineTable, shortName } from "./lines.js";
+import { isInstalled, nodeModules, nodePaths } from "./node.js";
 import { OPTIONS } from "./options.js";
-import { explainImports, MARKS, SOCKETS, unmark } from "./refusals.js";
+import { COMPUTED, explainImports, MARKS, refuseImports, unmark } from "./refusals.js";
 import { BuildError, loadEsbuild } from "./tools.js";
 import { unicodeClasses } from "./unicode.js";
 
 // An asm.js directive makes the engine compile all later functions at once, and not in each job at their first call.
-const HEAD = '(function(){"use asm"});(__engine=>(async __unicode=>{"use strict";';
-const TAIL = ".then(__engine.finish,__engine.fail))\n//# sourceURL=bundle";
+const HEAD = '(function(){"use asm"});(__engine=>{const __loading=(async __unicode=>{"use strict";__intl();';
+const TAIL = ";return __engine.finish?.(__loading)??__loading})\n//# sourceURL=bundle";
 
 /**
  * @param {string} source An absolute path.
@@ -27,6 +28,7 @@ export async function bundle(source) {
     throw new BuildError(await explainImports(esbuild, options, failure.errors));
   });
   const warnings = built.warnings.filter((warning) => !warning.location?.file.includes("node_modules"));
+  refuseImports(warnings);
   for (const text of await esbuild.formatMessages(warnings, { kind: "warning" })) console.error(text.trimEnd());
 
   const [map, code] = built.outputFiles;
@@ -35,14 +37,13 @@ export async function bundle(source) {
   const script = unmark(code.text, lines).replace(/(?<=\(\{(?:async)?)"(\.\.\/[^"]+)"(?=\()/g, (quoted, path) =>
     `"${shortName(path).slice(-path.length)}"`.padEnd(quoted.length),
   );
-  const text = Buffer.from(`${script}\n})(${JSON.stringify(unicodeClasses(script))})${TAIL}`);
+  const intl = `function __intl(){${await intlScript(script, source)}}`;
+  const text = Buffer.from(`${script}\n${intl}})(${JSON.stringify(unicodeClasses(script))})${TAIL}`);
   return Buffer.concat([new Uint8Array(Uint32Array.of(text.length).buffer), text, lines]);
 }
 
 /** @param {string} source */
 function optionsFor(source) {
-  const manifest = existsSync("package.json") ? JSON.parse(readFileSync("package.json", "utf8")) : {};
-  const installed = { ...manifest.dependencies, ...manifest.devDependencies };
   const guest = (/** @type {string} */ name) => fileURLToPath(new URL(`guest/${name}`, import.meta.url));
   const { Buffer: _, ...marksWithoutBuffer } = MARKS;
   return /** @satisfies {import("esbuild").BuildOptions} */ ({
@@ -55,53 +56,25 @@ function optionsFor(source) {
     outfile: join(process.cwd(), "bundle.js"),
     banner: { js: HEAD },
     define: {
-      ...(installed.buffer ? marksWithoutBuffer : MARKS),
+      ...(isInstalled("buffer") ? marksWithoutBuffer : MARKS),
       "process.env.NODE_ENV": '"production"',
-      "process.env": "__engine.env",
+      "process.env": "__engine.process.env",
       __statusTexts: JSON.stringify(STATUS_CODES),
       global: "globalThis",
     },
-    inject: installed.buffer ? ["hourhand:buffer"] : [],
+    nodePaths: nodePaths(),
+    inject: isInstalled("buffer") ? ["hourhand:buffer"] : [],
     supported: {
       "dynamic-import": false,
       "import-meta": false,
       hashbang: false,
       "regexp-unicode-property-escapes": false,
     },
-    plugins: [nodeModules(installed)],
+    logOverride: Object.fromEntries(COMPUTED.map((id) => [id, "warning"])),
+    plugins: [...OPTIONS.plugins, nodeModules],
     minifyWhitespace: true,
     charset: "utf8",
     legalComments: "none",
     sourcemap: "external",
   });
-}
-
-/**
- * Resolves the modules of Node.js that have a way to work. esbuild reports the others, except in a `try` block.
- * @param {Record<string, string>} installed The project's own dependencies.
- * @returns {import("esbuild").Plugin}
- */
-function nodeModules(installed) {
-  return {
-    name: "hourhand",
-    setup(build) {
-      const resolveDir = process.cwd();
-      build.onResolve({ filter: new RegExp(`^(node:.*|${builtinModules.join("|")})$`) }, ({ path, kind, importer }) => {
-        const name = path.replace("node:", "");
-        if (installed[name]) return name === path ? undefined : build.resolve(name, { kind, resolveDir });
-        // This is how packages load the parts of them that are for Node.js only.
-        const isOptional = kind === "dynamic-import" && importer.includes("node_modules") && !SOCKETS.includes(name);
-        return isOptional ? { external: true } : undefined;
-      });
-      build.onResolve({ filter: /^hourhand:buffer$/ }, () => ({
-        path: "buffer",
-        namespace: "hourhand",
-        sideEffects: false,
-      }));
-      build.onLoad({ filter: /^/, namespace: "hourhand" }, () => ({
-        contents: 'export { Buffer } from "buffer"',
-        resolveDir,
-      }));
-    },
-  };
 }

@@ -4,10 +4,13 @@
 /** @import { Job } from "./job.js" */
 import { causes, Decode, describe, isError, Permanent, Retry, Snooze } from "./errors.js";
 import { declare } from "./settings.js";
-import { readJson, toBytes, wrong } from "./values.js";
+import { readJson, toBytes, toJson, toWholeJson, wrong } from "./values.js";
 
 /** The runner keeps less of a message. This bounds the copy. */
 export const MESSAGE_LENGTH_MAX = 8 << 10;
+
+/** What the engine throws. It is no fault of the payload or the result. */
+const OUT_OF_MEMORY = "out of memory";
 
 /** @type {Handler[]} */
 export const handlers = [];
@@ -39,7 +42,7 @@ export class Handler {
     try {
       if (bytes.length > 0) json = readJson(bytes);
     } catch (/** @type {any} */ error) {
-      throw new Decode(`the payload is not JSON: ${error.message}`);
+      throw error === OUT_OF_MEMORY ? error : new Decode(`the payload is not JSON: ${error.message}`);
     }
     return parser ? parse(parser, json).then((payload) => run(payload, job)) : run(json, job);
   }
@@ -62,7 +65,7 @@ export async function parse(parser, json) {
     if (!validated.issues) return validated.value;
     issues = validated.issues;
   } catch (cause) {
-    throw new Decode("invalid payload", { cause });
+    throw cause === OUT_OF_MEMORY ? cause : new Decode("invalid payload", { cause });
   }
   throw new Decode(`invalid payload: ${issues.map(describeIssue).join("; ")}`);
 }
@@ -79,8 +82,9 @@ export function toResult(returned, warn) {
     throw new Permanent("expected a result, got a generator that has not run: remove yield, or loop over it");
   }
   try {
-    return toBytes(returned);
+    return toBytes(returned, warn ? toJson : toWholeJson);
   } catch (cause) {
+    if (cause === OUT_OF_MEMORY) throw cause;
     // The work is done, and another attempt would return the same value.
     if (!warn || typeof returned === "function") throw new Permanent("the result cannot be written as JSON", { cause });
     warn(cause);

@@ -18,8 +18,7 @@
  * @property {Uint8Array} data The line table.
  * @property {(job: WitJob) => Promise<Uint8Array>} handle
  * @property {(name: string) => string} whyNoModule
- * @property {() => Promise<Uint8Array>} finish Runs after the top-level code.
- * @property {(thrown: unknown) => never} fail Runs if the top-level code throws.
+ * @property {(loading: Promise<void>) => Promise<Uint8Array>} finish Waits for the top-level code, and ends the build.
  */
 
 /** @type {Engine} */

@@ -1,0 +1,86 @@
+// Reports reads of variables, time and randomness during the build: all jobs share what it read.
+import { current, imports, needJob } from "./job.js";
+import { frames } from "./stack.js";
+
+/** A stack takes time, and a loop may draw a million numbers. */
+const TRACED_CALLS_MAX = 1000;
+const SHARED = "during the build, so all jobs get the same value.";
+/** @type {Map<string, { name: string, place: string, warn_only: boolean }>} */
+const variables = new Map();
+/** @type {Set<string>} */
+const warnings = new Set();
+
+/** Who is reading: the project's own code, a package that it called, or a package that is being imported. */
+function reader() {
+  const stack = frames(new Error());
+  if (stack.length === 0) return undefined;
+  const own = stack.findIndex(({ place }) => !place.startsWith("node_modules/"));
+  if (own === 0) return { place: stack[0].place, isOwn: true, isImport: false };
+  // esbuild names the wrapper of a CommonJS file after its path, and calls it where the file is imported.
+  const isImport = own < 0 || /\.[cm]?js$/.test(stack[own - 1].name);
+  const name = /\/((@[^/]+\/)?[^/]+)/.exec(stack[isImport ? 0 : own - 1].place)?.[1];
+  return { place: isImport ? `the package ${name}` : `${stack[own].place} (through ${name})`, isOwn: false, isImport };
+}
+
+/** @param {string} name `*` for all variables. */
+export function noteVariable(name) {
+  const { place, isOwn, isImport } = reader() ?? {};
+  if (!place) return;
+  const warn_only = isImport || (name === "*" && !isOwn);
+  if (!variables.has(name + warn_only)) variables.set(name + warn_only, { name, place, warn_only });
+  const [what, state, it] =
+    name === "*" ? ["all variables", "none is", "them"] : [`the variable ${name}`, "it is not", "it"];
+  if (isOwn) warn(`${place} reads ${what} during the build, where ${state} set. Read ${it} inside a handler`);
+}
+
+/** @param {string} text */
+function warn(text) {
+  if (!warnings.has(text)) imports.host.log("warn", `warning: ${text}`);
+  warnings.add(text);
+}
+
+/** @type {(text: string, ofImport?: string) => ProxyHandler<any>} */
+function watcher(text, ofImport) {
+  let calls = 0;
+  const note = () => {
+    const who = !current.job && calls++ < TRACED_CALLS_MAX && reader();
+    if (who && (ofImport || !who.isImport)) warn(`${who.place} ${who.isImport ? ofImport : text}`);
+  };
+  return {
+    apply(target) {
+      note();
+      return target();
+    },
+    construct(target, values, subclass) {
+      if (values.length === 0) note();
+      return Reflect.construct(target, values, subclass);
+    },
+  };
+}
+
+const time = watcher(`reads the time ${SHARED} Read it inside a handler`);
+const draws = `draws random numbers ${SHARED}`;
+const random = watcher(`${draws} Draw them inside a handler`, `${draws} Don't rely on it for unique ids or keys`);
+Math.random = new Proxy(Math.random, random);
+Date.now = new Proxy(Date.now, time);
+globalThis.Date = Date.prototype.constructor = new Proxy(Date, time);
+
+for (const name of /** @type {const} */ (["getRandomValues", "randomUUID"])) {
+  const draw = /** @type {(...values: unknown[]) => unknown} */ (crypto[name]).bind(crypto);
+  const value = (/** @type {unknown[]} */ ...values) => {
+    needJob(`crypto.${name}`);
+    return draw(...values);
+  };
+  Object.defineProperty(crypto, name, { value, configurable: true, writable: true });
+}
+
+/**
+ * Ends the watch, and adds the variables that were read to the first declaration.
+ * @param {string} declarations
+ */
+export function withEarlyReads(declarations) {
+  // The proxies stay, because code may have kept `Date` to compare it.
+  for (const traps of [time, random]) traps.apply = traps.construct = undefined;
+  variables.set("TZfalse", { name: "TZ", place: "Date", warn_only: false }); // The engine has no local time zone.
+  return `{"early_env":${JSON.stringify([...variables.values()])},${declarations.slice(1)}`;
+}

@@ -1,0 +1,53 @@
+// Finds state for which the engine has no API in the engine's own memory. This runs during the build, and each place is
+// checked before its use. The names in backticks are those in the sources of StarlingMonkey and SpiderMonkey.
+import { imports } from "./job.js";
+
+/** The indexes of two static variables, in words: `unhandledRejectedPromises`, and the event loop's `queue`. */
+const [REJECTED, TASKS] = [597_823, 597_836];
+/** The second word of a value is its type. */
+const OBJECT_TAG = 0xffff_ff8c;
+
+/** @type {{ buffer: ArrayBuffer }} */
+const memory = imports.state.increment.constructor("return $memory")();
+const MARK = 0x5eed_cafe;
+// Too large for the nursery, so its elements don't move.
+const probe = Array(1024).fill(0).fill(MARK, 0, 2);
+export const words = new Uint32Array(memory.buffer);
+
+/** @type {(holds: boolean, what: string) => void} */
+function expect(holds, what) {
+  // Only a string reaches the user this early.
+  if (holds) return;
+  throw `expected the engine of componentize-js 0.23.0, and this one differs in ${what}: run \`npm install -D -E @bytecodealliance/componentize-js@0.23.0\``;
+}
+
+/**
+ * The indexes of the `count` words that have the value, and whose neighbours fit.
+ * @type {(what: string, count: number, value: number, fits: (at: number) => boolean) => number[]}
+ */
+export function find(what, count, value, fits) {
+  const found = [];
+  for (let at = TASKS; found.length < count; ) {
+    at = words.indexOf(value, at + 1);
+    expect(at >= 0, what);
+    if (fits(at)) found.push(at);
+  }
+  return found;
+}
+
+// An object leads to its shape, base shape, class, and the name of that.
+const nameOfClass = [1, 2, 3, 4].reduce((address) => words[address / 4], words[REJECTED]);
+expect(String.fromCharCode(...new Uint8Array(words.buffer).subarray(nameOfClass).slice(0, 4)) === "Set\0", "promises");
+const [slot] = find("arrays", 1, MARK, (at) => words[at - 1] === probe.length && words[at + 2] === MARK);
+words.set([words[REJECTED], OBJECT_TAG], slot);
+/** The rejected promises without a handler, oldest first. @type {Set<Promise<unknown>>} */
+export const rejected = probe[0];
+
+// A vector of three pointers, and the number of calls that are running.
+export const hasTasks = () => words[TASKS] !== words[TASKS + 1];
+expect(!hasTasks() && words[TASKS + 3] === 1, "tasks");
+
+// A `Fifo` is two vectors of four words. Its first entry goes to the front one, which is empty only if both are.
+for (let count = 0; count < 1 + 300; count++) queueMicrotask(() => {});
+const [rear] = find("microtasks", 1, 300, (at) => words[at - 4] === 1 && words[at + 1] === 512);
+export const hasMicrotasks = () => words[rear - 4] > 0;

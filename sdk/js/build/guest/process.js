@@ -1,0 +1,36 @@
+// `process.env`. It is one object in the build and in the job, so top-level code may keep it.
+import { noteVariable } from "./early.js";
+import { current, engine, imports } from "./job.js";
+
+/** @type {Record<string | symbol, string>} */
+const variables = { NODE_ENV: "production" };
+/** What the code has set or deleted wins over the manifest. @type {Set<string | symbol>} */
+const changed = new Set();
+let isLoaded = false;
+
+/** @param {string | symbol} name */
+function read(name) {
+  if (!current.job) {
+    const isUnknown = typeof name === "string" && name !== "toJSON" && !(name in variables) && !changed.has(name);
+    if (isUnknown) noteVariable(name);
+  } else if (!isLoaded) {
+    isLoaded = true;
+    for (const [key, value] of imports.environment.getEnvironment()) if (!changed.has(key)) variables[key] = value;
+  }
+  return variables;
+}
+
+const env = new Proxy(variables, {
+  get: (_, name) => read(name)[name],
+  has: (_, name) => name in read(name),
+  getOwnPropertyDescriptor: (_, name) => Reflect.getOwnPropertyDescriptor(read(name), name),
+  ownKeys: () => Reflect.ownKeys(read("*")),
+  set: (_, name, value) => changed.add(name) && Reflect.set(variables, name, String(value)),
+  deleteProperty: (_, name) => changed.add(name) && delete variables[name],
+});
+
+/** @type {(callback: (...values: unknown[]) => void, ...values: unknown[]) => void} */
+const nextTick = (callback, ...values) => queueMicrotask(() => callback(...values));
+// Packages test for `process` before they read a variable. They know this shape from bundlers, as "not Node.js".
+const process = { env, browser: true, version: "", versions: {}, argv: [], cwd: () => "/", nextTick };
+for (const owner of [globalThis, engine]) Object.assign(owner, { process });
