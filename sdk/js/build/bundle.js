@@ -12,8 +12,8 @@ import { BuildError, loadEsbuild } from "./tools.js";
 import { unicodeClasses } from "./unicode.js";
 
 // An asm.js directive makes the engine compile all later functions at once, and not in each job at their first call.
-const HEAD = '(function(){"use asm"});(__engine=>{const __loading=(async __unicode=>{"use strict";__intl();';
-const TAIL = ";return __engine.finish?.(__loading)??__loading})\n//# sourceURL=bundle";
+const HEAD = '(function(){"use asm"});(__engine=>(p=>__engine.finish?.(p)??p)((async __unicode=>{"use strict";__intl();';
+const TAIL = "))\n//# sourceURL=bundle";
 
 /**
  * @param {string} source An absolute path.
