@@ -12,26 +12,29 @@ import { BuildError, loadEsbuild } from "./tools.js";
 import { unicodeClasses } from "./unicode.js";
 
 // An asm.js directive makes the engine compile all later functions at once, and not in each job at their first call.
-const HEAD = '(function(){"use asm"});(__engine=>(p=>__engine.finish?.(p)??p)((async __unicode=>{"use strict";__intl();';
+const HEAD =
+  '(function(){"use asm"});(__engine=>(p=>__engine.finish?.(p)??p)((async __unicode=>{"use strict";__intl();';
 const TAIL = "))\n//# sourceURL=bundle";
 
 /**
  * @param {string} source An absolute path.
+ * @param {boolean} hasBuffer Whether to add the global `Buffer`. A first pass finds out whether any code uses it.
  * @returns {Promise<Uint8Array>}
  */
-export async function bundle(source) {
+export async function bundle(source, hasBuffer = false) {
   if (!existsSync(source)) throw new BuildError(`expected the source of a handler, and ${source} does not exist`);
   const esbuild = loadEsbuild(source);
-  const options = optionsFor(source);
+  const options = optionsFor(source, hasBuffer);
   const built = await esbuild.build(options).catch(async (/** @type {import("esbuild").BuildFailure} */ failure) => {
     if (!failure.errors) throw failure;
     throw new BuildError(await explainImports(esbuild, options, failure.errors));
   });
+  const [map, code] = built.outputFiles;
+  if (!hasBuffer && code.text.includes(MARKS.Buffer) && isInstalled("buffer")) return bundle(source, true);
   const warnings = built.warnings.filter((warning) => !warning.location?.file.includes("node_modules"));
   refuseImports(warnings);
   for (const text of await esbuild.formatMessages(warnings, { kind: "warning" })) console.error(text.trimEnd());
 
-  const [map, code] = built.outputFiles;
   const lines = lineTable(JSON.parse(map.text));
   // esbuild names the wrapper of a CommonJS file after its path. The padding keeps the positions of the line table.
   const script = unmark(code.text, lines).replace(/(?<=\(\{(?:async)?)"(\.\.\/[^"]+)"(?=\()/g, (quoted, path) =>
@@ -43,27 +46,27 @@ export async function bundle(source) {
 }
 
 /** @param {string} source */
-function optionsFor(source) {
+function optionsFor(source, hasBuffer = false) {
   const guest = (/** @type {string} */ name) => fileURLToPath(new URL(`guest/${name}`, import.meta.url));
+  const files = [guest("start.js"), ...(hasBuffer ? [guest("node/buffer.js")] : []), source];
   const { Buffer: _, ...marksWithoutBuffer } = MARKS;
   return /** @satisfies {import("esbuild").BuildOptions} */ ({
     ...OPTIONS,
     absWorkingDir: process.cwd(),
     stdin: {
-      contents: `import ${JSON.stringify(guest("start.js"))}; import ${JSON.stringify(source)};`,
+      contents: files.map((file) => `import ${JSON.stringify(file)};`).join(""),
       resolveDir: process.cwd(),
     },
     outfile: join(process.cwd(), "bundle.js"),
     banner: { js: HEAD },
     define: {
-      ...(isInstalled("buffer") ? marksWithoutBuffer : MARKS),
+      ...(hasBuffer ? marksWithoutBuffer : MARKS),
       "process.env.NODE_ENV": '"production"',
       "process.env": "__engine.process.env",
       __statusTexts: JSON.stringify(STATUS_CODES),
       global: "globalThis",
     },
     nodePaths: nodePaths(),
-    inject: isInstalled("buffer") ? ["hourhand:buffer"] : [],
     supported: {
       "dynamic-import": false,
       "import-meta": false,

@@ -1,6 +1,7 @@
 // Explains why a handler cannot work in the sandbox.
 import { existsSync, readFileSync } from "node:fs";
 import { isBuiltin } from "node:module";
+import { MISSING } from "./guest/intl/fields.js";
 import { locator } from "./guest/lines.js";
 import { shortName } from "./lines.js";
 import { BuildError } from "./tools.js";
@@ -10,13 +11,27 @@ const NO_SOCKETS =
   "A handler has no sockets. Use job.sql() for a database, and fetch() for a service with an HTTP API.";
 const NO_ADDONS =
   "A handler cannot load machine code. Use a package in plain JavaScript, or call a service with fetch().";
+const SUBTLE = ["encrypt", "decrypt", "deriveBits", "deriveKey", "generateKey", "exportKey", "wrapKey", "unwrapKey"];
+const CRYPTO = ["createHash", "createHmac", "randomBytes", "randomUUID", "subtle", "timingSafeEqual", "webcrypto"];
+/** @type {Record<string, string>} For each file of guest/node: what to do about an export that it lacks. */
+const PARTS = {
+  buffer: "Use Buffer, Blob or TextDecoder.",
+  crypto: `Use ${CRYPTO.join(", ")}, or a package such as jose, @noble/hashes or @noble/ciphers.`,
+  timers: 'Use import { setTimeout } from "node:timers/promises", or the global timers.',
+};
+/** @type {(place: string, name: string, remedy: string) => string} */
+const lacks = (place, name, remedy) => `${place} uses ${name}, which the sandbox lacks.\n  ${remedy}`;
 /** @type {[RegExp, string][]} */
 const ADVICE = [
   [/^https?$/, "Use fetch(), or a client that is built on it."],
   [/^(child_process|cluster|worker_threads)$/, "A handler cannot start programs or threads."],
   [/^fs\b/, 'A handler has no files. Import them instead, as in: import page from "./page.html".'],
   [/^crypto$/, "Use the global `crypto`, or a package such as jose or @noble/hashes."],
-  [/^(buffer|events|path|punycode|string_decoder|url|util)$/, "npm has a stand-in: run `npm install $&`."],
+  [/^zlib$/, "Use CompressionStream and DecompressionStream, or the package fflate."],
+  [/^(querystring|url)$/, "Use the globals URL and URLSearchParams."],
+  [/^assert\b/, "Throw an error instead."],
+  [/^path$/, "npm has a stand-in: run `npm install path-browserify`."],
+  [/^(buffer|events|punycode|string_decoder|util)$/, "npm has a stand-in: run `npm install $&`."],
   [/^.*$/, "A handler has web APIs only. Use a package that also runs in browsers or edge workers."],
 ];
 /** The dependencies by which packages load their addons. */
@@ -27,9 +42,12 @@ const ADDON_LOADER = /^(bindings|nan|node-addon-api|node-gyp-build|prebuild-inst
  * @type {Record<string, string>}
  */
 const GLOBALS = {
-  process: "Only process.env exists.",
+  process: "Only process.env exists. Use queueMicrotask() for nextTick, and performance.now() for hrtime.",
   Buffer: "Use Uint8Array, TextEncoder and btoa, or run `npm install buffer`.",
-  Intl: "Use a package that has its own locale data, such as date-fns.",
+  ...Object.fromEntries(MISSING.map((name) => [`Intl.${name}`, "Use a package that has its own locale data."])),
+  ...Object.fromEntries(SUBTLE.map((name) => [`crypto.subtle.${name}`, "Use @noble/ciphers or @noble/hashes."])),
+  "ReadableStream.from": "Use new ReadableStream({ pull }).",
+  TextEncoderStream: "Use a TransformStream with a TextEncoder.",
   WebAssembly: NO_ADDONS,
   WebSocket: NO_SOCKETS,
 };
@@ -52,14 +70,39 @@ export function unmark(code, lines) {
       const [name, place] = [names[found], locate(line + 1, column + test.length + 1)];
       const use = place.replace(/\d+$/, name);
       if (test) tested.add(use);
-      if (!tested.has(use) && !place.startsWith("node_modules/")) {
-        refusals.add(`${place} uses ${name}, which the sandbox lacks.\n  ${GLOBALS[name]}`);
-      }
+      if (!tested.has(use) && !place.startsWith("node_modules/")) refusals.add(lacks(place, name, GLOBALS[name]));
       return test + name;
     }),
   );
+  for (const [line, text] of unmarked.entries()) {
+    for (const { 1: name, index } of text.matchAll(/\b__nodeCrypto\.(\w+)/g)) {
+      if (!CRYPTO.includes(name)) refusals.add(lacks(locate(line + 1, index + 1), name, PARTS.crypto));
+    }
+  }
   if (refusals.size > 0) throw new BuildError([...refusals].join("\nerror: "));
-  return unmarked.join("\n");
+  // esbuild's error for a package's lazy import. The padding keeps the positions of the line table.
+  const late = /'Dynamic require of "'\+(\w+)\+'" is not supported'/;
+  return unmarked.join("\n").replace(late, (text, name) => `__engine.whyNoModule(${name})`.padEnd(text.length));
+}
+
+/** The messages of esbuild about imports that it leaves for later. */
+export const COMPUTED = ["unsupported-dynamic-import", "unsupported-require-call", "empty-glob"];
+
+/** @param {import("esbuild").Message[]} warnings Those about the project's own code. */
+export function refuseImports(warnings) {
+  const absent = warnings.flatMap(absentExport);
+  if (absent.length > 0) throw new BuildError(absent.join("\nerror: "));
+  const at = warnings.find(({ id }) => COMPUTED.includes(id))?.location;
+  const remedy =
+    'A job can\'t load code. Write the name as a string, or as a pattern: import("./mail/" + name + ".ts").';
+  if (at)
+    throw new BuildError(`${subject(at.file, at.line)} imports a name that the build can't resolve.\n  ${remedy}`);
+}
+
+/** @type {(message: import("esbuild").Message) => string[]} The refusal, if it is about a file of guest/node. */
+function absentExport({ text, location }) {
+  const [file, name] = [/matching export in ".*guest\/node\/(\w+)/.exec(text), /import "(\w+)"/i.exec(text)];
+  return file && name && location ? [lacks(subject(location.file, location.line), name[1], PARTS[file[1]])] : [];
 }
 
 /**
@@ -83,8 +126,8 @@ export async function explainImports(esbuild, options, errors) {
     const who = routes.get(one.file) ?? subject(one.file, one.line);
     groups.set(who, [...(groups.get(who) ?? []), one]);
   }
-  const texts = [];
-  const others = new Set(errors);
+  const texts = errors.flatMap(absentExport);
+  const others = new Set(errors.filter((error) => absentExport(error).length === 0));
   for (const [who, group] of groups) {
     const reason = reasonOf(group);
     if (!reason) continue;

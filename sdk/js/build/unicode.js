@@ -1,7 +1,7 @@
 // The engine has no Unicode tables for `\p{...}` in regular expressions. The build takes them from Node.js.
 
 /** The planes 4 to 13 have no characters, and 15 and 16 only private ones. */
-const BLOCKS = [
+export const BLOCKS = [
   [0, 0xd800],
   [0xe000, 0x40000],
   [0xe0000, 0xe1000],
@@ -31,7 +31,7 @@ export function unicodeClasses(script) {
 }
 
 /** @param {number[]} block */
-function characters([from, to]) {
+export function characters([from, to]) {
   let text = "";
   const points = new Uint32Array(0x800);
   for (let start = from; start < to; start += points.length) {

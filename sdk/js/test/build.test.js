@@ -100,7 +100,7 @@ test("the line table finds file and line, and the bundle has no directory of the
 test("packages may probe for Node.js, and the project may install a stand-in", async () => {
   const { script } = await built({
     "package.json": { dependencies: { buffer: "1", events: "1" } },
-    "node_modules/buffer/index.js": 'export const Buffer = "a Buffer from npm";',
+    "node_modules/buffer/index.js": 'exports.Buffer = "a Buffer from npm";',
     "node_modules/events/index.js": 'export default "events from npm";',
     "node_modules/probe/package.json": { browser: { fs: false } },
     "node_modules/probe/index.js": `try { require("crypto"); } catch {}
@@ -112,6 +112,18 @@ test("packages may probe for Node.js, and the project may install a stand-in", a
   for (const text of ["a Buffer from npm", "events from npm", "process.version", "typeof Intl"]) {
     assert.ok(script.includes(text), text);
   }
+});
+
+test("the AWS SDK gets its XML parser that needs no browser", async () => {
+  const at = "node_modules/@aws-sdk/xml-builder";
+  const { script } = await built({
+    [`${at}/package.json`]: { browser: { "./xml-parser": "./xml-parser.browser" } },
+    [`${at}/index.js`]: 'import "./xml-parser";',
+    [`${at}/xml-parser.js`]: 'console.log("a plain parser");',
+    [`${at}/xml-parser.browser.js`]: "new DOMParser();",
+    "handler.ts": 'import "@aws-sdk/xml-builder";',
+  });
+  assert.ok(script.includes("a plain parser"));
 });
 
 const PACKAGES = {
@@ -137,9 +149,14 @@ const REFUSALS = [
     /package hash, .*addon.*package shell, .* needs Node\.js \("child_process".*programs/s,
   ],
   ['\nawait import("node:fs/promises")', /^handler\.ts:2 needs Node\.js.*\n.*Import them instead/],
+  ["export const load = (name) => import(name)", /^handler\.ts:1 imports a name .*\n.*as a pattern/],
+  ["export const load = (name) => require(name)", /^handler\.ts:1 imports a name/],
+  ['export const load = (name) => import("./" + name + ".absent")', /^handler\.ts:1 imports a name/],
   ['import "node:events"', /run `npm install events`/],
   ['\n\nBuffer.from("a")', /^handler\.ts:3 uses Buffer.*\n.*npm install buffer/],
   ['new WebSocket("")', /^handler\.ts:1 uses WebSocket.*\n.*no sockets/],
+  ["new Intl.Segmenter()", /^handler\.ts:1 uses Intl\.Segmenter.*\n.*own locale data/],
+  ['process.env.TZ = "Asia/Tokyo"', /pass `timeZone`/],
   ['import "absent"', /^Could not resolve "absent".*handler\.ts:1/s],
   ["\nconst = 1", /^Expected identifier.*handler\.ts:2/s],
 ];
@@ -151,6 +168,35 @@ for (const [source, message] of REFUSALS) {
       return true;
     }));
 }
+
+test("a module has only the parts of Intl that its code mentions, and locales are checked", async () => {
+  const { script } = await built({ "handler.ts": "console.log((input, form) => input.normalize(form))" });
+  assert.ok(script.includes("__intl(){}"));
+  for (const locales of ["de", ["de_DE"], ["xx"], [null]]) {
+    await assert.rejects(built({ "handler.ts": "", "package.json": { hourhand: { locales } } }), /hourhand\.locales/);
+  }
+});
+
+test("the build names what node:crypto lacks, and packages don't get a part of it", async () => {
+  const installed = (name) => join(esbuild, "..", name);
+  const lacking = /handler\.ts:2 uses (scrypt|crypto\.subtle\.encrypt), .*\n.*@noble/;
+  for (const [source, message] of [
+    ['import all from "node:crypto";\nall.scrypt()', lacking],
+    ['import * as all from "crypto";\nall.scrypt()', lacking],
+    ["\ncrypto.subtle.encrypt()", lacking],
+    ['import "signer"', /the package signer, .* needs Node\.js/],
+  ]) {
+    project({ "handler.ts": source, "node_modules/signer/index.js": 'require("crypto");' });
+    symlinkSync(installed("buffer"), "node_modules/buffer");
+    symlinkSync(installed("@noble"), "node_modules/@noble");
+    await assert.rejects(bundle(join(process.cwd(), "handler.ts")), message);
+  }
+});
+
+test("a project that doesn't use Buffer doesn't contain it", async () => {
+  const { script } = await built({ "node_modules/buffer/index.js": 'exports.Buffer = "from npm";', "handler.ts": "" });
+  assert.ok(!script.includes("from npm"));
+});
 
 test("a Unicode property becomes a class of the same characters", () => {
   const classes = unicodeClasses(String.raw`/\p{Lu}\P{L}\p{Emoji}\p{Unknown}/u`);
