@@ -25,7 +25,8 @@ export async function load(url, context, next) {
     ...OPTIONS,
     entryPoints: [file],
     outfile: `${file}.js`,
-    external: ["hourhand", "node:*", ...builtinModules],
+    // The adapters of "hourhand" must share one copy of their packages with the test.
+    external: ["hourhand", "drizzle-orm", "kysely", "node:*", ...builtinModules],
     define: { "process.env.NODE_ENV": "process.env.NODE_ENV" },
     banner: { js: REQUIRE },
     sourcemap: "inline",

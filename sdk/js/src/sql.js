@@ -2,7 +2,18 @@
 /** @import { Answer, Database, Statement } from "../types/index.js" */
 /** @import { Imports, WitRows, WitSqlError, WitValue } from "../types/runtime.js" */
 import { SqlError } from "./errors.js";
-import { asBytes, exact, fromJson, toJson } from "./values.js";
+import { asBytes, exact, fromJson, toWholeJson } from "./values.js";
+
+/** The key under which a database gives its host and its name to the adapters. */
+export const SOURCE = Symbol();
+/** @type {{ host: Imports["sql"], name: string }[]} The open transactions of adapters, the innermost last. */
+export const savepoints = [];
+
+/** @type {(host: Imports["sql"]) => void} The runner would commit a part of a transaction. */
+export function needEnded(host) {
+  if (savepoints.length === 0 || !savepoints.some((open) => open.host === host)) return;
+  throw new SqlError("the handler returned while a transaction was open: await it, or its commit or rollback");
+}
 
 export class Json {
   /** @param {unknown} value */
@@ -11,7 +22,7 @@ export class Json {
   }
 }
 
-/** @type {(host: Imports["sql"], name: string) => Database} */
+/** @type {(host: Imports["sql"], name: string) => Database & { [SOURCE]: object }} */
 export function database(host, name) {
   /** @type {(statement: Statement, ...parameters: unknown[]) => Answer<any>} */
   const answer = (statement, ...parameters) => toAnswer(send(host, name, statement, parameters));
@@ -25,6 +36,8 @@ export function database(host, name) {
     },
     optional: (...call) => atMostOne(answer(...call).rows),
     run: answer,
+    arrays: (statement, ...parameters) => toAnswer(send(host, name, statement, parameters), "arrays").rows,
+    [SOURCE]: { host, name },
   };
 }
 
@@ -47,8 +60,13 @@ function textOf(statement) {
   return statement.map((piece, index) => (index ? `$${index}` : "") + (piece ?? statement.raw[index])).join("");
 }
 
-/** @type {(host: Imports["sql"], name: string, statement: Statement, parameters: unknown[]) => WitRows} */
-function send(host, name, statement, parameters) {
+/** @type {(host: Imports["sql"], name: string, statement: Statement, parameters: unknown[], from?: object) => WitRows} */
+export function send(host, name, statement, parameters, from) {
+  // A rollback would undo this statement too.
+  if ((savepoints.findLast((open) => open.host === host && open.name === name) ?? from) !== from) {
+    const remedy = "send the statement through that transaction, or await the transaction first";
+    throw new SqlError(`a transaction is open on the job's only connection to ${name}: ${remedy}`);
+  }
   const text = textOf(statement);
   const sent = parameters.map((parameter, index) => toValue(parameter, index + 1));
   try {
@@ -58,20 +76,20 @@ function send(host, name, statement, parameters) {
   }
 }
 
-/** @type {(answer: WitRows) => Answer} */
-function toAnswer(answer) {
+/** @type {(answer: WitRows, shape?: "arrays" | "last wins", read?: typeof fromValue) => Answer<any>} */
+export function toAnswer(answer, shape, read = fromValue) {
   const { values, changed, lastId } = answer;
   /** @type {Answer["columns"]} */
   const columns = Array.from(answer.columns, ([column, type]) => [column, type]);
   const names = columns.map(([column]) => column);
   const twice = names.find((column, index) => names.indexOf(column) < index);
-  if (twice !== undefined && values.length > 0) {
+  if (twice !== undefined && values.length > 0 && !shape) {
     throw new SqlError(`column ${JSON.stringify(twice)} is there twice: rename one with AS`);
   }
   const rows = [];
   for (let first = 0; first < values.length; first += columns.length) {
-    const cells = columns.map(([column, type], index) => [column, fromValue(values[first + index], type)]);
-    rows.push(Object.fromEntries(cells));
+    const cells = columns.map(([column, type], index) => [column, read(values[first + index], type)]);
+    rows.push(shape === "arrays" ? cells.map((cell) => cell[1]) : Object.fromEntries(cells));
   }
   return { columns, rows, changed: Number(changed), lastId: lastId === undefined ? null : exact(lastId) };
 }
@@ -98,20 +116,20 @@ export function toValue(value, number) {
   if (typeof value !== "object") {
     throw new TypeError(`parameter ${number}: expected a value, or null for NULL, got ${typeof value}`);
   }
-  if (value instanceof Json) return { tag: "json", val: toJson(value.value) };
+  if (value instanceof Json) return { tag: "json", val: toWholeJson(value.value) };
   if (value instanceof Date) return { tag: "text", val: value.toISOString() };
   const bytes = asBytes(value);
   if (bytes) return { tag: "bytes", val: bytes };
   if (Array.isArray(value) || value instanceof Set) {
     const elements = Array.from(value, (element) => toValue(element, number));
     const isNested = elements.some(({ tag }) => ["bytes", "json", "texts"].includes(tag));
-    if (isNested) return { tag: "json", val: toJson([...value]) };
+    if (isNested) return { tag: "json", val: toWholeJson([...value]) };
     return { tag: "texts", val: elements.map(({ tag, val }) => (tag === "null" ? undefined : String(val))) };
   }
   // The decimals and times of libraries write themselves as a string.
   const written = value.toJSON?.();
   if (typeof written === "string") return toValue(written, number);
-  return { tag: "json", val: toJson(value instanceof Map ? Object.fromEntries(value) : value) };
+  return { tag: "json", val: toWholeJson(value instanceof Map ? Object.fromEntries(value) : value) };
 }
 
 /** @type {(value: WitValue, type: string) => unknown} */

@@ -39,15 +39,15 @@ export function asBytes(value) {
 
 /**
  * A payload or a result: bytes as they are, nothing for undefined, and all else as JSON.
- * @type {(value: unknown) => Uint8Array}
+ * @type {(value: unknown, write?: typeof toJson) => Uint8Array}
  */
-export function toBytes(value) {
-  return value === undefined ? new Uint8Array() : (asBytes(value) ?? writeJson(value));
+export function toBytes(value, write = toJson) {
+  return value === undefined ? new Uint8Array() : (asBytes(value) ?? encoder.encode(write(value)));
 }
 
 /** @type {(value: unknown) => Uint8Array} */
 export function writeJson(value) {
-  return encoder.encode(toJson(value));
+  return encoder.encode(toWholeJson(value));
 }
 
 /** @type {(bytes: Uint8Array) => unknown} */
@@ -88,6 +88,32 @@ export function toJson(value) {
   }
   if (text === undefined) throw wrong("JSON", "a value that it can hold", value);
   return text;
+}
+
+/** @type {Record<string, string>} */
+const INSTEAD = { Map: "use Object.fromEntries(map)", Set: "use [...set]", Promise: "await it" };
+
+/** @type {typeof toJson} For handlers. It throws where `toJson` writes `{}` or `null` in place of a value. */
+export function toWholeJson(value) {
+  const text = toJson(value);
+  if (text.includes("{}") || text.includes("null")) checkWhole({ "the value": value });
+  return text;
+}
+
+/** @type {(holder: any) => void} It makes no call for a plain value, because calls are slow in the engine. */
+function checkWhole(holder) {
+  const keys = Object.keys(holder);
+  for (let index = keys.length; index--; ) {
+    let value = holder[keys[index]];
+    if (typeof value === "object" && typeof value?.toJSON === "function") value = value.toJSON(keys[index]);
+    if (typeof value === "object" && value) {
+      const type = value[Symbol.toStringTag];
+      if (!type || !INSTEAD[type]) checkWhole(value);
+      else throw new TypeError(`JSON of ${keys[index]}: expected plain data, got a ${type}: ${INSTEAD[type]}`);
+    } else if (typeof value === "number" && value * 0 !== 0) {
+      throw wrong(`JSON of ${keys[index]}`, "a finite number or null", value);
+    }
+  }
 }
 
 /**

@@ -51,3 +51,8 @@ test("the test answers with rows, or with an error", async () => {
   assert.equal(run.result, undefined);
   assert.equal((await attempt((job) => job.sql("shop").query`two`)).error.refusal, "denied");
 });
+
+test("rows can be arrays", async () => {
+  const run = await attempt(({ sql }) => sql("shop").arrays`select a.id, b.id from a, b`, { sql: () => [[1, 2]] });
+  assert.deepEqual(run.result, [[1, 2]]);
+});

@@ -204,6 +204,8 @@ export interface Database {
   one<T = Row>(statement: Statement, ...parameters: unknown[]): T;
   /** Throws if there is more than one row. */
   optional<T = Row>(statement: Statement, ...parameters: unknown[]): T | null;
+  /** Returns each row as an array, so columns can share a name. */
+  arrays<T = unknown[]>(statement: Statement, ...parameters: unknown[]): T[];
   run<T = Row>(statement: Statement, ...parameters: unknown[]): Answer<T>;
 }
 

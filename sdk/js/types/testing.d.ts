@@ -53,7 +53,7 @@ export interface SentStatement {
 }
 
 /** The rows, or the number of matched rows, or both. The values of rows are converted like parameters. */
-export type SqlAnswer = Row[] | number | { rows?: Row[]; changed?: number; lastId?: number | bigint };
+export type SqlAnswer = Row[] | unknown[][] | number | { rows?: Row[]; changed?: number; lastId?: number | bigint };
 
 export type Outcome = "completed" | "retry" | "permanent" | "snooze" | "decode" | "cancelled";
 

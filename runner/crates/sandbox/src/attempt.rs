@@ -1,7 +1,7 @@
 //! One attempt of a job in a fresh instance, from its start to its outcome.
 
 pub(crate) mod bindings;
-mod checkpoint;
+pub(crate) mod checkpoint;
 pub(crate) mod classify;
 pub(crate) mod command;
 pub(crate) mod direct;

@@ -4,6 +4,7 @@
 //! - `host.rs` has its host functions and their limits. [`Linkers`] links them for every kind of handler.
 //! - Its calls to the outside go through [`Outside::call`].
 
+mod crypto;
 pub(crate) mod files;
 mod host;
 pub(crate) mod http;
@@ -37,6 +38,7 @@ pub(crate) struct TooManyCalls;
 
 /// Adds the host functions of all capabilities.
 pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
+    crypto::link(linkers)?;
     host::link(linkers)?;
     http::link(linkers)?;
     jobs::link(linkers)?;

@@ -7,6 +7,7 @@
 import { thrown } from "../checks.js";
 import { Handler, toFailure, toResult } from "../handler.js";
 import { Job } from "../job.js";
+import { needEnded } from "../sql.js";
 import { asBytes, checkKeys, readAny, readUnlessEmpty, toBytes, toMs, wrong } from "../values.js";
 import { withFetch } from "./fetch.js";
 import { fakeJobs, fakeState, toEnqueued } from "./rules.js";
@@ -38,6 +39,7 @@ export class TestHost {
     let result;
     try {
       const returned = await fake.enter(job, (entered) => handler.attempt(entered, job.payload));
+      needEnded(fake.imports.sql);
       const bytes = toResult(returned);
       result = asBytes(returned) ?? readUnlessEmpty(bytes);
     } catch (error) {

@@ -25,7 +25,7 @@ export function fakeSql(statements, answer) {
 /** @type {(answer: SqlAnswer) => WitRows} */
 function toRows(answer) {
   if (typeof answer === "number") return toRows({ changed: answer });
-  if (Array.isArray(answer)) return toRows({ rows: answer });
+  if (Array.isArray(answer)) return toRows({ rows: /** @type {any[]} */ (answer) });
   if (typeof answer !== "object" || !["rows", "changed", "lastId"].some((key) => key in Object(answer))) {
     throw wrong("the option sql of TestHost", "it to return rows, a number, or { rows, changed, lastId }", answer);
   }
@@ -40,9 +40,9 @@ function toRows(answer) {
 }
 
 /**
- * Without a column's type, only JSON keeps the types of an array's elements.
+ * Without a column's type, only JSON keeps the types of an array's elements. Adapters take the value as it is.
  * @type {typeof toValue}
  */
 function toCell(value, number) {
-  return toValue(Array.isArray(value) ? new Json(value) : value, number);
+  return Object.assign(toValue(Array.isArray(value) ? new Json(value) : value, number), { ofTest: value });
 }

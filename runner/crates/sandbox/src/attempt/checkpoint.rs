@@ -32,7 +32,7 @@ pub(super) fn install(store: &mut Store<GuestState>) {
 ///
 /// # Errors
 /// [`Trap::Interrupt`] when the run is stopped or past its deadline.
-pub(super) async fn pass(state: &mut GuestState) -> Result<()> {
+pub(crate) async fn pass(state: &mut GuestState) -> Result<()> {
     if state.ticking.is_slice_over() {
         check(state)?;
         state.preempted.mark();

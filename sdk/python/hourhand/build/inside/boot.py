@@ -98,7 +98,8 @@ class Loader(SourceFileLoader):
 
     def get_code(self, fullname: str) -> CodeType:
         if self.path.endswith(".so"):
-            raise ImportError(
+            # PyJWT does without cryptography only after this kind of error.
+            raise (ModuleNotFoundError if self.name.startswith("cryptography.") else ImportError)(
                 f"{self.store.read(self.path).decode()} needs its C extension {self.name}, and the sandbox runs only "
                 "Python code. Use a package or a version that is written in Python alone",
                 name=self.name,

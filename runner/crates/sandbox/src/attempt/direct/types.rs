@@ -252,4 +252,4 @@ macro_rules! tuples {
     )+};
 }
 
-tuples! { () (0 A) (0 A, 1 B) (0 A, 1 B, 2 C) }
+tuples! { () (0 A) (0 A, 1 B) (0 A, 1 B, 2 C) (0 A, 1 B, 2 C, 3 D) }

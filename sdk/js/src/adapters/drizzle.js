@@ -1,0 +1,78 @@
+// Drizzle over the job's SQL: its proxy drivers, with the results of its usual drivers, and with transactions.
+/** @import { Database } from "../../types/index.js" */
+/** @import { Driver } from "./values.js" */
+import { TransactionRollbackError } from "drizzle-orm";
+import { MySqlRemoteDatabase, drizzle as mysql } from "drizzle-orm/mysql-proxy";
+import { drizzle as postgres } from "drizzle-orm/pg-proxy";
+import { drizzle as sqlite } from "drizzle-orm/sqlite-proxy";
+import { checkKeys } from "../values.js";
+import { checkSettings, connect } from "./connection.js";
+
+/** @typedef {ReturnType<typeof connect>["run"]} Run */
+
+/** @type {(dialect: Driver["dialect"], create: (run: Run, config: any) => any) => (sql: Database, config?: object) => any} */
+function adapter(dialect, create) {
+  return (sql, config = {}) => {
+    checkKeys("options of Drizzle", config, ["schema", "casing", "logger", ...(dialect === "mysql" ? ["mode"] : [])]);
+    const driver = { dialect, timesAsText: true };
+    /** @type {(run: Run) => any} */
+    function open(run) {
+      const db = create(run, config);
+      db.session.transaction = async (/** @type {(tx: unknown) => unknown} */ work, settings = {}) => {
+        const part = connect(sql, driver);
+        part.begin(settings, run);
+        try {
+          const result = await work(Object.assign(open(part.run), { rollback, setTransaction: checkSettings }));
+          part.commit();
+          return result;
+        } catch (error) {
+          part.rollback();
+          throw error;
+        }
+      };
+      return db;
+    }
+    return open(connect(sql, driver).run);
+  };
+}
+
+function rollback() {
+  throw new TransactionRollbackError();
+}
+
+export const drizzlePostgres = /* @__PURE__ */ adapter("postgres", (run, config) => {
+  /** @type {any} */
+  const db = postgres(async (text, parameters, method) => {
+    const { rows, changed } = run(text, parameters, method === "all");
+    return { rows: method === "all" ? rows : /** @type {any} */ ({ rows, rowCount: changed || rows.length }) };
+  }, config);
+  db.session.count = async (/** @type {unknown} */ query) => Number((await db.execute(query)).rows[0].count);
+  return db;
+});
+
+export const drizzleMysql = /* @__PURE__ */ adapter("mysql", (run, config) => {
+  /** @type {any} */
+  const db = mysql(async (text, parameters, method) => {
+    const { columns, rows, changed, lastId } = run(text, parameters, method === "all");
+    if (method === "all") return { rows };
+    return { rows: [columns.length > 0 ? rows : { affectedRows: changed, insertId: lastId ?? 0 }] };
+  }, config);
+  return new MySqlRemoteDatabase(db.dialect, db.session, config.schema && db._, config.mode ?? "default");
+});
+
+export const drizzleSqlite = /* @__PURE__ */ adapter("sqlite", (run, config) => {
+  /** @type {(isRaw: boolean) => (text: string, parameters: unknown[], method: string) => Promise<any>} */
+  const client = (isRaw) => async (text, parameters, method) => {
+    const { rows, changed, lastId } = run(text, parameters, !isRaw || method === "values");
+    if (method === "run") return { changes: changed, lastInsertRowid: lastId ?? 0 };
+    return { rows: method === "get" ? rows[0] : rows };
+  };
+  /** @type {any} The proxy reads `casing` from its third argument, and the rest from its second. */
+  const db = sqlite(client(false), config, config);
+  const prepare = db.session.prepareQuery.bind(db.session);
+  db.session.prepareQuery = (/** @type {unknown[]} */ ...values) => {
+    const query = prepare(...values);
+    return Object.assign(query, { client: client(!query.fields && !query.customResultMapper) });
+  };
+  return db;
+});

@@ -1,0 +1,64 @@
+import { sql } from "drizzle-orm";
+import { integer, pgTable, timestamp } from "drizzle-orm/pg-core";
+import { handler } from "hourhand";
+import { drizzleMysql, drizzlePostgres, drizzleSqlite } from "hourhand/drizzle";
+import { mysqlDialect, postgresDialect, sqliteDialect } from "hourhand/kysely";
+import { compactVerify, importJWK, importPKCS8, importSPKI, type JWK, SignJWT } from "jose";
+import { Kysely } from "kysely";
+import { configOf, withDrizzle, withKysely } from "./queries.js";
+
+const DRIZZLE = { postgres: drizzlePostgres, mysql: drizzleMysql, sqlite: drizzleSqlite };
+const KYSELY = { postgres: postgresDialect, mysql: mysqlDialect, sqlite: sqliteDialect };
+
+async function fails(work: Promise<unknown>, part: string): Promise<void> {
+  const said = await work.then(
+    () => "no error",
+    (error) => `${error} ${error.cause}`,
+  );
+  if (!said.includes(part)) throw new Error(`expected "${part}", got ${said}`);
+}
+
+handler("queries", async (name: keyof typeof DRIZZLE, job) => {
+  const shop = job.sql("shop");
+  const db = new Kysely({ dialect: KYSELY[name](shop) });
+  const results = [...(await withDrizzle(name, DRIZZLE[name](shop, configOf(name)))), ...(await withKysely(name, db))];
+  const beside = async () => shop.execute("delete from users");
+  await fails(db.transaction().execute(beside), "a transaction is open");
+  await fails(db.transaction().setIsolationLevel("serializable").execute(beside), "FOR UPDATE");
+  if (name === "mysql") {
+    shop.execute("set time_zone = '+02:00'");
+    await fails(drizzleMysql(job.sql("shop")).execute(sql`select seen from things`), "not in UTC");
+  }
+  return results;
+});
+
+export const leftOpen = handler("left_open", async (_, job) => {
+  await new Kysely({ dialect: sqliteDialect(job.sql("shop")) }).startTransaction().execute();
+});
+
+const things = pgTable("things", { id: integer().notNull(), seen: timestamp().notNull() });
+export const year = handler("year", async (_, job): Promise<number> => {
+  const [thing] = await drizzlePostgres(job.sql("shop")).transaction((tx) => tx.select().from(things));
+  return thing.seen.getUTCFullYear();
+});
+
+type Keys = { pkcs8: string; spki: string; jwk: JWK; short: JWK; ofShort: number[]; tokens: Record<string, string> };
+handler("signatures", async ({ pkcs8, spki, jwk, short, ofShort, tokens }: Keys) => {
+  for (const [alg, token] of Object.entries(tokens)) {
+    for (const key of [await importPKCS8(pkcs8, alg), await importJWK(jwk, alg)]) {
+      const signed = await new SignJWT({ sub: "a" }).setProtectedHeader({ alg, typ: "JWT" }).sign(key);
+      if (signed !== token) throw new Error(`expected ${token}, got ${signed}`);
+    }
+    for (const key of [await importSPKI(spki, alg), await importJWK({ kty: "RSA", n: jwk.n, e: jwk.e }, alg)]) {
+      await compactVerify(token, key);
+      await fails(compactVerify(token.replace(".e", ".f"), key), "verification failed");
+    }
+  }
+  await fails(importPKCS8(pkcs8.replace(/\n.{64}\n/, "\n"), "RS256"), "Error");
+  const algorithm = { name: "RSASSA-PKCS1-v1_5", hash: "SHA-256" };
+  const key = await crypto.subtle.importKey("jwk", short, algorithm, false, ["verify"]);
+  return crypto.subtle.verify(algorithm, key, new Uint8Array(ofShort), new Uint8Array(1));
+});
+
+// @ts-expect-error: the test writes this package.
+handler("lazy", async () => (await import("lazy")).load());
