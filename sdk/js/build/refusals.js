@@ -17,7 +17,6 @@ const CRYPTO = ["createHash", "createHmac", "randomBytes", "randomUUID", "subtle
 const PARTS = {
   buffer: "Use Buffer, Blob or TextDecoder.",
   crypto: `Use ${CRYPTO.join(", ")}, or a package such as jose, @noble/hashes or @noble/ciphers.`,
-  timers: 'Use import { setTimeout } from "node:timers/promises", or the global timers.',
 };
 /** @type {(place: string, name: string, remedy: string) => string} */
 const lacks = (place, name, remedy) => `${place} uses ${name}, which the sandbox lacks.\n  ${remedy}`;
@@ -29,6 +28,7 @@ const ADVICE = [
   [/^crypto$/, "Use the global `crypto`, or a package such as jose or @noble/hashes."],
   [/^zlib$/, "Use CompressionStream and DecompressionStream, or the package fflate."],
   [/^(querystring|url)$/, "Use the globals URL and URLSearchParams."],
+  [/^timers\b/, "Use the global timers, as in: await new Promise((resolve) => setTimeout(resolve, ms))."],
   [/^assert\b/, "Throw an error instead."],
   [/^path$/, "npm has a stand-in: run `npm install path-browserify`."],
   [/^(buffer|events|punycode|string_decoder|util)$/, "npm has a stand-in: run `npm install $&`."],

@@ -1,10 +1,10 @@
 // The engine has no Unicode tables for `\p{...}` in regular expressions. The build takes them from Node.js.
 
-/** The planes 4 to 13 have no characters, and 15 and 16 only private ones. */
+/** The planes 4 to 13 have no characters. The first cut keeps two surrogates from forming a pair. */
 export const BLOCKS = [
-  [0, 0xd800],
-  [0xe000, 0x40000],
-  [0xe0000, 0xe1000],
+  [0, 0xdc00],
+  [0xdc00, 0x40000],
+  [0xe0000, 0x110000],
 ];
 
 /**
@@ -33,7 +33,7 @@ export function unicodeClasses(script) {
 /** @param {number[]} block */
 export function characters([from, to]) {
   let text = "";
-  const points = new Uint32Array(0x800);
+  const points = new Uint32Array(0x400);
   for (let start = from; start < to; start += points.length) {
     for (let at = 0; at < points.length; at++) points[at] = start + at;
     text += Reflect.apply(String.fromCodePoint, null, points);

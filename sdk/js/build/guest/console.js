@@ -18,10 +18,11 @@ const LEVELS = {
 function format(values) {
   if (values.length < 2 || typeof values[0] !== "string") return line(values);
   const rest = values.slice(1);
-  const head = values[0].replace(/%[sdifjoO]/g, (place) => (rest.length > 0 ? show(rest.shift()) : place));
+  const head = values[0].replace(/%[sdifjoO%]/g, (at) => (at === "%%" ? "%" : rest.length ? show(rest.shift()) : at));
   return line([head, ...rest]);
 }
 
 for (const [method, level] of Object.entries(LEVELS)) {
   Object.assign(console, { [method]: (/** @type {unknown[]} */ ...values) => imports.host.log(level, format(values)) });
 }
+console.assert = (holds, ...values) => void (holds || console.warn("Assertion failed:", format(values)));

@@ -11,8 +11,8 @@ function withoutProperties(values) {
   let isInClass = false;
   const plain = pattern.replace(/\\[pP]\{[\w=]+\}|\\.|[[\]]/g, (token) => {
     if (token.length === 1) isInClass = token === "[";
-    if (!classes[token]) return token;
-    return isInClass ? classes[token] : `[${classes[token]}]`;
+    if (classes[token] === undefined) return token;
+    return isInClass && !String(flags).includes("v") ? classes[token] : `[${classes[token]}]`;
   });
   return [plain, flags];
 }
@@ -25,7 +25,11 @@ if (Object.keys(classes).length > 0) {
   });
 }
 
-// The engine has these three, and they don't follow the standard.
+// The engine has these four, and they don't follow the standard.
+const { abort } = AbortController.prototype;
+AbortController.prototype.abort = function (reason = new DOMException("This operation was aborted", "AbortError")) {
+  abort.call(this, reason);
+};
 AbortSignal.prototype.throwIfAborted = function () {
   if (this.aborted) throw this.reason;
 };
@@ -45,11 +49,32 @@ AbortSignal.any = (signals) => {
 
 // The engine misreads a member of a JSON Web Key that is `undefined`.
 const importKey = crypto.subtle.importKey.bind(crypto.subtle);
-Object.assign(crypto.subtle, {
-  /** @type {(format: any, key: any, ...rest: [any, boolean, KeyUsage[]]) => Promise<CryptoKey>} */
-  importKey: (format, key, ...rest) =>
-    importKey(format, format === "jwk" ? JSON.parse(JSON.stringify(key)) : key, ...rest),
-});
+/** @type {(format: any, key: any, ...rest: [any, boolean, any]) => Promise<CryptoKey>} */
+crypto.subtle.importKey = (format, key, ...rest) =>
+  importKey(format, format === "jwk" ? JSON.parse(JSON.stringify(key)) : key, ...rest).catch((error) => {
+    if (error.name !== "NotSupportedError") throw error;
+    throw new DOMException(`${error.message}. Use @noble/curves, @noble/ciphers or @noble/hashes`, error.name);
+  });
+
+/** @type {(call: Function, convert: (error: any) => Error) => (...values: unknown[]) => any} */
+const rethrowing =
+  (call, convert) =>
+  (...values) => {
+    try {
+      return call(...values);
+    } catch (error) {
+      throw convert(error);
+    }
+  };
+const invalid = () => new DOMException("Invalid character", "InvalidCharacterError");
+Object.assign(globalThis, { atob: rethrowing(atob, invalid), btoa: rethrowing(btoa, invalid) });
+const construct = rethrowing(Reflect.construct, (error) => Object.assign(error, { code: "ERR_INVALID_URL" }));
+globalThis.URL = URL.prototype.constructor = new Proxy(Object(URL), { construct });
+
+// Packages such as axios recognise a body by its tag.
+for (const type of [URL, URLSearchParams, Headers, FormData, AbortSignal]) {
+  Object.defineProperty(type.prototype, Symbol.toStringTag, { value: type.name, configurable: true });
+}
 
 ReadableStream.prototype.values ??= async function* (/** @type {{ preventCancel?: boolean }} */ options = {}) {
   const reader = this.getReader();

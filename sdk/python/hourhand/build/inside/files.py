@@ -16,6 +16,7 @@ from typing import Any
 from .boot import NOT_PACKED, Store
 
 HOME = "/nonexistent"
+NO_TMP = "No temporary directory. Use io.BytesIO, or grant a writable /tmp in the manifest's allow.dirs"
 
 
 class Entry:
@@ -129,6 +130,17 @@ class Patched:
         if self.overlay.store.building:
             raise FileNotFoundError(errno.ENOENT, NOT_PACKED, path if path is None else str(path))
         return self.real(*arguments, **named)
+
+
+def of_tempfile(module: Any) -> list[tuple[Any, str, Any]]:
+    real = module._get_default_tempdir
+
+    def directory(*candidates: Any) -> str:
+        with suppress(FileNotFoundError):
+            return real(*candidates)
+        raise FileNotFoundError(errno.ENOENT, NO_TMP)
+
+    return [(module, "_get_default_tempdir", directory)]
 
 
 def install(store: Store) -> None:
