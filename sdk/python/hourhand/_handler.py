@@ -55,8 +55,8 @@ def handler(function: Any = None, /, **settings: Any) -> Any:
 def _checked(function: Callable[..., object], settings: dict[str, Any]) -> Handler:
     parser = settings.pop("payload", None)
     declared = declaration(settings)
-    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-        raise ValueError("expected def, got async def. A job has no event loop, and its calls wait for their answers")
+    if inspect.iscoroutinefunction(inspect.unwrap(function, stop=inspect.iscoroutinefunction)):
+        __import__("asyncio")  # During the build, and not in each job.
     return inspected(settings["kind"], function, parser, declared)
 
 

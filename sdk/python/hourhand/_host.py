@@ -234,5 +234,6 @@ host = Host()
 jobs = Jobs()
 state = State()
 http = Http()
+requests: Any = None  # Only a runner has it. Elsewhere, an event loop sends through `http`.
 sql = Sql()
 now_ns: Callable[[], int] = time.time_ns

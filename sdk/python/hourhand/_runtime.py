@@ -7,9 +7,10 @@ import logging
 import sys
 import traceback
 from datetime import timedelta
-from typing import Any
+from types import CoroutineType
+from typing import Any, cast
 
-from . import _host
+from . import _host, _unawaited
 from ._failures import Decode, Failure, Permanent, Retry, Snooze
 from ._handler import Handler, handlers
 from ._job import Job
@@ -39,7 +40,7 @@ def declarations() -> str:
         if first is not handler:
             modules = " and ".join(dict.fromkeys(each.function.__module__ for each in (first, handler)))
             raise ValueError(f"the kind {handler.kind} has two handlers in {modules}. Rename one, or set its kind")
-    for name in ("types", "host", "jobs", "state", "http", "sql"):
+    for name in ("types", "host", "jobs", "state", "http", "requests", "sql"):
         setattr(_host, name, getattr(_imports, name))
     _host.Err = _imports.host.Err
     attach_records()
@@ -59,9 +60,28 @@ def run(job: _host.Types.Job) -> bytes:
 
 def attempt(handler: Handler, job: _host.Types.Job) -> bytes:
     try:
-        return result_bytes(handler.function(*arguments(handler, job.payload, handler.takes_job and Job(job))))
-    finally:
-        end_line()
+        result: Any = handler.function(*arguments(handler, job.payload, handler.takes_job and Job(job)))
+        if type(result) is CoroutineType:
+            from . import _loop
+
+            result = _loop.run(cast(Any, result))
+    except BaseException:
+        end_attempt(has_returned=False)
+        raise
+    end_attempt(has_returned=True)
+    return result_bytes(result)
+
+
+def end_attempt(has_returned: bool) -> None:
+    """Raises the first exception that no code retrieved, unless the handler has raised its own. Logs the others."""
+    end_line()
+    if _unawaited.loops or _unawaited.coroutines:
+        errors = _unawaited.errors(has_returned)
+        for text in dict.fromkeys(map(user_traceback, errors[has_returned:])):
+            log.error(f"no code retrieved this exception:\n{text}")
+        if errors and has_returned:
+            log.error("the handler returned, but work that it didn't await has failed")
+            raise errors[0]
 
 
 def arguments(handler: Handler, payload: bytes, job: object) -> list[object]:
@@ -87,6 +107,10 @@ def failure_of(error: BaseException) -> object:
     types = _host.types
     if not isinstance(error, Failure):
         log.error(user_traceback(error))
+        # A TaskGroup wraps the exceptions of its tasks. The first one has cancelled the other tasks.
+        while type(error).__name__ == "ExceptionGroup" and error.args[0] == "unhandled errors in a TaskGroup":
+            error = cast(Any, error).exceptions[0]
+    if not isinstance(error, Failure):
         return types.Failure_Retry(types.Retry(summary(error), None))
     if error.__cause__ is not None:
         log.error(user_traceback(error.__cause__))
@@ -106,7 +130,7 @@ def user_traceback(error: BaseException) -> str:
     whole = traceback.TracebackException.from_exception(error)
     parts = [whole]
     for part in parts:
-        part.stack[:] = [frame for frame in part.stack if not frame.filename.startswith(library)]
+        part.stack[:] = [frame for frame in part.stack if not frame.filename.startswith((library, "/python/asyncio/"))]
         parts += [cause for cause in (part.__cause__, part.__context__) if cause is not None]
         parts += getattr(part, "exceptions", None) or ()
     return "".join(whole.format()).removesuffix("\n")

@@ -4,7 +4,37 @@ import subprocess
 import sys
 from pathlib import Path
 
+from hourhand.build.project import Project
+
+LAZY = """
+class Client:
+    @property
+    def chat(self):
+        import fast
+    @property
+    def files(self):
+        import space.part
+def export():
+    try:
+        import fast
+    except ImportError:
+        raise RuntimeError("install fast")
+def optional():
+    try:
+        import fast
+    except ImportError:
+        pass
+def early(is_simple):
+    if is_simple:
+        return
+    import fast
+def __getattr__(name):
+    if name == "Late":
+        import fast
+    raise AttributeError(name)
+"""
 FILES = {
+    "/site-packages/slow.py": LAZY,
     "/handlers.py": "def fail():\n    import shop.late\n    raise ValueError('boom')\n",
     "/wants_fast.py": "\nimport fast\n",
     "/wants_absent.py": "import needy\n",
@@ -113,4 +143,47 @@ state, repeated = seeded.getstate(), seeded.gauss(0, 1)
 seeded.setstate(state)
 start.reseed(seeded)
 assert seeded.gauss(0, 1) != repeated
+""")
+
+
+def test_a_lazy_import_fails_the_build_only_if_the_code_is_sure_to_reach_it(tmp_path: Path) -> None:
+    refused = ["slow.Client().chat.create()", "c = slow.Client(); c.chat.create()", "slow.export()", "slow.Late()"]
+    accepted = [
+        "slow.Client().files.create()",
+        "slow.optional(); slow.early(True)",
+        "c = slow.Client(); c = other(); c.chat.create()",
+        "try: slow.export()\nexcept Exception: pass",
+    ]
+    uses = {}
+    for code in refused + accepted:
+        (tmp_path / "handlers.py").write_text(f"import slow\n{code}")
+        uses[code] = Project(tmp_path, "handlers").uses
+    inside(f"""
+for code, uses in {uses!r}.items():
+    try:
+        [start.preload(*use[1:]) for use in uses]
+        assert code in {accepted!r}, code
+    except ImportError as error:
+        assert code in {refused!r} and "fast 2.0 needs its C extension" in start.explain(error, ""), code
+assert "space.part" in sys.modules
+""")
+
+
+def test_a_copy_of_the_variables_reads_all_and_a_package_is_only_named():
+    inside("""
+import json
+from hourhand.build.inside import early_reads, patches
+
+def recorded(path, code):
+    reads = early_reads.EarlyReads(())
+    exec(compile(code, path, "exec"))
+    patches.restore()
+    variables = json.loads(reads.added_to('{"kind": "k"}'))["early_env"]
+    return [(read["name"], read["place"], read["warn_only"]) for read in variables], list(reads.warnings)
+
+for copy in ("dict(os.environ)", "os.environ.copy()", "{**os.environ}", "os.environ | {}", "[*os.environ.items()]"):
+    variables, [warning] = recorded("own.py", copy)
+    assert variables == [("*", "own.py:1", False)] and warning.startswith("own.py:1 reads all variables")
+variables, [warning] = recorded("/site-packages/ids.py", "os.getenv('IDS'), os.urandom(5)")
+assert variables == [("IDS", "the package ids", True)] and warning.startswith("the package ids draws random numbers")
 """)

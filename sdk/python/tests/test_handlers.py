@@ -101,13 +101,14 @@ def test_a_function_gets_the_arguments_that_it_takes():
 
 
 def test_a_function_that_cannot_run_is_refused_at_its_definition():
-    async def waits(payload): ...
+    async def waits(payload):
+        yield
 
     def yields(payload):
         yield
 
     for function, words in [
-        (waits, "async def"),
+        (waits, "yield"),
         (yields, "yield"),
         (lambda job, payload: None, r"got \(job, payload\)"),
         (lambda a, b, c: None, r"got \(a, b, c\)"),

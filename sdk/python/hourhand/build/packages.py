@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from . import BuildError
+from . import BuildError, deferred
 from .engine import HERE, cache, digest, marked_as_used, snapshot
 from .inside.boot import PACKAGES, pack, unpack
 
@@ -36,6 +36,8 @@ class Package:
             extension = EXTENSION.fullmatch(path)
             if extension:
                 contents[f"{extension[1]}.so"] = self.title.encode()
+            elif deferred.FILES.fullmatch(path):
+                contents[path] = deferred.with_deferred_imports(Path(source).read_bytes())
             else:
                 contents[path] = Path(source).read_bytes()
         return contents
@@ -72,6 +74,8 @@ def library() -> Package:
 def required(requirements: Path, infos: dict[str, Path]) -> list[Package]:
     """pip has evaluated the markers. So a requirement with a marker is packed if it is installed."""
     waiting = list(_lines(requirements, infos)) if requirements.exists() else []
+    # The sandbox has no time zones of a system.
+    waiting.append(("tzdata;", "hourhand"))
     seen: set[tuple[str, str]] = set()
     while waiting:
         line, origin = waiting.pop()
@@ -135,7 +139,8 @@ def _package(name: str, info: Path) -> Package:
     rows = csv.reader((info / "RECORD").read_text("utf-8").splitlines())
     paths = sorted(row[0] for row in rows if row and not row[0].endswith(".pyc") and not UNUSED.search(row[0]))
     root = str(info.parent)
-    return Package(f"{name} {version(info)}", {f"{PACKAGES}/{path}": f"{root}/{path}" for path in paths})
+    stand_in = {f"{PACKAGES}/jiter/__init__.py": str(HERE / "jiter.py")} if name == "jiter" else {}
+    return Package(f"{name} {version(info)}", {f"{PACKAGES}/{path}": f"{root}/{path}" for path in paths} | stand_in)
 
 
 def archives(packages: list[Package], engine: Path) -> list[bytes]:
@@ -143,7 +148,8 @@ def archives(packages: list[Package], engine: Path) -> list[bytes]:
     the files saves reading them."""
     directory = cache("python-packages")
     tools = digest(engine.name, (HERE / "inside/boot.py").read_bytes())
-    links = [directory / f"{digest(tools, _stamps(package))}.link" for package in packages]
+    rewriter = (HERE / "deferred.py").read_bytes()
+    links = [directory / f"{digest(tools, rewriter, _stamps(package))}.link" for package in packages]
     missing: dict[Path, dict[str, bytes]] = {}
     for package, link in zip(packages, links, strict=True):
         if not link.exists():

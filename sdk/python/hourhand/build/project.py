@@ -6,12 +6,15 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
 from . import BuildError
 from .inside.boot import Use
 from .inside.refusals import check
 
 DATA_DIRECTORIES = ("templates", "data")
+# The first use of `client.responses` imports for seconds, so the build tries each `x.y()` on these classes.
+CLIENTS = {"anthropic": "Anthropic", "openai": "OpenAI"}
 TESTS = re.compile(r"tests?|test_.*\.py|.*_test\.py|conftest\.py")
 KEYS = re.compile(r".*\.(env|jks|key|p12|pfx)")
 DATABASES = re.compile(r".*(\.db|\.sqlite3?|-journal|-shm|-wal)")
@@ -25,11 +28,14 @@ class Project:
         self.imported: list[str] = []
         """The files that an import statement reaches. The other files of their packages are only packed."""
         self.uses: list[Use] = []
+        self._chains: set[str] = set()
         self._left_out: dict[str, str] = {}
         """The reasons by the path."""
         if not all(part.isidentifier() for part in module.split(".")) or not self._source(module):
             raise BuildError(f"expected a module of the project, got {module!r}: there is no such .py file in {root}")
         self._follow(module)
+        for package in sorted(CLIENTS.keys() & {use[1] for use in self.uses}):
+            self.uses += [(module, package, f"{CLIENTS[package]}.{chain}", True) for chain in sorted(self._chains)]
         for directory in sorted({root, *((root / path[1:]).parent for path in self.files)}):
             for file in self._walk(directory, lambda path: True, DATA_DIRECTORIES):
                 self._add_data(file)
@@ -119,6 +125,11 @@ class Project:
                     module, member = bound[variable]
                     self.uses.append((f"{name}:{node.lineno}", module, f"{member}.{rest}".lstrip("."), True))
                     _refuse(self.uses[-1])
+        for line, (variable, *rest), optional in _calls(nodes):
+            self._chains.update(".".join(rest[start:]) for start in range(len(rest) - 2))
+            if variable and variable in bound:
+                module, member = bound[variable]
+                self.uses.append((f"{name}:{line}", module, ".".join([member, *rest]).lstrip("."), optional))
 
     def _is_namespace(self, module: str) -> bool:
         return any(path.startswith(f"/{module.partition('.')[0]}/") for path in self.imported)
@@ -159,6 +170,22 @@ def _nodes(node: ast.AST, optional: bool) -> Iterator[tuple[ast.AST, bool]]:
         yield from _nodes(child, optional)
 
 
+def _calls(nodes: list[tuple[ast.AST, bool]]) -> Iterator[tuple[int, list[str], bool]]:
+    """Each call, with its line and whether it may fail. After `c = Client()`, `c.send()` is `Client.().send.()`."""
+    assigned: Any = {node.targets[0]: _dotted(node.value) for node, _ in nodes if isinstance(node, ast.Assign)}
+    values, caught = dict[str, set[str]](), set[ast.AST]()
+    for node, _ in nodes:
+        if isinstance(node, ast.arg) or isinstance(getattr(node, "ctx", None), ast.Store):
+            values.setdefault(getattr(node, "arg", _dotted(node)), set()).add(assigned.get(node, ""))
+        elif isinstance(node, ast.Try) and any(not h.type or _dotted(h.type) == "Exception" for h in node.handlers):
+            caught.update(ast.walk(node))
+    for node, optional in nodes:
+        if isinstance(node, ast.Call):
+            variable, *rest = _dotted(node).split(".")
+            for value in (candidates := sorted(values.get(variable, [variable]))):
+                yield node.lineno, value.split(".") + rest, optional or node in caught or len(candidates) > 1
+
+
 def _imports(node: ast.AST, package: list[str]) -> Iterator[tuple[str, str, str]]:
     """For each name that a node imports: the variable, the module, and the member or ""."""
     match node:
@@ -177,4 +204,6 @@ def _imports(node: ast.AST, package: list[str]) -> Iterator[tuple[str, str, str]
 def _dotted(node: ast.AST) -> str:
     if isinstance(node, ast.Attribute):
         return f"{_dotted(node.value)}.{node.attr}"
+    if isinstance(node, ast.Call):
+        return f"{_dotted(node.func)}.()"
     return node.id if isinstance(node, ast.Name) else ""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, TypedDict
 
 from .._values import Duration, duration_ms, text, to_json, whole
 from ._error import HttpError
-from ._exchange import exchange
+from ._exchange import prepare, send
 from ._response import Response
 from ._url import Query, encode, join, origin, pairs, parse
 
@@ -95,7 +95,7 @@ class Http:
 
         redirects = 0
         while True:
-            response = exchange(method, target, fields, content, timeout_ms, redirects > 0)
+            response = send(prepare(method, target, fields, content, timeout_ms, redirects > 0))
             status = response.status
             if status not in statuses or (location := response.header("location")) is None:
                 return response

@@ -1,6 +1,6 @@
 """Passes one request to the runner, and takes its response."""
 
-from .. import _host
+from .. import _host, _unawaited
 from .._values import text
 from ._error import HttpError, Kind
 from ._response import Response
@@ -19,15 +19,18 @@ FAULTS: dict[str, Kind] = {
 _HEADERS_BYTES_MAX = 32 << 10
 _HEADER_COSTS_BYTES = 72
 
+Prepared = tuple[str, _host.Http.Request, bytes]
+"""The method and origin for messages, the request, and its whole body."""
 
-def exchange(
+
+def prepare(
     method: str,
     url: Url,
     headers: list[tuple[str, str]],
     body: bytes | None,
     timeout_ms: int | None,
     is_redirect: bool = False,
-) -> Response:
+) -> Prepared:
     if not method or method.strip(IN_TOKEN):
         raise HttpError("invalid", f"{method!r} is no method, as GET or POST are")
     asked = f"{method} {origin(url)}"
@@ -41,9 +44,19 @@ def exchange(
     length = None if body is None else len(body)
     timeout_ns = None if timeout_ms is None else min(timeout_ms * 1_000_000, 2**64 - 1)
     body = body or b""
-    http = _host.http
+    return asked, _host.http.Request(method, *url, headers, length, body[:PIECE_BYTES], timeout_ns, is_redirect), body
+
+
+def error_of(asked: str, fault: _host.Case[str]) -> HttpError:
+    return HttpError(FAULTS[type(fault).__name__], f"{asked}: {fault.value}")
+
+
+def send(prepared: Prepared) -> Response:
+    (asked, request, body), http = prepared, _host.http
+    if _unawaited.loops:
+        _unawaited.loops[0].free_a_connection()
     try:
-        response = http.send(http.Request(method, *url, headers, length, body[:PIECE_BYTES], timeout_ns, is_redirect))
+        response = http.send(request)
         sent = 0
         while response is None:
             sent += PIECE_BYTES
@@ -53,5 +66,5 @@ def exchange(
             piece, has_more = http.read()
             pieces.append(piece)
     except _host.Err as error:
-        raise HttpError(FAULTS[type(error.value).__name__], f"{asked}: {error.value.value}") from None
+        raise error_of(asked, error.value) from None
     return Response(asked, response.status, response.headers, b"".join(pieces))

@@ -3,14 +3,15 @@
 import io
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
+from contextlib import contextmanager
 from http import HTTPStatus
 from types import SimpleNamespace
 from typing import Any, Literal
 
 from .._values import duration_ms
 from ._error import HttpError
-from ._exchange import exchange
+from ._exchange import Prepared, prepare, send
 from ._response import Response
 from ._ssl import NO_CLIENT_CERTIFICATE
 from ._url import pairs, parse
@@ -34,7 +35,7 @@ _PROXIES = ("all_proxy", "http_proxy", "https_proxy")
 _REASONS = {status.value: status.phrase for status in HTTPStatus}
 
 
-def _send(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes | None, ms: int | None) -> Response:
+def _prepare(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes | None, ms: int | None) -> Prepared:
     target = parse(url)
     fields: list[tuple[str, str]] = []
     for name, value in pairs(headers):
@@ -49,13 +50,12 @@ def _send(method: str, url: str, headers: Iterable[tuple[Any, Any]], body: bytes
         fields.append(("accept-encoding", "identity"))
     if not body:
         body = b"" if method in ("POST", "PUT", "PATCH") else None
-    try:
-        return exchange(method, target, fields, body, ms)
-    except HttpError as error:
-        if _failure(error) != "certificate":
-            raise
-        hint = "`verify` has no effect in a handler: the runner trusts the authorities of its machine or SSL_CERT_FILE"
-        raise HttpError(error.kind, f"{error}. {hint}") from None
+    return prepare(method, target, fields, body, ms)
+
+
+def _explained(error: HttpError) -> str:
+    hint = "`verify` has no effect in a handler: the runner trusts the authorities of its machine or SSL_CERT_FILE"
+    return f"{error}. {hint}" if _failure(error) == "certificate" else str(error)
 
 
 def _timeout_ms(read: object, connect: object = None) -> int | None:
@@ -109,8 +109,7 @@ def _refuse_proxy(host: str | None) -> None:
 
 def _failure(error: HttpError) -> _Failure:
     """Libraries repeat a POST only if it has not left. The runner's words show whether that is certain."""
-    # `_send` may have added a sentence.
-    why = str(error).partition(": ")[2].partition(". ")[0]
+    why = str(error).partition(": ")[2]
     if error.kind == "timed_out":
         return _NOT_SENT.get(why, "no_response_in_time")
     if error.kind == "connection":
@@ -134,12 +133,12 @@ def of_http_client(client: Any) -> list[Patch]:
         try:
             if self._tunnel_host or not f"{url}/".startswith(_url(scheme, host, port, "/")):
                 _refuse_proxy(self.host)
-            response = _send(method, url, pairs(headers), _whole(body, "latin-1"), _timeout_ms(self.timeout))
+            response = send(_prepare(method, url, pairs(headers), _whole(body, "latin-1"), _timeout_ms(self.timeout)))
             self._outcome = _as_http_client(response, method)
         except HttpError as error:
             failure = _failure(error)
             if failure == "certificate":
-                raise sys.modules["ssl"].SSLCertVerificationError(1, str(error)) from None
+                raise sys.modules["ssl"].SSLCertVerificationError(1, _explained(error)) from None
             self._outcome = (TimeoutError if error.kind == "timed_out" else ConnectionError)(str(error))
             if failure not in ("no_response_in_time", "broken"):
                 raise self._outcome from None
@@ -150,12 +149,12 @@ def of_http_client(client: Any) -> list[Patch]:
             raise outcome
         return outcome
 
-    def send(*_: object) -> None:
+    def refuse(*_: object) -> None:
         raise OSError("a handler has no sockets: call request() in place of putrequest() and send()")
 
     plain = client.HTTPConnection
     connects = [(kind, "connect", _nothing) for kind in (plain, getattr(client, "HTTPSConnection", plain))]
-    return [(plain, "request", request), (plain, "getresponse", getresponse), (plain, "send", send), *connects]
+    return [(plain, "request", request), (plain, "getresponse", getresponse), (plain, "send", refuse), *connects]
 
 
 def _as_http_client(response: Response, method: str) -> Any:
@@ -186,9 +185,10 @@ def of_urllib3(pools: Any) -> list[Patch]:
             if getattr(pool, "assert_fingerprint", None):
                 raise HttpError("invalid", "a handler cannot check a fingerprint: the runner verifies certificates")
             target = _url(pool.scheme, pool.host, pool.port, url)
-            response = _send(method, target, headers, body, _timeout_ms(timeout.read_timeout, timeout.connect_timeout))
+            timeout_ms = _timeout_ms(timeout.read_timeout, timeout.connect_timeout)
+            response = send(_prepare(method, target, headers, body, timeout_ms))
         except HttpError as error:
-            why = str(error)
+            why = _explained(error)
             raise {
                 "no_connection_in_time": errors.ConnectTimeoutError(connection, why),
                 "no_response_in_time": errors.ReadTimeoutError(pool, url, why),
@@ -234,7 +234,8 @@ def of_requests(adapters: Any) -> list[Patch]:
 
 
 def of_httpx(httpx: Any) -> list[Patch]:
-    def send(transport: Any, request: Any, body: bytes) -> Any:
+    @contextmanager
+    def sending(transport: Any, request: Any, body: bytes) -> Generator[Prepared]:
         url, timeouts = request.url, request.extensions.get("timeout", {})
         target = f"{url.scheme}://{url.netloc.decode()}{url.raw_path.decode()}"
         if url.scheme not in ("http", "https"):
@@ -245,22 +246,28 @@ def of_httpx(httpx: Any) -> list[Patch]:
             if transport._pool._uds:
                 raise HttpError("invalid", "a handler has no Unix sockets: use the server's URL")
             timeout_ms = _timeout_ms(timeouts.get("read"), timeouts.get("connect"))
-            response = _send(request.method, target, request.headers.raw, body, timeout_ms)
+            yield _prepare(request.method, target, request.headers.raw, body, timeout_ms)
         except HttpError as error:
             raise {
                 "no_connection_in_time": httpx.ConnectTimeout,
                 "no_response_in_time": httpx.ReadTimeout,
                 "invalid": httpx.LocalProtocolError,
                 "broken": httpx.RemoteProtocolError if error.kind == "response" else httpx.ReadError,
-            }.get(_failure(error), httpx.ConnectError)(str(error)) from None
-        fields = [(name.encode(), value.encode()) for name, value in response.header_items]
+            }.get(_failure(error), httpx.ConnectError)(_explained(error)) from None
+
+    def converted(response: Response) -> Any:
+        fields = [(name.encode(), value.encode(errors="surrogateescape")) for name, value in response.header_items]
         return httpx.Response(response.status, headers=fields, stream=httpx.ByteStream(response.body))
 
     def handle_request(transport: Any, request: Any) -> Any:
-        return send(transport, request, b"".join(request.stream))
+        with sending(transport, request, b"".join(request.stream)) as prepared:
+            return converted(send(prepared))
 
     async def handle_async_request(transport: Any, request: Any) -> Any:
-        return send(transport, request, b"".join([piece async for piece in request.stream]))
+        from ._transfers import send_async
+
+        with sending(transport, request, b"".join([piece async for piece in request.stream])) as prepared:
+            return converted(await send_async(prepared))
 
     return [
         (httpx.HTTPTransport, "handle_request", handle_request),
@@ -278,7 +285,8 @@ def of_httpx_without_pool(httpx: Any) -> list[Patch]:
         proxy_url = proxy and httpx.URL(getattr(proxy, "url", proxy))
         transport._pool = SimpleNamespace(_proxy_url=proxy_url, _uds=options.get("uds"), close=_nothing)
 
-    # A handler has no event loop, but some clients create both transports.
     inits = [(kind, "__init__", init) for kind in (httpx.HTTPTransport, httpx.AsyncHTTPTransport)]
     blocks = [(httpx.HTTPTransport, name, getattr(httpx.BaseTransport, name)) for name in ("__enter__", "__exit__")]
+    for name in ("__aenter__", "__aexit__", "aclose"):
+        blocks.append((httpx.AsyncHTTPTransport, name, getattr(httpx.AsyncBaseTransport, name)))
     return of_httpx(httpx) + inits + blocks

@@ -1,4 +1,4 @@
-"""Makes `requests`, `urllib3`, `httpx`, `urllib.request` and `http.client` send through the runner.
+"""Makes `requests`, `urllib3`, `httpx`, `urllib.request`, `http.client` and `asyncio` work through the runner.
 
 Only the step that would use a socket is replaced. Redirects, cookies, retries and encodings stay the libraries' own.
 """
@@ -10,11 +10,14 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
+from .. import _unawaited
 from . import _ssl, _transports
 
 Patches = Callable[[Any], list[_transports.Patch]]
 
 _LIBRARIES: dict[str, Patches] = {
+    "asyncio": _unawaited.of_asyncio,
+    "warnings": _unawaited.of_warnings,
     "http.client": _transports.of_http_client,
     "urllib3.connectionpool": _transports.of_urllib3,
     "requests.adapters": _transports.of_requests,
@@ -23,10 +26,12 @@ _LIBRARIES: dict[str, Patches] = {
 }
 
 
-def install() -> None:
+def install(others: dict[str, Patches] | None = None) -> None:
     """For a module, whose Python has no `ssl`. Call it before the handlers are imported."""
     sys.modules["ssl"] = _ssl
-    _Patcher(_LIBRARIES | dict.fromkeys(("httpx", "httpx2"), _transports.of_httpx_without_pool)).start()
+    _Patcher(
+        _LIBRARIES | (others or {}) | dict.fromkeys(("httpx", "httpx2"), _transports.of_httpx_without_pool)
+    ).start()
 
 
 @contextmanager

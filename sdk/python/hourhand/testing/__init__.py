@@ -5,6 +5,7 @@ assert run.result == "hello, Ada"
 """
 
 import logging
+from asyncio import CancelledError
 from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass, field
@@ -12,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Any, ClassVar, TypeVar
 from unittest.mock import patch
 
-from .. import _host, _runtime
+from .. import _host, _runtime, _unawaited
 from .._handler import handlers
 from .._job import Job
 from .._log import Records, end_line, output
@@ -88,7 +89,7 @@ class TestHost:
         with self._plugged_in() as fakes:
             try:
                 result = _runtime.attempt(found, job)
-            except (Exception, SystemExit) as raised:
+            except (Exception, SystemExit, CancelledError) as raised:
                 error, failure = raised, _runtime.failure_of(raised)
         outcome, message, after_ms = _ending(failure)
         if fakes.host.has_reported_cancelled():
@@ -114,6 +115,7 @@ class TestHost:
         """Gives a job to a `with` block, to test a function that is no handler."""
         with self._plugged_in():
             yield Job(self._job({"kind": "test"}, b""))
+            _runtime.end_attempt(has_returned=True)
 
     def _entries(self) -> dict[str, bytes]:
         return {key: value if isinstance(value, bytes) else to_json(value) for key, value in self.state.items()}
@@ -152,6 +154,7 @@ class TestHost:
         root, records = logging.root, Records()
         with ExitStack() as stack:
             stack.enter_context(patch.multiple(_host, **vars(fakes)))
+            stack.enter_context(patch.multiple(_unawaited, loops=[], coroutines=[]))
             if self.now is not None:
                 stack.enter_context(patch.object(_host, "now_ns", lambda: self._now_ms() * 1_000_000))
             stack.enter_context(adapters.active())

@@ -7,8 +7,8 @@ from typing import NoReturn
 from .boot import PACKAGES
 
 SOCKET = "a socket, and a handler has none"
-USE_HTTP = "Use job.http, requests or httpx.Client for HTTP, and job.sql for a database"
-THREAD = "a thread, and a handler has only one. Do the steps in turn, or enqueue a job for each"
+USE_HTTP = "Use job.http, requests or httpx for HTTP, and job.sql for a database"
+THREAD = "a thread, and a handler has only one. Do the steps in turn, use asyncio.gather, or enqueue a job for each"
 PROCESS = "another process, and a handler can't start one. Use a Python package, or call a service over HTTP"
 
 # A name is listed only if it is useless without the thing. A package that can open a socket may never do it.
@@ -16,12 +16,14 @@ NEEDS = {
     "aiomysql asyncpg MySQLdb mysql.connector pg8000 psycopg pymysql": f"{SOCKET}. Use job.sql for a database",
     "aioredis pymemcache redis valkey": f"{SOCKET}. Keep data in job.state, or in a database with job.sql",
     "aiokafka amqp kafka kombu nats pika": f"{SOCKET}. Use job.enqueue, or the broker's HTTP API",
+    "hashlib.scrypt": "OpenSSL, and the sandbox has none. Use hashlib.pbkdf2_hmac, or compute it in the application",
     "hourhand.client": f"{SOCKET}. Use job.enqueue, and import the client only in the application",
     "hourhand.django hourhand.receiver hourhand.sqlalchemy": f"{SOCKET}. Import it only in the application",
     "aiosmtplib imaplib poplib smtplib": f"{SOCKET}. Use the HTTP API of a mail service",
     "aiohttp cassandra ftplib http.server.HTTPServer ldap3 paramiko pymongo.MongoClient socket.create_connection "
     "socket.create_server socket.socket socketserver websocket websockets": f"{SOCKET}. {USE_HTTP}",
-    "asyncio.new_event_loop asyncio.run asyncio.Runner": "an event loop, and a handler has none. Call synchronous code",
+    "asyncio.open_connection asyncio.start_server": f"{SOCKET}. {USE_HTTP}",
+    "asyncio.create_subprocess_exec asyncio.create_subprocess_shell": PROCESS,
     "concurrent.futures.ThreadPoolExecutor threading.Thread threading.Timer": THREAD,
     "concurrent.futures.ProcessPoolExecutor multiprocessing os.fork os.popen os.system subprocess": PROCESS,
 }

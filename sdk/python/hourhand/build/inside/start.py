@@ -11,11 +11,16 @@ import weakref
 from types import ModuleType
 from typing import Any
 
-from . import files, refusals
+from . import crypto, files, fork, lazy, linux, local_time, patches, refusals
 from .boot import PACKAGES, Store, Use
+from .early_reads import EarlyReads
 
 # Modules that a loaded module imports on its first use, which would be in each job.
 LATE_IMPORTS = {
+    "asyncio": "hourhand._loop",
+    "anyio": "anyio._backends._asyncio",
+    "anthropic": "opentelemetry.propagate",
+    "httpx2": "encodings.idna",
     "requests": "encodings.idna netrc",
     "urllib3": "encodings.idna",
     "zoneinfo": "importlib.resources.readers tzdata.zoneinfo",
@@ -24,7 +29,7 @@ LATE_IMPORTS = {
     "httpx": "encodings.idna",
     "stripe": "stripe._object_classes stripe._telemetry_id",
 }
-INSTEAD = {"pydantic_core": ", such as pydantic<2", "psycopg2": ". For a database, use job.sql"}
+INSTEAD = {"pydantic_core": ": add pydantic<2 to requirements.txt", "psycopg2": ". For a database, use job.sql"}
 
 
 def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]) -> bytes:
@@ -34,12 +39,17 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
     files.install(store)
     refusals.install()
     generators = track_generators()
+    generators.add(vars(random)["_inst"])
+    fork.install(store)
+    linux.install()
+    local_time.install()
+    reads = EarlyReads(generators)
     place = entry = f"{module.replace('.', '/')}.py"
     try:
         runtime: Any = importlib.import_module("hourhand._runtime")
         runtime.connect(imports)
         sys.__dict__.update(__stdout__=sys.stdout, __stderr__=sys.stderr)
-        importlib.import_module("hourhand.http.adapters").install()
+        importlib.import_module("hourhand.http.adapters").install(crypto.PATCHES | {"tempfile": files.of_tempfile})
         importlib.import_module(module)
         for path in imported:
             if path[1:-3].removesuffix("/__init__").replace("/", ".") not in sys.modules:
@@ -51,24 +61,32 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
             place = use[0]
             preload(*use[1:])
         place = entry
-        declarations = runtime.declarations()
+        fork.run(fork.before_hooks)
+        declarations = reads.added_to(runtime.declarations())
     except BaseException as error:
         raise engine.Err(explain(error, place).encode(errors="backslashreplace").decode()) from None
     finally:
         sys.stdout.flush()
+        reads.finish()
+    patches.restore()
+    local_time.tzset()
 
     def handle(job: Any) -> bytes:
         for name, value in imports.environment.get_environment():
-            os.environ[name] = value
+            if name not in reads.assigned:
+                os.environ[name] = value
+            if name == "TZ":
+                local_time.tzset()
         for generator in unseeded:
             reseed(generator)
+        fork.run(fork.child_hooks)
         return runtime.run(job)
 
     warm_up(runtime, imports.types)
     store.building = False
     engine.Handler.handle = staticmethod(handle)
     gc.collect()
-    unseeded: list[random.Random] = [vars(random)["_inst"], *generators]
+    unseeded: list[random.Random] = [*{vars(random)["_inst"], *generators}]
     # A collection in a job would write to each page that has an object of the snapshot, and so copy it.
     gc.freeze()
     gc.enable()
@@ -99,6 +117,8 @@ def preload(module: str, member: str, is_optional: bool) -> None:
         warnings.simplefilter("ignore")
         try:
             value: object = importlib.import_module(module)
+            if member.endswith("()"):
+                return lazy.follow(value, member.split("."))
             for name in filter(None, member.split(".")):
                 if not isinstance(value, ModuleType) or name == "*":
                     break
@@ -145,7 +165,8 @@ def _why_not_imported(error: BaseException | None) -> str | None:
             user = refusals.package_of([name for name in stack if not name.startswith(f"{PACKAGES}/_hourhand/")])
             start = f"{user or 'the code'} imports {error.name}, which"
             if error.name.partition(".")[0] in sys.stdlib_module_names:
-                reason = f"{start} Python 3.14 in the sandbox doesn't have. Use something else"
+                instead = "gzip, zlib or zipfile" if error.name in ("_bz2", "_lzma", "_zstd") else "something else"
+                reason = f"{start} Python 3.14 in the sandbox doesn't have. Use {instead}"
             else:
                 reason = f"{start} was not found. Add its package to requirements.txt, and install it"
         error = error.__cause__ or error.__context__

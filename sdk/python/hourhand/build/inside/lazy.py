@@ -1,0 +1,39 @@
+"""Runs the imports that packages put off until a call. A job then doesn't pay for them, or fail on them."""
+
+import ast
+import dis
+import inspect
+from types import FunctionType, ModuleType
+from typing import Any
+
+from .boot import PACKAGES
+
+
+def follow(value: Any, names: list[str]) -> None:
+    """Follows an expression such as `Client.().chat` from its module. A class stands for its instances."""
+    for name in names:
+        if isinstance(value, ModuleType):
+            value = getattr(value, name, None)
+        elif name == "()":
+            _run_imports(value.__init__ if isinstance(value, type) else value)
+        elif type(value := inspect.getattr_static(value, name, None)).__name__.endswith("property"):
+            getter = getattr(value, "fget", None) or value.func
+            value = eval(str(getter.__annotations__.get("return")), _run_imports(getter))
+
+
+def _run_imports(function: object) -> dict[str, Any]:
+    """Runs the imports that each call reaches. Returns the names that the function then has."""
+    if type(function) is not FunctionType or not function.__code__.co_filename.startswith(PACKAGES):
+        return {}
+    scope = dict(function.__globals__)
+    if dis.opmap["IMPORT_NAME"] in function.__code__.co_code[::2]:
+        source = inspect.getsource(function.__code__)
+        tree: Any = ast.parse(f"if 1:\n{source}").body[0] if source[0].isspace() else ast.parse(source)
+        for node in tree.body[0].body:
+            if any(isinstance(each, ast.Return) for each in ast.walk(node)):
+                break
+            if isinstance(node, ast.Try) and all(isinstance(each.body[-1], ast.Raise) for each in node.handlers):
+                node = node.body[0]
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                exec(compile(ast.Module([node], []), function.__code__.co_filename, "exec"), scope)
+    return scope
