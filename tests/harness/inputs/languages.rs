@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 /// The module of `examples/<language>`, built if it is missing or older than its source.
 pub fn language(language: &str) -> PathBuf {
@@ -27,6 +27,14 @@ pub fn python() -> PathBuf {
 /// What the build printed, if it failed.
 pub fn build(source: &Path) -> Result<PathBuf, String> {
     script(&["--build".as_ref(), source.as_ref()]).map(|_| source.with_extension("wasm"))
+}
+
+/// Like [`build`], for a source that must build. Returns the warnings.
+pub fn build_warnings(source: &Path) -> Vec<String> {
+    let output = run_script(&["--build".as_ref(), source.as_ref()]);
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{printed}");
+    printed.lines().filter_map(|line| line.strip_prefix("warning: ")).map(str::to_owned).collect()
 }
 
 /// Does the work of `npm ci`, or the downloads of `build.sh`, with links to the packages that all tests share.
@@ -60,13 +68,17 @@ fn succeeds(arguments: &[&OsStr]) -> String {
     script(arguments).unwrap_or_else(|error| panic!("{arguments:?}:\n{error}"))
 }
 
-fn script(arguments: &[&OsStr]) -> Result<String, String> {
-    let output = Command::new(root().join("scripts/build/languages.sh"))
+fn run_script(arguments: &[&OsStr]) -> Output {
+    Command::new(root().join("scripts/build/languages.sh"))
         .args(arguments)
         .env("HOURHAND_BIN", env!("CARGO_BIN_EXE_hourhand"))
         .env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"))
         .output()
-        .expect("run scripts/build/languages.sh");
+        .expect("run scripts/build/languages.sh")
+}
+
+fn script(arguments: &[&OsStr]) -> Result<String, String> {
+    let output = run_script(arguments);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }

@@ -6,6 +6,7 @@
 
 mod allow;
 mod databases;
+mod early_reads;
 mod effective;
 mod fleet;
 mod granted;

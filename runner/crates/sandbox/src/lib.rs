@@ -47,7 +47,7 @@ pub use limits::kernel::has_pagemap_scan;
 pub use module::compile::compile_with;
 pub use module::compile_process::{COMMAND as COMPILE_COMMAND, compile_child};
 pub use module::format::Format;
-pub use module::handler_metadata::{Asks, HandlerMetadata};
+pub use module::handler_metadata::{Asks, EarlyRead, HandlerMetadata};
 pub use module::inspect::{INTERFACE_VERSION, Inspection, check_sections, declared_in, inspect};
 pub use module::load::{Build, LoadError, Module, sha256_of};
 pub use module::module_info::{Form, Role};

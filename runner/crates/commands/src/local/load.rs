@@ -1,6 +1,6 @@
 //! Loads modules like a runner, with their manifests: through a registry, from a temporary handlers directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use hourhand_sandbox::{BACKGROUND_MEMORY_PART, Format, Proxy, Sandbox, SandboxCo
 use tempfile::TempDir;
 
 use crate::context::Context;
+use crate::print::output::{note, plain};
 
 /// A module and its manifest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,13 +52,17 @@ pub struct LoadedHandlers {
 }
 
 impl LoadedHandlers {
-    /// Loads these modules.
+    /// Loads these modules, and prints the warnings that a runner would log.
     ///
     /// # Errors
     /// When one of them does not load, with the reason for each.
     pub async fn load(context: &Context, artifacts: &[Artifact]) -> Result<Self, CliError> {
         let operator = setup::operator_for_tests(context.layers.operator())?;
-        Self::load_with(context, operator, artifacts).await
+        let loaded = Self::load_with(context, operator, artifacts).await?;
+        for text in BTreeSet::from_iter(loaded.snapshot.files.iter().flat_map(|file| &file.notes)) {
+            note(&plain(&format!("warning: {text}")));
+        }
+        Ok(loaded)
     }
 
     /// Loads a module for the replay of a journal. Secrets may be missing on this machine.

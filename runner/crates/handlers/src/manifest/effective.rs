@@ -13,7 +13,7 @@ use crate::canary::Ramp;
 use crate::schedule::{Schedule, Wanted};
 
 use super::operator::Operator;
-use super::{Fleet, Keep, Manifest, Record};
+use super::{Fleet, Keep, Manifest, Record, early_reads};
 
 /// The effective limits and grants of a handler.
 #[derive(Debug, Clone, PartialEq)]
@@ -87,7 +87,7 @@ pub fn kinds(
 /// The effective limits and grants of each of these kinds. `declared` is the metadata in the module.
 ///
 /// # Errors
-/// As [`effective`].
+/// As [`effective`], and when the manifest sets a variable that the module read during its build.
 pub fn effective_of(
     kinds: &[Name],
     declared: &[HandlerMetadata],
@@ -98,7 +98,8 @@ pub fn effective_of(
         let declared = declared.iter().find(|declared| declared.kind == *kind);
         Ok((kind.clone(), effective(kind, declared, manifest, operator)?))
     };
-    kinds.iter().map(of_kind).collect()
+    let mut all = kinds.iter().map(of_kind).collect::<Result<Vec<_>, Problems>>()?;
+    early_reads::check(manifest.map_or("", |manifest| manifest.file.as_str()), declared, &mut all).or(all)
 }
 
 /// The effective limits and grants of the handler of `kind`.

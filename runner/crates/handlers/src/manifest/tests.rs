@@ -108,6 +108,7 @@ fn module(asks: Asks) -> HandlerMetadata {
         backoff: None,
         keep_results: false,
         asks,
+        early_env: Vec::new(),
     }
 }
 

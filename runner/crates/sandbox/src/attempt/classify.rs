@@ -151,7 +151,8 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
         return failed(Reason::Memory, format!("memory limit {}", state.memory.limit()));
     }
     if trap == Some(&Trap::StackOverflow) || ran_below_zero(error, trap) {
-        return failed(Reason::Stack, format!("stack overflow ({})", exact_size(STACK_BYTES as u64)));
+        let size = exact_size(STACK_BYTES as u64);
+        return failed(Reason::Stack, format!("stack overflow ({size}): look for endless or deep recursion"));
     }
     if trap.is_none() && too_much_at_once(error) {
         return match error.downcast_ref::<WasmBacktrace>() {

@@ -37,6 +37,23 @@ pub struct HandlerMetadata {
     pub cron: Option<(String, Option<String>)>,
     /// The memory and grants that the handler requests.
     pub asks: Asks,
+    /// The variables that the module read during its build. One handler lists them for all.
+    pub early_env: Vec<EarlyRead>,
+}
+
+/// A read of an environment variable by code outside of handlers, which runs before any manifest applies.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+pub struct EarlyRead {
+    /// A name, or `prefix*`.
+    pub name: String,
+    /// The file and line, or the package.
+    pub place: String,
+    /// Whether the reader ignores the case of the name.
+    #[serde(default)]
+    pub any_case: bool,
+    /// Whether a manifest may still set the variable, because the read may be harmless.
+    #[serde(default)]
+    pub warn_only: bool,
 }
 
 /// The memory and grants that a handler requests. For a field that is `None`, the handler gets what its manifest grants.
@@ -73,6 +90,8 @@ struct Line {
     enqueue: Option<Vec<String>>,
     cron: Option<String>,
     tz: Option<String>,
+    #[serde(default)]
+    early_env: Vec<EarlyRead>,
 }
 
 #[derive(Deserialize)]
@@ -154,6 +173,7 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
         backoff,
         keep_results: line.keep_results,
         asks,
+        early_env: line.early_env,
     })
 }
 

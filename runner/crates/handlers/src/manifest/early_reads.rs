@@ -1,0 +1,44 @@
+//! Finds the variables of a manifest that a module in TypeScript or Python has read during its build.
+
+use std::collections::BTreeSet;
+
+use hourhand_core::names::Name;
+use hourhand_sandbox::{EarlyRead, HandlerMetadata};
+use hourhand_util::problems::Problems;
+
+use super::Effective;
+
+/// The longest place in a message, in characters.
+const PLACE_MAX: usize = 200;
+/// Each JavaScript module declares `TZ` with the place `Date`.
+const UTC_ONLY: &str = "JavaScript's Date is always in UTC: remove the variable, and pass `timeZone` instead";
+
+/// Rejects or notes each such variable that a handler gets. All handlers of a module share its top-level code.
+pub(super) fn check(file: &str, declared: &[HandlerMetadata], all: &mut [(Name, Effective)]) -> Problems {
+    let (mut problems, mut seen) = (Problems::default(), BTreeSet::new());
+    for (_, Effective { grants, notes, .. }) in all {
+        for (name, _) in grants.env.iter().filter(|(name, _)| seen.insert(name.clone())) {
+            let reads = declared.iter().flat_map(|handler| &handler.early_env);
+            let Some(read) = reads.filter(|read| covers(read, name)).min_by_key(|read| read.warn_only) else {
+                continue;
+            };
+            let place: String = read.place.chars().filter(|c| !c.is_control()).take(PLACE_MAX).collect();
+            let what = if read.name == "*" { "all variables" } else { "this variable" };
+            let fact = format!("{file}: allow.env.{name}: {place} read {what} during the build");
+            match read.warn_only {
+                _ if place == "Date" => problems.push(format!("{file}: allow.env.{name}: {UTC_ONLY}")),
+                true => notes.push(format!("{fact}, and may ignore the value: apply it inside a handler")),
+                false => problems.push(format!("{fact}, so jobs would ignore it: read it inside a handler")),
+            }
+        }
+    }
+    problems
+}
+
+fn covers(read: &EarlyRead, variable: &str) -> bool {
+    let (name, part) = match read.name.strip_suffix('*') {
+        Some(prefix) => (prefix, variable.get(..prefix.len())),
+        None => (&*read.name, Some(variable)),
+    };
+    part.is_some_and(|part| part == name || read.any_case && part.eq_ignore_ascii_case(name))
+}

@@ -1,0 +1,69 @@
+"""Code that runs during the build. The comment of a line has the warning that the build must print for it."""
+
+import concurrent.futures.thread
+import json
+import logging
+import os
+import random
+import secrets
+import time
+import uuid
+from datetime import date, datetime, timezone
+from time import localtime
+
+import bson
+import pydantic
+import requests
+from hourhand import handler
+
+
+class Settings(pydantic.BaseSettings):
+    shop_url: str = ""
+
+
+MODE = os.getenv("MODE", "test")  # reads the variable MODE
+IS_DRY = "DRY" in os.environ  # reads the variable DRY
+RAW = os.environb.get(b"RAW")  # reads the variable RAW
+USED = os.environ.setdefault("USED", "code")  # reads the variable USED
+SETTINGS = Settings()  # (through pydantic) reads the variable SHOP_URL
+STARTED = time.time()  # reads the time
+NOW = datetime.now(timezone.utc)  # reads the time
+TODAY = date.today()  # reads the time
+ID = uuid.uuid4()  # draws random numbers
+KEY = secrets.token_hex()  # draws random numbers
+DICE = random.randint(1, 6)  # draws random numbers
+SHARE = random.random()  # draws random numbers
+
+ENVIRONMENT = os.environ
+os.environ.setdefault("DEFAULT", "code")
+os.environ["ASSIGNED"] = "code"
+HARMLESS = os.environ["ASSIGNED"], random.Random(7).random(), time.monotonic(), time.gmtime(0), requests.Session()
+logging.info("loaded %s", concurrent.futures.thread.__name__)
+HOOKS: list[str] = []
+os.register_at_fork(before=lambda: HOOKS.append("before"), after_in_child=lambda: HOOKS.append("child"))
+
+
+@handler
+def forked() -> dict[str, object]:
+    variables = [ENVIRONMENT.get(name) for name in ("LATE", "DEFAULT", "ASSIGNED")]
+    return {"id": str(bson.ObjectId())[8:], "same": [os.getpid() == os.getpid(), HOOKS, variables]}
+
+
+def local_forms(seconds: float) -> str:
+    naive, fields = datetime.fromtimestamp(seconds), localtime(seconds)
+    record = logging.makeLogRecord({"created": seconds, "msecs": 0})
+    dates = naive, naive.timestamp(), naive.astimezone(), naive.astimezone(timezone.utc), date.fromtimestamp(seconds)
+    texts = time.ctime(seconds), time.strftime("%H %z %Z %%z", fields), logging.Formatter().formatTime(record)
+    return repr((dates, texts, fields, time.mktime(fields)))
+
+
+@handler
+def local_times() -> list[object]:
+    hours_off = round((datetime.now().timestamp() - time.time()) / 3600)
+    # Winter, summer, and both times that it is 02:30 in Berlin on 25 October 2026.
+    forms = [local_forms(seconds) for seconds in (1767310200.5, 1782945000, 1792888200, 1792891800)]
+    return [*forms, hours_off, time.tzname, time.timezone, time.altzone, time.daylight]
+
+
+if __name__ == "__main__":
+    print(json.dumps(local_times()))

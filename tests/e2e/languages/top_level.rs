@@ -1,0 +1,71 @@
+//! What Python's top-level code reads during the build is reported, and each job starts like a forked process.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::copies;
+use crate::commands::cli::{check, text};
+use crate::harness::backing::StoreKind;
+use crate::harness::hourhand::Hourhand;
+use crate::harness::inputs::languages::{build_warnings, python};
+
+const SOURCE: &str = include_str!("top_level.py");
+const MODULE: &str = "handlers/top_level.wasm";
+
+#[test]
+fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
+    let dir = copies(&["top_level.py"]);
+    let source = dir.path().join("top_level.py");
+    fs::write(dir.path().join("requirements.txt"), "pydantic\npymongo\nrequests\n").expect("a file");
+    let warnings = build_warnings(&source);
+    let expected: Vec<String> = (SOURCE.lines().zip(1..))
+        .filter(|(line, _)| !line.starts_with(' '))
+        .filter_map(|(line, number)| Some(format!("top_level.py:{number} {} ", line.split_once("  # ")?.1)))
+        .collect();
+    assert_eq!(warnings.len(), expected.len(), "{warnings:#?}");
+    for (warning, expected) in warnings.iter().zip(&expected) {
+        assert!(warning.starts_with(expected), "expected {expected}, got {warning}");
+    }
+
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    fs::copy(source.with_extension("wasm"), here.dir.path().join(MODULE)).expect("copy the module");
+    here.manifest("top_level", "allow.env = { MODE = 'live', Shop_Url = 'x' }");
+    let line = 1 + SOURCE.lines().position(|line| line.starts_with("MODE")).expect("a line");
+    let refusal = format!("allow.env.MODE: top_level.py:{line} read this variable during the build");
+    let ran = here.run(&["handler", "run", MODULE, "--kind", "forked"]);
+    check(&ran, 2, &refusal);
+    check(&ran, 2, "allow.env.Shop_Url: top_level.py:");
+    let runner = here.runner_unready(&[]);
+    runner.logs(&refusal);
+
+    let variables = "LATE = 'set', DEFAULT = 'set', ASSIGNED = 'set', TZ = 'Europe/Berlin'";
+    here.manifest("top_level", &format!("record = 'all'\nallow.env = {{ {variables} }}"));
+    let [first, second] = ["first", "second"].map(|id| result_of(&here, "forked", id));
+    assert_ne!(first["id"], second["id"]);
+    assert_eq!(first["same"], json!([true, ["before", "child"], ["set", "set", "code"]]));
+    assert_eq!(here.json(&["job", "replay", "first"])["same"], true);
+    // `date.today()` has used the zone, which is only a warning.
+    runner.logs("allow.env.TZ: top_level.py:");
+    check(&here.run(&["handler", "run", MODULE, "--kind", "forked"]), 0, "allow.env.TZ: top_level.py:");
+    assert_eq!(result_of(&here, "local_times", "local"), natively(&source));
+}
+
+fn result_of(here: &Hourhand, kind: &str, id: &str) -> Value {
+    here.ok(&["enqueue", kind, "--id", id]);
+    let job = here.job_in(id, "completed", Duration::from_secs(120));
+    serde_json::from_str(job["result"].as_str().expect("a result")).expect("JSON")
+}
+
+/// With Berlin's rule, because this machine may have no time zones.
+fn natively(source: &Path) -> Value {
+    let library = Path::new(env!("CARGO_MANIFEST_DIR")).join("../sdk/python");
+    let mut command = Command::new(python());
+    command.arg("-B").arg(source).env("PYTHONPATH", library).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3");
+    let output = command.output().expect("run Python");
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output.stderr)))
+}
