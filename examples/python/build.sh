@@ -1,6 +1,6 @@
 #!/bin/sh
 # build.sh                     builds order_charge.wasm
-# build.sh test [ARGUMENT...]  runs pytest
+# build.sh test [ARGUMENT...]  runs pytest, and without arguments also the cases of fixtures/ in the real sandbox
 # Both first install requirements.txt into venv/, unless it has only plain names and nothing has changed.
 set -eu
 cd "$(dirname "$0")"
@@ -29,6 +29,10 @@ if [ ! -x venv/bin/python ] || [ "$wanted" != "$(cat venv/installed.txt 2>/dev/n
 fi
 case ${1:-build} in
 build) exec venv/bin/python -m hourhand.build handlers order_charge.wasm ;;
-test) shift && exec venv/bin/python -m pytest --ignore vendor "$@" ;;
+test)
+    shift
+    venv/bin/python -m pytest --ignore vendor "$@"
+    if [ $# -eq 0 ] && [ -d fixtures ]; then exec "${HOURHAND_BIN:-hourhand}" handler test; fi
+    ;;
 *) echo "usage: build.sh [test [ARGUMENT...]]" >&2 && exit 2 ;;
 esac

@@ -13,6 +13,8 @@ use crate::harness::inputs::languages::{lend_packages, with_engines};
 /// Runs a line of the shell in a project, as its README has it.
 pub(super) fn types(project: &Path, line: &str) -> Output {
     let mut command = Command::new("sh");
+    command.env("HOURHAND_BIN", env!("CARGO_BIN_EXE_hourhand"));
+    command.env("HOURHAND_CACHE_DIR", Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiled"));
     with_engines(command.args(["-c", line]).current_dir(project)).output().expect("run a shell")
 }
 
@@ -55,7 +57,7 @@ fn a_new_project_in_typescript_passes_its_tests_and_imports_a_package() {
     let source = project.join("handler.ts");
     edit(&source, "interface", "import { z } from \"zod\";\ninterface");
     edit(&source, "{ timeout", "{ payload: z.object({ name: z.string() }), timeout");
-    prints(&project, "npm test", "pass 2");
+    prints(&project, "npm test --ignore-scripts", "pass 2");
     prints(&project, "npm run check", "");
     check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
     edit(&source, "name: z.string()", "name: z.number()");
@@ -65,11 +67,10 @@ fn a_new_project_in_typescript_passes_its_tests_and_imports_a_package() {
 
 #[test]
 fn a_new_project_in_javascript_passes_its_tests() {
-    let (here, project) = new("javascript");
+    let (_here, project) = new("javascript");
     lend_packages(&project);
-    prints(&project, "npm test", "pass 2");
+    prints(&project, "npm test", "2 passed, 0 failed");
     prints(&project, "npm run check", "");
-    check(&handler_test(&here, &project), 0, "2 passed, 0 failed");
 }
 
 #[test]
@@ -82,7 +83,10 @@ fn a_new_project_in_python_passes_its_tests_and_imports_a_package() {
 
     lend_packages(&project);
     edit(&project.join("requirements.txt"), "imports:\n", "imports:\njinja2\n");
-    prints(&project, "sh build.sh test", "2 passed");
+    // Only the sandbox applies the manifest.
+    edit(&project.join("new.greet.toml"), "# [retry]", "retry.attempts = 3");
+    check(&types(&project, "sh build.sh test"), 1, "1 passed, 1 failed");
+    edit(&project.join("new.greet.toml"), "retry.attempts = 3", "");
     let project = moved(&project);
     let source = project.join("handlers.py");
     edit(&source, "from hourhand", "import jinja2\nfrom hourhand");

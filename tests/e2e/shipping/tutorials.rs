@@ -26,6 +26,10 @@ fn follows_the_tutorial(language: &str) {
                 waits_for_the_new_version(&mut reader);
                 reader.follows(&[block]);
             }
+            "sh" if matches!(&*code, "npm test" | "sh build.sh test") => {
+                let printed = reader.types(&format!("{code} 2>&1"));
+                assert!(printed.contains("2 passed, 0 failed"), "no case ran in the sandbox:\n{printed}");
+            }
             "console" if code.starts_with("$ sqlite3") => waits_for_the_rows(&reader, &block),
             "sh" | "console" => reader.follows(&[block]),
             _ => saves(&mut reader, &code),
