@@ -17,7 +17,7 @@ copy=target/languages/types
 rm -rf "$copy"
 mkdir -p "$copy"
 cp -R --parents sdk/js/package.json sdk/js/build sdk/js/src sdk/js/types sdk/js/test/types.ts examples/typescript/*.ts \
-    scripts/bench/peers/handlers/*.ts tests/e2e/languages/cases.ts "$copy"
+    scripts/bench/peers/handlers/*.ts tests/e2e/languages/cases.ts tests/e2e/languages/packages "$copy"
 cp examples/typescript/tsconfig.json "$copy"
 scripts/build/languages.sh --lend "$copy"
 ln -sfn ../sdk/js "$copy/node_modules/hourhand"
@@ -25,7 +25,7 @@ tsc --project "$copy"
 
 node "$pyright/index.js" --project sdk/python --pythonpath "$pip/bin/python"
 PYTHONPATH=$PWD/sdk/python node "$pyright/index.js" --pythonpath "$pip/bin/python" --pythonversion 3.11 \
-    examples/python/*.py examples/checkout/*.py scripts/bench/peers/handlers tests/e2e/languages/cases.py
+    examples/python/*.py examples/checkout/*.py scripts/bench/peers/handlers tests/e2e/languages/cases.py tests/e2e/languages/packages
 node "$pyright/index.js" --pythonversion 3.11 scripts/bench/peers/*.py scripts/bench/native.py scripts/bench/loop.py
 
 # shellcheck disable=SC2086 # a list of directories

@@ -27,8 +27,10 @@ export async function fetch(input, init) {
     throw failure({ method, url }, "invalid", "expected no body with this method: set the option method");
   }
   const body = (await takeBody(request)) ?? (method[0] === "P" ? EMPTY : undefined);
+  const headers = fieldsOf(request).filter((field) => !RESERVED.has(field[0]));
+  if (!headers.some((field) => field[0] === "accept")) headers.push(["accept", "*/*"]);
   /** @type {Sent} */
-  let sent = { method, url, headers: fieldsOf(request).filter((field) => !RESERVED.has(field[0])), body };
+  let sent = { method, url, headers, body };
   for (let followed = 0; ; followed++) {
     signal?.throwIfAborted();
     /** @type {Answer} */
