@@ -1,9 +1,9 @@
 //! Rust, TypeScript and Python behave the same: one table of cases, and the same handlers in each language.
 
 mod awaits;
+mod differential;
 mod engine_state;
 mod event_loop;
-mod differential;
 mod intl;
 mod on_a_runner;
 mod packages;
@@ -97,7 +97,10 @@ fn check(module: &Path) {
 /// The settings that a module declares. The JSON of `handler check` lacks the jitter.
 fn declared(module: &Path) -> Vec<HandlerMetadata> {
     let mut handlers = declared_in(&fs::read(module).expect("a module")).expect("valid settings");
-    handlers.iter_mut().for_each(|handler| handler.early_env.clear());
+    for handler in &mut handlers {
+        handler.early_env.clear();
+        handler.utc_only = false;
+    }
     handlers.sort_by(|a, b| a.kind.as_str().cmp(b.kind.as_str()));
     handlers
 }

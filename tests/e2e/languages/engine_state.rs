@@ -33,7 +33,7 @@ fn built(dir: &Path, source: &str) -> Result<Vec<u8>, String> {
 #[test]
 fn the_build_names_early_reads_and_fails_on_an_unhandled_rejection() {
     let dir = tempfile::tempdir().expect("a directory");
-    let said = built(dir.path(), &format!("{SOURCE}Promise.resolve().then(fail);")).err().expect("an error");
+    let said = built(dir.path(), &format!("{SOURCE}Promise.resolve().then(fail);")).expect_err("an error");
     let warnings = said.lines().filter_map(|line| line.strip_prefix("warning: ")?.split(" during").next());
     let expected = [
         "the package at-import draws random numbers",
@@ -55,7 +55,7 @@ fn jobs_fail_on_uncaught_errors_and_have_their_memory_and_variables() {
     let early = concat!(
         r#""early_env":[{"name":"DEBUG","place":"the package at-import","warn_only":true},"#,
         r#"{"name":"OWN","place":"a.ts:5","warn_only":false},"#,
-        r#"{"name":"KEY","place":"a.ts:7 (through client)","warn_only":false},{"name":"TZ","#,
+        r#"{"name":"KEY","place":"a.ts:7 (through client)","warn_only":false}]"#,
     );
     assert!(String::from_utf8_lossy(&module).contains(early));
 

@@ -28,9 +28,10 @@ export function noteVariable(name) {
   if (!place) return;
   const warn_only = isImport || (name === "*" && !isOwn);
   if (!variables.has(name + warn_only)) variables.set(name + warn_only, { name, place, warn_only });
-  const [what, state, it] =
-    name === "*" ? ["all variables", "none is", "them"] : [`the variable ${name}`, "it is not", "it"];
-  if (isOwn) warn(`${place} reads ${what} during the build, where ${state} set. Read ${it} inside a handler`);
+  if (!isOwn) return;
+  if (name === "*")
+    warn(`${place} reads all variables during the build, where none is set. Read them inside a handler`);
+  else warn(`${place} reads the variable ${name} during the build, where it is not set. Read it inside a handler`);
 }
 
 /** @param {string} text */
@@ -43,8 +44,10 @@ function warn(text) {
 function watcher(text, ofImport) {
   let calls = 0;
   const note = () => {
-    const who = !current.job && calls++ < TRACED_CALLS_MAX && reader();
-    if (who && (ofImport || !who.isImport)) warn(`${who.place} ${who.isImport ? ofImport : text}`);
+    if (current.job || calls++ >= TRACED_CALLS_MAX) return;
+    const who = reader();
+    const warning = who?.isImport ? ofImport : text;
+    if (who && warning) warn(`${who.place} ${warning}`);
   };
   return {
     apply(target) {
@@ -81,6 +84,5 @@ for (const name of /** @type {const} */ (["getRandomValues", "randomUUID"])) {
 export function withEarlyReads(declarations) {
   // The proxies stay, because code may have kept `Date` to compare it.
   for (const traps of [time, random]) traps.apply = traps.construct = undefined;
-  variables.set("TZfalse", { name: "TZ", place: "Date", warn_only: false }); // The engine has no local time zone.
-  return `{"early_env":${JSON.stringify([...variables.values()])},${declarations.slice(1)}`;
+  return `{"utc_only":true,"early_env":${JSON.stringify([...variables.values()])},${declarations.slice(1)}`;
 }

@@ -109,6 +109,7 @@ fn module(asks: Asks) -> HandlerMetadata {
         keep_results: false,
         asks,
         early_env: Vec::new(),
+        utc_only: false,
     }
 }
 

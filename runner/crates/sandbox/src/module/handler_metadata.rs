@@ -39,6 +39,8 @@ pub struct HandlerMetadata {
     pub asks: Asks,
     /// The variables that the module read during its build. One handler lists them for all.
     pub early_env: Vec<EarlyRead>,
+    /// Whether the module's local time is UTC, whatever `TZ` says. One handler says it for all.
+    pub utc_only: bool,
 }
 
 /// A read of an environment variable by code outside of handlers, which runs before any manifest applies.
@@ -92,6 +94,8 @@ struct Line {
     tz: Option<String>,
     #[serde(default)]
     early_env: Vec<EarlyRead>,
+    #[serde(default)]
+    utc_only: bool,
 }
 
 #[derive(Deserialize)]
@@ -174,6 +178,7 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
         keep_results: line.keep_results,
         asks,
         early_env: line.early_env,
+        utc_only: line.utc_only,
     })
 }
 
