@@ -6,14 +6,13 @@ import { fileURLToPath } from "node:url";
 import { SOCKETS } from "./refusals.js";
 
 const guest = (/** @type {string} */ name) => fileURLToPath(new URL(`guest/node/${name}.js`, import.meta.url));
-/** @type {Record<string, string[]>} The file of each module, and the packages that it needs. */
-const WHOLE = {
-  buffer: [guest("buffer"), "buffer"],
-  events: ["events/events.js", "events"],
-  path: ["path-browserify", "path-browserify"],
+/** @type {Record<string, { file: string, packages: string[], isPartial?: boolean }>} */
+const STAND_INS = {
+  buffer: { file: guest("buffer"), packages: ["buffer"] },
+  crypto: { file: guest("crypto"), packages: ["buffer", "@noble/hashes"], isPartial: true },
+  events: { file: "events/events.js", packages: ["events"] },
+  path: { file: "path-browserify", packages: ["path-browserify"] },
 };
-/** @type {typeof WHOLE} Only for the project's own code: a package that finds one of these expects all of it. */
-const PARTIAL = { crypto: [guest("crypto"), "buffer", "@noble/hashes"] };
 
 /** Where the project's packages are. The code in guest/ needs that if this package is a link. */
 export const nodePaths = () => createRequire(join(process.cwd(), "x")).resolve.paths("x") ?? [];
@@ -27,10 +26,13 @@ export const nodeModules = {
     const manifest = existsSync("package.json") ? JSON.parse(readFileSync("package.json", "utf8")) : {};
     const listed = { ...manifest.dependencies, ...manifest.devDependencies };
     build.onResolve({ filter: new RegExp(`^(node:.*|${builtinModules.join("|")})$`) }, ({ path, kind, importer }) => {
-      const [name, isPackage] = [path.replace("node:", ""), importer.includes("node_modules")];
+      const name = path.replace("node:", "");
+      const isPackage = importer.includes("node_modules");
       if (listed[name] && name !== "buffer") return name === path ? null : build.resolve(name, { kind, resolveDir });
-      const [file, ...needs] = WHOLE[name] ?? (isPackage ? undefined : PARTIAL[name]) ?? [];
-      if (file && needs.every(isInstalled)) return build.resolve(file, { kind, resolveDir });
+      const standIn = STAND_INS[name];
+      // A package that finds a module expects all of it.
+      const fits = standIn && !(standIn.isPartial && isPackage);
+      if (fits && standIn.packages.every(isInstalled)) return build.resolve(standIn.file, { kind, resolveDir });
       // This is how packages load the parts of them that are for Node.js only.
       return kind === "dynamic-import" && isPackage && !SOCKETS.includes(name) ? { external: true } : undefined;
     });

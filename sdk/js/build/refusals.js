@@ -1,16 +1,19 @@
 // Explains why a handler cannot work in the sandbox.
 import { existsSync, readFileSync } from "node:fs";
 import { isBuiltin } from "node:module";
-import { MISSING } from "./guest/intl/fields.js";
 import { locator } from "./guest/lines.js";
 import { shortName } from "./lines.js";
 import { BuildError } from "./tools.js";
 
+const INTL = ["DisplayNames", "DurationFormat", "Segmenter", "supportedValuesOf"];
 export const SOCKETS = ["net", "tls", "dgram", "dns", "http2", "cloudflare:sockets"];
 const NO_SOCKETS =
   "A handler has no sockets. Use job.sql() for a database, and fetch() for a service with an HTTP API.";
 const NO_ADDONS =
   "A handler cannot load machine code. Use a package in plain JavaScript, or call a service with fetch().";
+const NO_THREADS = "A handler has one thread. Call the function directly, or use an EventTarget or job.enqueue().";
+const THREADS = ["Atomics", "BroadcastChannel", "MessageChannel", "MessagePort", "SharedArrayBuffer", "Worker"];
+const MEASURES = ["performance.mark", "performance.measure", "PerformanceObserver"];
 const SUBTLE = ["encrypt", "decrypt", "deriveBits", "deriveKey", "generateKey", "exportKey", "wrapKey", "unwrapKey"];
 const CRYPTO = ["createHash", "createHmac", "randomBytes", "randomUUID", "subtle", "timingSafeEqual", "webcrypto"];
 /** @type {Record<string, string>} For each file of guest/node: what to do about an export that it lacks. */
@@ -25,7 +28,11 @@ const ADVICE = [
   [/^https?$/, "Use fetch(), or a client that is built on it."],
   [/^(child_process|cluster|worker_threads)$/, "A handler cannot start programs or threads."],
   [/^fs\b/, 'A handler has no files. Import them instead, as in: import page from "./page.html".'],
-  [/^crypto$/, "Use the global `crypto`, or a package such as jose or @noble/hashes."],
+  [
+    /^crypto$/,
+    "Use the global `crypto`, or a package such as jose. " +
+      "Your own code gets the hashes of node:crypto after `npm install buffer @noble/hashes`.",
+  ],
   [/^zlib$/, "Use CompressionStream and DecompressionStream, or the package fflate."],
   [/^(querystring|url)$/, "Use the globals URL and URLSearchParams."],
   [/^timers\b/, "Use the global timers, as in: await new Promise((resolve) => setTimeout(resolve, ms))."],
@@ -37,6 +44,8 @@ const ADVICE = [
 /** The dependencies by which packages load their addons. */
 const ADDON_LOADER = /^(bindings|nan|node-addon-api|node-gyp-build|prebuild-install|.*node-pre-gyp|.*linux-x64.*)$/;
 
+/** @type {(names: string[], remedy: string, prefix?: string) => Record<string, string>} */
+const each = (names, remedy, prefix = "") => Object.fromEntries(names.map((name) => [prefix + name, remedy]));
 /**
  * Globals that the engine lacks, and what to do. Packages may test for them.
  * @type {Record<string, string>}
@@ -44,8 +53,12 @@ const ADDON_LOADER = /^(bindings|nan|node-addon-api|node-gyp-build|prebuild-inst
 const GLOBALS = {
   process: "Only process.env exists. Use queueMicrotask() for nextTick, and performance.now() for hrtime.",
   Buffer: "Use Uint8Array, TextEncoder and btoa, or run `npm install buffer`.",
-  ...Object.fromEntries(MISSING.map((name) => [`Intl.${name}`, "Use a package that has its own locale data."])),
-  ...Object.fromEntries(SUBTLE.map((name) => [`crypto.subtle.${name}`, "Use @noble/ciphers or @noble/hashes."])),
+  ...each(MISSING, "Use a package that has its own locale data.", "Intl."),
+  ...each(SUBTLE, "Use @noble/ciphers or @noble/hashes.", "crypto.subtle."),
+  ...each(THREADS, NO_THREADS),
+  ...each(MEASURES, "Subtract two values of performance.now()."),
+  ...each(["EventSource", "XMLHttpRequest"], "Use fetch()."),
+  MessageEvent: "Use CustomEvent.",
   "ReadableStream.from": "Use new ReadableStream({ pull }).",
   TextEncoderStream: "Use a TransformStream with a TextEncoder.",
   WebAssembly: NO_ADDONS,
@@ -64,10 +77,12 @@ export function unmark(code, lines) {
   const locate = locator(lines);
   const names = Object.fromEntries(Object.keys(GLOBALS).map((name) => [mark(name), name]));
   const marks = new RegExp(`(typeof )?(${Object.keys(names).join("|")})`, "g");
-  const [tested, refusals] = [new Set(), new Set()];
+  const tested = new Set();
+  const refusals = new Set();
   const unmarked = code.split("\n").map((text, line) =>
     text.replace(marks, (_, test = "", found, column) => {
-      const [name, place] = [names[found], locate(line + 1, column + test.length + 1)];
+      const name = names[found];
+      const place = locate(line + 1, column + test.length + 1);
       const use = place.replace(/\d+$/, name);
       if (test) tested.add(use);
       if (!tested.has(use) && !place.startsWith("node_modules/")) refusals.add(lacks(place, name, GLOBALS[name]));
@@ -101,7 +116,8 @@ export function refuseImports(warnings) {
 
 /** @type {(message: import("esbuild").Message) => string[]} The refusal, if it is about a file of guest/node. */
 function absentExport({ text, location }) {
-  const [file, name] = [/matching export in ".*guest\/node\/(\w+)/.exec(text), /import "(\w+)"/i.exec(text)];
+  const file = /matching export in ".*guest\/node\/(\w+)/.exec(text);
+  const name = /import "(\w+)"/i.exec(text);
   return file && name && location ? [lacks(subject(location.file, location.line), name[1], PARTS[file[1]])] : [];
 }
 

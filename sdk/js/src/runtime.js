@@ -3,7 +3,6 @@
 import { Retry } from "./errors.js";
 import { handlers, toFailure, toResult } from "./handler.js";
 import { Job } from "./job.js";
-import { needEnded } from "./sql.js";
 
 /** @type {api.Imports} */
 let imports;
@@ -31,9 +30,7 @@ export async function run(job) {
       const kinds = handlers.map(({ kind }) => kind).join(", ");
       throw new Retry(`this module has no handler for the kind ${job.kind}, only for ${kinds}`);
     }
-    const returned = await handler.attempt(new Job(job, imports), job.payload);
-    needEnded(imports.sql);
-    return toResult(returned);
+    return toResult(await handler.attempt(new Job(job, imports), job.payload));
   } catch (thrown) {
     throw toFailure(thrown, imports);
   }

@@ -9,10 +9,11 @@ export const SOURCE = Symbol();
 /** @type {{ host: Imports["sql"], name: string }[]} The open transactions of adapters, the innermost last. */
 export const savepoints = [];
 
-/** @type {(host: Imports["sql"]) => void} The runner would commit a part of a transaction. */
-export function needEnded(host) {
-  if (savepoints.length === 0 || !savepoints.some((open) => open.host === host)) return;
-  throw new SqlError("the handler returned while a transaction was open: await it, or its commit or rollback");
+/** @type {(host: Imports["sql"]) => SqlError | undefined} The runner must not commit a part of a transaction. */
+export function unendedTransaction(host) {
+  if (savepoints.length === 0 || !savepoints.some((open) => open.host === host)) return undefined;
+  const remedy = "await it, or its commit or rollback. Inside it, use only `tx`, because `db` waits for its end";
+  return new SqlError(`the handler stopped while a transaction was open: ${remedy}`);
 }
 
 export class Json {
@@ -62,8 +63,9 @@ function textOf(statement) {
 
 /** @type {(host: Imports["sql"], name: string, statement: Statement, parameters: unknown[], from?: object) => WitRows} */
 export function send(host, name, statement, parameters, from) {
-  // A rollback would undo this statement too.
-  if ((savepoints.findLast((open) => open.host === host && open.name === name) ?? from) !== from) {
+  const innermost = savepoints.findLast((open) => open.host === host && open.name === name);
+  // Its rollback would undo this statement too.
+  if (innermost && innermost !== from) {
     const remedy = "send the statement through that transaction, or await the transaction first";
     throw new SqlError(`a transaction is open on the job's only connection to ${name}: ${remedy}`);
   }

@@ -4,6 +4,7 @@ import {
   mkdirSync,
   mkdtempSync,
   readdirSync,
+  readFileSync,
   realpathSync,
   rmSync,
   statSync,
@@ -154,6 +155,9 @@ const REFUSALS = [
   ['export const load = (name) => import("./" + name + ".absent")', /^handler\.ts:1 imports a name/],
   ['import "node:events"', /run `npm install events`/],
   ['\n\nBuffer.from("a")', /^handler\.ts:3 uses Buffer.*\n.*npm install buffer/],
+  ["new MessageChannel()", /^handler\.ts:1 uses MessageChannel.*\n.*EventTarget/],
+  ['performance.mark("a")', /^handler\.ts:1 uses performance\.mark.*\n.*performance\.now/],
+  ['import "node:crypto"', /npm install buffer @noble\/hashes/],
   ['new WebSocket("")', /^handler\.ts:1 uses WebSocket.*\n.*no sockets/],
   ["new Intl.Segmenter()", /^handler\.ts:1 uses Intl\.Segmenter.*\n.*own locale data/],
   ['process.env.TZ = "Asia/Tokyo"', /pass `timeZone`/],
@@ -168,6 +172,15 @@ for (const [source, message] of REFUSALS) {
       return true;
     }));
 }
+
+test("a project without the packages for Intl is told one command, with the versions of a new project", async () => {
+  const template = readFileSync(join(library, "../../runner/crates/tools/templates/js/package.json.txt"), "utf8");
+  const wanted = Object.entries(JSON.parse(template).devDependencies).filter(([name]) => /formatjs|unorm/.test(name));
+  const files = { "handler.ts": 'import "old"', "node_modules/old/index.js": "exports.f = (n) => n.toLocaleString()" };
+  for (const [name] of wanted) files[`node_modules/${name}/package.json`] = { version: "0.1.0" };
+  const command = `npm install -D -E ${wanted.map((entry) => entry.join("@")).join(" ")}`;
+  await assert.rejects(built(files), (error) => error.message.endsWith(command));
+});
 
 test("a module has only the parts of Intl that its code mentions, and locales are checked", async () => {
   const { script } = await built({ "handler.ts": "console.log((input, form) => input.normalize(form))" });

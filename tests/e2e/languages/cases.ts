@@ -83,7 +83,7 @@ export const facts = handler("facts", (_, job) => ({
 }));
 
 export const environment = handler("environment", () => {
-  console.log("printed é\nin one piece");
+  console.log("%cprinted é\nin %i piece", "color: red", 1.5);
   return { mode: process.env.MODE, path: process.env.PATH };
 });
 

@@ -65,7 +65,11 @@ fn drizzle_kysely_and_jose_work_as_in_node() {
         let (payload, url) = (json!(name).to_string(), format!("shop={}", db.url()));
         let run = |kind| run(&here, "handler.wasm", kind, &payload, &["--database", &url]);
         assert_eq!(result(&run("queries")), expected[name], "{name}");
-        assert!(name != "sqlite" || run("left_open").to_string().contains("while a transaction was open"));
+        if name == "sqlite" {
+            for kind in ["opened_late", "waits_for_itself"] {
+                assert!(run(kind).to_string().contains("while a transaction was open"), "{kind}");
+            }
+        }
     }
     succeeds(&here, Command::new("node").args(["--import", "hourhand/register", "fake_host.ts"]));
 }

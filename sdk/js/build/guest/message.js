@@ -2,15 +2,26 @@
 // part of a snapshot. Common paths avoid iterators and callbacks, which are slow in the engine.
 /** @typedef {[string, string][]} Fields Names are in lower case. */
 /** @typedef {string | Uint8Array<ArrayBuffer> | Blob | ReadableStream<Uint8Array<ArrayBuffer>> | null} Source */
+import { wrong } from "../../src/values.js";
+import { REDIRECT_STATUSES } from "./redirects.js";
 
 const EngineResponse = globalThis.Response;
 export const encoder = new TextEncoder();
 const decoder = new TextDecoder();
+export const WITHOUT_BODY = [204, 205, 304];
+const REDIRECT_MODES = ["follow", "manual", "error"];
+const FORBIDDEN_METHODS = ["CONNECT", "TRACE", "TRACK"];
+const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
+const FIELD_VALUE = /^[^\0\r\n\u0100-\uffff]*$/;
+/** The third argument of both constructors, for `fetch`: it and the runner have their own checks. */
+export const UNCHECKED = Symbol();
 
 /** @type {(message: Message) => Fields} */
 export let fieldsOf;
 /** @type {(message: Message) => Uint8Array<ArrayBuffer> | Promise<Uint8Array<ArrayBuffer>> | undefined} */
 export let takeBody;
+/** @type {(message: Message) => boolean} */
+let hasBody;
 
 class Message {
   /** @type {Source} */
@@ -61,6 +72,7 @@ class Message {
   }
 
   static {
+    hasBody = (message) => message.#source !== null;
     fieldsOf = (message) => {
       if (message.#headers) return toFields(message.#headers);
       return typeof message.#fields === "function" ? message.#fields() : message.#fields;
@@ -146,8 +158,9 @@ export class Request extends Message {
   /**
    * @param {unknown} input
    * @param {RequestInit | null} [init]
+   * @param {symbol} [mode]
    */
-  constructor(input, init) {
+  constructor(input, init, mode) {
     const from = input instanceof Request ? input : undefined;
     super(init?.body ?? (init instanceof Request ? init : from), init?.headers ?? (from && fieldsOf(from)));
     /** @type {string} */
@@ -158,6 +171,14 @@ export class Request extends Message {
     this.redirect = init?.redirect ?? from?.redirect ?? "follow";
     /** @type {AbortSignal | null | undefined} */
     this.givenSignal = init?.signal === undefined ? from?.givenSignal : init.signal;
+    if (mode === UNCHECKED) return;
+    const url = URL.parse(this.url);
+    // The error leaves out the URL, which can contain a secret.
+    if (!url || url.username || url.password) {
+      throw new TypeError("the URL of a Request: expected an absolute URL, without user and password");
+    }
+    this.url = url.href;
+    checkRequest(this);
   }
 
   get signal() {
@@ -182,11 +203,16 @@ export class Response extends Message {
   /**
    * @param {unknown} [body]
    * @param {{ status?: number, statusText?: string, headers?: HeadersInit | (() => Fields) }} [init]
+   * @param {symbol} [mode]
    */
-  constructor(body, init) {
+  constructor(body, init, mode) {
     super(body, init?.headers);
     this.status = init?.status ?? 200;
     this.statusText = init?.statusText ?? "";
+    if (mode === UNCHECKED) return;
+    this.status = Math.trunc(this.status);
+    this.statusText = String(this.statusText);
+    checkResponse(this);
   }
 
   /**
@@ -194,16 +220,21 @@ export class Response extends Message {
    * @param {ResponseInit} [init]
    */
   static json(value, init) {
-    return new Response(new Blob([JSON.stringify(value)], { type: "application/json" }), init);
+    const text = JSON.stringify(value);
+    if (text === undefined) throw wrong("Response.json", "a JSON value", value);
+    return new Response(new Blob([text], { type: "application/json" }), init);
   }
 
   /** @param {string | URL} url */
   static redirect(url, status = 302) {
+    if (!REDIRECT_STATUSES.includes(Number(status))) {
+      throw new RangeError(`the status of a redirect: expected ${REDIRECT_STATUSES.join(", ")}, got ${status}`);
+    }
     return new Response(null, { status, headers: { location: new URL(url).href } });
   }
 
   static error() {
-    return Object.assign(new Response(null, { status: 0 }), { type: "error" });
+    return Object.assign(new Response(null, { status: 0 }, UNCHECKED), { type: "error" });
   }
 
   get ok() {
@@ -211,11 +242,42 @@ export class Response extends Message {
   }
 
   clone() {
-    return Object.assign(new Response(this, this), this);
+    return Object.assign(new Response(this, this, UNCHECKED), this);
   }
 
   get [Symbol.toStringTag]() {
     return "Response";
+  }
+}
+
+/** @param {Request} request */
+function checkRequest(request) {
+  const { method, redirect, givenSignal: signal } = request;
+  if (!TOKEN.test(method) || FORBIDDEN_METHODS.includes(method)) throw wrong("method", "one such as POST", method);
+  if (hasBody(request) && (method === "GET" || method === "HEAD")) {
+    throw new TypeError(`expected no body with the method ${method}: set the option method`);
+  }
+  if (!REDIRECT_MODES.includes(redirect)) throw wrong("redirect", `one of ${REDIRECT_MODES.join(", ")}`, redirect);
+  if (signal && typeof signal.aborted !== "boolean") throw wrong("signal", "an AbortSignal", signal);
+  checkFields(request);
+}
+
+/** @param {Response} response */
+function checkResponse(response) {
+  const { status, statusText } = response;
+  if (!(status >= 200 && status <= 599)) throw new RangeError(`status: expected 200 to 599, got ${status}`);
+  if (hasBody(response) && WITHOUT_BODY.includes(status)) {
+    throw new TypeError(`expected no body with the status ${status}: pass null`);
+  }
+  if (!FIELD_VALUE.test(statusText)) throw wrong("statusText", "one line of Latin-1", statusText);
+  checkFields(response);
+}
+
+/** @param {Message} message */
+function checkFields(message) {
+  for (const [name, value] of fieldsOf(message)) {
+    if (!TOKEN.test(name)) throw wrong("the name of a header", "one such as x-request-id", name);
+    if (!FIELD_VALUE.test(value)) throw new TypeError(`the header ${name}: expected one line of Latin-1`);
   }
 }
 

@@ -25,8 +25,14 @@ const env = new Proxy(variables, {
   has: (_, name) => name in read(name),
   getOwnPropertyDescriptor: (_, name) => Reflect.getOwnPropertyDescriptor(read(name), name),
   ownKeys: () => Reflect.ownKeys(read("*")),
-  set: (_, name, value) => changed.add(name) && Reflect.set(variables, name, String(value)),
-  deleteProperty: (_, name) => changed.add(name) && delete variables[name],
+  set(_, name, value) {
+    changed.add(name);
+    return Reflect.set(variables, name, String(value));
+  },
+  deleteProperty(_, name) {
+    changed.add(name);
+    return Reflect.deleteProperty(variables, name);
+  },
 });
 
 /** @type {(callback: (...values: unknown[]) => void, ...values: unknown[]) => void} */

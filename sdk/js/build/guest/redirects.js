@@ -9,7 +9,7 @@
  */
 
 const REDIRECTS_MAX = 20;
-const STATUSES = [301, 302, 303, 307, 308];
+export const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
 /** Header fields that are for one origin alone. */
 const PRIVATE = ["authorization", "cookie", "proxy-authorization"];
 
@@ -48,7 +48,7 @@ export function parseUrl(method, text, base) {
  */
 export function redirected(sent, response, mode, followed) {
   const { status } = response;
-  const location = mode !== "manual" && STATUSES.includes(status) ? response.headers.get("location") : null;
+  const location = mode !== "manual" && REDIRECT_STATUSES.includes(status) ? response.headers.get("location") : null;
   if (location === null) return undefined;
   if (mode === "error") throw failure(sent, "response", 'a redirect, and the option redirect is "error"');
   if (followed === REDIRECTS_MAX) throw failure(sent, "response", `more than ${REDIRECTS_MAX} redirects`);

@@ -3,6 +3,10 @@
 import { current, imports } from "./job.js";
 
 const NAME = "RSASSA-PKCS1-v1_5";
+/** @type {Record<string, number>} How many numbers a key has. */
+const NUMBERS = { sign: 8, verify: 2 };
+/** In DER, a length with this bit counts the bytes of the real length. */
+const LONG_LENGTH = 0x80;
 /** @type {any} */
 const subtle = crypto.subtle;
 const importKey = subtle.importKey.bind(subtle);
@@ -14,23 +18,36 @@ const nameOf = (algorithm) => String(algorithm?.name ?? algorithm).toUpperCase()
 /** @type {(data: any) => Uint8Array} Throws unless it gets a buffer or a view. */
 const bytesOf = (data) => new Uint8Array(new DataView(data.buffer ?? data).buffer, data.byteOffset, data.byteLength);
 
-/** @type {(der: Uint8Array) => Uint8Array[]} The contents of the elements of a sequence. */
-function elements(der) {
-  const found = [];
-  for (let at = 0; at < der.length; ) {
-    const start = at + 2 + Math.max(0, der[at + 1] - 128);
-    const end = start + (der.subarray(at + 2, start).reduce((length, byte) => length * 256 + byte, 0) || der[at + 1]);
-    if (!(end <= der.length)) return [];
-    if (at > 0) found.push(der.slice(start, end));
-    at = at > 0 ? end : start;
-  }
-  return found;
+/** @type {(der: Uint8Array, at: number) => { start: number, end: number }} Where the content of an element is. */
+function contentAt(der, at) {
+  const first = der[at + 1];
+  if (first < LONG_LENGTH) return { start: at + 2, end: at + 2 + first };
+  const start = at + 2 + (first - LONG_LENGTH);
+  return { start, end: start + der.subarray(at + 2, start).reduce((length, byte) => length * 256 + byte, 0) };
 }
+
+/** @type {(der?: Uint8Array) => Uint8Array[]} The contents of the elements of a sequence, or none if it is cut off. */
+function elements(der = new Uint8Array()) {
+  const found = [];
+  let at = contentAt(der, 0).start;
+  while (at < der.length) {
+    const { start, end } = contentAt(der, at);
+    found.push(der.slice(start, end));
+    at = end;
+  }
+  return at === der.length && at === contentAt(der, 0).end ? found : [];
+}
+
+/** @type {(number: Uint8Array) => Uint8Array} */
+const withoutLeadingZeros = (number) => number.slice(number.findIndex((byte) => byte !== 0));
+/** @type {(number: Uint8Array) => number} */
+const bitLength = (number) => number[0].toString(2).length + (number.length - 1) * 8;
 
 /** @type {(format: string, key: any, hash: string, usage: string) => Uint8Array[]} Returns none for an unusual key. */
 function numbersOf(format, key, hash, usage) {
-  if (format === "pkcs8") return elements(elements(bytesOf(key))[2] ?? []).slice(1);
-  if (format === "spki") return elements(elements(bytesOf(key))[1]?.subarray(1) ?? []);
+  // PKCS #8 is (version, algorithm, (version, numbers)). SPKI is (algorithm, a padding byte and (numbers)).
+  if (format === "pkcs8") return elements(elements(bytesOf(key))[2]).slice(1);
+  if (format === "spki") return elements(elements(bytesOf(key))[1]?.subarray(1));
   const { kty, use = "sig", alg = `RS${hash.slice(4)}`, key_ops = [usage] } = key;
   if (kty !== "RSA" || use !== "sig" || alg !== `RS${hash.slice(4)}` || !key_ops.includes(usage)) return [];
   const texts = [key.n, key.e, key.d, key.p, key.q, key.dp, key.dq, key.qi].filter(Boolean);
@@ -39,11 +56,12 @@ function numbersOf(format, key, hash, usage) {
 
 subtle.importKey = async (/** @type {any[]} */ ...call) => {
   const [format, data, wanted, extractable, usages] = call;
-  const [hash, usage] = [nameOf(wanted?.hash), String(usages)];
+  const hash = nameOf(wanted?.hash);
+  const usage = String(usages);
   const isUsual = nameOf(wanted) === nameOf(NAME) && ["SHA-256", "SHA-384", "SHA-512"].includes(hash);
-  const numbers = isUsual ? numbersOf(format, data, hash, usage).map((one) => one.slice(one.findIndex(Boolean))) : [];
-  if (numbers.length !== { sign: 8, verify: 2 }[usage]) return importKey(...call);
-  const modulusLength = numbers[0].length * 8 + 24 - Math.clz32(numbers[0][0]);
+  const numbers = isUsual ? numbersOf(format, data, hash, usage).map(withoutLeadingZeros) : [];
+  if (numbers.length !== NUMBERS[usage]) return importKey(...call);
+  const modulusLength = bitLength(numbers[0]);
   const key = Object.create(CryptoKey.prototype, {
     type: { value: usage === "sign" ? "private" : "public" },
     extractable: { value: Boolean(extractable) },
@@ -61,6 +79,7 @@ for (const usage of ["sign", "verify"]) {
     const known = keys.get(key);
     if (!known) return ofEngine(algorithm, key, ...data);
     if (current.job && nameOf(algorithm) === nameOf(NAME) && key.usages[0] === usage) {
+      // Web Crypto takes the signature before the message, and the runner after it.
       const call = [known.hash, known.numbers, ...data.map(bytesOf).reverse()];
       const { rsaSign, rsaVerify } = Object(imports).crypto;
       try {

@@ -27,12 +27,18 @@ String.prototype.toLowerCase = function () {
 const digitsOf = Number.prototype.toString;
 Number.prototype.toString = function (radix) {
   const text = digitsOf.call(this, radix);
-  if (!radix || !(+this % 1) || +radix === 10) return text;
-  let [rest, digits, count] = [Math.abs(+this) % 1, 0n, 0];
-  let error = 2 ** Math.max(Math.floor(Math.log2(Math.abs(+this))) - 53, -1074);
-  for (; rest >= error && !(rest > 0.5 && rest + error > 1); count++) {
+  const size = Math.abs(Number(this));
+  let rest = size % 1;
+  if (!radix || !rest || Number(radix) === 10) return text;
+  // Half the distance to the next number.
+  let error = Math.max(2 ** Math.floor(Math.log2(size)) * (Number.EPSILON / 2), Number.MIN_VALUE);
+  let digits = 0n;
+  let count = 0;
+  while (rest >= error && !(rest > 0.5 && rest + error > 1)) {
     digits = digits * BigInt(radix) + BigInt(Math.floor(rest * radix));
-    [rest, error] = [(rest * radix) % 1, error * radix];
+    rest = (rest * radix) % 1;
+    error *= radix;
+    count++;
   }
   return `${text.split(".")[0]}.${(digits + BigInt(rest > 0.5)).toString(radix).padStart(count, "0")}`;
 };

@@ -6,33 +6,31 @@ import { MySqlRemoteDatabase, drizzle as mysql } from "drizzle-orm/mysql-proxy";
 import { drizzle as postgres } from "drizzle-orm/pg-proxy";
 import { drizzle as sqlite } from "drizzle-orm/sqlite-proxy";
 import { checkKeys } from "../values.js";
-import { checkSettings, connect } from "./connection.js";
+import { Connection, checkSettings } from "./connection.js";
 
-/** @typedef {ReturnType<typeof connect>["run"]} Run */
-
-/** @type {(dialect: Driver["dialect"], create: (run: Run, config: any) => any) => (sql: Database, config?: object) => any} */
+/** @type {(dialect: Driver["dialect"], create: (connection: Connection, config: any) => any) => (sql: Database, config?: object) => any} */
 function adapter(dialect, create) {
   return (sql, config = {}) => {
     checkKeys("options of Drizzle", config, ["schema", "casing", "logger", ...(dialect === "mysql" ? ["mode"] : [])]);
     const driver = { dialect, timesAsText: true };
-    /** @type {(run: Run) => any} */
-    function open(run) {
-      const db = create(run, config);
+    /** @type {(connection: Connection) => any} */
+    function open(connection) {
+      const db = create(connection, config);
       db.session.transaction = async (/** @type {(tx: unknown) => unknown} */ work, settings = {}) => {
-        const part = connect(sql, driver);
-        part.begin(settings, run);
+        const part = new Connection(sql, driver);
+        await part.begin(settings, connection);
         try {
-          const result = await work(Object.assign(open(part.run), { rollback, setTransaction: checkSettings }));
-          part.commit();
+          const result = await work(Object.assign(open(part), { rollback, setTransaction: checkSettings }));
+          await part.commit();
           return result;
         } catch (error) {
-          part.rollback();
+          await part.rollback();
           throw error;
         }
       };
       return db;
     }
-    return open(connect(sql, driver).run);
+    return open(new Connection(sql, driver));
   };
 }
 
@@ -40,30 +38,30 @@ function rollback() {
   throw new TransactionRollbackError();
 }
 
-export const drizzlePostgres = /* @__PURE__ */ adapter("postgres", (run, config) => {
+export const drizzlePostgres = /* @__PURE__ */ adapter("postgres", (connection, config) => {
   /** @type {any} */
   const db = postgres(async (text, parameters, method) => {
-    const { rows, changed } = run(text, parameters, method === "all");
+    const { rows, changed } = await connection.run(text, parameters, method === "all");
     return { rows: method === "all" ? rows : /** @type {any} */ ({ rows, rowCount: changed || rows.length }) };
   }, config);
   db.session.count = async (/** @type {unknown} */ query) => Number((await db.execute(query)).rows[0].count);
   return db;
 });
 
-export const drizzleMysql = /* @__PURE__ */ adapter("mysql", (run, config) => {
+export const drizzleMysql = /* @__PURE__ */ adapter("mysql", (connection, config) => {
   /** @type {any} */
   const db = mysql(async (text, parameters, method) => {
-    const { columns, rows, changed, lastId } = run(text, parameters, method === "all");
+    const { columns, rows, changed, lastId } = await connection.run(text, parameters, method === "all");
     if (method === "all") return { rows };
     return { rows: [columns.length > 0 ? rows : { affectedRows: changed, insertId: lastId ?? 0 }] };
   }, config);
   return new MySqlRemoteDatabase(db.dialect, db.session, config.schema && db._, config.mode ?? "default");
 });
 
-export const drizzleSqlite = /* @__PURE__ */ adapter("sqlite", (run, config) => {
+export const drizzleSqlite = /* @__PURE__ */ adapter("sqlite", (connection, config) => {
   /** @type {(isRaw: boolean) => (text: string, parameters: unknown[], method: string) => Promise<any>} */
   const client = (isRaw) => async (text, parameters, method) => {
-    const { rows, changed, lastId } = run(text, parameters, !isRaw || method === "values");
+    const { rows, changed, lastId } = await connection.run(text, parameters, !isRaw || method === "values");
     if (method === "run") return { changes: changed, lastInsertRowid: lastId ?? 0 };
     return { rows: method === "get" ? rows[0] : rows };
   };

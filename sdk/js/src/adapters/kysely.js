@@ -3,7 +3,7 @@
 /** @import { Driver } from "./values.js" */
 import { MysqlDialect, PostgresDialect, SqliteDialect } from "kysely";
 import { SqlError } from "../errors.js";
-import { connect } from "./connection.js";
+import { Connection } from "./connection.js";
 
 /** @type {(dialect: Driver["dialect"], Dialect: any) => (sql: Database) => import("kysely").Dialect} */
 const adapter = (dialect, Dialect) => (sql) => {
@@ -11,31 +11,27 @@ const adapter = (dialect, Dialect) => (sql) => {
   // The usual driver keeps only its statements for named savepoints.
   const driver = Object.assign(usual.createDriver(), {
     init: async () => {},
-    acquireConnection: async () => connection(sql, dialect),
-    beginTransaction: async (/** @type {Connection} */ { begin }, settings = {}) => begin(settings),
-    commitTransaction: async (/** @type {Connection} */ { commit }) => commit(),
-    rollbackTransaction: async (/** @type {Connection} */ { rollback }) => rollback(),
+    acquireConnection: async () => new KyselyConnection(sql, { dialect }),
+    beginTransaction: async (/** @type {Connection} */ connection, settings = {}) => connection.begin(settings),
+    commitTransaction: async (/** @type {Connection} */ connection) => connection.commit(),
+    rollbackTransaction: async (/** @type {Connection} */ connection) => connection.rollback(),
     releaseConnection: async () => {},
     destroy: async () => {},
   });
   return Object.assign(usual, { createDriver: () => driver });
 };
 
-/** @typedef {ReturnType<typeof connect>} Connection */
-/** @type {(sql: Database, dialect: Driver["dialect"]) => import("kysely").DatabaseConnection} */
-function connection(sql, dialect) {
-  const { run, ...transaction } = connect(sql, { dialect });
-  return {
-    ...transaction,
-    async executeQuery(query) {
-      const { columns, rows, changed, lastId } = run(query.sql, query.parameters);
-      if (columns.length > 0 && changed === 0) return { rows };
-      return { rows, numAffectedRows: BigInt(changed), insertId: lastId === null ? undefined : BigInt(lastId) };
-    },
-    streamQuery() {
-      throw new SqlError("the runner returns all rows at once: replace stream() with execute() and a limit");
-    },
-  };
+class KyselyConnection extends Connection {
+  /** @param {import("kysely").CompiledQuery} query */
+  async executeQuery(query) {
+    const { columns, rows, changed, lastId } = await this.run(query.sql, query.parameters);
+    if (columns.length > 0 && changed === 0) return { rows };
+    return { rows, numAffectedRows: BigInt(changed), insertId: lastId === null ? undefined : BigInt(lastId) };
+  }
+
+  streamQuery() {
+    throw new SqlError("the runner returns all rows at once: replace stream() with execute() and a limit");
+  }
 }
 
 export const postgresDialect = /* @__PURE__ */ adapter("postgres", PostgresDialect);

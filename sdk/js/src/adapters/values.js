@@ -28,14 +28,24 @@ export function withCode({ dialect }, error) {
 /** @type {(driver: Driver, value: unknown) => unknown} */
 export function toParameter({ dialect }, value) {
   if (dialect === "mysql" && value instanceof Date) return value.toISOString().slice(0, -1).replace("T", " ");
+  if (dialect === "postgres" && Array.isArray(value)) return value.map(toElement);
   return value ?? null;
 }
+
+/** @type {(element: unknown) => unknown} */
+function toElement(element) {
+  if (!(element instanceof Uint8Array)) return element ?? null;
+  return `\\x${Array.from(element, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
+}
+
+/** @type {(bytes: Uint8Array) => Uint8Array} */
+const asBuffer = (bytes) => (typeof Buffer === "function" ? Buffer.from(bytes) : new Uint8Array(bytes));
 
 /** @type {(driver: Driver, cell: WitValue, type: string) => unknown} */
 export function fromCell(driver, cell, type) {
   if ("ofTest" in cell) return cell.ofTest;
   const { tag, val } = cell;
-  if (tag === "bytes" && typeof Buffer === "function") return Buffer.from(val);
+  if (tag === "bytes") return asBuffer(val);
   if (driver.dialect === "sqlite") {
     const isDecimal = (type.startsWith("decimal") || type.startsWith("numeric")) && !type.includes("text");
     if (tag === "boolean" || (tag === "text" && isDecimal && String(Number(val)) === val)) return Number(val);
@@ -53,6 +63,11 @@ function fromScalar({ timesAsText }, value, type) {
   if (value === null) return null;
   if (type === "int8") return String(value);
   if (type === "number" || type === "oid") return Number(value);
+  if (type === "bytea") return asBuffer(Object(Uint8Array).fromHex(value.replace("\\x", "")));
+  // Drizzle parses such an array itself.
+  if (!timesAsText && type.endsWith("[]")) {
+    throw new SqlError(`expected a flat array of the type ${type}, got a nested one: select it with to_json(...)`);
+  }
   if (!timesAsText && (type === "interval" || type === "point" || type === "circle")) {
     throw new SqlError(`pg returns an object for the type ${type}, and this adapter can't: cast the column to text`);
   }

@@ -7,7 +7,7 @@
 import { thrown } from "../checks.js";
 import { Handler, toFailure, toResult } from "../handler.js";
 import { Job } from "../job.js";
-import { needEnded } from "../sql.js";
+import { unendedTransaction } from "../sql.js";
 import { asBytes, checkKeys, readAny, readUnlessEmpty, toBytes, toMs, wrong } from "../values.js";
 import { withFetch } from "./fetch.js";
 import { fakeJobs, fakeState, toEnqueued } from "./rules.js";
@@ -15,8 +15,21 @@ import { fakeSql } from "./sql.js";
 
 export { FakeClient } from "./client.js";
 
+/** @type {Set<Fake>} */
+const running = new Set();
+// If a transaction waits for its own end, Node.js only reports a pending promise.
+process.prependOnceListener("beforeExit", () => {
+  for (const fake of running) {
+    const unended = unendedTransaction(fake.imports.sql);
+    if (unended) console.error(unended.message);
+  }
+});
+
 const JOB_OPTIONS = ["id", "kind", "queue", "attempt", "maxAttempts", "timeout", "backoff", "dueAt", "meta"];
 const OPTIONS = [...JOB_OPTIONS, "traceparent", "state", "secrets", "cancelledAfter", "http", "sql"];
+
+// A test may mock the global one.
+const { setImmediate } = globalThis;
 
 export class TestHost {
   #options;
@@ -37,14 +50,18 @@ export class TestHost {
     let ending = { outcome: "completed", message: undefined, afterMs: undefined, error: undefined };
     /** @type {unknown} */
     let result;
+    running.add(fake);
     try {
       const returned = await fake.enter(job, (entered) => handler.attempt(entered, job.payload));
-      needEnded(fake.imports.sql);
       const bytes = toResult(returned);
+      await fake.finishRequests();
+      const unended = unendedTransaction(fake.imports.sql);
+      if (unended) throw unended;
       result = asBytes(returned) ?? readUnlessEmpty(bytes);
     } catch (error) {
       ending = { ...endingOf(toFailure(error, fake.imports)), error };
     }
+    running.delete(fake);
     if (fake.wasCancelled) ending = { ...ending, outcome: "cancelled", message: undefined, afterMs: undefined };
     const isCompleted = ending.outcome === "completed";
     const entries = isCompleted ? fake.entries : entriesOf(options);
@@ -101,6 +118,15 @@ class Fake {
       state: fakeState(this.entries),
       sql: fakeSql(this.seen.statements, options.sql),
     };
+  }
+
+  /** Lets code that the handler didn't await go on, as long as its requests are answered at once. */
+  async finishRequests() {
+    let count;
+    do {
+      count = this.seen.requests.length;
+      await new Promise((resolve) => setImmediate(resolve));
+    } while (count < this.seen.requests.length);
   }
 
   /** @type {<T>(job: WitJob, work: (job: Job) => T) => T} */

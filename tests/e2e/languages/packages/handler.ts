@@ -4,7 +4,7 @@ import { handler } from "hourhand";
 import { drizzleMysql, drizzlePostgres, drizzleSqlite } from "hourhand/drizzle";
 import { mysqlDialect, postgresDialect, sqliteDialect } from "hourhand/kysely";
 import { compactVerify, importJWK, importPKCS8, importSPKI, type JWK, SignJWT } from "jose";
-import { Kysely } from "kysely";
+import { Kysely, sql as raw } from "kysely";
 import { configOf, withDrizzle, withKysely } from "./queries.js";
 
 const DRIZZLE = { postgres: drizzlePostgres, mysql: drizzleMysql, sqlite: drizzleSqlite };
@@ -18,6 +18,28 @@ async function fails(work: Promise<unknown>, part: string): Promise<void> {
   if (!said.includes(part)) throw new Error(`expected "${part}", got ${said}`);
 }
 
+/** The rollback of one transaction must not undo what runs beside it. */
+async function together(db: Kysely<unknown>): Promise<void> {
+  const add = (to: typeof db, id: number) => raw`insert into users (id) values (${id})`.execute(to);
+  const pair = (first: number, second: number) =>
+    db.transaction().execute(async (tx) => {
+      await add(tx, first);
+      await new Promise((resolve) => setTimeout(resolve));
+      await add(tx, second);
+    });
+  const late = new Promise((resolve) => setImmediate(resolve)).then(() => add(db, 102));
+  await Promise.allSettled([pair(101, 101), late, pair(103, 104), pair(105, 106)]);
+  const { rows } = await raw<{ id: number }>`select id from users where id > 100 order by id`.execute(db);
+  same(
+    rows.map(({ id }) => id),
+    [102, 103, 104, 105, 106],
+  );
+}
+
+function same(got: unknown, expected: unknown): void {
+  if (JSON.stringify(got) !== JSON.stringify(expected)) throw new Error(`unexpected: ${JSON.stringify(got)}`);
+}
+
 handler("queries", async (name: keyof typeof DRIZZLE, job) => {
   const shop = job.sql("shop");
   const db = new Kysely({ dialect: KYSELY[name](shop) });
@@ -25,15 +47,33 @@ handler("queries", async (name: keyof typeof DRIZZLE, job) => {
   const beside = async () => shop.execute("delete from users");
   await fails(db.transaction().execute(beside), "a transaction is open");
   await fails(db.transaction().setIsolationLevel("serializable").execute(beside), "FOR UPDATE");
+  await together(db);
+  if (name === "postgres") {
+    const list = [Buffer.from([0, 255]), null];
+    same((await raw`select ${list}::bytea[] as list`.execute(db)).rows, [{ list }]);
+    await fails(raw`select array[[1], [2]]`.execute(db), "to_json");
+  }
   if (name === "mysql") {
     shop.execute("set time_zone = '+02:00'");
     await fails(drizzleMysql(job.sql("shop")).execute(sql`select seen from things`), "not in UTC");
   }
+  // The job finishes this one after the handler has returned.
+  const last = await db.startTransaction().execute();
+  setTimeout(() => last.commit().execute());
   return results;
 });
 
 export const leftOpen = handler("left_open", async (_, job) => {
   await new Kysely({ dialect: sqliteDialect(job.sql("shop")) }).startTransaction().execute();
+});
+
+handler("opened_late", (_, job) => {
+  setTimeout(() => new Kysely({ dialect: sqliteDialect(job.sql("shop")) }).startTransaction().execute());
+});
+
+handler("waits_for_itself", (_, job) => {
+  const db = drizzleSqlite(job.sql("shop"));
+  return db.transaction(() => db.run("select 1"));
 });
 
 const things = pgTable("things", { id: integer().notNull(), seen: timestamp().notNull() });

@@ -6,6 +6,8 @@ import { Buffer } from "./buffer.js";
 
 /** @type {Record<string, import("@noble/hashes/utils.js").CHash>} */
 const HASHES = { md5, sha1, sha224, sha256, sha384, sha512 };
+/** The limit of `getRandomValues`. */
+const DRAW_BYTES_MAX = 65_536;
 
 /** @param {string} name */
 function algorithm(name) {
@@ -38,19 +40,22 @@ const hasher = (state) => ({
 export const createHash = (/** @type {string} */ name) => hasher(algorithm(name).create());
 /** @type {(name: string, key: unknown, options?: { encoding?: BufferEncoding }) => object} */
 export const createHmac = (name, key, options) => hasher(hmac.create(algorithm(name), bytes(key, options?.encoding)));
-export const [webcrypto, { subtle, randomUUID }] = [crypto, crypto];
+export const webcrypto = crypto;
+export const { subtle, randomUUID } = crypto;
 
 /** @type {(size: number, callback?: (error: null, drawn: Buffer) => void) => Buffer | undefined} */
 export function randomBytes(size, callback) {
   const drawn = Buffer.alloc(size);
-  for (let at = 0; at < size; at += 65536) crypto.getRandomValues(drawn.subarray(at, at + 65536));
-  return callback ? void setImmediate(callback, null, drawn) : drawn;
+  for (let at = 0; at < size; at += DRAW_BYTES_MAX) crypto.getRandomValues(drawn.subarray(at, at + DRAW_BYTES_MAX));
+  if (!callback) return drawn;
+  setImmediate(callback, null, drawn);
 }
 
 /** @type {(a: unknown, b: unknown) => boolean} */
 export function timingSafeEqual(a, b) {
   if (typeof a === "string" || typeof b === "string") throw new TypeError("expected bytes, got a string");
-  const [left, right] = [bytes(a), bytes(b)];
+  const left = bytes(a);
+  const right = bytes(b);
   if (left.length !== right.length) throw new RangeError("Input buffers must have the same byte length");
   return left.reduce((differences, byte, at) => differences | (byte ^ right[at]), 0) === 0;
 }

@@ -32,3 +32,43 @@ export function stripInvisible(): unknown {
 export function fractionDigits(): unknown {
   return [0.1, -2 / 3, 1e-7, 12345.678, 7, NaN].map((n) => [n.toString(2), n.toString(3), n.toString(36)]);
 }
+
+export function malformedHex(): unknown {
+  return ["1g", "aB1", "a", "0xab", " a", "-1", "abzz11"].map((text) => Buffer.from(text, "hex"));
+}
+
+export function bufferWithPlainBytes(): unknown {
+  const bytes = Buffer.from("abcdefgh");
+  const target = new Uint8Array(3);
+  return [bytes.copy(target.subarray(1)), target, bytes.includes(Uint8Array.of(98)), `${bytes.readBigUint64BE()}`];
+}
+
+export function messageArguments(): unknown {
+  const url = "https://EXAMPLE.com:443/a/../b c";
+  const requests: object[] = [{ body: "" }, { method: "a b" }, { method: "trace" }, { redirect: "no" }, { signal: {} }];
+  const responses: object[] = [{ status: 99 }, { status: 204 }, { status: "201" }, { statusText: "a\nb" }];
+  const makers = [
+    ...[url, "/a", "https://a:b@example.com"].map((text) => () => new Request(text).url),
+    ...requests.map((init) => () => new Request(url, init).url),
+    ...responses.map((init) => () => new Response("", init).status),
+    () => new Request(url, { headers: { "a b": "c" } }).url,
+    () => new Response("", { headers: { a: "€" } }).status,
+    () => Response.json(undefined).status,
+    () => Response.redirect(url, 200).status,
+    () => Response.error().clone().status,
+  ];
+  return makers.map((make) => {
+    try {
+      return make();
+    } catch (error) {
+      return (error as Error).name;
+    }
+  });
+}
+
+export function immediates(): unknown {
+  return new Promise((resolve) => {
+    clearImmediate(setImmediate(resolve, "cleared"));
+    setImmediate(resolve, "kept");
+  });
+}
