@@ -53,7 +53,7 @@ const each = (names, remedy, prefix = "") => Object.fromEntries(names.map((name)
 const GLOBALS = {
   process: "Only process.env exists. Use queueMicrotask() for nextTick, and performance.now() for hrtime.",
   Buffer: "Use Uint8Array, TextEncoder and btoa, or run `npm install buffer`.",
-  ...each(MISSING, "Use a package that has its own locale data.", "Intl."),
+  ...each(INTL, "Use a package that has its own locale data.", "Intl."),
   ...each(SUBTLE, "Use @noble/ciphers or @noble/hashes.", "crypto.subtle."),
   ...each(THREADS, NO_THREADS),
   ...each(MEASURES, "Subtract two values of performance.now()."),

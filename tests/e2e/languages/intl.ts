@@ -25,6 +25,8 @@ const NUMBERS: Intl.NumberFormatOptions[] = [
   {},
   { style: "percent", maximumFractionDigits: 1 },
   { notation: "compact", compactDisplay: "long" },
+  { notation: "compact", style: "currency", currency: "USD", maximumFractionDigits: 1 },
+  { notation: "scientific", style: "currency", currency: "JPY" },
   { style: "unit", unit: "hour", unitDisplay: "long" },
   { style: "currency", currency: "CHF", currencyDisplay: "narrowSymbol" },
   ...["USD", "EUR", "JPY", "PKR"].map((currency) => ({ style: "currency" as const, currency })),
@@ -50,6 +52,37 @@ function* grid(locale: string): Generator<unknown> {
   const due = DateTime.fromISO(TIMES[0], { zone: "Europe/Berlin", locale });
   yield [due.plus({ months: 6 }).toISO(), due.toFormat("cccc d LLLL ZZZZ"), due.toLocaleString(DateTime.DATETIME_HUGE)];
   yield [due.toRelative({ base: due.minus({ days: 3 }) }), Duration.fromISO("PT2H1M", { locale }).toHuman()];
+  yield [due.isWeekend, due.plus({ days: 2 }).isWeekend, due.startOf("week", { useLocaleWeeks: true }).toISO()];
+  yield [Number.NaN, -Infinity].toLocaleString(new Intl.Locale(locale), { style: "currency", currency: "CHF" });
+}
+
+/** What ECMA-402 says about classes and options. */
+function* protocol(): Generator<unknown> {
+  class Reversed extends Intl.DateTimeFormat {
+    formatToParts(time: number) {
+      return super.formatToParts(time).reverse();
+    }
+  }
+  yield [new Reversed("en").formatToParts(0), `${AT_BUILD}`, Object.keys(AT_BUILD), Object.keys(String.prototype)];
+  yield ZONES.map((timeZone) => new Date(0).toLocaleString("en", Object.create({ timeZone })));
+  for (const options of NUMBERS) {
+    yield (["1.50", "1.0001", "1200.00"] as const).map(new Intl.NumberFormat("en", options).format);
+  }
+  const tags = ["en-US", "de-DE"];
+  yield [(1.5).toLocaleString(tags), (1.5).toLocaleString(tags.reverse())];
+  yield new Intl.Collator("en", { numeric: true }).resolvedOptions();
+}
+
+/** Faults that polyfills have had. */
+function* reported(): Generator<unknown> {
+  const cents = { minimumFractionDigits: 2, maximumFractionDigits: 2 };
+  yield new Intl.NumberFormat("en", cents).format("1234567891234567.345");
+  yield [0.015, 999.995, 999_995_000].toLocaleString("en", { ...cents, notation: "compact" });
+  yield (11.29).toLocaleString("en", { ...cents, roundingIncrement: 5 });
+  yield (1.1).toLocaleString("en", { maximumFractionDigits: 20 });
+  yield (1e4).toLocaleString("en", { style: "unit", unit: "gallon", unitDisplay: "long", notation: "scientific" });
+  yield (30).toLocaleString("en", { style: "currency", currency: "EUR", notation: "compact" });
+  yield dayjs("2077-07-02T09:15Z").tz("Europe/Warsaw").format();
 }
 
 export function lines(): string[] {
@@ -57,6 +90,9 @@ export function lines(): string[] {
   const others = [
     [AT_BUILD.format(0), new Date(Number.NaN).toLocaleString(), "Straße".toLocaleUpperCase("de")],
     ["NFC", "NFD", "NFKC", "NFKD"].map((form) => WORDS.join().normalize(form)),
+    ["istanbul ılık".toLocaleUpperCase("tr-TR"), "İZMİR IŞIK I\u0307".toLocaleLowerCase(["tr"])],
+    ...protocol(),
+    ...reported(),
     slugify("Crème brûlée für Zoë"),
     [dayjs(TIMES[0]).tz("Europe/Berlin").format(), dayjs.tz("2026-11-01 09:00", "America/New_York").toISOString()],
     [format(addDays(zoned, 1), "yyyy-MM-dd HH:mm xxx"), tzName("Europe/Berlin", zoned)],
@@ -70,8 +106,8 @@ handler("intl", { timeout: "5m" }, (unnamed: string) => {
     () => new Date(0).toLocaleString(unnamed),
     () => "a".localeCompare("b", unnamed),
     () => new Date(0).toLocaleString("en", { calendar: "hebrew" }),
-    () => "i".toLocaleUpperCase("tr"),
-    () => DateTime.utc(2026).startOf("week", { useLocaleWeeks: true }),
+    () => new Intl.Locale("en").minimize(),
+    () => new Intl.Locale("en", { region: "GB" }),
   ];
   const refusals = attempts.map((attempt) => {
     try {

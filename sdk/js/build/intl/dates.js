@@ -1,76 +1,74 @@
-// Reads time zones and date patterns from the ICU of Node.js, for guest/intl/dates.js.
-import { DATE, FIELDS, GLUE, keyOf, NAMED, stamp } from "../guest/intl/fields.js";
+// Reads the date patterns of a locale from Node.js, by formatting samples with each set of options.
+/** @import { Dates, Options, Zones } from "../guest/intl/tables.js" */
+import { BEFORE_CHRIST, DATE, FIELDS, FIRST_PIECE, GLUE, LISTED, patternKey } from "../guest/intl/tables.js";
+import { indexIn, zoneNamer } from "./zones.js";
 
-/** @type {(days: number) => number[]} Seconds from 1840 to 2100. */
-const every = (days) => Array.from({ length: 95_400 / days }, (_, at) => (at * days - 47_482) * 86_400);
-/** @type {(get: (second: number) => unknown, points: number[]) => number[]} When a value changes, by bisection. */
-function changes(get, points) {
-  const values = points.map(get);
-  const spans = points.flatMap((to, at) => (at > 0 && values[at] !== values[at - 1] ? [[points[at - 1], to]] : []));
-  return spans.flatMap(([from, to]) => (to - from === 1 ? to : changes(get, [from, Math.floor((from + to) / 2), to])));
-}
+/** Sample `n` has the hour `n`, the month `n % 12` and the weekday `n % 7`. Its numbers are small, to show padding. */
+const SAMPLES = Array.from({ length: 24 }, (_, n) => {
+  const date = new Date(Date.UTC(2005, n % 12, 1, n, 4, 5));
+  return date.setUTCDate(1 + ((n + 7 - date.getUTCDay()) % 7));
+});
+SAMPLES[BEFORE_CHRIST] = Date.UTC(-1000, 0);
+const IN_FIRST_WEEK_OF_2008 = Date.UTC(2007, 11, 31);
 
-/** @type {(locale: string, timeZone: string, timeZoneName: any) => (second: number) => string} */
-function namer(locale, timeZone, timeZoneName) {
-  const format = new Intl.DateTimeFormat(locale, { timeZone, timeZoneName, second: "numeric" });
-  return (second) => `${format.formatToParts(second * 1000).find(({ type }) => type === "timeZoneName")?.value}`;
-}
-
-/** In milliseconds. `getTimezoneOffset` would drop the seconds. */
-const offset = (/** @type {Date} */ date) => Date.parse(`${date.toString().slice(4, 24)} UTC`) - date.getTime();
-/** A zone has states, each with an offset and a sample time. A period is a `stamp` and the index of a state. */
-export function zoneData(/** @type {string} */ aliases) {
-  const all = [...Intl.supportedValuesOf("timeZone"), ...JSON.parse(aliases)];
-  const ids = all.map((timeZone) => new Intl.DateTimeFormat("en", { timeZone }).resolvedOptions().timeZone);
-  const [before, weeks, years] = [process.env.TZ, every(6), every(360)];
-  const zones = [...new Set(ids)].map((id) => {
-    process.env.TZ = id; // Date is several times faster than Intl.
-    const shifts = changes((second) => new Date(second * 1000).getTimezoneOffset(), weeks);
-    const name = namer("en", id, "long");
-    const points = [...years, ...shifts.flatMap((second) => [second - 1, second])].sort((a, b) => a - b);
-    const starts = [...new Set([years[0], ...shifts, ...changes(name, points)])].sort((a, b) => a - b);
-    const labels = starts.map((second) => `${offset(new Date(second * 1000))} ${name(second)}`);
-    const kinds = [...new Set(labels)];
-    const periods = starts.map((second, at) => stamp(second) + kinds.indexOf(labels[at]).toString(36)).join("");
-    return [id, { periods, states: kinds.map((kind) => [+kind.split(" ")[0], starts[labels.lastIndexOf(kind)]]) }];
-  });
-  before === undefined ? delete process.env.TZ : Object.assign(process.env, { TZ: before });
-  return [all.map((name, at) => [name.toLowerCase(), ids[at]]), zones].map(Object.fromEntries);
-}
-
-/** @type {(names: string[], base?: object) => any[]} Each combination of these options. */
-const combine = ([name, ...rest], base = {}) =>
-  name ? [undefined, ...FIELDS[name]].flatMap((value) => combine(rest, { ...base, [name]: value })) : [base];
-/** Sample `n` has the hour `n`, the month `n % 12` and the weekday `n % 7`. These are the days that it takes. */
-const SAMPLES = [..."271653275421756431753276"].map((day, n) => Date.UTC(2005, n % 12, +day, n, 4, 5));
-
-/** @type {(locale: string, zones: Record<string, { states: any[] }>) => unknown} A text is its index in `pool`. */
-export function dateData(locale, zones) {
-  const of = (options = {}) => new Intl.DateTimeFormat(locale, { ...options, timeZone: "UTC" });
-  if (of().resolvedOptions().calendar !== "gregory") return null;
-  const [pool, digits] = [new Map(), [...Array(10).keys()].map((digit) => digit.toLocaleString(locale))];
-  const intern = (/** @type {string} */ text) => pool.get(text) ?? pool.set(text, pool.size).get(text);
-  const time = ["hour", "minute", "second", "hourCycle", "timeZoneName"];
-  const sets = [DATE, ["weekday", ...time], ["dateStyle", "timeStyle", "hourCycle"]].flatMap((names) => combine(names));
-  sets.push(...combine(time, { fractionalSecondDigits: 3 }).filter((set) => set.minute && set.second));
-  const [glues, patterns] = [combine(["weekday", "month"], GLUE), /** @type {Record<string, string>} */ ({})];
-  for (const options of [...sets.filter((set) => !set.hourCycle === !(set.hour ?? set.timeStyle)), ...glues]) {
-    const format = of(options);
+/** @type {(locale: string, zones: Zones) => Dates | null} Null if the calendar isn't the Gregorian. */
+export function dateTable(locale, zones) {
+  const formatOf = (/** @type {Options} */ options) => new Intl.DateTimeFormat(locale, { ...options, timeZone: "UTC" });
+  if (formatOf({}).resolvedOptions().calendar !== "gregory") return null;
+  const digits = Array.from({ length: 10 }, (_, digit) => digit.toLocaleString(locale));
+  const pool = new Map();
+  /** @type {Dates["patterns"]} */
+  const patterns = {};
+  for (const options of optionSets()) {
+    const format = formatOf(options);
     // A few patterns have the year of the week, on which `formatToParts` aborts Node.js.
-    if (format.format(Date.UTC(2007, 11, 31)).includes(digits[0] + digits[8])) continue;
-    const [samples, own] = [[...SAMPLES, -1e14].map(format.formatToParts, format), Object(format.resolvedOptions())];
-    const parts = samples[0].map(({ type, value }, at) => {
-      const names = NAMED.test(type) && samples.map((parts) => parts[at].value).join("|");
-      return intern(type === "literal" ? value : `{${[type, names ? intern(names) : [...value].length, own[type]]}}`);
-    });
-    patterns[keyOf(options)] = String.fromCharCode(...parts.map((index) => index + 40));
+    if (format.format(IN_FIRST_WEEK_OF_2008).includes(digits[0] + digits[8])) continue;
+    patterns[patternKey(options)] = patternOf(format, pool);
   }
-  const names = Object.entries(zones).map(([id, { states }]) => {
-    const namers = FIELDS.timeZoneName.map((style) => namer(locale, id, style));
-    return [id, states.map(([, second]) => intern(namers.map((name) => name(second)).join("|")))];
+  const zoneNames = zoneNamesOf(locale, zones, pool);
+  /** @type {(hour12?: boolean) => string | undefined} */
+  const cycle = (hour12) => formatOf({ hour: "numeric", hour12 }).resolvedOptions().hourCycle;
+  const hourCycles = { usual: cycle(), twelve: cycle(true), twentyFour: cycle(false) };
+  const space = new Date(0).toLocaleTimeString("en").includes("\u202f") ? "\u202f" : " ";
+  return { pool: [...pool.keys()], patterns, zoneNames, hourCycles, digits, space };
+}
+
+function optionSets() {
+  const time = ["hour", "minute", "second", "hourCycle", "timeZoneName"];
+  return [
+    ...combinations(DATE),
+    ...combinations(["weekday", ...time]),
+    ...combinations(["dateStyle", "timeStyle", "hourCycle"]),
+    ...combinations(time, { fractionalSecondDigits: 3 }).filter((options) => options.minute && options.second),
+    ...combinations(["weekday", "month"], GLUE),
+  ].filter((options) => Boolean(options.hourCycle) === Boolean(options.hour ?? options.timeStyle));
+}
+
+/** @type {(names: string[], fixed?: Options) => Options[]} */
+function combinations([name, ...rest], fixed = {}) {
+  if (!name) return [fixed];
+  return [undefined, ...FIELDS[name]].flatMap((value) => combinations(rest, { ...fixed, [name]: value }));
+}
+
+/** @type {(format: Intl.DateTimeFormat, pool: Map<string, number>) => string} */
+function patternOf(format, pool) {
+  const samples = SAMPLES.map((time) => format.formatToParts(time));
+  /** @type {Options} */
+  const resolved = { ...format.resolvedOptions() };
+  const pieces = samples[0].map(({ type, value }, at) => {
+    if (type === "literal") return value;
+    const texts = samples.map((parts) => parts[at].value);
+    const n = LISTED.includes(type) ? indexIn(pool, texts.join("|")) : [...value].length;
+    return `{${type},${n},${resolved[type] ?? ""}}`;
   });
-  const cycles = [false, true, undefined].map((hour12) => of({ hour: "numeric", hour12 }).resolvedOptions().hourCycle);
-  // Some versions of Node.js replace U+202F in `format`, but not in `formatToParts`.
-  const space = new Date(0).toLocaleTimeString("en").slice(-3, -2);
-  return { patterns, names: Object.fromEntries(names), cycles, digits, space, pool: [...pool.keys()] };
+  return String.fromCharCode(...pieces.map((piece) => FIRST_PIECE + indexIn(pool, piece)));
+}
+
+/** @type {(locale: string, zones: Zones, pool: Map<string, number>) => Dates["zoneNames"]} */
+function zoneNamesOf(locale, zones, pool) {
+  const entries = Object.entries(zones.byId).map(([id, { samples }]) => {
+    const namers = FIELDS.timeZoneName.map((style) => zoneNamer(locale, id, style));
+    return [id, samples.map((second) => indexIn(pool, namers.map((nameAt) => nameAt(second)).join("|")))];
+  });
+  return Object.fromEntries(entries);
 }

@@ -1,84 +1,122 @@
-// The engine has no Intl. This makes a script with the parts and locales of it that a bundle mentions.
-import { createHash } from "node:crypto";
-import * as fs from "node:fs";
+// The engine has no Intl. This makes a script of ../guest/intl, with the parts and tables that a bundle needs.
+/** @import { Locale } from "../guest/intl/tables.js" */
+import { existsSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
-import { homedir } from "node:os";
 import { fileURLToPath } from "node:url";
-import { BuildError, findPackage, loadEsbuild } from "../tools.js";
-import { dateData, zoneData } from "./dates.js";
-import { collationData, currencyData, unknownTo } from "./text.js";
+import { runInNewContext } from "node:vm";
+import { BuildError, loadEsbuild } from "../tools.js";
+import { cached } from "./cache.js";
+import { dateTable } from "./dates.js";
+import { correctSymbols, moneyTable } from "./money.js";
+import { neededPackages, neededParts, neededTags } from "./needs.js";
+import { collationTable, unknownTo } from "./text.js";
+import { zoneTable } from "./zones.js";
 
-const PARTS = {
-  // Not each `.normalize(x)`: many packages have a method of this name.
-  unorm: /\.normalize\(\)|"NFK?[CD]"|localeCompare|\bCollator\b/,
-  Collator: /localeCompare|\bCollator\b/,
-  DateTimeFormat: /toLocale(Date|Time)?String\b(?!=)|toLocale["$]|\bDateTimeFormat\b/,
-  PluralRules: /\b(PluralRules|RelativeTimeFormat)\b/,
-  NumberFormat: /toLocaleString\b(?!=)|\b(Number|RelativeTime)Format\b/,
-  RelativeTimeFormat: /\bRelativeTimeFormat\b/,
-  ListFormat: /\bListFormat\b/,
+const GUEST = fileURLToPath(new URL("../guest/intl", import.meta.url));
+
+/**
+ * The code that installs each part. A first call during the build saves each job the work of it.
+ * @type {Record<string, (ids: string[], directory: string) => string>} `directory` is that of the part's package.
+ */
+const INSTALLERS = {
+  normalize: (_ids, directory) => `
+    import unorm from ${JSON.stringify(directory)};
+    import { addNormalize } from "./text.js";
+    addNormalize(unorm, ${JSON.stringify(unknownTo(createRequire(import.meta.url)(directory)))});`,
+  cases: () => `import { addCases } from "./text.js"; addCases();`,
+  Collator: (ids) => `
+    import { addCollator } from "./collator.js";
+    addCollator(${tablesCode("collation", ids, collationTable)});
+    "a".localeCompare("é");`,
+  DateTimeFormat(ids) {
+    const zones = cached(["zones"], () => JSON.stringify(zoneTable()));
+    return `
+      import { addDates } from "./dates.js";
+      addDates(${valueCode(zones)}, ${tablesCode("dates", ids, (id) => dateTable(id, JSON.parse(zones)))});
+      new Date(0).toLocaleString();`;
+  },
+  PluralRules: (ids, directory) => `
+    import { PluralRules } from ${JSON.stringify(directory)};
+    import { correctPlurals } from "./numbers.js";
+    Intl.PluralRules = PluralRules;
+    ${ids.map((id) => localeScript(id, directory)).join(";")};
+    correctPlurals();`,
+  NumberFormat: (ids, directory) => `
+    import { NumberFormat } from ${JSON.stringify(directory)};
+    import { addNumbers } from "./numbers.js";
+    NumberFormat.__addLocaleData(...${valueCode(JSON.stringify(ids.flatMap((id) => numberData(id, directory))))});
+    addNumbers(NumberFormat, ${tablesCode("money", ids, moneyTable)});
+    (1234.5).toLocaleString("en-US", { style: "currency", currency: "USD" });`,
+  RelativeTimeFormat: (ids, directory) => `
+    import RelativeTimeFormat from ${JSON.stringify(directory)};
+    import { correctRelativeTimes } from "./numbers.js";
+    Intl.RelativeTimeFormat = RelativeTimeFormat;
+    ${ids.map((id) => localeScript(id, directory)).join(";")};
+    correctRelativeTimes();`,
+  ListFormat: (ids, directory) => `
+    import ListFormat from ${JSON.stringify(directory)};
+    Intl.ListFormat = ListFormat;
+    ${ids.map((id) => localeScript(id, directory)).join(";")};`,
 };
-const LOCALE_ARGUMENT = /(?:(?:toLocale\w*String|Intl\.\w+|setLocale)\(\[?|localeCompare\([^,;]*,)"([\w-]+)"/g;
-const TAG = /^[a-z]{2,3}(-[a-z]{4})?(-[a-z]{2}|-\d{3})?$/i;
-const WARM = '[1234.5, new Date(0)].toLocaleString("en", { style: "currency", currency: "USD" })';
-const SOURCES = ["dates.js", "text.js", "../guest/intl/fields.js"];
-const isLocale = (/** @type {string} */ tag) => TAG.test(tag) && Intl.NumberFormat.supportedLocalesOf(tag).length > 0;
-const here = (/** @type {string} */ path) => fileURLToPath(new URL(path, import.meta.url));
-const read = (/** @type {string} */ path) => fs.readFileSync(path, "utf8");
 
-export async function intlScript(/** @type {string} */ bundle, /** @type {string} */ source) {
-  const named = (fs.existsSync("package.json") ? JSON.parse(read("package.json")) : {}).hourhand?.locales ?? [];
-  const expected = `package.json: expected hourhand.locales such as ["de-DE", "fr"], got ${JSON.stringify(named)}`;
-  if (!Array.isArray(named) || !named.every(isLocale)) throw new BuildError(expected);
+/** @type {(bundle: string, source: string) => string} `source` is the path of the handler. */
+export function intlScript(bundle, source) {
   if (/\.env\.TZ=[^=]/.test(bundle)) throw new BuildError("process.env.TZ has no effect: pass `timeZone` instead");
-  const parts = Object.entries(PARTS).flatMap(([name, mention]) => (mention.test(bundle) ? [name] : []));
-  if (parts.length === 0 && !/\bIntl\b|toLocale(Upp|Low)erCase/.test(bundle)) return "";
-  const written = [...bundle.matchAll(LOCALE_ARGUMENT)].map((found) => found[1]).filter(isLocale);
-  const all = Intl.getCanonicalLocales(["en-US", "en", ...named, ...written]).map((tag) => {
-    const { locale, numberingSystem, calendar } = new Intl.DateTimeFormat(tag).resolvedOptions();
-    return { id: locale === "en-US" ? "en" : locale, tag, locale, numberingSystem, calendar };
+  const tags = neededTags(bundle);
+  const parts = neededParts(bundle);
+  if (parts.length === 0 && !/\bIntl\b/.test(bundle)) return "";
+  const packages = neededPackages(parts, source);
+  const esbuild = loadEsbuild(source);
+  const versions = [esbuild, ...Object.values(packages)].map(({ version }) => version);
+  return cached(["script", parts, tags, versions], () => {
+    const locales = tags.map(describe);
+    const ids = [...new Set(locales.map(({ id }) => id))];
+    const contents = `"use strict";
+      import { addLocales } from "./locales.js";
+      addLocales(${JSON.stringify(locales)});
+      ${parts.map((part) => INSTALLERS[part](ids, packages[part]?.directory)).join("\n")}`;
+    const alias = { "@formatjs/intl-localematcher": `${GUEST}/matcher.js` };
+    const options = { stdin: { contents, resolveDir: GUEST }, alias, bundle: true, minify: true };
+    return esbuild.buildSync({ ...options, charset: "utf8", write: false }).outputFiles[0].text;
   });
-  const contents = `"use strict"; import { locales } from "./locales.js"; import * as text from "./text.js";
-    import { addNumbers, snap } from "./numbers.js"; import { addDates } from "./dates.js";
-    for (const locale of ${JSON.stringify(all)}) locales[locale.tag.toLowerCase()] = locale;
-    ${parts.map((part) => codeOf(part, [...new Set(all.map(({ id }) => id))], source)).join(";")}; ${WARM}`;
-  const options = { stdin: { contents, resolveDir: here("../guest/intl") }, bundle: true, minify: true };
-  const alias = { "@formatjs/intl-localematcher": here("../guest/intl/locales.js") };
-  return (await loadEsbuild(source).build({ ...options, alias, charset: "utf8", write: false })).outputFiles[0].text;
 }
 
-/** @type {(part: string, ids: string[], source: string) => string} The code that installs a part, with its data. */
-function codeOf(part, ids, source) {
-  const each = (/** @type {(id: string) => any} */ make, to = "", all = ids.map((id) => cached(make, id))) =>
-    all.map((json, n) => (n && json === all[0] ? `get "${ids[n]}"() {return this.en}` : `"${ids[n]}":${to}(${json})`));
-  if (part === "Collator") return `text.addCollator({${each(collationData)}}); "a".localeCompare("é")`;
-  const zones = part === "DateTimeFormat" && cached(zoneData, read(here("zone-aliases.json")));
-  if (zones) return `addDates(${zones}, {${each((id) => dateData(id, JSON.parse(zones)[1]))}})`;
-  const { directory, version } = findPackage(part === "unorm" ? part : `@formatjs/intl-${part.toLowerCase()}`, source);
-  const load = `import * as ${part} from ${JSON.stringify(directory)};`;
-  const unknown = part === "unorm" && cached(() => unknownTo(createRequire(source)(directory)).join(""), version);
-  if (unknown) return `${load} text.addNormalize(unorm, ${unknown})`;
-  const data = ids.map((id) => {
-    const { language, script, baseName } = new Intl.Locale(id).maximize();
-    const files = [id, baseName, `${language}-${script}`, language].map((tag) => `${directory}/locale-data/${tag}.js`);
-    return files.filter(fs.existsSync).map((file) => read(file).replace(/("locale": ?)".*?"/, `$1"${id}"`))[0];
-  });
-  if (part === "NumberFormat") data.push(`addNumbers(Intl.${part}, {${each(currencyData, "new Map")}})`);
-  if (part === "RelativeTimeFormat") data.push(`snap(Intl.${part}, "format"); snap(Intl.${part}, "formatToParts")`);
-  return `${load} [Intl.${part}] = Object.values(${part}); ${data.join(";")}`;
+/** @type {(tag: string) => Locale} */
+function describe(tag) {
+  const { locale, numberingSystem, calendar } = new Intl.DateTimeFormat(tag).resolvedOptions();
+  const native = new Intl.Locale(tag);
+  const subtags = { language: native.language, script: native.script, region: native.region };
+  // Later versions of Node.js have the method.
+  const weekInfo = Reflect.get(native, "weekInfo") ?? Reflect.get(native, "getWeekInfo").call(native);
+  return { tag, locale, id: locale === "en-US" ? "en" : locale, calendar, numberingSystem, subtags, weekInfo };
 }
 
-/** @type {(make: (id: string) => unknown, id?: string) => string} Data as JSON, made once for each Node.js. */
-function cached(make, id = "") {
-  const key = [make, id, process.version, process.versions.icu, process.versions.tz, SOURCES.map(here).map(read)];
-  const directory = `${process.env.XDG_CACHE_HOME || `${homedir()}/.cache`}/hourhand/intl`;
-  const path = `${directory}/${createHash("sha256").update(`${key}`).digest("hex").slice(0, 16)}.json`;
-  if (fs.existsSync(path)) return read(path);
-  const json = JSON.stringify(make(id));
-  try {
-    fs.mkdirSync(directory, { recursive: true, mode: 0o700 });
-    fs.writeFileSync(`${path}.${process.pid}`, json);
-    fs.renameSync(`${path}.${process.pid}`, path);
-  } catch {} // A cache can be read-only.
-  return json;
+/** The engine needs less time and memory for JSON than for a literal. */
+const valueCode = (/** @type {string} */ json) => `JSON.parse(${JSON.stringify(json)})`;
+
+/** @type {(kind: string, ids: string[], make: (id: string) => unknown) => string} An object. Equal tables are shared. */
+function tablesCode(kind, ids, make) {
+  const tables = ids.map((id) => cached([kind, id], () => JSON.stringify(make(id))));
+  const members = ids.map((id, at) => {
+    const first = ids[tables.indexOf(tables[at])];
+    return first === id ? `"${id}": ${valueCode(tables[at])}` : `get "${id}"() { return this["${first}"]; }`;
+  });
+  return `{${members}}`;
+}
+
+/** @type {(id: string, directory: string) => string} The script of FormatJS that adds a locale, under the name `id`. */
+function localeScript(id, directory) {
+  const { language, script, baseName } = new Intl.Locale(id).maximize();
+  const files = [id, baseName, `${language}-${script}`, language].map((tag) => `${directory}/locale-data/${tag}.js`);
+  const file = files.find(existsSync);
+  return file ? readFileSync(file, "utf8").replace(/("locale": ?)".*?"/, `$1"${id}"`) : "";
+}
+
+/** @type {(id: string, directory: string) => object[]} What that script adds, with the currency symbols of Node.js. */
+function numberData(id, directory) {
+  /** @type {{ data: { currencies: Record<string, object> } }[]} */
+  const added = [];
+  runInNewContext(localeScript(id, directory), { Intl: { NumberFormat: { __addLocaleData: added.push.bind(added) } } });
+  for (const { data } of added) correctSymbols(id, data.currencies);
+  return added;
 }

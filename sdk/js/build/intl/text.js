@@ -1,38 +1,59 @@
-// Reads normal forms, currency signs and the order of characters from the ICU of Node.js.
+// Reads normal forms and the order of characters from Node.js.
+/** @import { Collation } from "../guest/intl/tables.js" */
+import { STEPS } from "../guest/intl/tables.js";
 import { BLOCKS, characters } from "../unicode.js";
+
+/** Without the characters that are unassigned, or whose weight depends on their neighbours. */
+const SORTABLE = /(?![\u0300-\u036f\p{Cn}\p{Co}\p{LOE}\p{sc=Tibt}\u1100-\u11ff])[\0-\uffff\p{Emoji}]/gu;
+const HANGUL = /[가-힣]/;
+/** @type {Record<string, string>} NFKC doesn't take these apart. */
+const LIGATURES = { ß: "ss", ẞ: "SS", æ: "ae", Æ: "AE", œ: "oe", Œ: "OE" };
 
 const matching = (/** @type {RegExp} */ set) => BLOCKS.flatMap((block) => characters(block).match(set) ?? []);
 
-/** @param {{ nfkd(text: string): string }} unorm Returns the characters that are newer than its tables. */
+/** @type {(unorm: { nfkd(text: string): string }) => string} The characters that are newer than its tables. */
 export function unknownTo(unorm) {
-  const differs = (/** @type {string} */ text) => unorm.nfkd(text) !== text.normalize("NFKD");
-  return matching(/[\p{M}\p{CWKCF}\u{10500}-\u{16fff}]/gu).filter((one) => differs(`\u0345${one}\u0334`));
+  const unknown = matching(/[\p{M}\p{CWKCF}\u{10500}-\u{16fff}]/gu).filter((one) => {
+    // The marks that are ordered last and first show whether it is a mark too.
+    const text = `\u0345${one}\u0334`;
+    return unorm.nfkd(text) !== text.normalize("NFKD");
+  });
+  return unknown.join("");
 }
 
-export const currencyData = (/** @type {string} */ locale) =>
-  Intl.supportedValuesOf("currency").map((currency) => {
-    const parts = (/** @type {any} */ currencyDisplay) =>
-      new Intl.NumberFormat(locale, { style: "currency", currency, currencyDisplay }).formatToParts(1);
-    const part = (display = "symbol", wanted = "currency") => parts(display).find(({ type }) => type === wanted)?.value;
-    return [currency, { symbol: part(), narrow: part("narrowSymbol"), digits: part("code", "fraction")?.length ?? 0 }];
-  });
-
-/** @param {string} locale In `order`, \0 starts a letter, \1 an accent and \2 a case. */
-export function collationData(locale) {
-  const levels = /** @type {const} */ (["base", "accent", "variant"]);
-  const [base, accent, variant] = levels.map((sensitivity) => new Intl.Collator(locale, { sensitivity }).compare);
-  // One weight for each character can't express contractions, such as "ch" in Czech. U+034F prevents them.
-  const contracts = matching(/[a-zžアー]/gu).some((a, _, all) => all.some((b) => variant(a + b, `${a}\u034f${b}`)));
-  if (contracts || variant("côte", "coté") < 0 || !variant("-", "")) return null;
-  const all = matching(/(?![\u0300-\u036f\p{Cn}\p{Co}\p{LOE}\p{sc=Tibt}\u1100-\u11ff])[\cC-\uffff\p{Emoji}]/gu);
-  let [order, last, expansions] = ["", "", /** @type {Record<string, [string, number]>} */ ({})];
-  for (const one of all.filter((one) => one.normalize() === one).sort(variant)) {
-    const level = [base, accent, variant].findIndex((compare) => compare(last, one));
-    // U+FFFF sorts last, so this finds a character that counts as several letters.
-    if (level === 0 && base(last, "") && base(one, `${last}\uffff`) < 0 && !/[가-힣]/.test(one)) {
-      const text = { ß: "ss", ẞ: "SS", æ: "ae", Æ: "AE", œ: "oe", Œ: "OE" }[one] ?? one.normalize("NFKC");
-      if (text !== one && !base(one, text)) expansions[one] = [text, accent(one, text)];
-    } else [order, last] = [order + (level < 0 ? "" : String.fromCharCode(level)) + one, one];
+/** @type {(locale: string) => Collation | null} Null if one weight for each character isn't enough. */
+export function collationTable(locale) {
+  const byLetter = new Intl.Collator(locale, { sensitivity: "base" }).compare;
+  const byAccent = new Intl.Collator(locale, { sensitivity: "accent" }).compare;
+  const byCase = new Intl.Collator(locale, { sensitivity: "variant" }).compare;
+  if (hasOtherRules(byCase)) return null;
+  /** @type {Collation} */
+  const table = { order: "", expansions: {} };
+  const normal = matching(SORTABLE).filter((one) => one.normalize() === one);
+  let last = "";
+  for (const one of normal.sort(byCase)) {
+    // U+FFFF sorts last, so this finds a character that counts as `last` and further letters.
+    const expands = byLetter(last, one) && byLetter(last, "") && byLetter(one, `${last}\uffff`) < 0;
+    if (expands && !HANGUL.test(one)) {
+      const letters = LIGATURES[one] ?? one.normalize("NFKC");
+      const accented = byAccent(one, letters) !== 0;
+      if (letters !== one && byLetter(one, letters) === 0) table.expansions[one] = { letters, accented };
+      continue;
+    }
+    if (byLetter(last, one)) table.order += STEPS.letter;
+    else if (byAccent(last, one)) table.order += STEPS.accent;
+    else if (byCase(last, one)) table.order += STEPS.case;
+    table.order += one;
+    last = one;
   }
-  return { order, expansions };
+  return table;
+}
+
+function hasOtherRules(/** @type {Intl.Collator["compare"]} */ compare) {
+  const letters = [..."abcdefghijklmnopqrstuvwxyzžアー"];
+  // Such as "ch" in Czech. U+034F keeps two letters apart.
+  const hasGroups = letters.some((a) => letters.some((b) => compare(a + b, `${a}\u034f${b}`) !== 0));
+  const readsAccentsBackwards = compare("côte", "coté") < 0;
+  const ignoresPunctuation = compare("-", "") === 0;
+  return hasGroups || readsAccentsBackwards || ignoresPunctuation;
 }

@@ -1,62 +1,75 @@
-// The object Intl, and the choice of a locale. It replaces the matcher of FormatJS, which falls back to other locales.
-import { MISSING } from "./fields.js";
+// The object Intl, the locales of a module, and refusals.
+/** @import { Locale, Options } from "./tables.js" */
 
-/** @type {Record<string, Record<string, string>>} By lower-case tag. Locales with the same `id` share their data. */
-export const locales = Object.create(null);
+const LOCALE_LACKS = `maximize minimize calendars collations hourCycles numberingSystems textInfo timeZones
+  getCalendars getCollations getHourCycles getNumberingSystems getTextInfo getTimeZones`.split(/\s+/);
+/** @type {Map<string, Locale>} By tag, in lower case. */
+const locales = new Map();
+
+// FormatJS looks for this when it is imported.
+Object.assign(globalThis, { Intl: { getCanonicalLocales } });
+
+export function addLocales(/** @type {Locale[]} */ all) {
+  for (const locale of all) locales.set(locale.tag.toLowerCase(), locale);
+  locales.set("default", localeOf());
+  for (const name of LOCALE_LACKS) {
+    Object.defineProperty(IntlLocale.prototype, name, { get: () => refuse(`${name} of Intl.Locale`) });
+  }
+  Object.assign(Intl, { Locale: IntlLocale });
+}
 
 /** @type {(what: string, remedy?: string) => never} */
 export function refuse(what, remedy = "Use a package that has its own locale data.") {
   throw new RangeError(`the sandbox lacks ${what}. ${remedy}`);
 }
 
-export function localeOf(/** @type {unknown} */ tags = []) {
-  const [tag = "en-US"] = [tags].flat().map(String);
-  const remedy = /-u-/.test(tag) ? "Remove -u-…" : `Add it to package.json: "hourhand": { "locales": ["${tag}"] }`;
-  return locales[tag === "default" ? "en-us" : tag.toLowerCase()] ?? refuse(`the locale "${tag}"`, remedy);
-}
-
-export function check(/** @type {any} */ options, /** @type {Record<string, unknown>} */ allowed) {
-  const name = Object.keys(allowed).find((key) => options[key] && ![allowed[key]].flat().includes(options[key]));
-  if (name) refuse(`the option ${name}: "${options[name]}"`, `Omit it, or use one of [${allowed[name]}].`);
-}
-
-/** @type {<T>(make: (tags: any, options: any) => T) => (tags: any, options?: any) => T} For calls in a loop. */
-export function memoized(make, made = new Map()) {
-  return (tags, options, key = options === undefined ? tags : `${tags}${JSON.stringify(options)}`) => {
-    if (made.size > 20_000) made.clear();
-    return made.get(key) ?? made.set(key, make(tags, options)).get(key);
-  };
-}
-
-/** @type {(type: Function, name: string, call: (self: any, ...values: any[]) => unknown) => void} */
-export function method({ prototype }, name, call) {
-  prototype[name] = /** @param {unknown[]} values */ function (...values) {
-    return call(this, values[0], values[1], values[2]);
-  };
-}
-
-/** @type {(name: string, make: (tags: any, options: any) => object) => Function} Adds a class, with optional `new`. */
-export function service(name, make) {
-  function Service(/** @type {unknown} */ tags, options = {}) {
-    return Object.setPrototypeOf(make(tags, options), (new.target ?? Service).prototype);
+/** @type {(options: Options, allowed: Record<string, unknown[]>) => void} */
+export function checkOptions(options, allowed) {
+  for (const [name, values] of Object.entries(allowed)) {
+    if (options[name] === undefined || values.includes(options[name])) continue;
+    const remedy = values.length > 0 ? `Omit it, or use one of [${values}].` : "Omit it.";
+    refuse(`the option ${name}: ${JSON.stringify(options[name])}`, remedy);
   }
-  Reflect.set(Intl, name, Object.assign(Service, { supportedLocalesOf: getCanonicalLocales }));
-  return memoized(Service);
 }
 
-const getCanonicalLocales = (/** @type {any} */ tags = []) => [...new Set([tags].flat().map((t) => localeOf(t).tag))];
-export const match = (/** @type {string[]} */ [tag]) => tag.split("-")[0];
-export const FilterLocales = (/** @type {unknown} */ _, /** @type {string[]} */ tags) => tags;
-/** @type {(available: unknown, tags: string[], options: any, keys: unknown, data: any) => object} */
-export function ResolveLocale(_available, tags, options, _keys, data) {
-  const { id, locale, numberingSystem: nu } = localeOf(tags);
-  check({ numberingSystem: options.nu }, { numberingSystem: [nu] });
-  return { locale, nu, dataLocale: id, localeData: data[id] ?? refuse(`this format for the locale "${locale}"`) };
+/** Node.js has all locales, so it never gets to the later ones of a list. */
+export function firstTag(/** @type {unknown} */ tags) {
+  const tag = Array.isArray(tags) ? tags[0] : tags;
+  return tag === undefined ? "en-US" : String(tag);
 }
 
-Object.assign(globalThis, { Intl: { getCanonicalLocales } });
-for (const name of MISSING) service(name, () => refuse(`Intl.${name}`));
-method(Intl.Locale, "getWeekInfo", () => refuse("Intl.Locale")); // Without it, luxon would assume ISO weeks.
-for (const to of ["UpperCase", "LowerCase"]) {
-  method(String, `toLocale${to}`, (s, tag) => (/^(az|el|lt|tr)\b/i.test(tag) ? refuse(`${tag} case`) : s[`to${to}`]()));
+/** @type {(tags?: unknown) => Locale} */
+export function localeOf(tags) {
+  const tag = firstTag(tags);
+  const locale = locales.get(tag.toLowerCase());
+  if (locale) return locale;
+  if (!/^[a-z]{2,3}(-[a-z\d]+)*$/i.test(tag)) throw new RangeError(`expected a locale such as "de-DE", got "${tag}"`);
+  const remedy = /-u-/.test(tag) ? "Remove -u-…" : `Add it to package.json: "hourhand": { "locales": ["${tag}"] }`;
+  return refuse(`the locale "${tag}"`, remedy);
+}
+
+export function getCanonicalLocales(/** @type {unknown} */ tags = []) {
+  return [...new Set([tags].flat().map((tag) => localeOf(tag).tag))];
+}
+
+class IntlLocale {
+  constructor(/** @type {unknown} */ tag, /** @type {Options} */ options = {}) {
+    if (Object.keys(options).length > 0) refuse("the options of Intl.Locale", "Pass only a tag.");
+    const locale = localeOf(String(tag));
+    this.baseName = locale.tag;
+    Object.assign(this, locale.subtags, { numeric: false });
+  }
+
+  get weekInfo() {
+    return this.getWeekInfo();
+  }
+
+  getWeekInfo() {
+    const { weekInfo } = localeOf(this.baseName);
+    return { ...weekInfo, weekend: [...weekInfo.weekend] };
+  }
+
+  toString() {
+    return this.baseName;
+  }
 }
