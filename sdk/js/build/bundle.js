@@ -4,7 +4,8 @@ import { STATUS_CODES } from "node:http";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { intlScript } from "./intl/script.js";
-import { lineTable, shortName } from "./lines.js";
+import { lineTable, segmentsOf, shortName } from "./lines.js";
+import { RENAME, restoreNames } from "./names.js";
 import { isInstalled, nodeModules, nodePaths } from "./node.js";
 import { OPTIONS } from "./options.js";
 import { COMPUTED, explainImports, MARKS, refuseImports, unmark } from "./refusals.js";
@@ -35,13 +36,17 @@ export async function bundle(source, hasBuffer = false) {
   refuseImports(warnings);
   for (const text of await esbuild.formatMessages(warnings, { kind: "warning" })) console.error(text.trimEnd());
 
-  const lines = lineTable(JSON.parse(map.text));
+  const sourceMap = JSON.parse(map.text);
+  const segments = segmentsOf(sourceMap);
+  const files = sourceMap.sources.map(shortName);
+  const named = restoreNames(code.text, segments, files);
+  const lines = lineTable(segments, files);
   // esbuild names the wrapper of a CommonJS file after its path. The padding keeps the positions of the line table.
-  const script = unmark(code.text, lines).replace(/(?<=\(\{(?:async)?)"(\.\.\/[^"]+)"(?=\()/g, (quoted, path) =>
+  const script = unmark(named, lines).replace(/(?<=\(\{(?:async)?)"(\.\.\/[^"]+)"(?=\()/g, (quoted, path) =>
     `"${shortName(path).slice(-path.length)}"`.padEnd(quoted.length),
   );
-  const intl = `function __intl(){${await intlScript(script, source)}}`;
-  const text = Buffer.from(`${script}\n${intl}})(${JSON.stringify(unicodeClasses(script))})${TAIL}`);
+  const intl = `function __intl(){${intlScript(script, source)}}`;
+  const text = Buffer.from(`${script}\n${RENAME}${intl}})(${JSON.stringify(unicodeClasses(script))})${TAIL}`);
   return Buffer.concat([new Uint8Array(Uint32Array.of(text.length).buffer), text, lines]);
 }
 

@@ -29,6 +29,7 @@ export async function load(url, context, next) {
     external: ["hourhand", "drizzle-orm", "kysely", "node:*", ...builtinModules],
     define: { "process.env.NODE_ENV": "process.env.NODE_ENV" },
     banner: { js: REQUIRE },
+    keepNames: true,
     sourcemap: "inline",
   });
   return { format: "module", source: outputFiles[0].contents, shortCircuit: true };

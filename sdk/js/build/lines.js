@@ -20,20 +20,26 @@ export function shortName(path) {
 }
 
 /**
- * The number of rows, the rows, and the names of the files as JSON. A row has four 32-bit numbers: line and column in
- * the bundle, file, and line in that file. All count from 0.
- * @param {{ sources: string[], mappings: string }} map
+ * @typedef {object} Segment A place in the bundle, and where it comes from. All numbers count from 0.
+ * @property {number} line
+ * @property {number} column
+ * @property {number} file
+ * @property {number} fileLine
+ * @property {string | undefined} name The name in the source, if it differs.
  */
-export function lineTable({ sources, mappings }) {
-  const words = [0];
+
+/** @param {{ names: string[], mappings: string }} map */
+export function segmentsOf({ names, mappings }) {
+  /** @type {Segment[]} */
+  const segments = [];
   // Column in the bundle; file, line and column in the source; name. A segment has the differences to the last one.
   const fields = [0, 0, 0, 0, 0];
   let [line, field, value, shift] = [0, 0, 0, 0];
   for (let at = 0; at <= mappings.length; at++) {
     const character = mappings[at] ?? ";";
     if (character === "," || character === ";") {
-      const isNew = words.length === 1 || words.at(-1) !== fields[2] || words.at(-2) !== fields[1];
-      if (field >= 4 && isNew) words.push(line, fields[0], fields[1], fields[2]);
+      const name = field === 5 ? names[fields[4]] : undefined;
+      if (field >= 4) segments.push({ line, column: fields[0], file: fields[1], fileLine: fields[2], name });
       if (character === ";") [line, fields[0]] = [line + 1, 0];
       field = 0;
       continue;
@@ -45,9 +51,22 @@ export function lineTable({ sources, mappings }) {
     fields[field++] += value & 1 ? -(value >>> 1) : value >>> 1;
     value = shift = 0;
   }
+  return segments;
+}
+
+/**
+ * The number of rows, the rows, and the names of the files as JSON. A row has the four numbers of a segment, in 32 bits.
+ * @param {Segment[]} segments
+ * @param {string[]} files
+ */
+export function lineTable(segments, files) {
+  const words = [0];
+  for (const { line, column, file, fileLine } of segments) {
+    if (words.at(-1) !== fileLine || words.at(-2) !== file) words.push(line, column, file, fileLine);
+  }
   // What follows is the end of the wrapper.
-  words.push(line, 0, sources.length, 0);
+  words.push(segments[segments.length - 1].line + 1, 0, files.length, 0);
   words[0] = (words.length - 1) / 4;
-  const files = Buffer.from(JSON.stringify([...sources.map(shortName), "node_modules/hourhand/"]));
-  return Buffer.concat([new Uint8Array(Uint32Array.from(words).buffer), files]);
+  const names = Buffer.from(JSON.stringify([...files, "node_modules/hourhand/"]));
+  return Buffer.concat([new Uint8Array(Uint32Array.from(words).buffer), names]);
 }

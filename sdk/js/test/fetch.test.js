@@ -83,3 +83,12 @@ test("a request can fail, or be aborted", async () => {
   const http = () => new Promise(() => setImmediate(() => controller.abort("late")));
   assert.equal((await attempt(() => fetch(shop, { signal: controller.signal }), { http })).error, "late");
 });
+
+test("a run has the effects of requests that the handler didn't await", async () => {
+  const save = async (job) => {
+    await fetch(shop, { method: "POST", body: "first" });
+    job.state.set("accept", await (await fetch(shop)).text());
+  };
+  const run = await attempt((job) => void save(job), { http: ({ headers }) => new Response(headers.get("accept")) });
+  assert.deepEqual([run.requests.length, run.state], [2, { accept: "*/*" }]);
+});

@@ -21,10 +21,15 @@ const CASES: &[(&str, &str, usize, &str)] = &[
     ("aborted", "completed", 1, "raise `connections`"),
     ("lost_race", "completed", 1, ""),
     ("left_interval", "completed", 0, "call clearInterval"),
+    ("skipped_interval", "completed", 0, "call clearInterval"),
+    ("lost_request", "completed", 0, "the job's timeout is near, so it drops POST"),
+    ("forgotten_request", "dead", 0, "the handler has returned, and the job's timeout is near"),
+    ("stalled_body", "completed", 0, ""),
+    ("names", "completed", 0, ""),
     ("too_late", "dead", 0, "a timer of 3600000 ms has work to do after the job's timeout"),
     ("never_settles", "dead", 0, "a promise that never settles"),
     ("rejected_late", "dead", 1, "RangeError: after the return\n    at afterwards (event_loop.ts:"),
-    ("failed", "dead", 0, "the attempt has failed, and drops POST"),
+    ("failed", "dead", 0, "the attempt ends, and drops POST"),
     ("too_many", "dead", 1_000, "at most 1000 requests (`requests` in [allow.http_limits])"),
 ];
 

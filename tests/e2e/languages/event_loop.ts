@@ -55,6 +55,46 @@ handler("lost_race", async (url: string) => {
 
 handler("left_interval", () => setInterval(() => {}, 5).hasRef());
 
+handler("skipped_interval", () => {
+  const interval = setInterval(() => {}, 5);
+  return setTimeout(() => interval.close(), 1_000).hasRef();
+});
+
+/** Moves the clock to the job's deadline, without the risk of a real timeout. */
+function useUpTime(deadline: Date) {
+  Date.now = () => Number(deadline);
+}
+
+handler("lost_request", (url: string, job) => {
+  useUpTime(job.deadline);
+  return Promise.race([post(`${url}/silent`, ""), sleep(1).then(() => true)]);
+});
+
+handler("forgotten_request", (url: string, job) => {
+  useUpTime(job.deadline);
+  post(`${url}/silent`, "");
+});
+
+handler("stalled_body", (url: string) => {
+  const init = { method: "POST", body: new ReadableStream(), duplex: "half", signal: AbortSignal.timeout(1) };
+  return fetch(url, init).catch((error) => error.name === "TimeoutError");
+});
+
+// The library has these names too, except the class that refers to itself.
+class Timeout extends Error {
+  name = this.constructor.name;
+}
+class Order {
+  static label = Order.name;
+  id = 1;
+}
+async function parse() {}
+const run = () => {};
+handler("names", () => {
+  class Job {}
+  return [new Timeout().name, Order.label, parse.name, run.name, Job.name].join() === "Timeout,Order,parse,run,Job";
+});
+
 handler("too_late", (_, job) => {
   const { state } = job;
   setTimeout(() => state.set("closed", true), 3_600_000);

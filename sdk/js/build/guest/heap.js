@@ -8,11 +8,22 @@ const GROWTH = 1.5;
 const BASE_BYTES = 4 * MIB;
 
 /** Fields of `GCSchedulingTunables`, as offsets in words. */
-const [HEAP_MAX, NURSERY_MAX, CELLS_BASE, FAST_GROWTH, MALLOC_BASE, LAST_DITCH_PAUSE] = [0, 2, 3, 14, 18, 30];
+const HEAP_MAX = 0;
+const NURSERY_MAX = 2;
+const CELLS_BASE = 3;
+const FAST_GROWTH = 14;
+const MALLOC_BASE = 18;
+const LAST_DITCH_PAUSE = 30;
+/** The two heaps of a `Zone`, for cells and for `malloc`, as offsets in words. */
+const HEAPS = [
+  { size: -4, threshold: 0 },
+  { size: 3, threshold: 6 },
+];
+
+// Both are found by the engine's default values.
 const [tunables] = find("its collector", 1, 32 * MIB, (at) => {
   return words[at + CELLS_BASE] === 27 * MIB && words[at + MALLOC_BASE] === 38 * MIB;
 });
-// Each `Zone` has the size of its cells at -4 and their threshold at 0, and the same for `malloc` at 3 and 6.
 const zones = find("its zones", 3, Math.floor((32 * MIB) / 1.1), (at) => words[at + 1] === words[at] + 64 * MIB);
 
 words[tunables + HEAP_MAX] = 0xffff_ffff;
@@ -24,6 +35,7 @@ words.set([0, 0], tunables + LAST_DITCH_PAUSE);
 
 /** Ends the build. If it ended just before a collection, each job would begin with one. */
 export function scheduleCollection() {
-  const next = (/** @type {number} */ bytes) => bytes * GROWTH + BASE_BYTES;
-  for (const at of zones) [words[at], words[at + 6]] = [next(words[at - 4]), next(words[at + 3])];
+  for (const zone of zones) {
+    for (const { size, threshold } of HEAPS) words[zone + threshold] = words[zone + size] * GROWTH + BASE_BYTES;
+  }
 }

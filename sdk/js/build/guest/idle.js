@@ -7,8 +7,9 @@ const TURNS_MAX = 16;
 
 /** Resolves when the engine has no microtask or task left. Two callers at once would wait for each other. */
 export async function idle() {
-  let turns = 0;
-  // The engine reads a `Blob` in a task, which runs after all microtasks and earlier tasks.
-  do await (turns++ < TURNS_MAX ? undefined : NOTHING.stream().getReader().read());
-  while (hasMicrotasks() || hasTasks());
+  for (let turn = 0; turn === 0 || hasMicrotasks() || hasTasks(); turn++) {
+    if (turn < TURNS_MAX) await undefined;
+    // The engine reads a `Blob` in a task, which runs after all microtasks and earlier tasks.
+    else await NOTHING.stream().getReader().read();
+  }
 }

@@ -2,8 +2,10 @@
 // checked before its use. The names in backticks are those in the sources of StarlingMonkey and SpiderMonkey.
 import { imports } from "./job.js";
 
-/** The indexes of two static variables, in words: `unhandledRejectedPromises`, and the event loop's `queue`. */
-const [REJECTED, TASKS] = [597_823, 597_836];
+/** The index of the static variable `unhandledRejectedPromises`, in words. */
+const REJECTED = 597_823;
+/** The index of the event loop's `queue`. */
+const TASKS = 597_836;
 /** The second word of a value is its type. */
 const OBJECT_TAG = 0xffff_ff8c;
 
@@ -36,7 +38,8 @@ export function find(what, count, value, fits) {
 }
 
 // An object leads to its shape, base shape, class, and the name of that.
-const nameOfClass = [1, 2, 3, 4].reduce((address) => words[address / 4], words[REJECTED]);
+const follow = (/** @type {number} */ address) => words[address / 4];
+const nameOfClass = follow(follow(follow(follow(words[REJECTED]))));
 expect(String.fromCharCode(...new Uint8Array(words.buffer).subarray(nameOfClass).slice(0, 4)) === "Set\0", "promises");
 const [slot] = find("arrays", 1, MARK, (at) => words[at - 1] === probe.length && words[at + 2] === MARK);
 words.set([words[REJECTED], OBJECT_TAG], slot);
@@ -48,6 +51,8 @@ export const hasTasks = () => words[TASKS] !== words[TASKS + 1];
 expect(!hasTasks() && words[TASKS + 3] === 1, "tasks");
 
 // A `Fifo` is two vectors of four words. Its first entry goes to the front one, which is empty only if both are.
-for (let count = 0; count < 1 + 300; count++) queueMicrotask(() => {});
-const [rear] = find("microtasks", 1, 300, (at) => words[at - 4] === 1 && words[at + 1] === 512);
+const REAR_LENGTH = 300;
+const REAR_CAPACITY = 512;
+for (let count = 0; count < 1 + REAR_LENGTH; count++) queueMicrotask(() => {});
+const [rear] = find("microtasks", 1, REAR_LENGTH, (at) => words[at - 4] === 1 && words[at + 1] === REAR_CAPACITY);
 export const hasMicrotasks = () => words[rear - 4] > 0;

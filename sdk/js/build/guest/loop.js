@@ -1,18 +1,20 @@
 // The event loop of a job. It runs timers and requests until the handler, and all that it has started, has ended.
 /** @import { WitFailure, WitJob } from "../../types/runtime.js" */
 /** @import { HttpEvent } from "./job.js" */
-/** @import { Timeout } from "./timers.js" */
 import { Permanent, Retry } from "../../src/errors.js";
 import { toFailure } from "../../src/handler.js";
 import { run } from "../../src/runtime.js";
+import { unendedTransaction } from "../../src/sql.js";
 import { idle } from "./idle.js";
 import { current, imports } from "./job.js";
 import { unhandled } from "./rejections.js";
 import { open, startNext, waiting } from "./requests.js";
-import { now, timers } from "./timers.js";
+import { now, Timeout, timers } from "./timers.js";
 
 /** How long open requests go on after the attempt has failed. */
 const GRACE_MS = 1_000;
+/** The share of the job's remaining time that requests get after the handler has returned. */
+const LEFT_REQUESTS_SHARE = 0.8;
 const NEVER_SETTLES =
   "the handler waits for a promise that never settles: no timer or request is left. " +
   "Look for a `new Promise` that doesn't call resolve or reject on every path";
@@ -20,6 +22,9 @@ const NEVER_SETTLES =
 /** An event that comes after the timers that are due. @type {[number, HttpEvent] | undefined} */
 let held;
 let lastWasTimer = false;
+/** Ends the time of the requests that outlive the handler. @type {Timeout | undefined} */
+let cutoff;
+let hasWarnedOfInterval = false;
 
 /** @param {WitJob} job */
 export async function handle(job) {
@@ -40,7 +45,7 @@ export async function handle(job) {
       failure ??= failed;
     },
   );
-  for (let hasWarned = false; ; ) {
+  for (;;) {
     await idle();
     const rejected = unhandled();
     if (rejected) {
@@ -50,17 +55,20 @@ export async function handle(job) {
     if (failure) break;
     if (startNext()) continue;
     if (result && open.size === 0) {
-      if (timers.length === 0 || !runLeftTimer()) return result;
+      if (timers.length > 0 && runLeftTimer()) continue;
+      const unended = unendedTransaction(imports.sql);
+      if (!unended) return result;
+      current.fail(unended);
     } else if (open.size === 0 && timers.length === 0) {
-      current.fail(new Retry(NEVER_SETTLES));
+      current.fail(unendedTransaction(imports.sql) ?? new Retry(NEVER_SETTLES));
+    } else if (result) {
+      turnAfterReturn();
     } else {
-      if (result && !hasWarned) imports.host.log("info", `the handler has returned, and the job finishes ${unfinished()}`);
-      hasWarned = Boolean(result);
       turn();
     }
   }
   if (open.size > 0) finishOpenRequests();
-  if (open.size + waiting.size > 0) imports.host.log("warn", `the attempt has failed, and drops ${unfinished()}`);
+  if (open.size + waiting.size > 0) imports.host.log("warn", `the attempt ends, and drops ${unfinished()}`);
   throw failure;
 }
 
@@ -72,10 +80,26 @@ function turn() {
   const timer = timers[0];
   const leftMs = timer ? timer.due - now() : Infinity;
   if (open.size > 0 || leftMs > 0) held ??= wait(leftMs);
+  const isDue = timer !== undefined && timer.due <= now();
   // Timers that are always due take turns with the requests.
-  lastWasTimer = (timer && timer.due <= now() && (leftMs > 0 || !lastWasTimer)) || !held;
+  const hasHadItsTurn = leftMs <= 0 && lastWasTimer;
+  lastWasTimer = !held || (isDue && !hasHadItsTurn);
   if (lastWasTimer) fire(timer);
   else passOn();
+}
+
+/**
+ * A request that outlives the handler fails before the job would time out. If it has lost a `Promise.race`, the job then
+ * completes. If an `await` was forgotten, the rejection is unhandled.
+ */
+function turnAfterReturn() {
+  if (!cutoff) {
+    imports.host.log("info", `the handler has returned, and the job finishes ${unfinished()}`);
+    cutoff = new Timeout(() => {}, remainingMs() * LEFT_REQUESTS_SHARE, false).unref();
+  }
+  if (timers.includes(cutoff)) return turn();
+  imports.host.log("warn", `the job's timeout is near, so it drops ${unfinished()}: await or abort each request`);
+  for (const exchange of [...open.values(), ...waiting]) exchange.timeOut();
 }
 
 function passOn() {
@@ -102,12 +126,13 @@ function fire(timer) {
  * So such a timer runs early, and waits for its time only before its first effect. Returns whether there was one.
  */
 function runLeftTimer() {
-  const timer = timers.find((one) => one.hasRef() && !one.repeats);
-  if (!timer) {
-    const why = "the job ends, and with it an interval: call clearInterval, or unref() if it may end";
-    if (timers.some((one) => one.hasRef())) imports.host.log("warn", why);
-    return false;
+  const next = timers.find((one) => one.hasRef());
+  if (next?.repeats && !hasWarnedOfInterval) {
+    hasWarnedOfInterval = true;
+    imports.host.log("warn", "the job doesn't wait for an interval: call clearInterval before you return, or unref()");
   }
+  const timer = timers.find((one) => one.hasRef() && !one.repeats);
+  if (!timer) return false;
   if (!areEffectsWatched) watchEffects();
   current.beforeEffect = () => {
     const leftMs = timer.due - now();
@@ -143,7 +168,11 @@ Object.assign(imports, { jobs: { ...imports.jobs }, sql: { ...imports.sql }, sta
 function finishOpenRequests() {
   for (const exchange of open.values()) exchange.resolve = exchange.reject = () => {};
   const end = now() + Math.min(GRACE_MS, remainingMs() / 2);
-  for (passOn(); open.size > 0 && now() < end; passOn()) held = wait(end - now());
+  passOn();
+  while (open.size > 0 && now() < end) {
+    held = wait(end - now());
+    passOn();
+  }
 }
 
 function remainingMs() {

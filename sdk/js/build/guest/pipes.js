@@ -1,7 +1,8 @@
 // The engine's own pipes leave an unhandled rejection after a failed write, even if the caller catches the error.
 
 ReadableStream.prototype.pipeTo = async function (target, { preventAbort, preventCancel, preventClose, signal } = {}) {
-  const [reader, writer] = [this.getReader(), target.getWriter()];
+  const reader = this.getReader();
+  const writer = target.getWriter();
   const copy = async () => {
     signal?.throwIfAborted();
     for (let next = await reader.read(); !next.done; next = await reader.read()) await writer.write(next.value);

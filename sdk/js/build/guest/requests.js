@@ -68,15 +68,24 @@ export class Exchange {
   }
 
   #abort = () => {
-    if (this.#number) imports.requests.abort(this.#number);
     if (this.#hasWaited && !hasWarned) {
       hasWarned = true;
       const why = `a request was aborted after it had waited for one of the job's ${openMax} connections`;
       imports.host.log("warn", `${why}: if it timed out, raise \`connections\` in [allow.http_limits]`);
     }
-    this.#end();
-    this.reject(this.signal?.reason);
+    this.#drop(this.signal?.reason);
   };
+
+  timeOut() {
+    this.#drop(failure(this.sent, "timed-out", "the handler has returned, and the job's timeout is near"));
+  }
+
+  /** @param {unknown} reason */
+  #drop(reason) {
+    if (this.#number) imports.requests.abort(this.#number);
+    this.#end();
+    this.reject(reason);
+  }
 
   start() {
     const { method, url, headers, body } = this.sent;
@@ -109,13 +118,27 @@ export class Exchange {
 
   /** @param {HttpEvent} event */
   take(event) {
-    if (event.tag === "writable") return imports.requests.write(this.#number, this.#nextPiece());
-    if (event.tag === "response") this.#answer = { head: event.val, pieces: [event.val.body] };
-    if (event.tag === "piece") this.#answer?.pieces.push(event.val[0]);
-    if (event.tag === "failed") this.reject(failure(this.sent, event.val.tag, event.val.val));
-    else if (event.tag === "piece" ? event.val[1] : event.val.hasMore) return;
-    else this.resolve(/** @type {Answer} */ (this.#answer));
+    switch (event.tag) {
+      case "writable":
+        return imports.requests.write(this.#number, this.#nextPiece());
+      case "response":
+        this.#answer = { head: event.val, pieces: [] };
+        return this.#receive(event.val.body, event.val.hasMore);
+      case "piece":
+        return this.#receive(event.val[0], event.val[1]);
+      case "failed":
+        this.#end();
+        return this.reject(failure(this.sent, event.val.tag, event.val.val));
+    }
+  }
+
+  /** @type {(piece: Uint8Array, hasMore: boolean) => void} */
+  #receive(piece, hasMore) {
+    const answer = /** @type {Answer} */ (this.#answer);
+    answer.pieces.push(piece);
+    if (hasMore) return;
     this.#end();
+    this.resolve(answer);
   }
 
   #end() {

@@ -39,7 +39,8 @@ export class Timeout {
   /** Returns whether the timer was pending. */
   stop() {
     const at = timers.lastIndexOf(this, placeAfter(this.due));
-    return at >= 0 && timers.splice(at, 1).length > 0;
+    if (at >= 0) timers.splice(at, 1);
+    return at >= 0;
   }
 
   fire() {
@@ -51,6 +52,11 @@ export class Timeout {
   refresh() {
     this.stop();
     if (!this.isCleared) this.start(this.ms);
+    return this;
+  }
+
+  close() {
+    clear(this);
     return this;
   }
 
@@ -90,7 +96,9 @@ function set(name, callback, ms, values) {
   needJob(name);
   if (typeof callback !== "function") throw new TypeError(`${name}: expected a function, got ${typeof callback}`);
   const delay = ms >= 1 && ms <= DELAY_MS_MAX ? Math.trunc(ms) : 1;
-  return new Timeout(() => callback(...values), name === "setImmediate" ? 0 : delay, name === "setInterval");
+  const call = () => void callback.apply(timer, values);
+  const timer = new Timeout(call, name === "setImmediate" ? 0 : delay, name === "setInterval");
+  return timer;
 }
 
 /** @param {unknown} given */
@@ -122,7 +130,12 @@ function originOfJob() {
   if (current.job) origin ??= { now: now(), date: Date.now() };
   return origin ?? { now: 0, date: Date.now() };
 }
+function msSinceOrigin() {
+  if (!current.job) return 0;
+  const start = originOfJob().now;
+  return now() - start;
+}
 Object.defineProperties(performance, {
-  now: { value: () => (current.job ? -originOfJob().now + now() : 0) },
+  now: { value: msSinceOrigin },
   timeOrigin: { get: () => originOfJob().date },
 });

@@ -21,6 +21,7 @@ globalThis.fetch = async (input, init) => {
   if (!network) return realFetch(input, init);
   const url = parseUrl(init?.method ?? "GET", input instanceof Request ? input.url : String(input));
   const request = new Request(input, init);
+  if (!request.headers.has("accept")) request.headers.set("accept", "*/*");
   /** @type {Sent} */
   let sent = { method: request.method, url, headers: [...request.headers], body: await bytesOf(request.body) };
   for (let followed = 0; ; followed++) {
