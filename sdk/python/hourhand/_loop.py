@@ -10,6 +10,8 @@ from typing import Any
 from . import _host, _unawaited
 from .http._transfers import advance, queued, started
 
+# A task that only repeats `sleep(0)` must not keep the job running.
+_TURNS_AFTER_RETURN_MAX = 10_000
 _LIBRARIES = (os.path.dirname(asyncio.__file__) + os.sep, os.path.dirname(__file__) + os.sep, "/site-packages/")
 
 
@@ -43,18 +45,29 @@ class Loop(asyncio.BaseEventLoop):
 
     def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
         task: asyncio.Task[Any] = super().create_task(coro, **options)
-        task.add_done_callback(lambda task: task.cancelled() and setattr(self, "has_cancelled", True))
+        task.add_done_callback(self._note_cancellation)
         return task
 
-    def run_in_executor(self, executor: object, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
-        async def call() -> object:
-            try:
-                return _outside_loop(lambda: func(*args))
-            finally:
-                # A timeout that expired during the call comes first, as it does beside a thread.
-                await asyncio.sleep(1e-9)
+    def _note_cancellation(self, task: "asyncio.Task[Any]") -> None:
+        self.has_cancelled |= task.cancelled()
 
-        return self.create_task(call())
+    def run_in_executor(self, executor: object, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
+        future = self.create_future()
+
+        def call() -> None:
+            try:
+                outcome = future.set_result, _outside_loop(lambda: func(*args))
+            except BaseException as error:
+                outcome = future.set_exception, error
+            # Two turns later, so that a timeout that expired during the call comes first, as it does beside a thread.
+            self.call_soon(self.call_soon, settle, *outcome)
+
+        def settle(setter: Callable[[Any], None], value: object) -> None:
+            if not future.cancelled():
+                setter(value)
+
+        self.call_soon(call)
+        return future
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         error = context.get("exception")
@@ -69,7 +82,8 @@ class Loop(asyncio.BaseEventLoop):
         for each in gc.get_referrers(self):
             if asyncio.isfuture(each) and each._log_traceback:  # pyright: ignore[reportPrivateUsage]
                 self.call_exception_handler({"message": "never awaited", "exception": each.exception(), "future": each})
-        return self._errors
+        errors, self._errors = self._errors, []
+        return errors
 
     def waiting_tasks(self) -> list[str]:
         return sorted({_place(task.get_coro()) for task in asyncio.all_tasks(self)})
@@ -77,10 +91,15 @@ class Loop(asyncio.BaseEventLoop):
 
 def run(coroutine: Awaitable[object]) -> object:
     async def handler_and_requests() -> object:
-        result, turns, ready = await coroutine, 0, vars(asyncio.get_running_loop())["_ready"]
-        # A task that only repeats `sleep(0)` must not keep the job running.
-        while started or queued or (ready and (turns := turns + 1) < 10_000):
-            await (asyncio.wait([future for future, _ in started.values()]) if started else asyncio.sleep(0))
+        result = await coroutine
+        ready = vars(asyncio.get_running_loop())["_ready"]
+        turns = 0
+        while started or queued or (ready and turns < _TURNS_AFTER_RETURN_MAX):
+            if started:
+                await asyncio.wait([transfer.future for transfer in started.values()])
+            else:
+                turns += 1
+                await asyncio.sleep(0)
         return result
 
     return _outside_loop(lambda: asyncio.run(handler_and_requests()))

@@ -77,11 +77,12 @@ def end_attempt(has_returned: bool) -> None:
     end_line()
     if _unawaited.loops or _unawaited.coroutines:
         errors = _unawaited.errors(has_returned)
-        for text in dict.fromkeys(map(user_traceback, errors[has_returned:])):
+        first = errors.pop(0) if errors and has_returned else None
+        for text in dict.fromkeys(map(user_traceback, errors)):
             log.error(f"no code retrieved this exception:\n{text}")
-        if errors and has_returned:
+        if first is not None:
             log.error("the handler returned, but work that it didn't await has failed")
-            raise errors[0]
+            raise first
 
 
 def arguments(handler: Handler, payload: bytes, job: object) -> list[object]:

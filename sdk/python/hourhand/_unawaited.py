@@ -15,7 +15,9 @@ coroutines: list[str] = []
 
 def of_asyncio(asyncio: Any) -> list[tuple[Any, str, Any]]:
     """In a test, other threads keep the standard loop."""
-    thread, standard, cancel = threading.get_ident(), asyncio.new_event_loop, asyncio.runners._cancel_all_tasks
+    thread = threading.get_ident()
+    standard = asyncio.new_event_loop
+    cancel = asyncio.runners._cancel_all_tasks
 
     def new_event_loop() -> object:
         from ._loop import Loop
@@ -34,10 +36,19 @@ def of_asyncio(asyncio: Any) -> list[tuple[Any, str, Any]]:
 def of_warnings(warnings: Any) -> list[tuple[Any, str, Any]]:
     def record(coroutine: "CoroutineType[Any, Any, Any]") -> None:
         code = coroutine.cr_code
-        coroutines.append(f"{coroutine.__qualname__} ({code.co_filename}:{code.co_firstlineno})")
+        name = f"{coroutine.__qualname__} ({code.co_filename}:{code.co_firstlineno})"
+        coroutines.append(f"the coroutine {name} was never awaited, so it didn't run. Add await, or close() it")
 
     # CPython calls this function whatever the filters of warnings are.
     return [(warnings, "_warn_unawaited_coroutine", record)]
+
+
+def end_build() -> list[str]:
+    """Returns the warnings for top-level code. A loop that it has left open belongs to each job."""
+    warnings = coroutines + [f"no code retrieved {error!r}" for loop in loops for error in loop.unretrieved()]
+    coroutines.clear()
+    loops[:] = [loop for loop in loops if not loop.is_closed()]
+    return warnings
 
 
 def errors(has_returned: bool) -> list[BaseException]:
@@ -46,8 +57,7 @@ def errors(has_returned: bool) -> list[BaseException]:
     if has_returned:
         for task in sorted({task for loop in loops for task in loop.unfinished + loop.waiting_tasks()}):
             log.warning(f"a task was stopped unfinished: {task}. Await it, or cancel it")
-        for name in dict.fromkeys(coroutines):
-            text = f"the coroutine {name} was never awaited, so it didn't run. Add await, or close() it"
+        for text in dict.fromkeys(coroutines):
             # In correct code too, a cancelled task drops the coroutines that it was to await.
             if any(loop.has_cancelled for loop in loops):
                 log.warning(text)

@@ -10,8 +10,9 @@ from hourhand.build.project import Project
 
 def test_a_name_is_imported_on_its_first_use(tmp_path: Path) -> None:
     source = b"from __future__ import annotations\nfrom .a import A as First\nfrom .b import B\ndef b(): return B"
+    deferred = with_deferred_imports("/site-packages/openai/types/__init__.py", source)
     (tmp_path / "shop").mkdir()
-    for name, code in {"__init__": with_deferred_imports(source), "a": b"A = 1", "b": b"B = 2", "c": b"C = 3"}.items():
+    for name, code in {"__init__": deferred, "a": b"A = 1", "b": b"B = 2", "c": b"C = 3"}.items():
         (tmp_path / f"shop/{name}.py").write_bytes(code)
     script = """
 import shop, sys

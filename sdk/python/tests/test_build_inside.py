@@ -28,6 +28,9 @@ def early(is_simple):
     if is_simple:
         return
     import fast
+def mode():
+    import slow_settings
+    return slow_settings.MODE
 def __getattr__(name):
     if name == "Late":
         import fast
@@ -35,6 +38,7 @@ def __getattr__(name):
 """
 FILES = {
     "/site-packages/slow.py": LAZY,
+    "/site-packages/slow_settings.py": "import os\nMODE = os.getenv('MODE', 'test')",
     "/handlers.py": "def fail():\n    import shop.late\n    raise ValueError('boom')\n",
     "/wants_fast.py": "\nimport fast\n",
     "/wants_absent.py": "import needy\n",
@@ -134,6 +138,7 @@ import shop.late
 refusals.install()
 pytest.raises(OSError, shop.late.connect).match("^shop needs a socket")
 pytest.raises(RuntimeError, threading.Thread().start).match("needs a thread")
+pytest.raises(RuntimeError, threading.Event().wait).match("^the code needs a thread")
 
 generators = start.track_generators()
 unseeded, seeded = random.Random(), random.Random(7)
@@ -152,7 +157,9 @@ def test_a_lazy_import_fails_the_build_only_if_the_code_is_sure_to_reach_it(tmp_
         "slow.Client().files.create()",
         "slow.optional(); slow.early(True)",
         "c = slow.Client(); c = other(); c.chat.create()",
-        "try: slow.export()\nexcept Exception: pass",
+        "try: slow.export()\nexcept RuntimeError: pass",
+        "with suppress(RuntimeError): slow.export()",
+        "if has_fast: slow.export()",
     ]
     uses = {}
     for code in refused + accepted:
@@ -166,6 +173,17 @@ for code, uses in {uses!r}.items():
     except ImportError as error:
         assert code in {refused!r} and "fast 2.0 needs its C extension" in start.explain(error, ""), code
 assert "space.part" in sys.modules
+""")
+
+
+def test_a_lazy_import_that_reads_a_variable_is_left_to_the_job() -> None:
+    inside("""
+reads = start.EarlyReads(())
+reads.can_wait = True
+start.preload("slow", "mode.()", False)
+start.patches.restore()
+os.environ["MODE"] = "live"
+assert sys.modules["slow"].mode() == "live" and not reads.variables
 """)
 
 

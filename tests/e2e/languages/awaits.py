@@ -1,6 +1,7 @@
 """Handlers that use asyncio. Each gets the URL of a server that echoes bodies. awaits.toml has their outcomes."""
 
 import asyncio
+import sys
 import time
 from collections.abc import Awaitable
 
@@ -129,3 +130,21 @@ async def permanent_in_group() -> None:
 
     async with asyncio.TaskGroup() as group:
         group.create_task(reject())
+
+
+@handler
+async def lost_in_executor() -> None:
+    asyncio.get_running_loop().run_in_executor(None, int, "boom")
+
+
+LOOP = asyncio.new_event_loop()
+if sys.platform == "wasi":
+    COROUTINE = type(fail())  # Only a warning of the build.
+else:
+    LOOP.close()
+
+
+@handler
+def lost_in_top_level_loop() -> None:
+    LOOP.create_task(fail())
+    LOOP.run_until_complete(asyncio.sleep(0))

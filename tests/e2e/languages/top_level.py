@@ -1,5 +1,6 @@
 """Code that runs during the build. The comment of a line has the warning that the build must print for it."""
 
+import asyncio
 import concurrent.futures.thread
 import json
 import logging
@@ -38,6 +39,10 @@ ENVIRONMENT = os.environ
 os.environ.setdefault("DEFAULT", "code")
 os.environ["ASSIGNED"] = "code"
 HARMLESS = os.environ["ASSIGNED"], random.Random(7).random(), time.monotonic(), time.gmtime(0), requests.Session()
+random.seed(7)
+ALSO_HARMLESS = random.random(), asyncio.run(asyncio.to_thread(int))
+assert (time.time.__name__, datetime.now.__name__) == ("time", "now")
+exec("from time import *; altzone", {})
 logging.info("loaded %s", concurrent.futures.thread.__name__)
 HOOKS: list[str] = []
 os.register_at_fork(before=lambda: HOOKS.append("before"), after_in_child=lambda: HOOKS.append("child"))
@@ -54,7 +59,7 @@ def local_forms(seconds: float) -> str:
     record = logging.makeLogRecord({"created": seconds, "msecs": 0})
     dates = naive, naive.timestamp(), naive.astimezone(), naive.astimezone(timezone.utc), date.fromtimestamp(seconds)
     texts = time.ctime(seconds), time.strftime("%H %z %Z %%z", fields), logging.Formatter().formatTime(record)
-    return repr((dates, texts, fields, time.mktime(fields)))
+    return repr((dates, texts, fields, time.mktime(fields), time.strftime("%z%Z", naive.timetuple())))
 
 
 @handler

@@ -3,9 +3,13 @@
 import ast
 import re
 
-FILES = re.compile(
-    r"/site-packages/(anthropic|openai)/((resources|types)/.*__init__|resources/beta/(beta|bedrock/.*))\.py"
-)
+# By the path of a file, the modules whose import it defers.
+_DEFERRED = {
+    r"(anthropic|openai)/(resources|types)/.*__init__": r".*",
+    r"(anthropic|openai)/resources/beta/(beta|bedrock/.*)": r".*",
+    # Rare endpoints and WebSockets. A job would pay for the import of any other type.
+    r"openai/resources/responses/responses": r"input_(items|tokens)|.*\.responses_(client|server)_event.*",
+}
 HEAD = """from __future__ import annotations
 def __getattr__(name, origins=%r):
     from importlib import import_module, util
@@ -17,10 +21,18 @@ def __getattr__(name, origins=%r):
 """
 
 
-def with_deferred_imports(source: bytes) -> bytes:
-    tree, origins = ast.parse(source), dict[str, tuple[str, str]]()
+def with_deferred_imports(path: str, source: bytes) -> bytes:
+    for files, modules in _DEFERRED.items():
+        if re.fullmatch(rf"/site-packages/{files}\.py", path):
+            return _rewritten(source, modules)
+    return source
+
+
+def _rewritten(source: bytes, modules: str) -> bytes:
+    tree = ast.parse(source)
+    origins: dict[str, tuple[str, str]] = {}
     for node in list(tree.body):
-        if isinstance(node, ast.ImportFrom) and node.module and node.level:
+        if isinstance(node, ast.ImportFrom) and node.level and node.module and re.fullmatch(modules, node.module):
             origins |= {each.asname or each.name: ("." * node.level + node.module, each.name) for each in node.names}
             tree.body.remove(node)
     for node in ast.walk(tree):

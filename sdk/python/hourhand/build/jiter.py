@@ -11,7 +11,8 @@ _CUT_WORD = r"(?<![\w.+-])(t|tru?|fa?|fals?|n|nul?|-|-?\d+(\.|(\.\d+)?[eE][-+]?)
 
 def from_json(data: bytes, *, allow_inf_nan: bool = True, cache_mode: Any = None, partial_mode: Any = False) -> Any:
     """`cache_mode` changes no result. `int` raises ValueError for NaN and Infinity."""
-    text, decoder = data.decode().lstrip(), json.JSONDecoder(parse_constant=None if allow_inf_nan else int)
+    text = data.decode().lstrip()
+    decoder = json.JSONDecoder(parse_constant=None if allow_inf_nan else int)
     if partial_mode in (False, "off"):
         return decoder.decode(text)
     closers, last_item = "", 0
@@ -20,7 +21,8 @@ def from_json(data: bytes, *, allow_inf_nan: bool = True, cache_mode: Any = None
             ended = re.sub(_CUT_ESCAPE, r"\1", token[1]) + '"'
             text = text[: token.start()] + (ended if partial_mode == "trailing-strings" else "")
         elif token[0] in "[{,":
-            closers, last_item = {"[": "]", "{": "}", ",": ""}[token[0]] + closers, token.end()
+            closers = {"[": "]", "{": "}", ",": ""}[token[0]] + closers
+            last_item = token.end()
         elif token[0] in "]}":
             closers = closers[1:]
     has_no_value = rf"\s*({_STRING}\s*:?\s*)?" if closers[:1] == "}" else r"\s*"

@@ -36,10 +36,8 @@ class Package:
             extension = EXTENSION.fullmatch(path)
             if extension:
                 contents[f"{extension[1]}.so"] = self.title.encode()
-            elif deferred.FILES.fullmatch(path):
-                contents[path] = deferred.with_deferred_imports(Path(source).read_bytes())
             else:
-                contents[path] = Path(source).read_bytes()
+                contents[path] = deferred.with_deferred_imports(path, Path(source).read_bytes())
         return contents
 
 

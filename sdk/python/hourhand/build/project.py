@@ -6,15 +6,13 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Any
 
 from . import BuildError
 from .inside.boot import Use
+from .inside.lazy import CLIENTS
 from .inside.refusals import check
 
 DATA_DIRECTORIES = ("templates", "data")
-# The first use of `client.responses` imports for seconds, so the build tries each `x.y()` on these classes.
-CLIENTS = {"anthropic": "Anthropic", "openai": "OpenAI"}
 TESTS = re.compile(r"tests?|test_.*\.py|.*_test\.py|conftest\.py")
 KEYS = re.compile(r".*\.(env|jks|key|p12|pfx)")
 DATABASES = re.compile(r".*(\.db|\.sqlite3?|-journal|-shm|-wal)")
@@ -172,18 +170,31 @@ def _nodes(node: ast.AST, optional: bool) -> Iterator[tuple[ast.AST, bool]]:
 
 def _calls(nodes: list[tuple[ast.AST, bool]]) -> Iterator[tuple[int, list[str], bool]]:
     """Each call, with its line and whether it may fail. After `c = Client()`, `c.send()` is `Client.().send.()`."""
-    assigned: Any = {node.targets[0]: _dotted(node.value) for node, _ in nodes if isinstance(node, ast.Assign)}
-    values, caught = dict[str, set[str]](), set[ast.AST]()
+    assigned: dict[ast.AST, str] = {}
+    values: dict[str, set[str]] = {}  # By the name of a variable. An unknown value is "".
+    guarded: set[ast.AST] = set()
     for node, _ in nodes:
-        if isinstance(node, ast.arg) or isinstance(getattr(node, "ctx", None), ast.Store):
-            values.setdefault(getattr(node, "arg", _dotted(node)), set()).add(assigned.get(node, ""))
-        elif isinstance(node, ast.Try) and any(not h.type or _dotted(h.type) == "Exception" for h in node.handlers):
-            caught.update(ast.walk(node))
+        match node:
+            case ast.Assign():
+                assigned[node.targets[0]] = _dotted(node.value)
+            case ast.arg(arg=name) | ast.Name(id=name, ctx=ast.Store()):
+                values.setdefault(name, set()).add(assigned.get(node, ""))
+            case _:
+                if node not in guarded and _is_guard(node):
+                    guarded.update(ast.walk(node))
     for node, optional in nodes:
         if isinstance(node, ast.Call):
             variable, *rest = _dotted(node).split(".")
-            for value in (candidates := sorted(values.get(variable, [variable]))):
-                yield node.lineno, value.split(".") + rest, optional or node in caught or len(candidates) > 1
+            candidates = sorted(values.get(variable, [variable]))
+            for value in candidates:
+                yield node.lineno, value.split(".") + rest, optional or node in guarded or len(candidates) > 1
+
+
+def _is_guard(node: ast.AST) -> bool:
+    """Whether a job may skip a call within this node, or go on after its failure."""
+    if isinstance(node, ast.With):
+        return any(_dotted(item.context_expr).endswith("suppress.()") for item in node.items)
+    return isinstance(node, ast.If | ast.IfExp | ast.BoolOp | ast.Match | ast.Try)
 
 
 def _imports(node: ast.AST, package: list[str]) -> Iterator[tuple[str, str, str]]:

@@ -52,7 +52,8 @@ def error_of(asked: str, fault: _host.Case[str]) -> HttpError:
 
 
 def send(prepared: Prepared) -> Response:
-    (asked, request, body), http = prepared, _host.http
+    asked, request, body = prepared
+    http = _host.http
     if _unawaited.loops:
         _unawaited.loops[0].free_a_connection()
     try:

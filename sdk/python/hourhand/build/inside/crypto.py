@@ -10,6 +10,9 @@ from .refusals import check
 HOST: Any = sys.modules.get("wit_world.imports.crypto")
 # The identifier of the algorithm in PKCS #8 and in public keys.
 RSA = bytes.fromhex("06092a864886f70d0101010500")
+NUMBERS = ("n", "e", "d", "p", "q", "dp", "dq", "qi")
+# In DER, a greater length counts the bytes of the real one.
+LONG_FORM = 0x80
 
 
 def _call(kind: type[Exception], function: Any, *arguments: object) -> Any:
@@ -21,10 +24,11 @@ def _call(kind: type[Exception], function: Any, *arguments: object) -> Any:
 
 def of_hashlib(hashlib: Any) -> list[Any]:
     def pbkdf2_hmac(hash_name: str, password: bytes, salt: bytes, iterations: int, dklen: int | None = None) -> bytes:
-        digest, key = hashlib.new(hash_name), b""
+        digest = hashlib.new(hash_name)
         length = digest.digest_size if dklen is None else dklen
         if not 0 < iterations < 2**31 or length < 1:
             raise ValueError(f"expected 1 to 2^31 - 1 iterations and a dklen above 0, got {iterations} and {length}")
+        key = b""
         while len(key) < length:
             numbered = b"".join([salt, (len(key) // digest.digest_size + 1).to_bytes(4, "big")])
             key += _call(ValueError, HOST.pbkdf2_block, digest.name, b"".join([password]), numbered, iterations)
@@ -37,21 +41,30 @@ def of_hashlib(hashlib: Any) -> list[Any]:
     return []
 
 
-def _elements(der: bytes) -> list[bytes]:
-    """The contents of the elements of a sequence."""
-    found, at = list[bytes](), 0
-    while at < len(der):
-        start = at + 2 + max(0, der[at + 1] - 128)
-        found.append(der[start : start + (int.from_bytes(der[at + 2 : start], "big") or der[at + 1])])
-        at = start + (len(found[-1]) if at else 0)
-    return found[1:]
+def _split(der: bytes) -> tuple[bytes, bytes]:
+    """The content of the first element, and the bytes after it. An element has a tag, a length and its content."""
+    length, rest = der[1], der[2:]
+    if length > LONG_FORM:
+        digits = length - LONG_FORM
+        length, rest = int.from_bytes(rest[:digits], "big"), rest[digits:]
+    return rest[:length], rest[length:]
+
+
+def _elements(sequence: bytes) -> list[bytes]:
+    rest, _ = _split(sequence)
+    found: list[bytes] = []
+    while rest:
+        content, rest = _split(rest)
+        found.append(content)
+    return found
 
 
 def _numbers(pem: bytes) -> list[bytes]:
     parts = _elements(binascii.a2b_base64(pem.split(b"-----")[2]))
     if b"BEGIN RSA " not in pem:
         parts = _elements(parts[parts.index(RSA) + 1].lstrip(b"\0"))
-    return [part.lstrip(b"\0") for part in parts[-8:]]
+    # A private key begins with its version.
+    return [part.lstrip(b"\0") for part in parts[-len(NUMBERS) :]]
 
 
 def of_jwt(jwt: Any) -> list[Any]:
@@ -76,8 +89,7 @@ def of_jwt(jwt: Any) -> list[Any]:
         @staticmethod
         def from_jwk(jwk: Any) -> list[bytes]:
             parts = json.loads(jwk) if isinstance(jwk, str) else jwk
-            names = [name for name in "n e d p q dp dq qi".split() if name in parts]
-            return [jwt.base64url_decode(parts[name]).lstrip(b"\0") for name in names]
+            return [jwt.base64url_decode(parts[name]).lstrip(b"\0") for name in NUMBERS if name in parts]
 
         @staticmethod
         def to_jwk(*_: object, **__: object) -> NoReturn:
@@ -89,7 +101,8 @@ def of_jwt(jwt: Any) -> list[Any]:
             raise kind(f"{name} needs the C extension of cryptography, which the sandbox lacks. Use RS256 or HS256")
 
     known = jwt.get_default_algorithms() | {f"RS{bits}": RSAAlgorithm(f"sha{bits}") for bits in (256, 384, 512)}
-    lacking, jwt.RSAAlgorithm = jwt.requires_cryptography, RSAAlgorithm
+    lacking = jwt.requires_cryptography
+    jwt.RSAAlgorithm = RSAAlgorithm
     return [(jwt, "get_default_algorithms", lambda: Algorithms(known)), (jwt, "requires_cryptography", ())]
 
 

@@ -18,13 +18,18 @@ from .boot import PACKAGES
 SHARED = "during the build, so all jobs get the same value"
 
 
+class NeedsJob(BaseException):
+    """Stops an import that a package has put off on purpose. `except Exception` in the package doesn't catch it."""
+
+
 class Reader:
     """The code that is reading: a line of the project, or else the module that is being imported."""
 
     def __init__(self) -> None:
         self.frames: list[FrameType] = []
+        self.is_own = False
         # The caller's frame would make a cycle, and the build doesn't collect those.
-        frame, self.is_own = sys._getframe(2), False  # pyright: ignore[reportPrivateUsage]
+        frame = sys._getframe(2)  # pyright: ignore[reportPrivateUsage]
         while frame and not self.is_own:
             self.frames.append(frame)
             self.is_own = not frame.f_code.co_filename.startswith(("/", "<"))
@@ -44,7 +49,9 @@ class Reader:
 
 class EarlyReads:
     def __init__(self, unseeded: Container[object]) -> None:
-        self.is_on, self.preset = True, set(os.environ)
+        self.is_on = True
+        self.can_wait = False  # Whether the current import can be left to the jobs.
+        self.preset = set(os.environ)
         self.assigned: set[str] = set()  # As in CPython, these variables override those of the job.
         self.variables: dict[tuple[str, bool], object] = {}
         self.warnings: dict[str, str | None] = {}  # With the package that makes it needless by handling forks.
@@ -52,6 +59,7 @@ class EarlyReads:
         self.watch(type(os.environ), "__getitem__", self.one_variable)
         self.watch(type(os.environ), "__iter__", self.all_variables)
         self.watch(type(os.environ), "__setitem__", self.assignment)
+        self.watch(local_time, "zone", self.zone, lambda: not ("TZ" in self.assigned or ("TZ", True) in self.variables))
         self.watch(time, "time time_ns", self.clock)
         self.watch(time, "gmtime", self.clock, lambda seconds=None: seconds is None)
         self.watch(datetime, "now utcnow", self.clock)
@@ -62,16 +70,24 @@ class EarlyReads:
         self.watch(os, "getpid register_at_fork", lambda reader: self.fork_safe.add(reader.package))
 
     def watch(self, owner: object, names: str, note: Callable[..., None], when: Any = None) -> None:
-        def watched(real: Any, *arguments: Any, **named: Any) -> Any:
-            # A log record has the time and the process id, and no job uses them.
-            if self.is_on and (not when or when(*arguments)) and not (reader := Reader()).within("logging", "_log"):
-                note(reader, *arguments)
-            return real(*arguments, **named)
-
         for name in names.split():
+
+            def watched(real: Any, *arguments: Any, **named: Any) -> Any:
+                if self.is_on and (not when or when(*arguments)):
+                    reader = Reader()
+                    # A log record has the time and the process id, and no job uses them.
+                    if not reader.within("logging", "_log"):
+                        note(reader, *arguments)
+                return real(*arguments, **named)
+
             patches.wrap(owner, name, watched)
 
+    def leave_to_jobs(self, reader: Reader) -> None:
+        if self.can_wait and reader.package:
+            raise NeedsJob
+
     def record(self, reader: Reader, name: str, warn_only: bool, any_case: bool = False) -> None:
+        self.leave_to_jobs(reader)
         entry = {"name": name, "place": reader.place, "warn_only": warn_only, "any_case": any_case}
         self.variables.setdefault((name, warn_only), entry)
         if not warn_only and reader.package in (None, "pydantic"):
@@ -80,14 +96,19 @@ class EarlyReads:
             self.warnings[f"{reader.place} reads {what} inside a handler"] = None
 
     def one_variable(self, reader: Reader, _: object, key: str | bytes) -> None:
-        name, is_zone = os.fsdecode(key), bool(reader.within(local_time.__name__, "zone"))
+        name = os.fsdecode(key)
         if (call := reader.within("os", "setdefault")) and (caller := call.f_back):
             # It is no read if the next instruction, after the zeros of a cache, drops the result.
             if caller.f_code.co_code[caller.f_lasti + 2 :].lstrip(b"\0")[0] == opcode.opmap["POP_TOP"]:
                 return
-        is_incidental = is_zone and (not reader.is_own or "_strptime" in reader.modules)
-        if not (is_incidental or name in self.assigned | self.preset or reader.within("collections.abc", "__iter__")):
-            self.record(reader, name, is_zone or not reader.is_own)
+        is_part_of_copy = reader.within("collections.abc", "__iter__")
+        if not (is_part_of_copy or name in self.assigned | self.preset):
+            # Each new event loop reads this variable.
+            self.record(reader, name, warn_only=not reader.is_own or name == "PYTHONASYNCIODEBUG")
+
+    def zone(self, reader: Reader) -> None:
+        if reader.is_own and "_strptime" not in reader.modules:
+            self.record(reader, "TZ", warn_only=True)
 
     def all_variables(self, reader: Reader, _: object) -> None:
         if frame := reader.within("pydantic.env_settings", "__call__"):
@@ -95,24 +116,27 @@ class EarlyReads:
             nested = frame.f_locals["self"].env_nested_delimiter
             for field in frame.f_locals["settings"].__fields__.values():
                 for name in sorted({*map(str.upper, field.field_info.extra["env_names"])} - self.assigned):
-                    self.record(reader, f"{name}*" if nested and field.is_complex() else name, not reader.is_own, True)
+                    pattern = f"{name}*" if nested and field.is_complex() else name
+                    self.record(reader, pattern, warn_only=not reader.is_own, any_case=True)
         # HTTP clients look for a proxy, but the runner sends their requests.
         elif not reader.within("urllib.request", "getproxies_environment"):
-            self.record(reader, "*", not reader.is_own or bool(reader.package))
+            self.record(reader, "*", warn_only=not reader.is_own or bool(reader.package))
 
     def assignment(self, reader: Reader, _: object, key: str | bytes, value: object) -> None:
         if not reader.within("os", "setdefault"):
             self.assigned.add(os.fsdecode(key))
 
     def clock(self, reader: Reader, *_: object) -> None:
+        self.leave_to_jobs(reader)
         if reader.is_own:
             self.warnings[f"{reader.place} reads the time {SHARED}. Read it inside a handler"] = None
 
     def chance(self, reader: Reader, *_: object) -> None:
+        self.leave_to_jobs(reader)
         text = f"{reader.place} draws random numbers {SHARED}"
         if reader.is_own:
             self.warnings[f"{text}. Draw them inside a handler"] = None
-        elif reader.package and reader.modules[-1] != "openai.lib.bedrock":  # Its key never leaves the process.
+        elif reader.package:
             self.warnings[f"{text}. Don't rely on it for unique ids or keys"] = reader.package
 
     def finish(self) -> None:

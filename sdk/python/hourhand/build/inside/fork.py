@@ -17,8 +17,10 @@ child_hooks: list[Hook] = []
 
 def register_at_fork(*, before: Any = None, after_in_child: Any = None, after_in_parent: Any = None) -> None:
     """The parent ends with the snapshot, so its hook never runs."""
-    before_hooks[:0] = filter(None, [before])
-    child_hooks.extend(filter(None, [after_in_child]))
+    if before:
+        before_hooks.insert(0, before)
+    if after_in_child:
+        child_hooks.append(after_in_child)
 
 
 def run(hooks: list[Hook]) -> None:
@@ -30,12 +32,16 @@ def run(hooks: list[Hook]) -> None:
             traceback.print_exc()
 
 
+def _unlock(lock: Any) -> None:
+    while lock.locked():
+        lock.release()
+
+
 def install(store: Store) -> None:
     of_build = os.getpid()
     # A replay draws the same bytes. Linux has ids below 2^22.
     of_job = functools.cache(lambda: of_build + 1 + int.from_bytes(os.urandom(4), "little") % 4_000_000)
     os.__dict__.update(register_at_fork=register_at_fork, getpid=lambda: of_build if store.building else of_job())
     # `concurrent.futures` expects this method wherever `register_at_fork` exists.
-    unlock: Callable[[Any], object] = lambda lock: lock.locked() and lock.release()  # noqa: E731
     for kind in (_thread.LockType, _thread.RLock):
-        patches.assign(kind, "_at_fork_reinit", unlock)
+        patches.assign(kind, "_at_fork_reinit", _unlock)

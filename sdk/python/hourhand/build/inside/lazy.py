@@ -8,6 +8,9 @@ from typing import Any
 
 from .boot import PACKAGES
 
+# The first use of `client.responses` imports for seconds, so the build tries each `x.y()` on these classes.
+CLIENTS = {"anthropic": "Anthropic", "openai": "OpenAI"}
+
 
 def follow(value: Any, names: list[str]) -> None:
     """Follows an expression such as `Client.().chat` from its module. A class stands for its instances."""
@@ -16,9 +19,11 @@ def follow(value: Any, names: list[str]) -> None:
             value = getattr(value, name, None)
         elif name == "()":
             _run_imports(value.__init__ if isinstance(value, type) else value)
-        elif type(value := inspect.getattr_static(value, name, None)).__name__.endswith("property"):
-            getter = getattr(value, "fget", None) or value.func
-            value = eval(str(getter.__annotations__.get("return")), _run_imports(getter))
+        else:
+            value = inspect.getattr_static(value, name, None)
+            if type(value).__name__.endswith("property"):
+                getter = getattr(value, "fget", None) or value.func
+                value = eval(str(getter.__annotations__.get("return")), _run_imports(getter))
 
 
 def _run_imports(function: object) -> dict[str, Any]:

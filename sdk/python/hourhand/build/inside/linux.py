@@ -13,9 +13,13 @@ def _strftime(format: str, *fields: Any) -> str:
     def expand(match: re.Match[str]) -> str:
         pad, case, letter = match.groups()
         known = {"k": f"{pad or '_'}H", "l": f"{pad or '_'}I", "P": "p"}.get(letter, pad + letter)
+        # With the "<", only an unknown directive has an empty result.
         text = _real_strftime(f"<%{known}", *fields)
-        is_lower = letter == "P" or case + letter in ("#p", "#Z")
-        return (text.lower() if is_lower else text.upper() if case else text)[1:] if text else match[0]
+        if not text:
+            return match[0]
+        if letter == "P" or case + letter in ("#p", "#Z"):
+            return text[1:].lower()
+        return text[1:].upper() if case else text[1:]
 
     # One unknown directive empties the result of a whole run of ASCII.
     return (format.isascii() and _real_strftime(format, *fields)) or _DIRECTIVE.sub(expand, format)
@@ -27,4 +31,5 @@ def _length(items: Any) -> int:
 
 
 def install() -> None:
-    time.strftime, random.__dict__["len"] = _strftime, _length
+    time.strftime = _strftime
+    random.__dict__["len"] = _length

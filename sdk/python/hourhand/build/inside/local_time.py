@@ -5,6 +5,7 @@ import functools
 import logging
 import os
 import re
+import sys
 import time
 from datetime import date, datetime, timezone, tzinfo
 from typing import Any
@@ -13,16 +14,23 @@ from . import patches
 from .boot import PACKAGES
 
 CONSTANTS = ("timezone", "altzone", "daylight", "tzname")
+_LOCAL_DIRECTIVE = re.compile("%[%szZ]")
 _gmtime, _real_localtime = time.gmtime, time.localtime
 
 
-def zone() -> tzinfo:
-    name = os.environ.get("TZ", "").removeprefix(":").rpartition("zoneinfo/")[2]
-    return timezone.utc if name in ("", "UTC", "UTC0", "Etc/UTC") else _load(name)
+def _unwatched_zone() -> tzinfo:
+    """`os.environ.get` is slow for a loop over dates, above all during the build."""
+    return _load(vars(os.environ)["_data"].get(b"TZ", b""))
+
+
+zone = _unwatched_zone  # The build records the calls under this name.
 
 
 @functools.cache
-def _load(name: str) -> tzinfo:
+def _load(variable: bytes) -> tzinfo:
+    name = os.fsdecode(variable).removeprefix(":").rpartition("zoneinfo/")[2]
+    if name.lower() in ("", "utc", "utc0", "etc/utc", "/etc/localtime"):
+        return timezone.utc
     import zoneinfo
 
     try:
@@ -57,28 +65,55 @@ def _localtime(_: object, seconds: float | None = None) -> time.struct_time:
 def _mktime(real: Any, fields: tuple[int, ...]) -> float:
     seconds = real((*fields[:8], 0))
     local = datetime.fromtimestamp(seconds, timezone.utc).replace(tzinfo=zone())
-    fits = fields[8] < 0 or bool(fields[8]) == bool(local.dst())
-    return local.timestamp() if fits else seconds + _constant("altzone" if fields[8] else "timezone", local.year)
+    is_dst = fields[8]
+    if is_dst < 0 or bool(is_dst) == bool(local.dst()):
+        return local.timestamp()
+    return seconds + _constants(zone(), local.year)["altzone" if is_dst else "timezone"]
 
 
 def _strftime(real: Any, format: str, fields: Any = None) -> str:
     fields = fields or _localtime(None)
+    return real(_LOCAL_DIRECTIVE.sub(lambda match: _expand(match[0], fields), format), fields)
+
+
+def _expand(directive: str, fields: Any) -> str:
+    is_dst = fields[8]
+    if directive == "%%":
+        return directive
+    if directive == "%s":
+        return str(int(time.mktime(fields)))
+    if is_dst < 0:
+        return ""
+    if directive == "%Z":
+        return getattr(fields, "tm_zone", None) or _constant("tzname")[is_dst > 0]
     offset = getattr(fields, "tm_gmtoff", None) or 0
-    local = {
-        "%z": lambda: "{}{:02}{:02}".format("-" if offset < 0 else "+", *divmod(abs(offset) // 60, 60)),
-        "%Z": lambda: getattr(fields, "tm_zone", None) or _constant("tzname")[fields[8] > 0],
-        "%s": lambda: str(int(time.mktime(fields))),
-    }
-    return real(re.sub("%.", lambda match: local.get(match[0], match.group)(), format), fields)
+    hours, minutes = divmod(abs(offset) // 60, 60)
+    return f"{'-' if offset < 0 else '+'}{hours:02}{minutes:02}"
 
 
-def _constant(name: str, year: int | None = None) -> Any:
+def _constant(name: str) -> Any:
     if name not in CONSTANTS:
         raise AttributeError(f"module 'time' has no attribute {name!r}")
-    seasons: list[Any] = [_aware(datetime(year or _gmtime().tm_year, month, 1)) for month in (1, 7)]
+    # Each `strptime` looks at the constants, but only to check its cache.
+    caller = sys._getframe(1).f_globals.get("__name__")  # pyright: ignore[reportPrivateUsage]
+    return _constants(_unwatched_zone() if caller == "_strptime" else zone(), _this_year())[name]
+
+
+@functools.cache
+def _this_year() -> int:
+    return _gmtime().tm_year
+
+
+@functools.cache
+def _constants(local: tzinfo, year: int) -> dict[str, Any]:
+    seasons: list[Any] = [datetime(year, month, 1, tzinfo=local) for month in (1, 7)]
     winter, summer = sorted(seasons, key=lambda moment: moment.utcoffset())
-    west = [-int(moment.utcoffset().total_seconds()) for moment in (winter, summer)]
-    return (*west, int(west[0] != west[1]), (winter.tzname(), summer.tzname()))[CONSTANTS.index(name)]
+    return {
+        "timezone": -int(winter.utcoffset().total_seconds()),
+        "altzone": -int(summer.utcoffset().total_seconds()),
+        "daylight": int(winter.utcoffset() != summer.utcoffset()),
+        "tzname": (winter.tzname(), summer.tzname()),
+    }
 
 
 def tzset() -> None:
@@ -89,6 +124,7 @@ def tzset() -> None:
 def install() -> None:
     """Also for the build, because code may keep a function, as in `from time import localtime`."""
     time.tzset = tzset
+    _this_year.cache_clear()
     patches.wrap(datetime, "now", lambda real, cls, tz=None: _in_zone(real, cls, tz=tz))
     patches.wrap(datetime, "fromtimestamp", lambda real, cls, timestamp, tz=None: _in_zone(real, cls, timestamp, tz=tz))
     patches.wrap(datetime, "astimezone", _astimezone)
@@ -101,6 +137,7 @@ def install() -> None:
     patches.wrap(time, "asctime", lambda real, fields=None: real(fields or _localtime(None)))
     patches.wrap(time, "ctime", lambda _, seconds=None: time.asctime(_localtime(None, seconds)))
     patches.replace(time, "__getattr__", _constant)
+    patches.replace(time, "__all__", [name for name in vars(time) if not name.startswith("_")])
     for name in CONSTANTS:
         patches.replace(time, name, patches.ABSENT)
     if logging.Formatter.converter is _real_localtime:

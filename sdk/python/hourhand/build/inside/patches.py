@@ -12,7 +12,10 @@ _originals: list[tuple[object, str, object, object]] = []
 def assign(owner: object, name: str, value: object) -> None:
     """Like `setattr`, but also for types in C. A subclass in place of `datetime` would break checks of the type."""
     try:
-        delattr(owner, name) if value is ABSENT else setattr(owner, name, value)
+        if value is ABSENT:
+            delattr(owner, name)
+        else:
+            setattr(owner, name, value)
     except TypeError:
         gc.get_referents(vars(owner))[0][name] = value
         # This setter accepts such a type, and clears the interpreter's caches of its attributes.
@@ -35,6 +38,7 @@ def wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
     def method(*arguments: Any, **named: Any) -> Any:
         return wrapper(real, *arguments, **named)
 
+    wrapper.__name__ = method.__name__ = name
     if isinstance(owner, ModuleType):
         # Like a built-in, it doesn't become a method in a class.
         replace(owner, name, MethodType(wrapper, real))

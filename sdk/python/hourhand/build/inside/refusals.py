@@ -52,7 +52,8 @@ def _refuse(kind: type[Exception], need: str) -> Callable[..., NoReturn]:
         filenames: list[str] = []
         frame = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
         while frame:
-            filenames.append(frame.f_code.co_filename)
+            if frame.f_globals is not globals():
+                filenames.append(frame.f_code.co_filename)
             frame = frame.f_back
         raise kind(f"{package_of(filenames) or 'the code'} needs {need}")
 
@@ -71,4 +72,12 @@ def install() -> None:
     socket.socket.__init__ = no_socket
     for name in ("getaddrinfo", "gethostbyname", "socketpair"):
         setattr(socket, name, no_socket)
-    threading.Thread.start = _refuse(RuntimeError, THREAD)
+    no_thread = _refuse(RuntimeError, THREAD)
+    real_wait = threading.Condition.wait
+
+    def wait(self: threading.Condition, timeout: float | None = None) -> bool:
+        """Events, queues and futures wait here. Without a timeout, the C library would trap."""
+        return no_thread() if timeout is None else real_wait(self, timeout)
+
+    threading.Thread.start = no_thread
+    threading.Condition.wait = wait

@@ -13,7 +13,7 @@ from typing import Any
 
 from . import crypto, files, fork, lazy, linux, local_time, patches, refusals
 from .boot import PACKAGES, Store, Use
-from .early_reads import EarlyReads
+from .early_reads import EarlyReads, NeedsJob
 
 # Modules that a loaded module imports on its first use, which would be in each job.
 LATE_IMPORTS = {
@@ -54,12 +54,11 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         for path in imported:
             if path[1:-3].removesuffix("/__init__").replace("/", ".") not in sys.modules:
                 store.add_bytecode(path)
-        late = [
-            (entry, name, "", True) for key in LATE_IMPORTS.keys() & sys.modules for name in LATE_IMPORTS[key].split()
-        ]
-        for use in uses + sorted(late):
-            place = use[0]
-            preload(*use[1:])
+        for use in uses + late_uses(entry):
+            place, package, member, is_optional = use
+            reads.can_wait = member.endswith("()") and package.partition(".")[0] not in lazy.CLIENTS
+            preload(package, member, is_optional)
+        reads.can_wait = False
         place = entry
         fork.run(fork.before_hooks)
         declarations = reads.added_to(runtime.declarations())
@@ -69,7 +68,6 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         sys.stdout.flush()
         reads.finish()
     patches.restore()
-    local_time.tzset()
 
     def handle(job: Any) -> bytes:
         for name, value in imports.environment.get_environment():
@@ -83,14 +81,22 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         return runtime.run(job)
 
     warm_up(runtime, imports.types)
+    local_time.tzset()
     store.building = False
     engine.Handler.handle = staticmethod(handle)
     gc.collect()
+    for warning in runtime._unawaited.end_build():
+        print(f"warning: {warning}", flush=True)
     unseeded: list[random.Random] = [*{vars(random)["_inst"], *generators}]
     # A collection in a job would write to each page that has an object of the snapshot, and so copy it.
     gc.freeze()
     gc.enable()
     return declarations.encode()
+
+
+def late_uses(place: str) -> list[Use]:
+    names = (name for key in LATE_IMPORTS.keys() & sys.modules for name in LATE_IMPORTS[key].split())
+    return [(place, name, "", True) for name in sorted(names)]
 
 
 def track_generators() -> weakref.WeakSet[random.Random]:
@@ -102,6 +108,7 @@ def track_generators() -> weakref.WeakSet[random.Random]:
         real(self, a, version)
 
     random.Random.seed = seed
+    random.seed = vars(random)["_inst"].seed
     return generators
 
 
@@ -128,7 +135,7 @@ def preload(module: str, member: str, is_optional: bool) -> None:
         except ImportError:
             if not is_optional:
                 raise
-        except Exception:
+        except (Exception, NeedsJob):
             # It may need what only a job has, such as an environment variable.
             return
 
@@ -183,6 +190,10 @@ def warm_up(runtime: Any, types: Any) -> None:
     hourhand.handler(echo)
     handler = runtime.handlers.pop()
     payload = b'{"text": "a", "list": [1, 2.5, true, null]}'
+    # These attempts must not answer for the loops and coroutines of top-level code.
+    patches.replace(runtime._unawaited, "loops", [])
+    patches.replace(runtime._unawaited, "coroutines", [])
     for _ in range(50):
         runtime.attempt(handler, types.Job("1", "echo", "echo", 1, 1, 0, 0, 0, [], [], payload))
         reseed(random.Random(0))
+    patches.restore()
