@@ -99,7 +99,6 @@ fn declared(module: &Path) -> Vec<HandlerMetadata> {
     let mut handlers = declared_in(&fs::read(module).expect("a module")).expect("valid settings");
     for handler in &mut handlers {
         handler.early_env.clear();
-        handler.utc_only = false;
     }
     handlers.sort_by(|a, b| a.kind.as_str().cmp(b.kind.as_str()));
     handlers

@@ -72,7 +72,6 @@ fn what_the_attribute_says_is_what_the_module_declares() {
         keep_results: false,
         asks: Asks::default(),
         early_env: Vec::new(),
-        utc_only: false,
     };
     assert_eq!(order.declared(), [expected]);
     assert!(declared(&load("thumbnail"), "thumbnail").keep_results);

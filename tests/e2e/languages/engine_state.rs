@@ -53,7 +53,7 @@ fn jobs_fail_on_uncaught_errors_and_have_their_memory_and_variables() {
     let dir = here.dir.path();
     let module = built(dir, SOURCE).unwrap_or_else(|error| panic!("{error}"));
     let early = concat!(
-        r#""early_env":[{"name":"DEBUG","place":"the package at-import","warn_only":true},"#,
+        r#"{"name":"DEBUG","place":"the package at-import","warn_only":true},"#,
         r#"{"name":"OWN","place":"a.ts:5","warn_only":false},"#,
         r#"{"name":"KEY","place":"a.ts:7 (through client)","warn_only":false}]"#,
     );

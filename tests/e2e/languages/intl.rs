@@ -41,6 +41,8 @@ fn intl_gives_the_result_of_node_or_a_remedy() {
         assert!(refusal.as_str().is_some_and(|text| text.contains(remedy)), "{refusal}");
     }
 
+    write("intl.toml", "[allow]\nenv = { TZ = 'UTC', NODE_ENV = 'production' }");
+    here.ok(&["handler", "check", "intl.wasm"]);
     write("intl.toml", "[allow]\nenv = { TZ = 'Europe/Berlin' }");
     let refused = here.run(&command);
     assert!(!refused.status.success() && format!("{refused:?}").contains("always in UTC"), "{refused:?}");

@@ -4,6 +4,11 @@ import { frames } from "./stack.js";
 
 /** A stack takes time, and a loop may draw a million numbers. */
 const TRACED_CALLS_MAX = 1000;
+/** The engine has no local time zone, and the bundler drops the code of other environments. */
+const FIXED = [
+  { name: "TZ", place: "Date", assumed: ["UTC", "Etc/UTC"], remedy: "Date is always in UTC, so pass `timeZone`" },
+  { name: "NODE_ENV", place: "the bundler", assumed: ["production"], remedy: "give your variable another name" },
+];
 const SHARED = "during the build, so all jobs get the same value.";
 /** @type {Map<string, { name: string, place: string, warn_only: boolean }>} */
 const variables = new Map();
@@ -84,5 +89,5 @@ for (const name of /** @type {const} */ (["getRandomValues", "randomUUID"])) {
 export function withEarlyReads(declarations) {
   // The proxies stay, because code may have kept `Date` to compare it.
   for (const traps of [time, random]) traps.apply = traps.construct = undefined;
-  return `{"utc_only":true,"early_env":${JSON.stringify([...variables.values()])},${declarations.slice(1)}`;
+  return `{"early_env":${JSON.stringify([...FIXED, ...variables.values()])},${declarations.slice(1)}`;
 }

@@ -8,36 +8,34 @@ use hourhand_util::problems::Problems;
 
 use super::Effective;
 
-/// The longest place in a message, in characters.
-const PLACE_MAX: usize = 200;
-const UTC: [&str; 4] = ["UTC", "UTC0", "Etc/UTC", "GMT"];
-const UTC_ONLY: &str = "JavaScript's Date is always in UTC: remove the variable, and pass `timeZone` instead";
+/// The longest text of a module in a message, in characters.
+const TEXT_MAX: usize = 200;
 
 /// Rejects or notes each such variable that a handler gets. All handlers of a module share its top-level code.
 pub(super) fn check(file: &str, declared: &[HandlerMetadata], all: &mut [(Name, Effective)]) -> Problems {
     let (mut problems, mut seen) = (Problems::default(), BTreeSet::new());
     for (_, Effective { grants, notes, .. }) in all {
         for (name, value) in grants.env.iter().filter(|(name, _)| seen.insert(name.clone())) {
-            if name == "TZ"
-                && declared.iter().any(|handler| handler.utc_only)
-                && !UTC.contains(&value.as_str())
-            {
-                problems.push(format!("{file}: allow.env.TZ: {UTC_ONLY}"));
-            }
             let reads = declared.iter().flat_map(|handler| &handler.early_env);
-            let Some(read) = reads.filter(|read| covers(read, name)).min_by_key(|read| read.warn_only) else {
+            let missed = reads.filter(|read| covers(read, name) && !read.assumed.contains(value));
+            let Some(read) = missed.min_by_key(|read| read.warn_only) else {
                 continue;
             };
-            let place: String = read.place.chars().filter(|c| !c.is_control()).take(PLACE_MAX).collect();
+            let place = shown(&read.place);
+            let remedy = shown(read.remedy.as_deref().unwrap_or("read it inside a handler"));
             let what = if read.name == "*" { "all variables" } else { "this variable" };
             let fact = format!("{file}: allow.env.{name}: {place} read {what} during the build");
             match read.warn_only {
                 true => notes.push(format!("{fact}, and may ignore the value: apply it inside a handler")),
-                false => problems.push(format!("{fact}, so jobs would ignore it: read it inside a handler")),
+                false => problems.push(format!("{fact}, so jobs would ignore it: {remedy}")),
             }
         }
     }
     problems
+}
+
+fn shown(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(TEXT_MAX).collect()
 }
 
 fn covers(read: &EarlyRead, variable: &str) -> bool {

@@ -109,7 +109,6 @@ fn module(asks: Asks) -> HandlerMetadata {
         keep_results: false,
         asks,
         early_env: Vec::new(),
-        utc_only: false,
     }
 }
 

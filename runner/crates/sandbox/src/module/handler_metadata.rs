@@ -39,8 +39,6 @@ pub struct HandlerMetadata {
     pub asks: Asks,
     /// The variables that the module read during its build. One handler lists them for all.
     pub early_env: Vec<EarlyRead>,
-    /// Whether the module's local time is UTC, whatever `TZ` says. One handler says it for all.
-    pub utc_only: bool,
 }
 
 /// A read of an environment variable by code outside of handlers, which runs before any manifest applies.
@@ -56,6 +54,11 @@ pub struct EarlyRead {
     /// Whether a manifest may still set the variable, because the read may be harmless.
     #[serde(default)]
     pub warn_only: bool,
+    /// The values that agree with what the build assumed.
+    #[serde(default)]
+    pub assumed: Vec<String>,
+    /// What to do, if the read can't be moved into a handler.
+    pub remedy: Option<String>,
 }
 
 /// The memory and grants that a handler requests. For a field that is `None`, the handler gets what its manifest grants.
@@ -94,8 +97,6 @@ struct Line {
     tz: Option<String>,
     #[serde(default)]
     early_env: Vec<EarlyRead>,
-    #[serde(default)]
-    utc_only: bool,
 }
 
 #[derive(Deserialize)]
@@ -178,7 +179,6 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
         keep_results: line.keep_results,
         asks,
         early_env: line.early_env,
-        utc_only: line.utc_only,
     })
 }
 
