@@ -216,7 +216,9 @@ impl Guest {
         let mut bytes = self.build_bare();
         let mut resolve = Resolve::default();
         let package = resolve.push_str("job.wit", &self.wit).expect("valid WIT");
-        let world = resolve.select_world(&[package], Some("job-handler")).expect("the world is there");
+        // The wider world where the WIT has it, so that a guest can import any interface.
+        let select = |name| resolve.select_world(&[package], Some(name));
+        let world = select("interpreter").or_else(|_| select("job-handler")).expect("the world is there");
         embed_component_metadata(&mut bytes, &resolve, world, StringEncoding::UTF8).expect("embeds");
         bytes
     }
