@@ -12,6 +12,7 @@ import {
   utimesSync,
   writeFileSync,
 } from "node:fs";
+import Module from "node:module";
 import { tmpdir } from "node:os";
 import { basename, dirname, join } from "node:path";
 import { after, test } from "node:test";
@@ -24,6 +25,9 @@ import { unicodeClasses } from "../build/unicode.js";
 
 const library = fileURLToPath(new URL("..", import.meta.url));
 const esbuild = findPackage("esbuild", join(process.cwd(), "x")).directory;
+// From here on, a project has only the packages that its test gives it.
+delete process.env.NODE_PATH;
+Module._initPaths();
 const root = realpathSync(mkdtempSync(join(tmpdir(), "hourhand-build-")));
 after(() => {
   process.chdir(library);
@@ -160,7 +164,6 @@ const REFUSALS = [
   ['import "node:crypto"', /npm install buffer @noble\/hashes/],
   ['new WebSocket("")', /^handler\.ts:1 uses WebSocket.*\n.*no sockets/],
   ["new Intl.Segmenter()", /^handler\.ts:1 uses Intl\.Segmenter.*\n.*own locale data/],
-  ['process.env.TZ = "Asia/Tokyo"', /pass `timeZone`/],
   ['import "absent"', /^Could not resolve "absent".*handler\.ts:1/s],
   ["\nconst = 1", /^Expected identifier.*handler\.ts:2/s],
 ];

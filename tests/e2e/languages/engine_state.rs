@@ -17,8 +17,8 @@ const CLIENT: &str = "export class Client {
     isNode = Boolean(process.versions.node) || String(process) === '[object process]';
 }";
 const UNCAUGHT: [&str; 6] = ["async", "chain", "microtask", "listener", "onabort", "tasks"];
-const KINDS: [&str; 8] =
-    ["kept", "random", "caught", "objects", "garbage", "full", "large_result", "recursion"];
+const KINDS: [&str; 9] =
+    ["kept", "random", "caught", "objects", "garbage", "full", "large_result", "recursion", "zone"];
 
 fn built(dir: &Path, source: &str) -> Result<Vec<u8>, String> {
     for (name, code) in [("at-import", AT_IMPORT), ("client", CLIENT)] {
@@ -90,6 +90,7 @@ fn jobs_fail_on_uncaught_errors_and_have_their_memory_and_variables() {
 
     let variables = json!(["set", "by code", true, "set", "set"]);
     assert_eq!(result("kept"), json!({"variables": variables, "dates": vec![true; 4], "isNode": false}));
+    assert!(run("zone")["error"].to_string().contains("TZ can't be Asia/Tokyo"), "{}", run("zone"));
     let (first, second) = (result("random"), result("random_again"));
     assert!(first[0] == second[0] && first[1] != second[1], "{first} {second}");
 }

@@ -76,3 +76,8 @@ handler("recursion", () => {
   const native = (): string => JSON.stringify({ toJSON: native });
   return Promise.all([plain, native].map((run) => Promise.resolve().then<unknown>(run).catch(String)));
 });
+
+handler("zone", () => {
+  env.TZ = "UTC";
+  env.TZ = "Asia/Tokyo";
+});

@@ -4,9 +4,10 @@ import { frames } from "./stack.js";
 
 /** A stack takes time, and a loop may draw a million numbers. */
 const TRACED_CALLS_MAX = 1000;
+export const ZONE = { assumed: ["UTC", "Etc/UTC"], remedy: "Date is always in UTC, so pass `timeZone`" };
 /** The engine has no local time zone, and the bundler drops the code of other environments. */
 const FIXED = [
-  { name: "TZ", place: "Date", assumed: ["UTC", "Etc/UTC"], remedy: "Date is always in UTC, so pass `timeZone`" },
+  { name: "TZ", place: "Date", ...ZONE },
   { name: "NODE_ENV", place: "the bundler", assumed: ["production"], remedy: "give your variable another name" },
 ];
 const SHARED = "during the build, so all jobs get the same value.";

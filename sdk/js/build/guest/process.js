@@ -1,5 +1,5 @@
 // `process.env`. It is one object in the build and in the job, so top-level code may keep it.
-import { noteVariable } from "./early.js";
+import { noteVariable, ZONE } from "./early.js";
 import { current, engine, imports } from "./job.js";
 
 /** @type {Record<string | symbol, string>} */
@@ -26,6 +26,9 @@ const env = new Proxy(variables, {
   getOwnPropertyDescriptor: (_, name) => Reflect.getOwnPropertyDescriptor(read(name), name),
   ownKeys: () => Reflect.ownKeys(read("*")),
   set(_, name, value) {
+    if (name === "TZ" && !ZONE.assumed.includes(value)) {
+      throw new RangeError(`process.env.TZ can't be ${value}: ${ZONE.remedy}`);
+    }
     changed.add(name);
     return Reflect.set(variables, name, String(value));
   },

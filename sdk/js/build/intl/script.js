@@ -4,7 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { fileURLToPath } from "node:url";
 import { runInNewContext } from "node:vm";
-import { BuildError, loadEsbuild } from "../tools.js";
+import { loadEsbuild } from "../tools.js";
 import { cached } from "./cache.js";
 import { dateTable } from "./dates.js";
 import { correctSymbols, moneyTable } from "./money.js";
@@ -61,7 +61,6 @@ const INSTALLERS = {
 
 /** @type {(bundle: string, source: string) => string} `source` is the path of the handler. */
 export function intlScript(bundle, source) {
-  if (/\.env\.TZ=[^=]/.test(bundle)) throw new BuildError("process.env.TZ has no effect: pass `timeZone` instead");
   const tags = neededTags(bundle);
   const parts = neededParts(bundle);
   if (parts.length === 0 && !/\bIntl\b/.test(bundle)) return "";
