@@ -59,10 +59,10 @@ handler("caught", async () => {
 const row = (id: number) => [id, id, id, id, id, id, id, id];
 handler("objects", () => Array.from({ length: 400_000 }, (_, id) => row(id)).length);
 
-const small = { memory: "40MiB" };
+const small = { memory: "56MiB" };
 handler("garbage", small, () => {
   const recent = [];
-  for (let id = 0; id < 500_000; id++) recent[id % 50_000] = row(id);
+  for (let id = 0; id < 700_000; id++) recent[id % 50_000] = row(id);
   for (let id = 0; id < 200; id++) recent[id % 2] = new Uint8Array(1 << 20);
   return recent.length;
 });
