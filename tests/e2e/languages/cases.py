@@ -115,7 +115,7 @@ def facts(job: Job) -> object:
 
 @handler
 def environment() -> object:
-    print("printed é\nin 1 piece")
+    print("printed é\nin one piece")
     return {"mode": os.environ.get("MODE"), "path": os.getenv("PATH")}
 
 

@@ -83,7 +83,7 @@ export const facts = handler("facts", (_, job) => ({
 }));
 
 export const environment = handler("environment", () => {
-  console.log("%cprinted é\nin %i piece", "color: red", 1.5);
+  console.log("%cprinted é\nin %s piece", "color: red", "one");
   return { mode: process.env.MODE, path: process.env.PATH };
 });
 
