@@ -1,12 +1,13 @@
 // Restores the `name` of classes and functions. esbuild numbers a name that occurs twice, and puts "_" before that of a
 // class that refers to itself. Its option `keepNames` would add a call to the creation of every closure.
 /** @import { Segment } from "./lines.js" */
+import { Script } from "node:vm";
 
 // Each matches at a declared name.
-const CLASS =
-  /(?:(?<=\bclass )|(?=[\w$]+=class))([\w$]+)(?:=class(?: (_[\w$]+))?)?(?: extends ?(?:[\w$.]|\([^()"'`]*\))+)?\{/y;
-const FUNCTION = /(?<=(?:^|[;}]|[^$]\{)((?:async )?function[ *]))([\w$]+)\(/y;
-const VARIABLE = /(?<=\bvar )([\w$]+)=(?=(?:async ?)?(?:function\*?\([^()]*\)\{|[\w$]+=>|\([^()]*\)=>))/y;
+const CLASS = /(?:(?<=\bclass )|(?=[\p{IDC}$]+=class))([\p{IDC}$]+)(?:=class(?: (_[\p{IDC}$]+))?)?(?=\{| extends)/uy;
+const FUNCTION = /(?<=(?:^|[;}]|[^$]\{)((?:async )?function[ *]))([\p{IDC}$]+)\(/uy;
+const VARIABLE = /(?<=\bvar )([\p{IDC}$]+)=(?=async\b|function\b|\(|[\p{IDC}$]+=>)/uy;
+const EXTENDS_LENGTH_MAX = 10_000;
 
 /** The bundle calls this. An assignment needs no text after the function, and a class may have its own `name`. */
 export const RENAME = `function __rename(name, given) {
@@ -25,7 +26,7 @@ export const RENAME = `function __rename(name, given) {
  * @param {string[]} files
  */
 export function restoreNames(code, segments, files) {
-  const lines = code.split("\n").map((text) => ({ text, done: "", doneUntil: 0 }));
+  const lines = code.split(/(?<=[\n\u2028\u2029])/).map((text) => ({ text, done: "", doneUntil: 0 }));
   for (const segment of segments) {
     const line = lines[segment.line];
     const insertion = forClass(line.text, segment) ?? forFunction(line.text, segment, files[segment.file]);
@@ -34,7 +35,7 @@ export function restoreNames(code, segments, files) {
     line.done += line.text.slice(line.doneUntil, insertion.at) + insertion.text;
     line.doneUntil = insertion.at;
   }
-  return lines.map(({ text, done, doneUntil }) => done + text.slice(doneUntil)).join("\n");
+  return lines.map(({ text, done, doneUntil }) => done + text.slice(doneUntil)).join("");
 }
 
 /** @typedef {{ at: number, text: string } | undefined} Insertion */
@@ -47,7 +48,22 @@ function forClass(text, segment) {
   const name = segment.name ?? outer;
   const given = inner ?? outer;
   if (!isRenamed(name, given)) return undefined;
-  return { at: segment.column + head.length, text: `static{__rename("${name}","${given}").of=this}` };
+  const at = startOfBody(text, segment.column + head.length);
+  return at ? { at, text: `static{__rename("${name}","${given}").of=this}` } : undefined;
+}
+
+/** @type {(text: string, afterName: number) => number | undefined} `extends` takes any expression, so Node.js parses it. */
+function startOfBody(text, afterName) {
+  const rest = text.slice(afterName, afterName + EXTENDS_LENGTH_MAX);
+  for (const { index } of rest.matchAll(/\{/g)) {
+    try {
+      new Script(`async()=>class${rest.slice(0, index)}{}`);
+      return afterName + index + 1;
+    } catch {
+      // This brace is inside the expression.
+    }
+  }
+  return undefined;
 }
 
 /** @type {(text: string, segment: Segment, file: string) => Insertion} */
@@ -59,8 +75,9 @@ function forFunction(text, { name, column }, file) {
     return { at: column - keyword.length, text: `__rename("${name}","${declared}").of=${declared};` };
   }
   const [head, variable] = matchAt(VARIABLE, text, column) ?? [];
-  if (head && isRenamed(name, variable)) return { at: column + head.length, text: `__rename("${name}","").of=` };
-  return undefined;
+  if (!head || !isRenamed(name, variable)) return undefined;
+  // Only a direct assignment to the variable gives the function a name in stacks.
+  return { at: column + head.length, text: `__rename("${name}","${variable}").of=${head}` };
 }
 
 /** @type {(name: string, given: string) => boolean} A package's source map also has the names before minification. */

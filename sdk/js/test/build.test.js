@@ -102,6 +102,11 @@ test("the line table finds file and line, and the bundle has no directory of the
   for (const path of [root, library, "linked", "../"]) assert.ok(!bytes.includes(path), path);
 });
 
+test("a tagged template may contain the line separators of Unicode", async () => {
+  const { script } = await built({ "handler.ts": "String.raw`\u2028\u2029`; class Timeout {} new Timeout();" });
+  assert.match(script, /__rename\("Timeout"/);
+});
+
 test("packages may probe for Node.js, and the project may install a stand-in", async () => {
   const { script } = await built({
     "package.json": { dependencies: { buffer: "1", events: "1" } },

@@ -38,6 +38,18 @@ const env = new Proxy(variables, {
   },
 });
 
+// The engine can't clone a proxy.
+const clone = structuredClone;
+globalThis.structuredClone = (value, options) => {
+  try {
+    return clone(value === env ? { ...value } : value, options);
+  } catch (error) {
+    if (!(error instanceof DOMException) || error.name !== "DataCloneError") throw error;
+    const remedy = "leave out functions and proxies, and write { ...process.env } for process.env";
+    throw new DOMException(`${error.message}: ${remedy}`, error.name);
+  }
+};
+
 /** @type {(callback: (...values: unknown[]) => void, ...values: unknown[]) => void} */
 const nextTick = (callback, ...values) => queueMicrotask(() => callback(...values));
 // Packages test for `process` before they read a variable. They know this shape from bundlers, as "not Node.js".

@@ -72,3 +72,16 @@ export function immediates(): unknown {
     setImmediate(resolve, "kept");
   });
 }
+
+export function cloneVariables(): unknown {
+  return structuredClone(process.env).SHOP_REGION;
+}
+
+// The library has these names too.
+export function namesWithMixins(): unknown {
+  const tagged = (_tag: unknown): any => Error;
+  class Timeout extends tagged("{") {}
+  class Message extends tagged(tagged(class {})) {}
+  class Exchange extends (function () {} as any) {}
+  return [Timeout.name, Message.name, Exchange.name];
+}
