@@ -53,6 +53,8 @@ class Loop(asyncio.BaseEventLoop):
 
     def run_in_executor(self, executor: object, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
         future = self.create_future()
+        name = f"run_in_executor({getattr(func, '__qualname__', '...')})"
+        self.unfinished.append(name)
 
         def call() -> None:
             try:
@@ -63,6 +65,7 @@ class Loop(asyncio.BaseEventLoop):
             self.call_soon(self.call_soon, settle, *outcome)
 
         def settle(setter: Callable[[Any], None], value: object) -> None:
+            self.unfinished.remove(name)
             if not future.cancelled():
                 setter(value)
 

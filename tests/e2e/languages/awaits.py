@@ -148,3 +148,10 @@ else:
 def lost_in_top_level_loop() -> None:
     LOOP.create_task(fail())
     LOOP.run_until_complete(asyncio.sleep(0))
+
+
+@handler
+def executor_of_idle_loop() -> None:
+    loop = asyncio.new_event_loop()
+    loop.run_in_executor(None, int)
+    loop.close()

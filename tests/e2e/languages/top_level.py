@@ -1,18 +1,21 @@
 """Code that runs during the build. The comment of a line has the warning that the build must print for it."""
 
 import asyncio
+import atexit
 import concurrent.futures.thread
 import json
 import logging
 import os
 import random
 import secrets
+import sys
 import time
 import uuid
 from datetime import date, datetime, timezone
 from time import localtime
 
 import bson
+import dns.message
 import pydantic
 import requests
 from hourhand import handler
@@ -22,6 +25,7 @@ class Settings(pydantic.BaseSettings):
     shop_url: str = ""
 
 
+atexit.register(int)  # uses atexit, whose hooks
 MODE = os.getenv("MODE", "test")  # reads the variable MODE
 IS_DRY = "DRY" in os.environ  # reads the variable DRY
 RAW = os.environb.get(b"RAW")  # reads the variable RAW
@@ -50,6 +54,8 @@ os.register_at_fork(before=lambda: HOOKS.append("before"), after_in_child=lambda
 
 @handler
 def forked() -> dict[str, object]:
+    assert "dns.update" not in sys.modules, "the module has kept the lazy import of the next line"
+    dns.message._maybe_import_update()
     variables = [ENVIRONMENT.get(name) for name in ("LATE", "DEFAULT", "ASSIGNED")]
     return {"id": str(bson.ObjectId())[8:], "same": [os.getpid() == os.getpid(), HOOKS, variables]}
 

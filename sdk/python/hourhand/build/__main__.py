@@ -6,7 +6,8 @@ import zlib
 from pathlib import Path
 
 from . import BuildError, engine, packages
-from .inside.boot import MARSHAL_VERSION, REQUEST, pack
+from .inside.boot import MARSHAL_VERSION, REQUEST, Use, pack
+from .inside.lazy import is_trial
 from .project import Project
 
 
@@ -20,9 +21,16 @@ def build(module: str, target: str) -> None:
         wasm = engine.find_or_build(packages.version(installed["componentize-py"]))
         # The library goes first and alone, so that only one process compiles a new engine to machine code.
         bundle = packages.archives([packages.library()], wasm) + packages.archives(required, wasm)
-        request = marshal.dumps((module, project.imported, project.uses), MARSHAL_VERSION)
         own = {path: zlib.compress(content) for path, content in project.files.items()}
-        engine.snapshot(wasm, [*bundle, pack(own | {REQUEST: request})], target)
+
+        def snapshot(uses: list[Use]) -> None:
+            request = marshal.dumps((module, project.imported, uses), MARSHAL_VERSION)
+            engine.snapshot(wasm, [*bundle, pack(own | {REQUEST: request})], target)
+
+        try:
+            snapshot(project.uses)
+        except engine.BuildAgain:
+            snapshot([use for use in project.uses if not is_trial(use)])
 
 
 def main() -> int:

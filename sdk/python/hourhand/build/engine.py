@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from . import BuildError
+from .inside.boot import BUILD_AGAIN
 
 HERE = Path(__file__).parent
 UNUSED_SECONDS_MAX = 30 * 86_400
@@ -28,6 +29,10 @@ interface environment {
     initial-cwd: func() -> option<string>;
 }
 """
+
+
+class BuildAgain(Exception):
+    """The lazy imports work, but the module must not contain their effects."""
 
 
 def cache(name: str) -> Path:
@@ -109,8 +114,9 @@ def snapshot(engine: Path, bundle: list[bytes], output: str | None = None) -> by
     binary = os.environ.get("HOURHAND_BIN") or "hourhand"
     boot = (HERE / "inside/boot.py").read_bytes()
     command = [binary, "handler", "snapshot", str(engine), *([f"--output={output}"] if output else [])]
+    stderr = subprocess.STDOUT if output else None
     try:
-        process = subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        process = subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr)
     except FileNotFoundError:
         raise BuildError(f"{binary} was not found: put hourhand on the PATH, or set HOURHAND_BIN") from None
     assert process.stdin and process.stdout
@@ -122,6 +128,11 @@ def snapshot(engine: Path, bundle: list[bytes], output: str | None = None) -> by
         except BrokenPipeError:
             pass  # The exit code tells.
         process.stdin.close()
+        if output:
+            for line in process.stdout:
+                if BUILD_AGAIN.encode() in line:
+                    raise BuildAgain
+                sys.stderr.write(line.decode(errors="replace"))
         answer = process.stdout.read()
     if process.returncode:
         # The command has printed the reason.

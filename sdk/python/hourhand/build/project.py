@@ -32,6 +32,8 @@ class Project:
         if not all(part.isidentifier() for part in module.split(".")) or not self._source(module):
             raise BuildError(f"expected a module of the project, got {module!r}: there is no such .py file in {root}")
         self._follow(module)
+        for place in (use[0] for use in self.uses if use[1:3] == ("atexit", "register")):
+            print(f"warning: {place} uses atexit, whose hooks never run. Call them inside a handler", file=sys.stderr)
         for package in sorted(CLIENTS.keys() & {use[1] for use in self.uses}):
             self.uses += [(module, package, f"{CLIENTS[package]}.{chain}", True) for chain in sorted(self._chains)]
         for directory in sorted({root, *((root / path[1:]).parent for path in self.files)}):

@@ -16,6 +16,7 @@ from typing import Any
 
 PACKAGES = "/site-packages"
 REQUEST = "request"
+BUILD_AGAIN = "the trial of lazy imports has changed the snapshot"
 # The newest format of `marshal` that Python 3.10 reads.
 MARSHAL_VERSION = 4
 NOT_PACKED = "No such file or directory (the module has only the project's code, templates/ and data/)"
@@ -52,6 +53,7 @@ class Store:
     def __init__(self, files: dict[str, bytes | memoryview]) -> None:
         self.files = files
         self.building = True
+        self.imports = 0  # Also failed ones, but not those of the standard library.
         self.directories: dict[str, set[str]] = {"/": set()}
         for path in files:
             if not path.endswith(".pyc"):
@@ -97,6 +99,8 @@ class Loader(SourceFileLoader):
         self.store = store
 
     def get_code(self, fullname: str) -> CodeType:
+        if not self.path.startswith("/python/"):
+            self.store.imports += 1
         if self.path.endswith(".so"):
             # PyJWT does without cryptography only after this kind of error.
             raise (ModuleNotFoundError if self.name.startswith("cryptography.") else ImportError)(

@@ -1,4 +1,4 @@
-"""Runs the imports that packages put off until a call. A job then doesn't pay for them, or fail on them."""
+"""Runs the imports that packages put off until a call. One that can't work then fails the build."""
 
 import ast
 import dis
@@ -6,10 +6,16 @@ import inspect
 from types import FunctionType, ModuleType
 from typing import Any
 
-from .boot import PACKAGES
+from .boot import PACKAGES, Use
 
 # The first use of `client.responses` imports for seconds, so the build tries each `x.y()` on these classes.
 CLIENTS = {"anthropic": "Anthropic", "openai": "OpenAI"}
+
+
+def is_trial(use: Use) -> bool:
+    """Whether jobs must run the imports of this call themselves: an import may depend on what the job did before."""
+    _, module, member, _ = use
+    return member.endswith("()") and module.partition(".")[0] not in CLIENTS
 
 
 def follow(value: Any, names: list[str]) -> None:

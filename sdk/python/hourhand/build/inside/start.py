@@ -8,11 +8,12 @@ import sys
 import traceback
 import warnings
 import weakref
+from itertools import filterfalse
 from types import ModuleType
 from typing import Any
 
 from . import crypto, files, fork, lazy, linux, local_time, patches, refusals
-from .boot import PACKAGES, Store, Use
+from .boot import BUILD_AGAIN, PACKAGES, Store, Use
 from .early_reads import EarlyReads, NeedsJob
 
 # Modules that a loaded module imports on its first use, which would be in each job.
@@ -54,10 +55,17 @@ def prepare(engine: Any, store: Store, request: tuple[str, list[str], list[Use]]
         for path in imported:
             if path[1:-3].removesuffix("/__init__").replace("/", ".") not in sys.modules:
                 store.add_bytecode(path)
-        for use in uses + late_uses(entry):
-            place, package, member, is_optional = use
-            reads.can_wait = member.endswith("()") and package.partition(".")[0] not in lazy.CLIENTS
-            preload(package, member, is_optional)
+        for use in filterfalse(lazy.is_trial, uses + late_uses(entry)):
+            place = use[0]
+            preload(*use[1:])
+        imports_before = store.imports
+        reads.can_wait = True
+        for use in filter(lazy.is_trial, uses):
+            place = use[0]
+            preload(*use[1:])
+        if store.imports > imports_before:
+            reads.warnings.clear()  # The next build prints them.
+            raise RuntimeError(BUILD_AGAIN)
         reads.can_wait = False
         place = entry
         fork.run(fork.before_hooks)
