@@ -12,6 +12,8 @@ from .http._transfers import advance, queued, started
 
 # A task that only repeats `sleep(0)` must not keep the job running.
 _TURNS_AFTER_RETURN_MAX = 10_000
+# The share of the job's remaining time that requests get after the handler has returned.
+_LEFT_REQUESTS_SHARE = 0.8
 _LIBRARIES = (os.path.dirname(asyncio.__file__) + os.sep, os.path.dirname(__file__) + os.sep, "/site-packages/")
 
 
@@ -92,14 +94,18 @@ class Loop(asyncio.BaseEventLoop):
         return sorted({_place(task.get_coro()) for task in asyncio.all_tasks(self)})
 
 
-def run(coroutine: Awaitable[object]) -> object:
+def run(coroutine: Awaitable[object], deadline_ms: int) -> object:
     async def handler_and_requests() -> object:
         result = await coroutine
         ready = vars(asyncio.get_running_loop())["_ready"]
         turns = 0
+        cutoff = time.monotonic() + (deadline_ms / 1e3 - _host.now_ns() / 1e9) * _LEFT_REQUESTS_SHARE
         while started or queued or (ready and turns < _TURNS_AFTER_RETURN_MAX):
             if started:
-                await asyncio.wait([transfer.future for transfer in started.values()])
+                left = cutoff - time.monotonic()
+                if left <= 0:
+                    break
+                await asyncio.wait([transfer.future for transfer in started.values()], timeout=left)
             else:
                 turns += 1
                 await asyncio.sleep(0)

@@ -64,7 +64,7 @@ def attempt(handler: Handler, job: _host.Types.Job) -> bytes:
         if type(result) is CoroutineType:
             from . import _loop
 
-            result = _loop.run(cast(Any, result))
+            result = _loop.run(cast(Any, result), job.deadline)
     except BaseException:
         end_attempt(has_returned=False)
         raise

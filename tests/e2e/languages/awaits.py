@@ -155,3 +155,11 @@ def executor_of_idle_loop() -> None:
     loop = asyncio.new_event_loop()
     loop.run_in_executor(None, int)
     loop.close()
+
+
+@handler
+async def lost_race(url: str) -> None:
+    tasks = [asyncio.create_task(post(each, "")) for each in (f"{url}silent", url)]
+    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    # Moves the clock past the job's deadline, without the risk of a real timeout.
+    vars(sys.modules["hourhand._host"])["now_ns"] = lambda: 2**63

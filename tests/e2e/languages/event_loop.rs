@@ -1,6 +1,7 @@
 //! A JavaScript job finishes what its handler has started, or says why not.
 
 use std::fs;
+use std::sync::Barrier;
 use std::time::Duration;
 
 use serde_json::json;
@@ -20,6 +21,7 @@ const CASES: &[(&str, &str, usize, &str)] = &[
     ("not_awaited", "completed", 40, "the handler has returned, and the job finishes POST"),
     ("aborted", "completed", 1, "raise `connections`"),
     ("lost_race", "completed", 1, ""),
+    ("overtaken", "completed", 3, ""),
     ("left_interval", "completed", 0, "call clearInterval"),
     ("skipped_interval", "completed", 0, "call clearInterval"),
     ("lost_request", "completed", 0, "the job's timeout is near, so it drops POST"),
@@ -37,9 +39,15 @@ const CASES: &[(&str, &str, usize, &str)] = &[
 fn a_job_ends_after_its_requests_and_timers() {
     let dir = super::copies(&["event_loop.ts"]);
     let module = build(&dir.path().join("event_loop.ts")).unwrap_or_else(|error| panic!("{error}"));
-    let web = Web::start(|seen| match seen.target.ends_with("/silent") {
-        true => Reply::Stall(Vec::new()),
-        false => Reply::Plain(200, Vec::new(), seen.body.clone()),
+    let both = Barrier::new(2);
+    let web = Web::start(move |seen| {
+        if seen.body == b"late" || seen.body == b"last" {
+            both.wait();
+        }
+        match seen.target.ends_with("/silent") {
+            true => Reply::Stall(Vec::new()),
+            false => Reply::Plain(200, Vec::new(), seen.body.clone()),
+        }
     });
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
@@ -59,6 +67,8 @@ fn a_job_ends_after_its_requests_and_timers() {
         assert_eq!(answered(kind), requests, "{said}");
     }
 
-    assert!(here.ok(&["job", "replay", "lost_race"]).contains("both did the same"));
+    for kind in ["lost_race", "overtaken", "not_awaited", "aborted"] {
+        assert!(here.ok(&["job", "replay", kind]).contains("both did the same"));
+    }
     assert_eq!(answered("lost_race"), 1);
 }

@@ -53,6 +53,14 @@ handler("lost_race", async (url: string) => {
   return (await Promise.race([post(url, "first"), late])) === "first";
 });
 
+// The server answers "late" only after "last" has arrived.
+handler("overtaken", async (url: string) => {
+  const late = post(url, "late");
+  const first = await Promise.race([late, post(url, "first")]);
+  const timer = await Promise.race([late, sleep(5).then(() => "timer")]);
+  return [first, timer, await post(url, "last"), await late].join() === "first,timer,last,late";
+});
+
 handler("left_interval", () => setInterval(() => {}, 5).hasRef());
 
 handler("skipped_interval", () => {

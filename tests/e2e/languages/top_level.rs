@@ -40,6 +40,9 @@ fn no_job_in_python_gets_a_value_of_the_build_in_silence() {
     let ran = here.run(&["handler", "run", MODULE, "--kind", "forked"]);
     check(&ran, 2, &refusal);
     check(&ran, 2, "allow.env.Shop_Url: top_level.py:");
+    // Without a runner, and although this machine has no such variable to pass through.
+    here.manifest("top_level", "allow.env = ['MODE']");
+    check(&here.run(&["deploy", "handlers"]), 2, &refusal);
     let runner = here.runner_unready(&[]);
     runner.logs(&refusal);
 

@@ -6,7 +6,7 @@
 
 mod allow;
 mod databases;
-mod early_reads;
+pub(crate) mod early_reads;
 mod effective;
 mod fleet;
 mod granted;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{GuestJob, RunId};
 use crate::capabilities::http::log::RecordedResponse;
+use crate::capabilities::http::waits::RecordedWait;
 use crate::capabilities::sql::log::RecordedAnswer;
 use crate::capabilities::state::RecordedEntry;
 
@@ -85,6 +86,9 @@ pub struct Inputs {
     monotonic: Vec<i64>,
     /// The responses to the run's requests, in the order of [`Outputs::requests`].
     answers: Vec<RecordedResponse>,
+    /// The order of the responses to concurrent requests, and of the timers between them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    waits: Vec<RecordedWait>,
     /// The state entries that the run read, each as of its first access.
     state: Vec<RecordedEntry>,
     /// The answers to the run's statements, in the order of [`Outputs::statements`].

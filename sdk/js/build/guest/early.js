@@ -4,7 +4,7 @@ import { frames } from "./stack.js";
 
 /** A stack takes time, and a loop may draw a million numbers. */
 const TRACED_CALLS_MAX = 1000;
-export const ZONE = { assumed: ["UTC", "Etc/UTC"], remedy: "Date is always in UTC, so pass `timeZone`" };
+export const ZONE = { assumed: ["UTC", "Etc/UTC"], remedy: "Date is always in UTC, so remove TZ and pass `timeZone`" };
 /** The engine has no local time zone, and the bundler drops the code of other environments. */
 const FIXED = [
   { name: "TZ", place: "Date", ...ZONE },

@@ -73,8 +73,8 @@ export async function handle(job) {
 }
 
 /**
- * Runs the next timer, or passes on the next event. The clock decides between them, because a replay has the recorded
- * clock, and gets each response at once.
+ * Runs the next timer, or passes on the next event. The clock decides between them, because the replay of a changed
+ * handler has the recorded clock, but may get each response at once.
  */
 function turn() {
   const timer = timers[0];

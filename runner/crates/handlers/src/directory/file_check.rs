@@ -165,6 +165,7 @@ pub(crate) fn kinds_of(
     };
     let declared = declared.map_err(|error| error.to_string())?;
     check_format(format, stem, manifest)?;
+    manifest::early_reads::check(&declared, manifest, &[]).map_err(|error| error.to_string())?;
     manifest::kinds(served_stem(stem), &declared, manifest).map_err(|error| error.to_string())
 }
 

@@ -99,7 +99,12 @@ pub fn effective_of(
         Ok((kind.clone(), effective(kind, declared, manifest, operator)?))
     };
     let mut all = kinds.iter().map(of_kind).collect::<Result<Vec<_>, Problems>>()?;
-    early_reads::check(manifest.map_or("", |manifest| manifest.file.as_str()), declared, &mut all).or(all)
+    let granted: Vec<_> = all.iter().flat_map(|(_, effective)| &effective.grants.env).collect();
+    let notes = early_reads::check(declared, manifest, &granted)?;
+    if let Some((_, first)) = all.first_mut() {
+        first.notes.extend(notes);
+    }
+    Ok(all)
 }
 
 /// The effective limits and grants of the handler of `kind`.

@@ -23,6 +23,7 @@ mod send;
 mod span;
 mod steps;
 mod target;
+pub(crate) mod waits;
 mod wasi;
 pub(crate) mod webhook;
 

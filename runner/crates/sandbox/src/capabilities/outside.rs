@@ -138,6 +138,13 @@ impl Outside {
         Arc::new(Self { grants, mode })
     }
 
+    pub(super) fn recorder(&self) -> Option<&Recorder> {
+        match &self.mode {
+            Mode::Live(_, recorder) => recorder.as_deref(),
+            Mode::Replay(replay) => Some(&replay.recorder),
+        }
+    }
+
     /// The kind of a database, if this run can reach it.
     pub(super) fn sql_dialect(&self, grant: &hourhand_sql::Grant) -> Option<hourhand_sql::Dialect> {
         let Mode::Live(live, _) = &self.mode else { return None };

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::clocks::Readings;
 use super::{FORMAT, Inputs, Journal, Outputs, RecordedJob, SeededRng};
 use crate::capabilities::http::log::HttpLog;
+use crate::capabilities::http::waits::WaitLog;
 use crate::capabilities::sql::log::SqlLog;
 use crate::capabilities::state::RecordedEntry;
 use crate::{GuestJob, RunReport, Scrub};
@@ -26,6 +27,7 @@ pub struct Recorder {
     /// The run's deadline, in milliseconds since 1970; 0 until first requested.
     deadline_ms: AtomicU64,
     pub(crate) http: Mutex<HttpLog>,
+    pub(crate) waits: Mutex<WaitLog>,
     pub(crate) state: Mutex<Vec<RecordedEntry>>,
     pub(crate) sql: Mutex<SqlLog>,
     /// The total size of the recorded bodies, state values, statements and rows, in bytes.
@@ -48,12 +50,14 @@ impl Recorder {
 
     /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
     pub fn replay(journal: &Journal, scrub: Scrub) -> Arc<Self> {
-        let Inputs { seed, deadline_ms, wall, monotonic, answers, state, sql, .. } = journal.inputs.clone();
+        let Inputs { seed, deadline_ms, wall, monotonic, answers, waits, state, sql, .. } =
+            journal.inputs.clone();
         Arc::new(Self {
             wall: Mutex::new(Readings::replay(wall)),
             monotonic: Mutex::new(Readings::replay(monotonic)),
             deadline_ms: AtomicU64::new(deadline_ms),
             http: Mutex::new(HttpLog::replay(&journal.outputs.requests, answers)),
+            waits: Mutex::new(WaitLog::replay(waits)),
             state: Mutex::new(state),
             sql: Mutex::new(SqlLog::replay(&journal.outputs.statements, sql)),
             is_replay: true,
@@ -71,6 +75,7 @@ impl Recorder {
             monotonic: Mutex::new(Readings::new()),
             deadline_ms: AtomicU64::new(0),
             http: Mutex::default(),
+            waits: Mutex::default(),
             state: Mutex::default(),
             sql: Mutex::default(),
             bytes: AtomicUsize::new(0),
@@ -136,6 +141,7 @@ impl Recorder {
             wall: wall.differences.clone(),
             monotonic: monotonic.differences.clone(),
             answers,
+            waits: self.waits.lock().ended.clone(),
             state: self.state.lock().clone(),
             sql: sql.answers.clone(),
             ..Inputs::default()

@@ -133,8 +133,17 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
         change(value);
     }
     // Names every field, so that a new input doesn't compile until it is scrubbed here.
-    let Inputs { seed: _, deadline_ms: _, wall: _, monotonic: _, answers, state, sql, hidden_types: _ } =
-        &mut journal.inputs;
+    let Inputs {
+        seed: _,
+        deadline_ms: _,
+        wall: _,
+        monotonic: _,
+        waits: _,
+        answers,
+        state,
+        sql,
+        hidden_types: _,
+    } = &mut journal.inputs;
     for answer in answers {
         answer.headers.iter_mut().for_each(|(_, value)| change(value));
         answer.failure.iter_mut().for_each(|(_, why)| change(why));

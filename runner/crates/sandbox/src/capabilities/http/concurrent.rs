@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::steps::{Encoding, Sending, Step, Timeout, in_time, timeout_of, with_sockets};
+use super::waits::Turn;
 use crate::attempt::bindings::hourhand::job::http::{Fault, Request};
 use crate::attempt::bindings::hourhand::job::requests::{self as wit, Event};
 use crate::attempt::direct::variant;
@@ -56,9 +57,14 @@ impl Concurrent {
         self.running.push(Open { number, timeout, state });
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(u32, Event)> {
+    fn poll(&mut self, turn: Turn, cx: &mut Context<'_>) -> Poll<(u32, Event)> {
         for place in 0..self.running.len() {
-            let Poll::Ready((event, next)) = self.running[place].state.as_mut().poll(cx) else { continue };
+            let request = &mut self.running[place];
+            let Poll::Ready((event, next)) = request.state.as_mut().poll(cx) else { continue };
+            if turn != Turn::Any && turn != Turn::Request(request.number) {
+                request.state = Box::pin(std::future::ready((event, next)));
+                continue;
+            }
             let Open { number, timeout, .. } = self.running.remove(place);
             match next {
                 Some(Step::Sending(state)) => self.writable.push(Open { number, timeout, state }),
@@ -122,6 +128,13 @@ async fn wait(
     if timeout_ns.is_none() && http.concurrent.running.is_empty() {
         return Ok(None);
     }
+    let has_requests = !http.concurrent.running.is_empty();
+    let log = guest.capabilities.outside.recorder().filter(|_| has_requests).map(|it| &it.waits);
+    let timeout_ms = timeout_ns.map(|ns| ns.div_ceil(1_000_000));
+    let turn = log.map_or(Turn::Any, |log| {
+        log.lock()
+            .next_turn(timeout_ms, |number| http.concurrent.running.iter().any(|it| it.number == number))
+    });
     let timeout = async {
         match timeout_ns {
             // A timer would take a millisecond.
@@ -133,11 +146,15 @@ async fn wait(
     let event = pin!(async {
         tokio::select! {
             biased;
-            event = poll_fn(|cx| http.concurrent.poll(cx)) => Some(event),
+            event = poll_fn(|cx| http.concurrent.poll(turn, cx)) => Some(event),
             () = timeout => None,
         }
     });
-    Ok(with_sockets(http.hooks.io.as_ref(), event).await)
+    let event = with_sockets(http.hooks.io.as_ref(), event).await;
+    if let Some(log) = log {
+        log.lock().record(timeout_ms, event.as_ref().map(|(number, _)| *number));
+    }
+    Ok(event)
 }
 
 async fn abort(guest: &mut GuestState, (number,): (u32,)) {

@@ -1,0 +1,65 @@
+//! How a guest's waits for its open requests ended. A replay has each response at once, and takes their order from here.
+
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of waits in a journal.
+const WAITS_MAX: usize = 20_000;
+
+/// The timeout of a wait in milliseconds, and the number of the request that ended it, if one did.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RecordedWait(Option<u64>, Option<u32>);
+
+/// What may end a wait, besides its timeout.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Turn {
+    Any,
+    Request(u32),
+    Nothing,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct WaitLog {
+    pub(crate) ended: Vec<RecordedWait>,
+    known: std::vec::IntoIter<RecordedWait>,
+}
+
+impl WaitLog {
+    pub(crate) fn replay(known: Vec<RecordedWait>) -> Self {
+        Self { ended: Vec::new(), known: known.into_iter() }
+    }
+
+    /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
+    pub(super) fn next_turn(&mut self, timeout_ms: Option<u64>, is_running: impl Fn(u32) -> bool) -> Turn {
+        match self.known.next() {
+            Some(RecordedWait(ms, number)) if ms == timeout_ms && number.is_none_or(is_running) => {
+                number.map_or(Turn::Nothing, Turn::Request)
+            }
+            _ => {
+                self.known = Vec::new().into_iter();
+                Turn::Any
+            }
+        }
+    }
+
+    pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
+        if self.ended.len() < WAITS_MAX {
+            self.ended.push(RecordedWait(timeout_ms, number));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_follows_the_stored_order_until_it_waits_differently() {
+        let turns = |timeouts: [Option<u64>; 3], running: u32| {
+            let mut log = WaitLog::replay(serde_json::from_str("[[5,null],[null,2],[null,2]]").unwrap());
+            timeouts.map(|ms| log.next_turn(ms, |number| number == running))
+        };
+        assert_eq!(turns([Some(5), None, None], 2), [Turn::Nothing, Turn::Request(2), Turn::Request(2)]);
+        assert_eq!(turns([Some(5), None, None], 1), [Turn::Nothing, Turn::Any, Turn::Any]);
+        assert_eq!(turns([Some(900), None, None], 2), [Turn::Any; 3]);
+    }
+}
