@@ -22,6 +22,7 @@ const CASES: &[(&str, &str, usize, &str)] = &[
     ("aborted", "completed", 1, "raise `connections`"),
     ("lost_race", "completed", 1, ""),
     ("overtaken", "completed", 3, ""),
+    ("hedged", "completed", 1, ""),
     ("left_interval", "completed", 0, "call clearInterval"),
     ("skipped_interval", "completed", 0, "call clearInterval"),
     ("lost_request", "completed", 0, "the job's timeout is near, so it drops POST"),
@@ -71,4 +72,7 @@ fn a_job_ends_after_its_requests_and_timers() {
         assert!(here.ok(&["job", "replay", kind]).contains("both did the same"));
     }
     assert_eq!(answered("lost_race"), 1);
+    // A handler that sends its requests in another order doesn't wait for the recorded winner's number.
+    here.manifest("event_loop", &format!("[allow]\n{allow}\nenv = {{ SWAPPED = '1' }}"));
+    here.ok(&["job", "replay", "hedged", "--handler", "handlers/event_loop.wasm"]);
 }

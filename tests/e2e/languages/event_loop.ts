@@ -61,6 +61,14 @@ handler("overtaken", async (url: string) => {
   return [first, timer, await post(url, "last"), await late].join() === "first,timer,last,late";
 });
 
+handler("hedged", async (url: string) => {
+  const controller = new AbortController();
+  const urls = process.env.SWAPPED ? [url, `${url}/silent`] : [`${url}/silent`, url];
+  const first = await Promise.race(urls.map((each) => post(each, "", controller.signal)));
+  controller.abort();
+  return first === "";
+});
+
 handler("left_interval", () => setInterval(() => {}, 5).hasRef());
 
 handler("skipped_interval", () => {

@@ -57,12 +57,14 @@ impl Concurrent {
         self.running.push(Open { number, timeout, state });
     }
 
-    fn poll(&mut self, turn: Turn, cx: &mut Context<'_>) -> Poll<(u32, Event)> {
+    fn poll(&mut self, admits: impl Fn(u32) -> bool, cx: &mut Context<'_>) -> Poll<(u32, Event)> {
+        let mut held = None;
         for place in 0..self.running.len() {
             let request = &mut self.running[place];
             let Poll::Ready((event, next)) = request.state.as_mut().poll(cx) else { continue };
-            if turn != Turn::Any && turn != Turn::Request(request.number) {
+            if !admits(request.number) {
                 request.state = Box::pin(std::future::ready((event, next)));
+                held = Some(request.number);
                 continue;
             }
             let Open { number, timeout, .. } = self.running.remove(place);
@@ -72,6 +74,10 @@ impl Concurrent {
                 None => {}
             }
             return Poll::Ready((number, event));
+        }
+        // A later request may have made the replay leave the recorded order.
+        if held.is_some_and(admits) {
+            cx.waker().wake_by_ref();
         }
         Poll::Pending
     }
@@ -135,6 +141,7 @@ async fn wait(
         log.lock()
             .next_turn(timeout_ms, |number| http.concurrent.running.iter().any(|it| it.number == number))
     });
+    let admits = |number| log.is_none_or(|log| log.lock().admits(turn, number));
     let timeout = async {
         match timeout_ns {
             // A timer would take a millisecond.
@@ -146,7 +153,7 @@ async fn wait(
     let event = pin!(async {
         tokio::select! {
             biased;
-            event = poll_fn(|cx| http.concurrent.poll(turn, cx)) => Some(event),
+            event = poll_fn(|cx| http.concurrent.poll(admits, cx)) => Some(event),
             () = timeout => None,
         }
     });

@@ -207,6 +207,9 @@ impl Exchange {
             is_like(known) && known.as_ref().is_some_and(|(asked, _)| asked.body == now.body)
         };
         let place = http.known.iter().position(is_same).or_else(|| http.known.iter().position(is_like));
+        if place != Some(self.place) {
+            self.recorder.waits.lock().leave_order();
+        }
         let Some((_, answer)) = place.and_then(|place| http.known[place].take()) else {
             let why = format!("the recorded attempt got no answer to {} {}", now.method, now.url);
             self.recorder.note_missing(why.clone());

@@ -20,25 +20,35 @@ pub(super) enum Turn {
 #[derive(Debug, Default)]
 pub(crate) struct WaitLog {
     pub(crate) ended: Vec<RecordedWait>,
-    known: std::vec::IntoIter<RecordedWait>,
+    /// `None` outside a replay, and once it has left the recorded order.
+    known: Option<std::vec::IntoIter<RecordedWait>>,
 }
 
 impl WaitLog {
     pub(crate) fn replay(known: Vec<RecordedWait>) -> Self {
-        Self { ended: Vec::new(), known: known.into_iter() }
+        Self { ended: Vec::new(), known: Some(known.into_iter()) }
     }
 
     /// Follows the journal until the first wait that doesn't fit it: another version may wait for other things.
     pub(super) fn next_turn(&mut self, timeout_ms: Option<u64>, is_running: impl Fn(u32) -> bool) -> Turn {
-        match self.known.next() {
+        match self.known.as_mut().and_then(Iterator::next) {
             Some(RecordedWait(ms, number)) if ms == timeout_ms && number.is_none_or(is_running) => {
                 number.map_or(Turn::Nothing, Turn::Request)
             }
             _ => {
-                self.known = Vec::new().into_iter();
+                self.leave_order();
                 Turn::Any
             }
         }
+    }
+
+    pub(super) fn leave_order(&mut self) {
+        self.known = None;
+    }
+
+    /// Whether this request may end the wait. The replay can leave the order during the wait.
+    pub(super) fn admits(&self, turn: Turn, number: u32) -> bool {
+        self.known.is_none() || turn == Turn::Request(number)
     }
 
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {
