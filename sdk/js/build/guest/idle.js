@@ -3,7 +3,7 @@ import { hasMicrotasks, hasTasks } from "./internals.js";
 
 const NOTHING = new Blob();
 /** A few turns in the queue of microtasks cost less than a task. */
-const TURNS_MAX = 16;
+export const TURNS_MAX = 16;
 
 /** Resolves when the engine has no microtask or task left. Two callers at once would wait for each other. */
 export async function idle() {

@@ -5,7 +5,8 @@ import { Permanent, Retry } from "../../src/errors.js";
 import { toFailure } from "../../src/handler.js";
 import { run } from "../../src/runtime.js";
 import { unendedTransaction } from "../../src/sql.js";
-import { idle } from "./idle.js";
+import { idle, TURNS_MAX } from "./idle.js";
+import { hasMicrotasks, hasTasks } from "./internals.js";
 import { current, imports } from "./job.js";
 import { unhandled } from "./rejections.js";
 import { open, startNext, waiting } from "./requests.js";
@@ -46,7 +47,9 @@ export async function handle(job) {
     },
   );
   for (;;) {
-    await idle();
+    // Most jobs need only these turns, which cost less than a call of `idle`.
+    for (let count = 0; count < TURNS_MAX && hasMicrotasks(); count++) await undefined;
+    if (hasMicrotasks() || hasTasks()) await idle();
     const rejected = unhandled();
     if (rejected) {
       imports.host.log("error", "a promise was rejected, and nothing awaits it: add `await` or `.catch(...)`");
