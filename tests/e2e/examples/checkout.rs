@@ -26,8 +26,10 @@ const CUSTOMERS: usize = 8;
 const STOCK: i64 = 1_000_000;
 
 /// Lets many kills fall between a commit and its answer. The advisory lock is a gate for the commits that end an order.
+/// PostgreSQL looks for a runner's connection once a second, so without the setting it aborts a killed runner's commit by chance.
 const SLOW_COMMITS: &str = "
     create function slow() returns trigger language plpgsql as $$ begin
+        set local client_connection_check_interval = 0;
         perform pg_advisory_xact_lock_shared(1) where new.event in ('paid', 'closed');
         perform pg_sleep(0.04);
         return null;
@@ -105,6 +107,8 @@ fn the_first_of_payment_and_timeout_wins(shop: &Shop, kills_runner: bool) {
         waiting(2, 2);
         if kills_runner {
             runner.kill();
+            // Longer than the interval of that check.
+            sleep(Duration::from_millis(1_100));
         }
         // This closes its input.
         gate.wait().unwrap();
