@@ -23,6 +23,7 @@ tests:
       - { eval_time: 20m, alertname: HourhandPausedQueueHasDueJobs }
       - { eval_time: 20m, alertname: HourhandKindFailing }
       - { eval_time: 20m, alertname: HourhandDoesNotLoad }
+      - { eval_time: 20m, alertname: HourhandNeedsRepair }
       - { eval_time: 20m, alertname: HourhandQueueWithoutHandler }
       - { eval_time: 20m, alertname: HourhandNoClaims }
       - { eval_time: 20m, alertname: HourhandRunnerDown }
@@ -97,7 +98,8 @@ tests:
   - name: a kind that keeps failing, but not a short burst
     interval: 1m
     input_series:
-      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="failing", name="charge"}', values: '15x4' }
+      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="failing", name="charge"}', values: '15 15 stale' }
+      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="retrying", name="charge"}', values: '_ _ 15x2' }
       - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="failing", name="sync"}', values: '_ 3 3 stale' }
       - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="dead_letters", name="refund"}', values: '3x4' }
     alert_rule_test:
@@ -107,8 +109,22 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: hourhand, name: charge }
             exp_annotations:
-              summary: 'Most attempts of kind charge fail'
+              summary: 'Attempts of kind charge fail'
               description: '`hourhand job list --kind KIND` shows the errors. The jobs become dead letters after their last attempt.'
+
+  - name: alerts do not reach their webhook
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="broken", cause="trouble", name="alert_webhook"}', values: '1x1' }
+    alert_rule_test:
+      - { eval_time: 0m, alertname: HourhandNeedsRepair }
+      - eval_time: 1m
+        alertname: HourhandNeedsRepair
+        exp_alerts:
+          - exp_labels: { severity: warning, job: hourhand, cause: trouble, name: alert_webhook }
+            exp_annotations:
+              summary: 'Hourhand has the problem trouble (alert_webhook)'
+              description: '`hourhand stats` has the error and the next step.'
 
   - name: a module and a schedule that do not load
     interval: 1m
@@ -323,6 +339,32 @@ tests:
             exp_annotations:
               summary: 'The store takes no new jobs'
               description: 'It is full or read-only. `hourhand doctor` names the cause.'
+
+  - name: the problem data_lost
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="data_lost"}', values: '1x5' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HourhandJobsLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: hourhand, cause: data_lost }
+            exp_annotations:
+              summary: 'Jobs are missing from the store: data_lost'
+              description: '`hourhand stats` has the next step, and `hourhand events` the time.'
+
+  - name: the problem lost_runner
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="lost_runner"}', values: '1x5' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HourhandLostRunnerOrSchedule
+        exp_alerts:
+          - exp_labels: { severity: warning, job: hourhand, cause: lost_runner }
+            exp_annotations:
+              summary: 'A runner or a schedule no longer runs: lost_runner'
+              description: '`hourhand stats` has the next step, and `hourhand events` the time.'
 
   - name: a database that is down
     interval: 1m

@@ -81,14 +81,23 @@ groups:
           description: 'Jobs wait until one starts. Nothing is lost.'
 
       - alert: HourhandKindFailing
-        expr: max by (job, name) (hourhand_problem_size{state="failing", cause="failing"}) > 0
+        expr: max by (job, name) (hourhand_problem_size{state="failing", cause=~"failing|retrying"}) > 0
         # A short burst of failures leaves the list within two minutes.
         for: 3m
         labels:
           severity: warning
         annotations:
-          summary: 'Most attempts of kind {{ $labels.name }} fail'
+          summary: 'Attempts of kind {{ $labels.name }} fail'
           description: '`hourhand job list --kind KIND` shows the errors. The jobs become dead letters after their last attempt.'
+
+      - alert: HourhandNeedsRepair
+        expr: max by (job, cause, name) (hourhand_problem_size{cause=~"trouble|not_granted|unserved_schedule|store_at_risk"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Hourhand has the problem {{ $labels.cause }} ({{ $labels.name }})'
+          description: '`hourhand stats` has the error and the next step.'
 
       - alert: HourhandDoesNotLoad
         expr: max by (job, cause, name) (hourhand_problem_size{cause=~"broken_module|broken_schedule"}) > 0
@@ -128,6 +137,24 @@ groups:
         annotations:
           summary: 'The store takes no new jobs'
           description: 'It is full or read-only. `hourhand doctor` names the cause.'
+
+      - alert: HourhandJobsLost
+        expr: max by (job, cause) (hourhand_problem_size{cause=~"data_lost|refused_enqueues"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Jobs are missing from the store: {{ $labels.cause }}'
+          description: '`hourhand stats` has the next step, and `hourhand events` the time.'
+
+      - alert: HourhandLostRunnerOrSchedule
+        expr: max by (job, cause) (hourhand_problem_size{cause=~"lost_runner|skipped_schedule"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A runner or a schedule no longer runs: {{ $labels.cause }}'
+          description: '`hourhand stats` has the next step, and `hourhand events` the time.'
 
       - alert: HourhandDatabaseDown
         expr: hourhand_database_up == 0

@@ -20,6 +20,7 @@ use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::web::{Reply, Seen, Web};
 use crate::harness::waiting::eventually;
 
+mod failures;
 mod origins;
 mod patterns;
 

@@ -123,7 +123,7 @@ fn late_jobs_are_reported_with_their_cause(on: StoreKind) {
     here.ok(&["enqueue", "nonce", "1", "--queue", "crowded"]);
     let firing = message(&web, &json!({"runner": "two", "queue": "crowded", "cause": "full_runners"}));
     assert!(
-        firing["text"].as_str().expect("a text").ends_with("all 1 slots of its runners are busy"),
+        firing["text"].as_str().expect("a text").contains("are busy, 1 of them with jobs of nap"),
         "{firing}"
     );
 

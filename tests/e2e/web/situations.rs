@@ -2,6 +2,7 @@
 //! alerts name the same state, cause and size. Each view must show the problems of the table and no other, so healthy
 //! situations stay quiet.
 
+mod events;
 mod scene;
 mod table;
 mod views;
@@ -30,7 +31,7 @@ const LONG: Duration = Duration::from_secs(120);
 /// `watch` sends the alerts, so that one process sees all phases.
 const NO_ALERTS: [&str; 2] = ["--alert-after", "off"];
 /// Healthy queues whose jobs start while `watch` looks. They are really late for a moment if the machine stalls.
-const MOVING: [&str; 4] = ["greet", "import", "snooze", "track"];
+const MOVING: [&str; 5] = ["quote", "greet", "import", "snooze", "track"];
 
 on_both_stores! {
     five_views_agree_on_each_situation

@@ -8,3 +8,4 @@ pub mod outbox_report;
 pub mod report;
 pub mod waits_out;
 pub(crate) mod why_waiting;
+pub mod work;

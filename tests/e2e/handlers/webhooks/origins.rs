@@ -15,16 +15,16 @@ on_both_stores! {
     the_places_of_an_origin_go_by_priority_and_then_by_turns
 }
 
-fn marked(status: u16, outcome: &str) -> Reply {
+pub(super) fn marked(status: u16, outcome: &str) -> Reply {
     let headers = vec![("Hourhand-Outcome", outcome.to_owned()), ("Retry-After", "120".to_owned())];
     Reply::Plain(status, headers, outcome.into())
 }
 
-fn page(status: u16) -> Reply {
+pub(super) fn page(status: u16) -> Reply {
     Reply::Plain(status, vec![("Content-Type", "text/html".to_owned())], b"<b>Fatal error</b>".to_vec())
 }
 
-fn enqueue(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
+pub(super) fn enqueue(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
     fs::write(here.dir.path().join("jobs.json"), Value::from_iter(jobs).to_string()).unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.json"]);
 }

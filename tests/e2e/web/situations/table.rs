@@ -1,7 +1,7 @@
 //! The situations: how each comes about, and what all five views must show for it.
 
 use Alert::{Calm, Silent, Urgent};
-use Phase::{Busy, Frozen, Idle, Killed, Stranded, Unattended};
+use Phase::{Busy, Emptied, Eventful, Frozen, Idle, Killed, Stranded, Unattended};
 use Step::{Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Sql, Waves};
 
 /// When a situation holds. Those of one phase live side by side, each in a queue of its own.
@@ -14,6 +14,10 @@ pub enum Phase {
     /// Runners have come, and have nothing to do.
     Idle,
     Busy,
+    /// A runner has crashed, and the application posts with a revoked token.
+    Eventful,
+    /// Redis has restarted without its data.
+    Emptied,
     /// Redis is gone.
     Killed,
     /// Redis keeps its connections, and answers nothing.
@@ -175,6 +179,13 @@ pub fn table() -> Vec<Situation> {
             &[Handler("charge", "retry.base = '1h'"), Waves(1, r#"{"kind":"charge","payload":200}"#, (12, 50_000)),
               Waves(15, r#"{"kind":"charge","payload":503}"#, (12, 50_000))],
             [Wanted { sizes: (15..=45).collect(), ..problem("failing failing charge", 0, Calm("failing")) }]),
+        row(Busy, "40 % of a kind's attempts fail",
+            &[Handler("quote", "retry.base = '1h'"), Waves(30, r#"{"kind":"quote","payload":200}"#, (12, 50_000)),
+              Waves(20, r#"{"kind":"quote","payload":500}"#, (12, 50_000))],
+            [Wanted { sizes: (3..=240).collect(), ..problem("failing failing quote", 0, Calm("failing")) }]),
+        row(Busy, "both jobs of a nightly kind wait for a long retry",
+            &[Handler("closing", "retry.base = '1h'"), Jobs(2, r#"{"kind":"closing","payload":500}"#)],
+            [Wanted { sizes: vec![1, 2], ..problem("failing retrying closing", 0, Calm("failing")) }]),
         row(Busy, "new dead letters among many successes",
             &[Handler("refund", ""), Jobs(8, r#"{"kind":"refund","payload":200}"#), Jobs(3, r#"{"kind":"refund","payload":422}"#)],
             [problem("failing dead_letters refund", 3, Calm("dead_letters"))]),
@@ -190,9 +201,26 @@ pub fn table() -> Vec<Situation> {
             &[File("schedules.toml", "[nightly]\nkind = 'remind'\ncron = '0 0 1 1 *'\ntz = 'Europe/Berln'")],
             [problem("broken broken_schedule nightly", 1, Calm("broken"))])
             .mended_by(&[File("schedules.toml", "[nightly]\nkind = 'remind'\ncron = '0 0 1 1 *'\ntz = 'Europe/Berlin'")], []),
+        row(Busy, "a schedule for a misspelt kind",
+            &[Command("cron add yearly @yearly reprot")],
+            [problem("broken unserved_schedule yearly", 1, Calm("broken"))])
+            .mended_by(&[Command("cron pause yearly")], []),
+        row(Busy, "a handler that doesn't get its variable",
+            &[File("echo.toml", "allow.env.REGION = { from = 'REGION' }"), Module("echo")],
+            [problem("broken not_granted echo", 1, Calm("broken"))])
+            .mended_by(&[File("echo.toml", "weight = 1")], []),
         row(Busy, "runners on different versions",
             &[Handler("label", ""), Elsewhere("label", "weight = 2")],
             [problem("broken versions label", 2, Calm("versions"))]),
+
+        // Known from events.
+        row(Emptied, "Redis restarts empty", &[], [problem("failing data_lost store", 1, Urgent("data_lost"))]),
+        row(Eventful, "one runner stops, and another is killed", &[], [problem("failing lost_runner", 1, Calm("failing"))]),
+        row(Eventful, "the application's token is revoked", &[],
+            [Wanted { sizes: (5..500).collect(), ..problem("failing refused_enqueues 401", 0, Urgent("failing")) }]),
+        row(Eventful, "a hanging job blocks its schedule",
+            &[Handler("poll", ""), File("schedules.toml", "[poll]\ncron = '* * * * * *'\noverlap = 'skip'")],
+            [Wanted { sizes: (3..=100).collect(), ..problem("failing skipped_schedule poll", 0, Calm("failing")) }]),
 
         // Unknown.
         row(Killed, "Redis is killed under an open overview", &[], [problem("unknown unavailable_store", 1, Urgent("store"))]),

@@ -37,8 +37,10 @@ spelled! {
         Limit = "limit",
         /// This runner's claims fail.
         FailingClaims = "failing_claims",
-        /// More attempts fail than complete.
+        /// Many attempts fail.
         Failing = "failing",
+        /// Jobs keep retrying, or wait long for a retry.
+        Retrying = "retrying",
         /// Its runners complete jobs, but too few.
         TooSlow = "too_slow",
         /// The store does not answer, or does not take the rows of an outbox table.
@@ -59,6 +61,22 @@ spelled! {
         BrokenSchedule = "broken_schedule",
         /// The runners differ in their versions.
         Versions = "versions",
+        /// A runner can't do a part of its work.
+        Trouble = "trouble",
+        /// A handler doesn't get a grant or a limit that it asks for.
+        NotGranted = "not_granted",
+        /// No live runner would start the jobs of a schedule.
+        UnservedSchedule = "unserved_schedule",
+        /// The store is about to refuse or lose jobs.
+        StoreAtRisk = "store_at_risk",
+        /// The store has lost writes, and no operator has acknowledged that.
+        DataLost = "data_lost",
+        /// Runners have vanished without stopping.
+        LostRunner = "lost_runner",
+        /// A schedule skips its times, because one of its jobs doesn't end.
+        SkippedSchedule = "skipped_schedule",
+        /// The HTTP API keeps refusing enqueues.
+        RefusedEnqueues = "refused_enqueues",
     }
 }
 

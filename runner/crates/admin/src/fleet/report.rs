@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 use super::database_wait::DatabaseWait;
 use super::origin_wait::OriginWait;
 use super::outbox_report::{Hold, OutboxReport};
+use super::work::Work;
 use crate::json::schema;
 use crate::json::stats_out::is_live;
 
@@ -40,6 +41,12 @@ pub struct Report {
     /// The first few notes on what the handlers of its release ask for and don't get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The first few kinds that serve with less than they ask for, each with its notes. Candidates don't count.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub not_granted: BTreeMap<String, String>,
+    /// What it can't do: see [`hourhand_core::troubles`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub troubles: BTreeMap<String, String>,
     /// The version of the canaries' record that it follows.
     pub follows: u64,
     /// What keeps it from starting due jobs.
@@ -57,6 +64,9 @@ pub struct Report {
     /// The outbox tables that it drains or waits for, by database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<Name, Hold>,
+    /// Its recent attempts and its slots. Runners of 0.3 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub work: Option<Work>,
 }
 
 /// What keeps a runner with free slots from starting due jobs.
@@ -146,6 +156,12 @@ pub struct ReleaseReport {
     pub current: Option<u64>,
     /// What it loads beside that: the id of the pending change, or the number of the current release.
     pub next: Option<(u64, Progress)>,
+    /// Its setting `deploy_keys`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<String>,
+    /// The first few reasons why jobs of the pending release may fail here. `None` unless the runner has checked it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warnings: Option<Vec<String>>,
 }
 
 /// How far a runner has loaded a release.
@@ -174,6 +190,11 @@ pub struct LiveRunner {
 }
 
 impl LiveRunner {
+    /// Its recent attempts and its slots.
+    pub fn work(&self) -> Option<&Work> {
+        self.report.as_ref()?.work.as_ref()
+    }
+
     /// The databases that its kinds wait for.
     pub fn database_waits(&self) -> impl Iterator<Item = &DatabaseWait> {
         self.report.iter().flat_map(|report| &report.databases)

@@ -111,7 +111,9 @@ fn message(Lane { queue, kind }: &Lane, why: Why<'_>) -> String {
         Why::Claims(error) => format!("a runner that can claim it: claims fail: {error}"),
         Why::FleetLimit => format!("a free place: the limits of kind {kind} over all runners are used up"),
         Why::Rate { .. } => format!("its turn: the rate of kind {kind} is used up"),
-        Why::Full(slots) => format!("a free slot: all {} of {} are busy", slots.all, names(&slots)),
+        Why::Full(slots) => {
+            format!("a free slot: all {} of {} are busy{}", slots.all, names(&slots), slots.busy_with())
+        }
         Why::Limit(slots) => format!(
             "room on {}: `concurrency` in the manifest, or the memory for jobs, lets no more of its kind start",
             names(&slots)

@@ -1,5 +1,9 @@
 //! Why the runners don't start a due job: the one rule behind `job show` and the list of problems.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
 use hourhand_store::{BrokenModule, Lane};
 
 use super::database_wait::waits_for_database;
@@ -7,7 +11,9 @@ use super::delay::Delay;
 use super::origin_wait::waits_for_origin;
 use super::outbox_report::waits_for_outbox;
 use super::report::{LimitUse, LiveRunner};
+use super::work::SlotUse;
 use crate::json::stats_out::serves;
+use crate::observe::verdict::words::span;
 
 /// Runners that start less of a rate are not held back by the rate itself.
 const RATE_USED_PERCENT: u32 = 50;
@@ -51,6 +57,24 @@ pub(crate) struct Slots<'a> {
     pub(crate) all: u64,
     /// Whether all these runners report their limits, which those of 0.1 and 0.2 don't.
     pub(crate) are_limits_known: bool,
+}
+
+impl<'a> Slots<'a> {
+    /// The kind that uses the most of these slots, if the runners report it.
+    pub(crate) fn main_kind(&self) -> Option<(&'a Name, SlotUse)> {
+        let mut kinds: BTreeMap<&Name, SlotUse> = BTreeMap::new();
+        for (kind, used) in self.runners.iter().filter_map(|runner| runner.work()).flat_map(|it| &it.slots) {
+            kinds.entry(kind).or_default().add(*used);
+        }
+        kinds.into_iter().max_by_key(|(_, used)| used.jobs)
+    }
+
+    /// Names the [main kind](Self::main_kind). It follows the words "are busy".
+    pub(crate) fn busy_with(&self) -> String {
+        let Some((kind, used)) = self.main_kind() else { return String::new() };
+        let oldest = span(Duration::from_secs(used.oldest_seconds));
+        format!(", {} of them with jobs of {kind}, the oldest for {oldest}", used.jobs)
+    }
 }
 
 impl Why<'_> {

@@ -18,6 +18,7 @@ use crate::fleet::database_wait::DatabaseWait;
 use crate::fleet::differences::{Difference, differences};
 use crate::fleet::origin_wait::OriginWait;
 use crate::fleet::report::{Refused, Report, Serving, live};
+use crate::fleet::work::Work;
 use crate::json::schema;
 
 /// Age of a heartbeat from which a runner is not live, in milliseconds.
@@ -141,6 +142,8 @@ pub struct RunnerOut<'a> {
     pub refused: Vec<Refused>,
     /// The number of the release that it serves.
     pub release: Option<u64>,
+    /// Its attempts in the current and the previous minute, and its slots by kind; `null` for a runner of an earlier Hourhand.
+    pub work: Option<Work>,
 }
 
 impl<'a> StatsOut<'a> {
@@ -234,6 +237,7 @@ fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<
         share: info.and_then(|i| i.share),
         release: report.as_ref().and_then(|report| report.release.as_ref()?.serves),
         refused: report.iter().flat_map(|report| report.refused.clone()).collect(),
+        work: report.as_ref().and_then(|report| report.work.clone()),
         versions: report.map(|report| report.versions),
     }
 }
@@ -287,7 +291,7 @@ mod tests {
             r#""runner":"host:7","session":"s1","host":"host","pid":7,"version":"0.1.0","#,
             r#""started_at":"2026-12-01T08:59:00.000Z","seen_at":"2026-12-01T08:59:59.100Z","live":true,"#,
             r#""concurrency":128,"running":2,"held":1,"kinds":["order_notify"],"stopping":false,"lease_ms":5000,"queues":[],"broken":[],"database_waits":[],"origin_waits":[],"share":null,"#,
-            r#""versions":null,"refused":[],"release":null}],"differences":[{"what":"unknown","kinds":[],"#,
+            r#""versions":null,"refused":[],"release":null,"work":null}],"differences":[{"what":"unknown","kinds":[],"#,
             r#""runners":{"unknown":["host:7"]},"reason":null,"#,
             r#""message":"the versions on runner host:7 are unknown: earlier releases of Hourhand report none"}]}"#,
         );

@@ -14,21 +14,30 @@ use hourhand_store::{KeySeen, StoreError};
 use crate::fleet::delay::Delay;
 use crate::fleet::differences::{Difference, of_seen};
 use crate::fleet::report::live;
+use crate::observe::events::Event;
 
 mod failures;
 mod fleet;
+mod happened;
 mod problem;
 mod queues;
 mod reading;
+mod retries;
+mod risks;
+mod since_release;
 #[cfg(test)]
 pub mod tests;
+mod troubles;
 pub mod words;
 
 pub(crate) use failures::dead_letters;
+pub use failures::lately;
 pub(crate) use fleet::{failing_claims, of_difference, refusing_outbox, stuck_outbox};
+pub use happened::Happened;
 pub use problem::{Problem, State};
 pub(crate) use queues::START_A_RUNNER;
 pub use reading::Verdicts;
+pub use retries::{Retries, Retrying};
 
 /// Most problems that a command prints, or a page of metrics has.
 pub(crate) const SHOWN_MAX: usize = 100;
@@ -40,10 +49,14 @@ pub struct Known {
     pub hour: Result<Arc<LastHour>, StoreError>,
     /// The ordering keys that dead letters hold.
     pub held: Result<Vec<KeySeen>, StoreError>,
+    pub happened: Result<Happened, StoreError>,
+    pub retries: Result<Arc<Retries>, StoreError>,
     /// Why it would refuse an enqueue, if it would.
     pub refusal: Option<StoreError>,
     /// Why the claims of the runner in this process fail, if they do. Its heartbeats may fail too.
     pub(crate) own_claims: Option<StoreError>,
+    /// The problems that no job has met yet.
+    pub(crate) risks: Vec<Problem>,
 }
 
 /// The problems at one moment.
@@ -57,6 +70,10 @@ pub struct Verdict {
     pub hour: Arc<LastHour>,
     /// Where the live runners differ, also on purpose.
     pub differences: Vec<Difference>,
+    /// The list of events, the latest first.
+    pub events: Vec<Event>,
+    /// The jobs that wait for a retry; none if they can't be read.
+    pub retries: Arc<Retries>,
     late_ms: HashMap<Name, u64>,
 }
 
@@ -74,8 +91,12 @@ pub fn judge(known: &Known) -> Verdict {
         let oldest: &mut u64 = late_ms.entry(problem.queue.clone().expect("it is of a queue")).or_default();
         *oldest = problem.age.map_or(0, |age| age.as_millis() as u64).max(*oldest);
     }
-    problems.extend(failures::problems(seen, &hour, &runs));
+    problems.extend(failures::problems(seen, &hour, &runners));
+    let retries = known.retries.clone().unwrap_or_default();
+    problems.extend(retries.problems(&hour, &problems, seen.counts.now_ms));
     problems.extend(fleet::problems(&runners, &differences));
+    let has_come_true = |risk: &Problem| risk.cause == Delay::StoreAtRisk && known.refusal.is_some();
+    problems.extend(known.risks.iter().filter(|risk| !has_come_true(risk)).cloned());
     if let Some(error) = &known.own_claims
         && !problems.iter().any(|one| (one.state, one.cause) == (State::Failing, Delay::FailingClaims))
     {
@@ -87,17 +108,39 @@ pub fn judge(known: &Known) -> Verdict {
             .because(error.to_string())
             .next("remove this cause; until then, enqueues fail and schedules don’t fire")
     }));
-    let unread = [("counts of runs", known.hour.as_ref().err()), ("keys", known.held.as_ref().err())];
+    let happened = known.happened.clone().unwrap_or_default();
+    problems.extend(happened::problems(&happened, &runners, seen.counts.now_ms));
+    for problem in &mut problems {
+        since_release::name_it(problem, &happened.events, &hour, &runners, seen.counts.now_ms);
+    }
+    let unread = [
+        ("events", known.happened.as_ref().err()),
+        ("counts of runs", known.hour.as_ref().err()),
+        ("keys", known.held.as_ref().err()),
+        ("retries", known.retries.as_ref().err()),
+    ];
     problems.extend(unread.into_iter().filter_map(|(what, error)| {
         let summary = format!("the store’s {what} can’t be read");
         Some(Problem { summary, name: Some(what.to_owned()), ..unknown(error?) })
     }));
-    // A store that refuses jobs is the cause of much else. What fails now comes before what has failed.
+    // A store that refuses or loses jobs is the cause of much else. What fails now comes before what has failed.
     problems.sort_by_key(|one| {
-        let state = if one.cause == Delay::RefusingStore { State::Unknown } else { one.state };
+        let state = if matches!(one.cause, Delay::RefusingStore | Delay::DataLost) {
+            State::Unknown
+        } else {
+            one.state
+        };
         ((state, one.state), one.cause == Delay::DeadLetters, Reverse(one.age), Reverse(one.size))
     });
-    Verdict { problems, seen: Some(Arc::clone(seen)), hour, differences, late_ms }
+    Verdict {
+        problems,
+        seen: Some(Arc::clone(seen)),
+        hour,
+        differences,
+        events: happened.events,
+        retries,
+        late_ms,
+    }
 }
 
 pub fn unknown(error: &StoreError) -> Problem {
@@ -114,6 +157,8 @@ impl Verdict {
             seen: None,
             hour: Arc::default(),
             differences: Vec::new(),
+            events: Vec::new(),
+            retries: Arc::default(),
             late_ms: HashMap::new(),
         }
     }

@@ -1,7 +1,7 @@
 //! `stats`: counts of all queues, the runners, and the problems.
 
 use hourhand_admin::json::stats_out::{StatsOut, by_attention};
-use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_admin::observe::verdict::{Problem, Verdicts};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use serde::Serialize;
 
@@ -39,8 +39,11 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
             context.out.line("");
         }
         runner_table(&mut context.out, &stats.runners, &stats.differences);
-        if !problems.problems.is_empty() {
-            context.out.line("");
+        context.out.line("");
+        if verdict.problems.iter().all(Problem::is_calm) {
+            context.out.line(&problems.retrying.on_time());
+        } else if let Some(retrying) = problems.retrying.text() {
+            context.out.line(&retrying);
         }
         problems.print(&mut context.out);
     }

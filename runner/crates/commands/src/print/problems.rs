@@ -1,6 +1,6 @@
 //! The list of problems, as `stats` and the doctor show it.
 
-use hourhand_admin::observe::verdict::{Problem, Verdict};
+use hourhand_admin::observe::verdict::{Problem, Retrying, Verdict};
 use serde::Serialize;
 
 use super::output::{Out, plain};
@@ -11,12 +11,17 @@ pub(crate) struct ProblemsOut {
     pub(crate) problems: Vec<Problem>,
     /// How many were left out.
     more_problems: usize,
+    pub(crate) retrying: Retrying,
 }
 
 impl ProblemsOut {
     pub(crate) fn new(verdict: &Verdict) -> Self {
         let problems = verdict.shown().to_vec();
-        Self { more_problems: verdict.problems.len() - problems.len(), problems }
+        Self {
+            more_problems: verdict.problems.len() - problems.len(),
+            problems,
+            retrying: verdict.retries.count(|_| true),
+        }
     }
 
     pub(crate) fn print(&self, out: &mut Out) {

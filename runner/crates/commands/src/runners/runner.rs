@@ -35,7 +35,8 @@ pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitC
 
 /// Writes a table of runners, and what keeps them from serving alike.
 pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences: &[Difference]) {
-    let mut table = Table::new(&["runner", "state", "running", "held", "slots", "seen", "version", "kinds"]);
+    let mut table =
+        Table::new(&["runner", "state", "running", "held", "slots", "failed", "seen", "version", "kinds"]);
     for runner in runners {
         let number = |n: Option<u32>| n.map(|n| n.to_string()).unwrap_or_default();
         let state = match (runner.live, runner.stopping) {
@@ -45,12 +46,14 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
         };
         let kinds: Vec<&str> = runner.kinds.iter().map(Name::as_str).collect();
         let release = runner.release.map(|number| format!(", release {number}")).unwrap_or_default();
+        let runs = runner.work.as_ref().map(|work| work.runs);
         table.row([
             runner.runner.unwrap_or(runner.session).to_owned(),
             runner.share.map_or(state.to_owned(), |share| format!("{state}, {share} %")),
             number(runner.running),
             number(runner.held),
             number(runner.concurrency),
+            runs.map(|runs| format!("{}/{}", runs.failed, runs.all)).unwrap_or_default(),
             runner.seen_at.clone().unwrap_or_default(),
             format!("{}{release}", runner.version.unwrap_or_default()),
             kinds.join(", "),

@@ -17,6 +17,7 @@ use hourhand_util::loop_monitor::MonitoredLoop;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, watch};
 
+use super::data_loss;
 use super::rollback::RollbackGuard;
 use super::session::Session;
 use super::store_link::StoreLink;
@@ -142,15 +143,19 @@ impl Heartbeat {
         self.next_due.lanes().turns.learn(self.link.store.clone(), about, &fleet, now_ms);
         // A period that ends in the future is from before the store's clock was set back.
         let away = pulse.away.filter(|away| away.to_ms <= now_ms);
-        self.schedules.send_replace(SchedulesSeen { now_ms, wake_ms: pulse.schedules_ms, away });
+        let last = self.schedules.send_replace(SchedulesSeen { now_ms, wake_ms: pulse.schedules_ms, away });
         self.canaries.send_if_modified(|known| std::mem::replace(known, pulse.canaries) != pulse.canaries);
         let _ = self.started_ms.compare_exchange(0, pulse.now_us / 1_000, SeqCst, SeqCst);
         let forgotten = || {
             self.session.distrust_claims();
             self.session.contact.set_doubtful(!self.in_flight.is_empty());
         };
+        let was_restoring = self.rollback.is_pending();
         if let Some(why) = self.rollback.check(before, &pulse, forgotten) {
             holds.interrupt();
+            if !was_restoring {
+                tokio::spawn(data_loss::report(self.link.store.clone(), why, last.now_ms));
+            }
             let identity = self.rollback.restore(store, &self.in_flight, why, monitored).await?;
             self.store_name.send_if_modified(|known| {
                 let is_new = *known != identity;
@@ -229,12 +234,15 @@ impl Heartbeat {
             .obstacles
             .count(|kind| self.in_flight.busy(kind), |kind| Some(served.handler(kind)?.fleet.limits.kind));
         let said = served.said();
+        let now_ms = self.link.now_ms().unwrap_or(0);
         let report = Report {
             obstacles: served.obstacles.at(monotonic()),
             databases: served.database_waits(),
             origins: served.origins.waits(&served.registry.snapshot(), monotonic()),
             outboxes: self.link.metrics.outboxes.reports(),
             holds: self.link.holds.report(),
+            troubles: hourhand_core::troubles::current(),
+            work: Some(self.link.runs.work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms))),
             ..said.report.clone()
         };
         let (kinds, report) = report.write();

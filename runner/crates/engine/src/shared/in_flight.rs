@@ -3,12 +3,13 @@
 //! A job enters with its claim and leaves when the store has its outcome. A running job has a slot, which is free as soon as
 //! the guest returns. The whole job is kept until it is settled, so that it can be restored in a store that has lost it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
+use hourhand_admin::fleet::work::SlotUse;
 use hourhand_admin::observe::metrics::Slots;
 use hourhand_core::names::Name;
 use hourhand_sandbox::Stop;
@@ -297,6 +298,16 @@ impl InFlight {
         let inner = self.inner.lock();
         let running = inner.entries.values().filter(|entry| entry.place == Place::Running);
         running.map(|entry| Arc::clone(&entry.job)).collect()
+    }
+
+    /// The running jobs of each kind. `now_ms` is the store's clock.
+    pub(crate) fn slots_by_kind(&self, now_ms: u64) -> BTreeMap<Name, SlotUse> {
+        let mut kinds: BTreeMap<Name, SlotUse> = BTreeMap::new();
+        for job in self.running() {
+            let oldest_seconds = now_ms.saturating_sub(job.taken_ms) / 1_000;
+            kinds.entry(job.job.kind.clone()).or_default().add(SlotUse { jobs: 1, oldest_seconds });
+        }
+        kinds
     }
 
     /// The job with this token.

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hourhand_admin::fleet::work::{LATELY, Runs, SlotUse, Work};
 use hourhand_admin::observe::run_history;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
@@ -36,6 +37,8 @@ const WAITING_MAX: usize = 500;
 pub(crate) struct RunCounts {
     waiting: Mutex<Waiting>,
     arrived: Notify,
+    /// The reported counts of the last minutes, by minute and kind.
+    reported: Mutex<BTreeMap<(u64, String), Runs>>,
     /// Runs that count for canaries too.
     pub(crate) of_canaries: CanaryRuns,
     /// Allows one report at a time.
@@ -88,6 +91,18 @@ impl RunCounts {
         self.arrived.notify_one();
     }
 
+    /// What a heartbeat reports in this minute. Forgets older counts.
+    pub(crate) fn work(&self, minute: u64, slots: BTreeMap<Name, SlotUse>) -> Work {
+        let mut reported = self.reported.lock();
+        // The store's clock may have been set back.
+        reported.retain(|(then, _), _| then.abs_diff(minute) < LATELY);
+        let mut kinds: BTreeMap<&str, Runs> = BTreeMap::new();
+        for ((_, kind), runs) in &*reported {
+            kinds.entry(kind).or_default().add(*runs);
+        }
+        Work::new(kinds, slots)
+    }
+
     /// Sends the unreported counts to the store.
     pub(crate) async fn report(&self, store: &dyn MinuteCounts, session: &SessionId) {
         let mut report = self.report.lock().await;
@@ -109,6 +124,10 @@ impl RunCounts {
             }
             for counts in report.counts.drain(..) {
                 self.unfolded.fetch_min(counts.minute, Relaxed);
+                if !counts.is_of_canary() {
+                    let runs = Runs::of(&counts);
+                    self.reported.lock().entry((counts.minute, counts.kind)).or_default().add(runs);
+                }
             }
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
+use hourhand_core::troubles::Trouble;
 
 use super::message::{Message, Subject};
 use super::outboxes::Outlet;
@@ -50,11 +51,21 @@ fn what(problem: &Problem) -> &str {
 fn subject(problem: &Problem) -> Option<Subject> {
     match (problem.state, problem.cause) {
         (State::Held, Delay::HeldKey) => Some(Subject::Held),
+        (_, Delay::DataLost) => Some(Subject::DataLost),
+        (_, Delay::LostRunner | Delay::SkippedSchedule | Delay::RefusedEnqueues) => Some(Subject::Failing),
         (
             State::Failing,
-            Delay::Failing | Delay::UnavailableDatabase | Delay::UnavailableOrigin | Delay::RefusingStore,
+            Delay::Failing
+            | Delay::Retrying
+            | Delay::UnavailableDatabase
+            | Delay::UnavailableOrigin
+            | Delay::RefusingStore,
         ) => Some(Subject::Failing),
         (State::Broken, Delay::BrokenModule | Delay::BrokenSchedule) => Some(Subject::Broken),
+        // Its alert could only arrive once it is over.
+        _ if problem.is_trouble(Trouble::AlertWebhook) => None,
+        (_, Delay::Trouble | Delay::NotGranted | Delay::UnservedSchedule) => Some(Subject::Broken),
+        (_, Delay::StoreAtRisk) => Some(Subject::Failing),
         _ => None,
     }
 }
@@ -135,8 +146,18 @@ fn end(Known { cause, what, .. }: &Known) -> String {
     };
     match cause {
         Delay::HeldKey => format!("no dead letter holds jobs of queue {what} any more"),
+        Delay::DataLost => "an operator has acknowledged the loss of data".to_owned(),
+        Delay::LostRunner => {
+            "the lost runners are replaced, acknowledged, or have been gone for an hour".to_owned()
+        }
+        Delay::SkippedSchedule => format!("schedule {what} is no longer blocked, or that is acknowledged"),
+        Delay::RefusedEnqueues => format!("enqueues are no longer refused with status {what}"),
         Delay::RefusingStore => "the store takes new jobs again".to_owned(),
-        Delay::Failing => format!("most attempts of kind {what} no longer fail"),
+        Delay::Trouble | Delay::NotGranted | Delay::UnservedSchedule | Delay::StoreAtRisk => {
+            format!("the problem {cause} ({what}) has ended")
+        }
+        Delay::Failing => format!("kind {what} has few or no new failures"),
+        Delay::Retrying => format!("long retries of kind {what} are no longer reported"),
         Delay::UnavailableDatabase => format!("no live runner finds database {what} unavailable any more"),
         Delay::UnavailableOrigin => format!("no live runner finds {what} unavailable any more"),
         _ => format!("no live runner fails to load {what} any more"),

@@ -33,10 +33,12 @@ spelled! {
         Test = "test",
         /// A dead letter holds the key of due jobs.
         Held = "held",
-        /// Most attempts of a kind fail, or a database is unavailable.
+        /// Attempts of a kind fail, retries delay its jobs, or a database is unavailable.
         Failing = "failing",
         /// A module or schedule doesn't load.
         Broken = "broken",
+        /// The store has lost writes.
+        DataLost = "data_lost",
     }
 }
 

@@ -41,8 +41,11 @@ fn seen(queues: Vec<QueueCounts>) -> Verdict {
         seen: seen.into(),
         hour: Ok(Default::default()),
         held: Ok(Vec::new()),
+        happened: Ok(Default::default()),
+        retries: Ok(Default::default()),
         refusal: None,
         own_claims: None,
+        risks: Vec::new(),
     })
 }
 

@@ -1,69 +1,61 @@
-//! The problems of kinds: most attempts fail, or jobs have failed for good.
+//! The problems of kinds: attempts fail on all runners or on some, or jobs have failed for good.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_store::Pile;
 use hourhand_store::store_view::{LastHour, Seen};
-use hourhand_store::{KindMinute, Pile};
 
+use super::words::listed;
 use super::{Problem, State};
 use crate::fleet::delay::Delay;
+use crate::fleet::report::LiveRunner;
+use crate::fleet::work::{LATELY, Runs};
 
-/// So many minutes, with the current one, show how a kind fares.
-pub(super) const LATELY: u64 = 2;
-/// Fewer failed attempts of a kind in this time are no problem.
-const FAILED_MIN: u64 = 3;
+/// Failures that are a problem at once: at least so many attempts, and more than this percentage.
+const ACUTE: [(u64, u64); 2] = [(3, 50), (20, 10)];
+/// Up to this percentage, failures are occasional. A minute with more is bad.
+const OCCASIONAL_PERCENT: u64 = 1;
+/// Failures last if half of so many minutes with runs are bad.
+const LASTING_MINUTES: usize = 10;
+/// Lasting failures are over after so many good minutes with runs.
+const RECOVERY_MINUTES: usize = 3;
+/// Runners are the likely cause if their failure rate is this multiple of the rate of the others.
+const STANDS_OUT: u64 = 4;
 
-/// The attempts of a kind that have ended.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Runs {
-    pub(super) completed: u64,
-    pub(super) failed: u64,
-    /// With snoozes, which are neither.
-    all: u64,
+/// The runs of a kind, by minute since 1970.
+type Minutes = BTreeMap<u64, Runs>;
+
+fn is_acute(runs: Runs) -> bool {
+    ACUTE.iter().any(|&(failed, percent)| runs.failed >= failed && runs.percent() > percent)
 }
 
-impl Runs {
-    fn add(&mut self, counts: &KindMinute) {
-        self.completed += counts.outcomes[0];
-        self.failed += counts.failed();
-        // An expired job fails without a run.
-        self.all += counts.runs().max(counts.outcomes[0] + counts.failed());
-    }
-
-    fn mostly_fail(self) -> bool {
-        self.failed * 2 > self.all
-    }
+fn is_bad(runs: Runs) -> bool {
+    runs.percent() > OCCASIONAL_PERCENT
 }
 
 /// The runs of each kind in the last [`LATELY`] minutes.
-pub(super) fn lately(hour: &LastHour) -> BTreeMap<&str, Runs> {
+pub fn lately(hour: &LastHour) -> BTreeMap<&str, Runs> {
+    runs_since(hour, (hour.minute + 1).saturating_sub(LATELY))
+}
+
+pub(super) fn runs_since(hour: &LastHour, minute: u64) -> BTreeMap<&str, Runs> {
     let mut kinds: BTreeMap<&str, Runs> = BTreeMap::new();
-    for counts in hour.counts.iter().filter(|counts| counts.minute + LATELY > hour.minute) {
-        kinds.entry(&counts.kind).or_default().add(counts);
+    for counts in hour.counts.iter().filter(|counts| counts.minute >= minute) {
+        kinds.entry(&counts.kind).or_default().add(Runs::of(counts));
     }
     kinds
 }
 
-pub(super) fn problems(seen: &Seen, hour: &LastHour, lately: &BTreeMap<&str, Runs>) -> Vec<Problem> {
-    let is_failing = |(_, runs): &(&&str, &Runs)| runs.failed >= FAILED_MIN && runs.mostly_fail();
-    let failing: BTreeSet<&str> = lately.iter().filter(is_failing).map(|(kind, _)| *kind).collect();
-    let mut minutes: BTreeMap<&str, BTreeMap<u64, Runs>> = BTreeMap::new();
-    for counts in hour.counts.iter().filter(|counts| failing.contains(counts.kind.as_str())) {
-        minutes.entry(&counts.kind).or_default().entry(counts.minute).or_default().add(counts);
+pub(super) fn problems(seen: &Seen, hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
+    let mut kinds: BTreeMap<&str, Minutes> = BTreeMap::new();
+    for counts in &hour.counts {
+        kinds.entry(&counts.kind).or_default().entry(counts.minute).or_default().add(Runs::of(counts));
     }
-    let mut problems = Vec::new();
-    for (kind, minutes) in minutes {
-        let Runs { failed, all, .. } = lately[kind];
-        let summary = format!("{kind}: {failed} of {all} attempts failed in the last {LATELY} minutes");
-        let (name, age) = (Name::new(kind).ok(), failing_for(&minutes, seen.counts.now_ms));
-        let only = name.as_ref().map(|kind| format!(" --kind {kind}")).unwrap_or_default();
-        let problem = Problem::new(State::Failing, Delay::Failing, summary)
-            .about(kind, failed as usize)
-            .next(format!("`hourhand job list --retrying{only}` shows the errors"));
-        problems.push(Problem { kinds: name.into_iter().collect(), age, ..problem });
-    }
+    let now_ms = seen.counts.now_ms.max(hour.minute * 60_000);
+    let mut problems: Vec<Problem> =
+        kinds.iter().filter_map(|(kind, minutes)| failing(kind, minutes, runners, now_ms)).collect();
     let mut dead: BTreeMap<&Name, Pile> = BTreeMap::new();
     for (lane, backlog) in seen.backlogs.0.iter().filter(|(_, backlog)| backlog.new_dead.jobs > 0) {
         dead.entry(&lane.kind).or_default().add(backlog.new_dead);
@@ -73,6 +65,62 @@ pub(super) fn problems(seen: &Seen, hour: &LastHour, lately: &BTreeMap<&str, Run
         problems.push(Problem { age, ..dead_letters(kind, jobs) });
     }
     problems
+}
+
+/// The problem of a kind whose failures last, or are acute in the fleet or on any runner.
+fn failing(kind: &str, minutes: &Minutes, runners: &[LiveRunner], now_ms: u64) -> Option<Problem> {
+    let (name, minute) = (Name::new(kind).ok(), now_ms / 60_000);
+    let of_last =
+        |count: u64| Runs::sum(minutes.range((minute + 1).saturating_sub(count)..).map(|(_, runs)| *runs));
+    let on_runners: Vec<(&str, Runs)> = runners
+        .iter()
+        .filter_map(|runner| Some((&*runner.info.name, *runner.work()?.failing.get(name.as_ref()?)?)))
+        .filter(|(_, runs)| is_bad(*runs))
+        .collect();
+    let (fleet, worst) =
+        (of_last(LATELY), Vec::from_iter(on_runners.iter().filter(|(_, runs)| is_acute(*runs))));
+    let window = if is_acute(fleet) || fleet.failed > 0 && !worst.is_empty() {
+        LATELY
+    } else {
+        lasting(minutes, minute)?
+    };
+    let (failed, percent) = (of_last(window).failed, of_last(window).percent());
+    let only = name.as_ref().map(|kind| format!(" --kind {kind}")).unwrap_or_default();
+    let mut next = format!("`hourhand job list --retrying{only}` shows the errors");
+    if stands_out(Runs::sum(worst.iter().map(|(_, runs)| *runs)), fleet) {
+        let names = listed(worst.iter().map(|(runner, _)| runner));
+        next =
+            format!("stop {names}, or compare secrets, settings and network with the other runners; {next}");
+    }
+    // Runners report their counts a few seconds later.
+    let summary =
+        format!("{kind}: at least {failed} attempts ({percent} %) failed in the last {window} minutes");
+    let problem = Problem::new(State::Failing, Delay::Failing, summary)
+        .about(kind, failed as usize)
+        .because(listed(
+            on_runners.iter().map(|(runner, runs)| format!("{} % fail on {runner}", runs.percent())),
+        ))
+        .next(next);
+    Some(Problem { kinds: name.into_iter().collect(), age: failing_for(minutes, now_ms), ..problem })
+}
+
+/// Whether the runners with these runs fail much more often than the rest of the fleet.
+fn stands_out(own: Runs, fleet: Runs) -> bool {
+    let others = Runs {
+        completed: fleet.completed.saturating_sub(own.completed),
+        failed: fleet.failed.saturating_sub(own.failed),
+        all: fleet.all.saturating_sub(own.all),
+    };
+    others.completed > 0 && own.percent() > STANDS_OUT * others.percent()
+}
+
+/// If a kind's failures last, the number of minutes that show it, up to the minute `now`.
+fn lasting(minutes: &Minutes, now: u64) -> Option<u64> {
+    let bad_of_last = |count| minutes.iter().rev().take(count).filter(|(_, runs)| is_bad(**runs));
+    let (latest, _) = bad_of_last(RECOVERY_MINUTES).next()?;
+    let (first, _) = bad_of_last(LASTING_MINUTES).next_back()?;
+    let is_recent = latest + LASTING_MINUTES as u64 >= now;
+    (is_recent && bad_of_last(LASTING_MINUTES).count() * 2 >= LASTING_MINUTES).then(|| now + 1 - first)
 }
 
 pub(crate) fn dead_letters(kind: &Name, count: u64) -> Problem {
@@ -86,10 +134,10 @@ pub(crate) fn dead_letters(kind: &Name, count: u64) -> Problem {
 }
 
 /// The time since the end of the first minute of the last row of bad minutes. `None` while that minute lasts.
-fn failing_for(minutes: &BTreeMap<u64, Runs>, now_ms: u64) -> Option<Duration> {
+fn failing_for(minutes: &Minutes, now_ms: u64) -> Option<Duration> {
     let mut first = None;
-    for (minute, runs) in minutes.iter().rev() {
-        if !runs.mostly_fail() || first.is_some_and(|first| minute + LATELY < first) {
+    for (minute, runs) in minutes.iter().rev().skip_while(|(_, runs)| !is_bad(**runs)) {
+        if !is_bad(*runs) || first.is_some_and(|first| minute + LATELY < first) {
             break;
         }
         first = Some(*minute);

@@ -43,6 +43,8 @@ pub struct Problem {
     pub kinds: Vec<Name>,
     /// The dead letter that holds a key.
     pub job: Option<JobId>,
+    /// The release with which it began.
+    pub release: Option<u64>,
     /// How many jobs, attempts, rows or runners it affects.
     pub size: u64,
     /// How long it has lasted at least; `None` if that is not known.
@@ -71,6 +73,7 @@ impl Problem {
             name: None,
             kinds,
             job: None,
+            release: None,
             size: 1,
             age: None,
             summary,
@@ -94,7 +97,14 @@ impl Problem {
     /// Whether it should wake an operator, once it has lasted.
     pub fn is_urgent(&self) -> bool {
         self.state <= State::Late
-            || [Delay::HeldKey, Delay::FailingClaims, Delay::RefusingStore].contains(&self.cause)
+            || [
+                Delay::HeldKey,
+                Delay::FailingClaims,
+                Delay::RefusingStore,
+                Delay::DataLost,
+                Delay::RefusedEnqueues,
+            ]
+            .contains(&self.cause)
     }
 
     /// Whether its jobs are due in a queue, and no key or limit over all runners holds them back. A pause may be
@@ -102,6 +112,11 @@ impl Problem {
     pub fn is_overdue(&self) -> bool {
         self.queue.is_some()
             && (self.state == State::Late || self.cause == Delay::PausedQueue && self.age.is_some())
+    }
+
+    /// Whether its jobs are on time: they keep to a limit, or wait for their turn.
+    pub fn is_calm(&self) -> bool {
+        self.state == State::Waiting && !self.is_overdue()
     }
 
     /// Its age for people. Only the last minutes of failures are known.

@@ -6,18 +6,22 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::OVERDUE_MS;
 use hourhand_store::store_view::Seen;
-use hourhand_store::{Backlog, HELD_KEYS_MAX, KeySeen, Lane, Pile, QueueCounts, StoreError};
+use hourhand_store::{Backlog, HELD_KEYS_MAX, KeySeen, Pile, QueueCounts, StoreError};
 
-use super::failures::{LATELY, Runs};
 use super::fleet::REPAIR_ORIGIN;
 use super::words::{NAMED_MAX, jobs, listed, span};
 use super::{Problem, State};
 use crate::fleet::delay::Delay;
 use crate::fleet::report::LiveRunner;
 use crate::fleet::why_waiting::{Slots, Why, why_waiting};
+use crate::fleet::work::{LATELY, Runs};
 use crate::json::stats_out::is_live;
 
 pub(crate) const START_A_RUNNER: &str = "start a runner with `hourhand run`; if one is running, read its log";
+
+const ADD_A_RUNNER: &str = "after a burst of jobs, wait; if the delay keeps growing, add a runner";
+/// Jobs that fill the runners for this many seconds may hang, and would then fill more runners too.
+const MAY_HANG_SECONDS: u64 = 5;
 
 /// The jobs of one queue that have the same cause.
 #[derive(Default)]
@@ -26,6 +30,8 @@ struct Alike<'a> {
     kinds: Vec<&'a Name>,
     /// What is known of the first kind, beyond its cause.
     note: String,
+    /// The kind whose long jobs fill the runners.
+    hanging: Option<&'a Name>,
 }
 
 pub(super) fn problems(
@@ -42,8 +48,10 @@ pub(super) fn problems(
     let mut alike: BTreeMap<(Name, Delay), Alike<'_>> = BTreeMap::new();
     for (lane, backlog) in &seen.backlogs.0 {
         let runs = || runs.get(lane.kind.as_str()).copied().unwrap_or_default();
-        let overdue = (backlog.overdue.jobs > 0).then(|| {
-            (cause_and_note(lane, backlog, is_paused(&lane.queue), runners, runs()), backlog.overdue)
+        let why = (backlog.overdue.jobs > 0).then(|| why_waiting(lane, backlog.overdue.since_ms, runners));
+        let hanging = why.as_ref().and_then(hanging_kind);
+        let overdue = why.map(|why| {
+            (cause_and_note(&lane.kind, backlog, is_paused(&lane.queue), why, runs()), backlog.overdue)
         });
         // Runners that can't write can't report that, and soon look lost.
         let overdue = overdue.map(|(why, pile)| match (no_claims, why.0) {
@@ -55,9 +63,11 @@ pub(super) fn problems(
         let has_waited = backlog.blocked.since_ms.is_some_and(|due_ms| due_ms + OVERDUE_MS <= now_ms);
         let blocked = has_waited.then_some(((Delay::Key, String::new()), backlog.blocked));
         for ((cause, note), pile) in overdue.into_iter().chain(blocked) {
-            let sum = alike
-                .entry((lane.queue.clone(), cause))
-                .or_insert_with(|| Alike { note, ..Alike::default() });
+            let sum = alike.entry((lane.queue.clone(), cause)).or_insert_with(|| Alike {
+                note,
+                hanging,
+                ..Alike::default()
+            });
             sum.pile.add(pile);
             if sum.kinds.last() != Some(&&lane.kind) {
                 sum.kinds.push(&lane.kind);
@@ -75,17 +85,9 @@ pub(super) fn problems(
                 Pile::new(others.pile.jobs.saturating_sub(problem.size), others.pile.since_ms.filter(is_own));
         }
     }
-    // A lost runner's jobs hold their keys until another runner reclaims them. A runner that is stopping still ends its jobs.
+    // A runner that is stopping still ends its jobs.
     if no_claims.is_none() && !seen.sessions.iter().any(|session| is_live(session, now_ms)) {
-        for queue in queues.iter().filter(|queue| queue.running > 0 && !queue.paused) {
-            let blocked = alike.remove(&(queue.queue.clone(), Delay::Key));
-            let Some(blocked) = blocked.filter(|blocked| blocked.pile.jobs > 0) else { continue };
-            let late = alike.entry((queue.queue.clone(), Delay::NoRunner)).or_default();
-            late.pile.add(blocked.pile);
-            late.kinds.extend(blocked.kinds);
-            late.kinds.sort_unstable();
-            late.kinds.dedup();
-        }
+        count_blocked_as_late(&mut alike, queues);
     }
     // Blocked jobs have their own problem.
     let waiting = |queue: &QueueCounts| queue.scheduled + queue.ready;
@@ -111,19 +113,37 @@ pub(super) fn problems(
     problems
 }
 
+/// For a fleet without runners: a lost runner's jobs hold their keys until another runner reclaims them.
+fn count_blocked_as_late(alike: &mut BTreeMap<(Name, Delay), Alike<'_>>, queues: &[QueueCounts]) {
+    for queue in queues.iter().filter(|queue| queue.running > 0 && !queue.paused) {
+        let blocked = alike.remove(&(queue.queue.clone(), Delay::Key));
+        let Some(blocked) = blocked.filter(|blocked| blocked.pile.jobs > 0) else { continue };
+        let late = alike.entry((queue.queue.clone(), Delay::NoRunner)).or_default();
+        late.pile.add(blocked.pile);
+        late.kinds.extend(blocked.kinds);
+        late.kinds.sort_unstable();
+        late.kinds.dedup();
+    }
+}
+
+fn hanging_kind<'a>(why: &Why<'a>) -> Option<&'a Name> {
+    let Why::Full(slots) = why else { return None };
+    let (kind, used) = slots.main_kind()?;
+    (used.jobs * 2 >= slots.all && used.oldest_seconds >= MAY_HANG_SECONDS).then_some(kind)
+}
+
 fn age(since_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(now_ms.saturating_sub(since_ms))
 }
 
 /// The cause of a lane's overdue jobs, with a note. Where the runners have free slots, the backlog and the runs tell more.
 fn cause_and_note(
-    lane: &Lane,
+    kind: &Name,
     Backlog { overdue, blocked, .. }: &Backlog,
     is_paused: bool,
-    live: &[LiveRunner],
-    Runs { completed, failed, .. }: Runs,
+    why: Why<'_>,
+    runs: Runs,
 ) -> (Delay, String) {
-    let (kind, why) = (&lane.kind, why_waiting(lane, overdue.since_ms, live));
     if is_paused && !why.is_unserved() {
         return (Delay::PausedQueue, String::new());
     }
@@ -143,26 +163,29 @@ fn cause_and_note(
                 Duration::from_micros(interval_us.saturating_mul(overdue.jobs * 100) / u64::from(percent));
             (cause, format!("; {pace} the jobs of {kind} take {}", span(left)))
         }
-        Why::Full(Slots { all, .. }) => (cause, format!("all {all} slots of its runners are busy")),
+        Why::Full(slots) => {
+            (cause, format!("all {} slots of its runners are busy{}", slots.all, slots.busy_with()))
+        }
         // The next job of a key has been due for long, and starts a moment after the end of the one before.
         Why::Turn(Slots { busy, all, are_limits_known: true, .. })
             if blocked.jobs > 0 && overdue.jobs <= all - busy =>
         {
             (Delay::Key, String::new())
         }
-        Why::Limit(_) | Why::Turn(_) if failed > completed => (
-            Delay::Failing,
-            format!("{failed} attempts failed in the last {LATELY} min, and {} completed", jobs(completed)),
-        ),
+        Why::Limit(_) | Why::Turn(_) if runs.failed > runs.completed => {
+            (Delay::Failing, format!("{} % of the attempts failed in the last {LATELY} min", runs.percent()))
+        }
         Why::Limit(Slots { busy, all, .. }) => (cause, format!("its runners use {busy} of {all} slots")),
-        Why::Turn(_) => (
-            Delay::TooSlow,
-            format!("its runners are too slow: {} completed in the last {LATELY} min", jobs(completed)),
-        ),
+        Why::Turn(_) => (Delay::TooSlow, "jobs became due faster than its runners start them".to_owned()),
     }
 }
 
-fn described(queue: &Name, cause: Delay, Alike { pile, kinds, note }: Alike<'_>, now_ms: u64) -> Problem {
+fn described(
+    queue: &Name,
+    cause: Delay,
+    Alike { pile, kinds, note, hanging }: Alike<'_>,
+    now_ms: u64,
+) -> Problem {
     let (size, named) = (jobs(pile.jobs), listed(&kinds));
     let late = |why: &str| Problem::new(State::Late, cause, format!("{queue}: {size} late because {why}"));
     let waiting = |what: &str| Problem::new(State::Waiting, cause, format!("{queue}: {size} waiting {what}"));
@@ -186,9 +209,13 @@ fn described(queue: &Name, cause: Delay, Alike { pile, kinds, note }: Alike<'_>,
         Delay::FailingClaims => {
             late("claims fail").because(note).next("run `hourhand doctor` on a runner's machine")
         }
-        Delay::FullRunners => late("its runners are full").because(note).next(
-            "add a runner, or raise `concurrency`; `hourhand job list --state running` shows what fills them",
-        ),
+        Delay::FullRunners => late("its runners are full").because(note).next(match hanging {
+            Some(kind) => format!(
+                "check whether the jobs of `hourhand job list --state running --kind {kind}` hang; \
+                 `concurrency` in their manifest keeps slots free for other kinds"
+            ),
+            None => format!("{ADD_A_RUNNER}, or raise `concurrency`"),
+        }),
         Delay::Limit => late("it is at its limit")
             .because(format!(
                 "{note}, and the limit of its kinds or the memory for jobs lets no more of {named} start"
@@ -206,7 +233,7 @@ fn described(queue: &Name, cause: Delay, Alike { pile, kinds, note }: Alike<'_>,
             .next(raise("them")),
         Delay::Key => waiting("for a key or batch")
             .next(format!("wait; `hourhand job list --queue {queue} --state blocked` lists them")),
-        _ => late("its runners lag behind").because(note).next("add a runner"),
+        _ => late("its runners lag behind").because(note).next(ADD_A_RUNNER),
     };
     Problem {
         queue: Some(queue.clone()),

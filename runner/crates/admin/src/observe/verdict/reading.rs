@@ -10,8 +10,12 @@ use hourhand_store::{Counted, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::{Known, Verdict, judge};
+use super::retries::RetrySearch;
+use super::risks::Risks;
+use super::{Happened, Known, Verdict, judge};
+use crate::observe::events;
 use crate::observe::status::ClaimHealth;
+use crate::operate::schedules::skipping::Skipping;
 
 /// After so long without a reading, a look asks whether the store answers at all.
 const READ_WITHIN: Duration = Duration::from_secs(1);
@@ -34,7 +38,7 @@ struct Shared {
     view: Arc<StoreView>,
     claims: Option<Arc<ClaimHealth>>,
     /// Allows one reading at a time.
-    reading: tokio::sync::Mutex<()>,
+    reading: tokio::sync::Mutex<(Risks, RetrySearch)>,
     last: Mutex<Option<Last>>,
     /// When the store last answered a reading or a probe.
     answered: Mutex<Option<Monotonic>>,
@@ -129,7 +133,7 @@ impl Verdicts {
     pub async fn read(&self) -> Result<Read, StoreError> {
         let Shared { view, claims, reading, last, .. } = &*self.0;
         let seen = view.look().await?;
-        let _one = reading.lock().await;
+        let (risks, retry_search) = &mut *reading.lock().await;
         if let Some(Last { verdict, .. }) = &*last.lock()
             && verdict.seen.as_ref().is_some_and(|known| Arc::ptr_eq(known, &seen))
         {
@@ -137,19 +141,28 @@ impl Verdicts {
         }
         let may_be_held = seen.counts.queues.iter().any(|queue| queue.blocked > 0 && queue.dead > 0);
         let held = async { if may_be_held { view.store().held_keys().await } else { Ok(Vec::new()) } };
-        let (hour, held, takes_jobs) = tokio::join!(view.last_hour(), held, view.store().takes_jobs());
+        let happened = async {
+            let events = events::list(&**view.store()).await?;
+            let skipping = Skipping::still(&**view.store(), &events, seen.counts.now_ms).await?;
+            Ok(Happened { events, skipping })
+        };
+        let (hour, held, happened, takes_jobs) =
+            tokio::join!(view.last_hour(), held, happened, view.store().takes_jobs());
         let refusal = match takes_jobs {
             Err(error @ (StoreError::Full(_) | StoreError::NotReady(_))) => Some(error),
             Err(error @ StoreError::Unreachable(_)) => return Err(error),
             // Other errors are about the rights of this user.
             _ => None,
         };
+        let risks = risks.read(&**view.store(), &seen).await;
+        let retries = retry_search.read(&**view.store(), &seen.counts).await;
         let own_claims = claims
             .as_ref()
             .filter(|claims| claims.since_good() >= CLAIMS_FAIL_AFTER)
             .and_then(|claims| claims.error());
         // A hundred thousand queues take their time.
-        let known = Known { seen: Arc::clone(&seen), hour, held, refusal, own_claims };
+        let known =
+            Known { seen: Arc::clone(&seen), hour, held, happened, retries, refusal, own_claims, risks };
         let judged = tokio::task::spawn_blocking(move || judge(&known)).await;
         let verdict = Arc::new(judged.map_err(|error| StoreError::Refused(error.to_string()))?);
         *last.lock() = Some(Last { verdict: Arc::clone(&verdict), at: monotonic() });

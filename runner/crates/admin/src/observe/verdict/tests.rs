@@ -1,6 +1,7 @@
 //! The rules that real runners can't show in a few seconds. tests/e2e/web/situations.rs has the others.
 
 use hourhand_core::job::{JobView, State as JobState};
+use hourhand_core::outcome::{HistoryEvent, Reason};
 use hourhand_store::{
     Backlog, Backlogs, Counts, KindMinute, Lane, Pile, QueueCounts, SessionId, SessionSeen,
 };
@@ -31,8 +32,11 @@ fn known(backlog: Backlog, obstacles: Obstacles, runs: &[(u64, u64, u64)]) -> Kn
         seen: Arc::new(seen),
         hour: Ok(Arc::new(hour)),
         held: Ok(Vec::new()),
+        happened: Ok(Default::default()),
+        retries: Ok(Arc::default()),
         refusal: None,
         own_claims: None,
+        risks: Vec::new(),
     }
 }
 
@@ -131,6 +135,55 @@ fn a_kind_fails_since_the_first_of_its_last_bad_minutes() {
     assert_eq!(minutes(&[(0, 1, 15)]), Some(None));
     assert_eq!(minutes(&[(9, 0, 9), (5, 9, 0), (4, 0, 1), (2, 0, 9), (1, 0, 9)]), Some(Some(3)));
     assert_eq!(minutes(&[(30, 0, 9), (1, 0, 9)]), Some(Some(0)), "nothing ran between");
+}
+
+#[test]
+fn a_low_failure_rate_is_a_problem_while_it_lasts() {
+    // The percentage of failures in each minute up to now. A dot is a minute without runs.
+    let is_failing = |minutes: &str| {
+        let failures =
+            minutes.chars().rev().zip(0..).filter_map(|(it, ago)| Some((ago, it.to_digit(10)?.into())));
+        let runs: Vec<_> = failures.map(|(ago, failed): (u64, u64)| (ago, 100 - failed, failed)).collect();
+        words(&known(Backlog::default(), Obstacles::default(), &runs)) == "failing failing"
+    };
+    for minutes in ["33333", "3030303030", "3333300", "3....3....3....3....3...."] {
+        assert!(is_failing(minutes), "{minutes}");
+    }
+    for minutes in ["3333", "1111111111", "3003003003003", "33333000", "33333..........."] {
+        assert!(!is_failing(minutes), "{minutes}");
+    }
+}
+
+#[test]
+fn long_retries_are_a_problem_and_occasional_ones_are_not() {
+    let (busy, rare) = (&[(5, 900, 1)][..], &[(0, 0, 1)][..]);
+    for (what, attempt, failed_ago_s, due_in_s, runs, is_problem) in [
+        ("a nightly job", 1, 20, 600, rare, true),
+        ("the same after hours", 1, 9_000, 600, &[], true),
+        ("the runs beside it are not counted yet", 1, 2, 600, &[], false),
+        ("a quick retry", 2, 20, 30, rare, false),
+        ("one long retry among successes", 1, 400, 600, busy, false),
+        ("the default retries", 4, 200, 20, busy, false),
+        ("a job that keeps failing", 3, 400, 20, busy, true),
+        ("beyond its attempts", 6, 1, 1, busy, true),
+    ] {
+        let failure = |ago_s: u64| HistoryEvent {
+            at_us: (NOW - ago_s * 1_000) * 1_000,
+            attempt: 1,
+            reason: Some(Reason::Error),
+            ..sample().history.remove(0)
+        };
+        // The first failure is from before an operator's retry.
+        let history = vec![failure(99_000), failure(failed_ago_s)];
+        let mut job =
+            JobView { attempt, max_attempts: 5, due_ms: NOW + due_in_s * 1_000, history, ..sample() };
+        job.job.kind = name("k");
+        let retries = Ok(Arc::new(Retries { found: vec![retries::Retry::new(job)], ..Retries::default() }));
+        let verdict = judge(&Known { retries, ..known(Backlog::default(), Obstacles::default(), runs) });
+        let wanted = is_problem.then_some((Delay::Retrying, Some(Duration::from_secs(failed_ago_s))));
+        assert_eq!(verdict.problems.first().map(|one| (one.cause, one.age)), wanted, "{what}");
+        assert_eq!(verdict.retries.count(|_| true).on_time(), "All on time, but 1 job is retrying");
+    }
 }
 
 #[test]

@@ -16,6 +16,9 @@ use crate::print::table::Table;
 pub(super) fn print(out: &mut Out, said: &DoctorOut) {
     print_found(out, said);
     said.problems.print(out);
+    if let Some(retrying) = said.problems.retrying.text() {
+        out.line(&retrying);
+    }
     let count = |severity| findings(said).filter(|finding| finding.severity == severity).count();
     let problems = said.problems.problems.iter().filter(|problem| problem.state != State::Waiting).count();
     let counts =

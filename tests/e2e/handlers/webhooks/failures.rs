@@ -1,0 +1,74 @@
+//! What the operator sees when one runner fails, a job keeps retrying, or one kind fills the runners.
+
+use super::origins::{enqueue, marked, page};
+use super::*;
+
+on_both_stores! {
+    a_runner_that_fails_alone_is_named
+    a_job_that_retries_beyond_its_attempts_is_a_problem
+    the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it
+}
+
+fn machine(store: &str, manifest: String) -> Hourhand {
+    let machine = Hourhand::patient(store, &[]);
+    settings(&machine, "");
+    put(&machine, "hook.toml", manifest);
+    machine
+}
+
+/// The text of `stats`, if it has these words.
+fn stats_with(here: &Hourhand, words: &str) -> Option<String> {
+    Some(here.ok(&["stats"])).filter(|text| text.contains(words))
+}
+
+fn a_runner_that_fails_alone_is_named(on: StoreKind) {
+    let store = on.start();
+    let web = Web::start(|seen| Reply::status(if job_of(seen)["queue"] == "b" { 401 } else { 204 }));
+    let here = machine(&store.url(), format!("retry.base = '1h'\n{}", table(&web.url("/"))));
+    let _runners =
+        [("r1", "a"), ("r2", "b")].map(|(name, queue)| here.runner(&["--name", name, "--queues", queue]));
+    // Too few fail for a problem of the whole fleet. Only a slow machine sees the later waves.
+    let job = |n: u32| json!({"kind": "hook", "queue": if n % 10 < 3 { "b" } else { "a" }, "delay": format!("{}s", n / 10 * 50)});
+    enqueue(&here, (0..50).map(job));
+    let text = eventually("r2 stands out", LONG, || stats_with(&here, "next step: stop r2, or compare"));
+    assert!(text.contains(": 100 % fail on r2\n") && !text.contains("All on time"), "{text}");
+    let runners = here.json(&["runner", "list"]);
+    let failed = |at: usize| runners["items"][at]["work"]["runs"]["failed"].as_u64().expect("a count");
+    assert!(failed(0) == 0 && failed(1) >= 3, "{runners}");
+}
+
+fn a_job_that_retries_beyond_its_attempts_is_a_problem(on: StoreKind) {
+    let store = on.start();
+    let web =
+        Web::start(|seen| if job_of(seen)["id"] == "crash" { page(502) } else { marked(200, "completed") });
+    let retry = "retry = { attempts = 1, base = '1s' }";
+    let here = machine(&store.url(), format!("{retry}\n{}require_outcome = true", table(&web.url("/"))));
+    let _runner = here.runner(&[]);
+    here.ok(&["enqueue", "hook", "--id", "crash"]);
+    enqueue(&here, (0..400).map(|n| json!({"kind": "hook", "delay": format!("{}ms", n * 300)})));
+    let text = eventually("it is a problem", LONG, || stats_with(&here, "hook: 1 job delayed by retries"));
+    assert!(text.contains("job crash has failed attempt "), "{text}");
+}
+
+fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on: StoreKind) {
+    let store = on.start();
+    let web = Web::start(|seen| {
+        job_of(seen)["payload"]
+            .as_u64()
+            .map_or(Reply::Stall(Vec::new()), |status| Reply::status(status as u16))
+    });
+    let keys = "kinds = ['notify', 'close']\ntimeout = '1h'\nretry.base = '1h'";
+    let here = machine(&store.url(), format!("{keys}\n{}parallel = 8", table(&web.url("/"))));
+    let _runner = here.runner(&["--concurrency", "2"]);
+    enqueue(&here, [204, 204, 500].map(|status| json!({"kind": "notify", "payload": status})));
+    eventually("one retry", LONG, || stats_with(&here, "\nAll on time, but 1 job is retrying\n"));
+    assert!(String::from_utf8_lossy(&here.run(&["doctor"]).stdout).contains("1 job is retrying"));
+
+    enqueue(&here, vec![json!({"kind": "close"}); 2]);
+    web.wait_for_requests(5);
+    here.ok(&["enqueue", "notify", "204", "--id", "late"]);
+    let stats = eventually("the advice", LONG, || stats_with(&here, "--state running --kind close` hang"));
+    for text in [stats, here.ok(&["job", "show", "late"])] {
+        assert!(text.contains("are busy, 2 of them with jobs of close, the oldest for "), "{text}");
+    }
+}
