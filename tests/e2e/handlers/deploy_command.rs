@@ -77,7 +77,7 @@ fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
     run(
         "deploy two",
         0,
-        &["REMOVED: old\nheld by a pin: kept\n", "handler unpin KIND --handlers-from store"],
+        &["REMOVED: old\nheld by a pin: kept\n", "warning: a pin holds back this version of kept"],
     );
 
     let key = here.dir.path().join("key.pem");
@@ -92,7 +92,7 @@ fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
     fs::write(here.dir.path().join("hourhand.toml"), format!("deploy_keys = ['{}']", public.trim()))
         .expect("a file");
     run("deploy one", 2, &["has no signature"]);
-    let shown = here.on_terminal(&["deploy", "one", "--sign", "key.pem"]);
+    let shown = here.on_terminal(&["deploy", "one", "--yes", "--sign", "key.pem"]);
     assert!(shown.contains("release 8 is current") && !shown.contains(" in all\r\n"), "{shown}");
 
     fs::write(here.dir.path().join("hourhand.toml"), "").expect("a file");

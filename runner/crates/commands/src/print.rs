@@ -1,6 +1,6 @@
 //! Prints answers and questions.
 
-pub(crate) mod confirm;
+pub mod confirm;
 pub mod output;
 pub(crate) mod problems;
 pub mod show;

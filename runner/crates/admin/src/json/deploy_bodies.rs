@@ -1,5 +1,7 @@
 //! The HTTP bodies of those steps of a deploy that have no type of their own. The command and the routes share them.
 
+use std::collections::BTreeMap;
+
 use hourhand_handlers::release::FileHash;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,12 +25,18 @@ pub struct PartWritten {
 }
 
 /// The request to advance a deploy.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Advance {
     /// Switch even if no live runner has loaded the release.
     #[serde(default)]
     pub checked: bool,
+    /// Don't switch: stop at the stage `ready`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hold: bool,
+    /// For each of these modules, the percentage of jobs that its candidate runs from the switch on, 1 to 100.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub canaries: BTreeMap<String, u8>,
 }
 
 /// The answer to abandoning a deploy.

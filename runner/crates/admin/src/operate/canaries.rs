@@ -8,7 +8,8 @@ use hourhand_store::{Counted, Store};
 
 use crate::fleet::report::LiveRunner;
 use crate::operate::exit::CliError;
-use crate::operate::fleet;
+use crate::operate::releases::note_switch;
+use crate::operate::{actions, fleet};
 
 mod runners;
 mod show;
@@ -86,7 +87,7 @@ pub async fn decide(
         let waits = may_wait && !matches!(decision, Decision::Abort | Decision::Restart);
         let found = Module::find(name, &canaries, &live, (!waits).then_some(stored.version));
         let seen = seen.map(|mark| found.marked(mark)).transpose()?;
-        let Some(Trial { module, kinds, versions }) = found.subject(decision, may_wait)? else {
+        let Some(Trial { module, kinds, versions, .. }) = found.subject(decision, may_wait)? else {
             return Ok(None);
         };
         if seen.is_some_and(|seen| !seen.versions.matches(&versions)) {
@@ -106,8 +107,15 @@ pub async fn decide(
                 canaries.begin(&kinds, new.of_module(module).in_state(state), by);
             }
         }
-        canaries.release_promoted(now_ms);
+        let before = canaries.releases.current().cloned();
+        let has_switched = canaries.release_promoted(now_ms);
         if let Some(record) = store.change_canaries(stored.version, &canaries.record()).await? {
+            if has_switched {
+                note_switch(store, before.as_ref(), canaries.releases.current(), Some(by)).await;
+            } else {
+                let now = state.map_or("restarted", State::as_str);
+                actions::report(format!("canary of {name}: {now}"));
+            }
             return Ok(Some(Decided { kind: name.clone(), kinds, versions, state, record }));
         }
     }
@@ -189,6 +197,7 @@ impl<'a> Module<'a> {
             module: canary.module.clone().unwrap_or_default(),
             kinds: self.kinds.clone(),
             versions: canary.versions.clone(),
+            changes_sql: false,
         });
         let promoted = self.canary.as_ref().filter(|canary| canary.state == State::Promoted);
         let mut trials = self.trials.clone();
@@ -259,7 +268,7 @@ impl<'a> Module<'a> {
         let name = self.name;
         let module = self.canary.as_ref().and_then(|it| it.module.as_deref()).unwrap_or(name.as_str());
         let advice = match self.live.iter().any(LiveRunner::has_releases) {
-            true => "deploy the new version with `hourhand deploy DIR --candidate`".to_owned(),
+            true => "deploy the new version with `hourhand deploy DIR --canary 10`".to_owned(),
             false => format!(
                 "put the new version beside the stable one, as {module}.next.wasm, {module}.next.sql or, for a webhook, \
                  {module}.next.toml"

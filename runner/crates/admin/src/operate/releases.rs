@@ -15,6 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::advance::{MissingFile, Progress, RunnerProgress, RunnerState, Stage, advance};
+pub use self::event::note_switch;
 pub use self::roll_back::roll_back;
 pub use self::verify::RESTORED_WITHIN;
 use super::exit::CliError;
@@ -23,14 +24,16 @@ use crate::config::DeploySettings;
 use crate::fleet::differences::elsewhere;
 
 mod advance;
+mod event;
 pub mod list;
 mod roll_back;
 mod verify;
+mod warnings;
 
 /// The ids of changes. They differ from the numbers of releases, and every JSON parser keeps them exact.
 const IDS: std::ops::Range<u64> = 1 << 32..1 << 53;
-/// The longest name of who makes a change, in characters.
-const BY_CHARS_MAX: usize = 200;
+/// The longest name of who makes a change, and the longest message, in characters.
+const LINE_CHARS_MAX: usize = 200;
 /// Most tries of a write that conflicts with other writers of the record.
 const TRIES: usize = 20;
 
@@ -53,6 +56,12 @@ pub struct Begin {
     /// The value of `busy` in the last answer.
     #[serde(default)]
     pub waited_for: Option<Holder>,
+    /// Describes the release, such as its commit. The first line is kept, up to 200 characters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// Drop no old release to make room. For a dry run, which advances with `hold`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_releases: bool,
 }
 
 /// The answer to beginning a deploy. It has one of these two keys.
@@ -102,10 +111,24 @@ impl From<Refused> for CliError {
     }
 }
 
-/// A random id for a change.
-pub fn new_id() -> Result<u64, CliError> {
-    let random = getrandom::u64().map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
-    Ok(IDS.start + random % (IDS.end - IDS.start))
+impl Begin {
+    /// A request without options, under a random id.
+    ///
+    /// # Errors
+    /// When the system has no random numbers.
+    pub fn new(change: Change) -> Result<Self, CliError> {
+        let random =
+            getrandom::u64().map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
+        let id = IDS.start + random % (IDS.end - IDS.start);
+        Ok(Self {
+            id,
+            change,
+            beside_directories: false,
+            waited_for: None,
+            message: None,
+            keep_releases: false,
+        })
+    }
 }
 
 /// Takes the slot for a change, after all checks that need no upload. `by` is who makes it.
@@ -128,7 +151,6 @@ pub async fn begin(
         check_signature(&settings.keys, &set, signature).map_err(CliError::usage)?;
         uploaded.insert(set, Set::parse(index.as_bytes()).map_err(CliError::usage)?);
     }
-    let by: String = by.chars().filter(|char| !char.is_control()).take(BY_CHARS_MAX).collect();
     let mut has_asked = false;
     for _ in 0..TRIES {
         let mut record = Record::read(store).await?;
@@ -146,7 +168,9 @@ pub async fn begin(
         {
             continue;
         }
-        let release = record.canaries.plan(change, *id, &by, &sets)?;
+        let mut release = record.canaries.plan(change, *id, &first_line(by), &sets)?;
+        let of_canary = release.message.filter(|_| matches!(change, Change::Promote {}));
+        release.message = request.message.as_deref().map(first_line).or(of_canary);
         let releases = &mut record.canaries.releases;
         let changes = Changes::between(releases.current(), &release, &sets);
         if matches!(change, Change::Deploy { .. }) && !request.beside_directories {
@@ -158,7 +182,8 @@ pub async fn begin(
         releases.pending = Some(Pending { release, base, until_ms, since_ms, verified: 0, loading });
         // Other changes add no file, and must work after the limit was lowered.
         if change.upload().is_some() {
-            make_room(releases, &sets, settings.bytes)?;
+            let trimmed = if request.keep_releases { &mut releases.clone() } else { releases };
+            make_room(trimmed, &sets, settings.bytes)?;
         }
         if !record.write(store).await? {
             continue;
@@ -171,6 +196,11 @@ pub async fn begin(
         return Ok(Begun::Taken(changes));
     }
     Err(keeps_changing())
+}
+
+fn first_line(text: &str) -> String {
+    let line = text.trim().lines().next().unwrap_or_default();
+    line.chars().filter(|char| !char.is_control()).take(LINE_CHARS_MAX).collect()
 }
 
 /// The command to wait for, if there is one.
@@ -259,7 +289,7 @@ pub async fn put(
 pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, CliError> {
     // If this fails, the next change removes them.
     let _ = verify::remove_unfinished(store, id).await;
-    update(store, |canaries, _| {
+    update(store, |Record { canaries, .. }| {
         canaries.releases.pending.take_if(|pending| pending.release.id == id);
         Ok(canaries.releases.list.iter().find(|release| release.id == id).map(|release| release.number))
     })
@@ -286,15 +316,15 @@ impl Record {
     }
 }
 
-/// Changes the record by compare-and-set. `change` gets the store's time, and runs again after a conflict.
+/// Changes the record by compare-and-set. `change` runs again after a conflict.
 async fn update<T>(
     store: &dyn Store,
-    change: impl Fn(&mut Canaries, u64) -> Result<T, CliError>,
+    change: impl Fn(&mut Record) -> Result<T, CliError>,
 ) -> Result<T, CliError> {
     for _ in 0..TRIES {
         let mut record = Record::read(store).await?;
         let before = record.canaries.clone();
-        let answer = change(&mut record.canaries, record.now_ms)?;
+        let answer = change(&mut record)?;
         if record.canaries == before || record.write(store).await? {
             return Ok(answer);
         }
@@ -304,7 +334,7 @@ async fn update<T>(
 
 /// Checks that a change still has the slot, renews its lease, and applies `change`. Returns the releases.
 async fn renew(store: &dyn Store, id: u64, change: impl Fn(&mut Pending)) -> Result<Releases, CliError> {
-    update(store, |canaries, now_ms| {
+    update(store, |&mut Record { ref mut canaries, now_ms, .. }| {
         let pending = slot(&mut canaries.releases, id)?;
         let unrenewed_ms = pending.until_ms.abs_diff(now_ms + SLOT_LEASE_MS);
         if unrenewed_ms > SLOT_LEASE_MS * 3 / 4 {

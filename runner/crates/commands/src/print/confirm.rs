@@ -15,12 +15,14 @@ pub(crate) async fn confirm(
     if !std::io::stdin().is_terminal() {
         return Err(CliError::usage(format!("{command}: expected --yes, as there is no terminal to ask")));
     }
-    let (question, mut stderr) = (question().await?, std::io::stderr());
+    if agrees(&question().await?) { Ok(()) } else { Err(CliError::failed("nothing was deleted")) }
+}
+
+/// Prints a question, and returns whether the answer is yes. Blocking.
+pub fn agrees(question: &str) -> bool {
+    let mut stderr = std::io::stderr();
     let asked = stderr.write_all(question.as_bytes()).and_then(|()| stderr.flush());
     let mut answer = String::new();
     let read = asked.and_then(|()| std::io::stdin().lock().read_line(&mut answer));
-    if read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes") {
-        return Ok(());
-    }
-    Err(CliError::failed("nothing was deleted"))
+    read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes")
 }

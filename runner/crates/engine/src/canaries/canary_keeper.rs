@@ -167,7 +167,7 @@ impl CanaryKeeper {
         }
         self.change(|canaries, now_ms, version| {
             for (kind, trial) in &snapshot.trials {
-                let Trial { module, kinds, versions } = &**trial;
+                let Trial { module, kinds, versions, .. } = &**trial;
                 let ramp = snapshot.candidates.get(kind).and_then(|candidate| candidate.ramp.as_ref());
                 // The record may be ahead of the release that serves here.
                 let is_past = snapshot.sources.get(kind) == Some(&Source::Release)
@@ -238,12 +238,16 @@ impl CanaryKeeper {
     /// Logs, once for each, the canaries whose versions this runner does not have.
     fn tell_what_is_missing(&mut self) {
         let (known, snapshot) = (self.served.canaries.get(), self.served.registry.snapshot());
-        // Later releases replace a promoted version on all runners.
-        let is_past = |kind: &Name, canary: &Canary| {
-            !canary.is_undecided() && snapshot.sources.get(kind) == Some(&Source::Release)
+        // Later releases replace a promoted version on all runners, and a canary may begin with the switch to its release.
+        let follows_release = |kind: &Name, canary: &Canary| {
+            let is_coming = known.canaries.releases.has_candidate(&canary.kinds, &canary.versions);
+            (is_coming || !canary.is_undecided()) && snapshot.sources.get(kind) == Some(&Source::Release)
         };
-        let without =
-            known.canaries.kinds.iter().filter(|(kind, it)| is_missing(it, &snapshot) && !is_past(kind, it));
+        let without = known
+            .canaries
+            .kinds
+            .iter()
+            .filter(|(kind, it)| is_missing(it, &snapshot) && !follows_release(kind, it));
         let without: BTreeSet<Name> = without.map(|(kind, _)| kind.clone()).collect();
         for kind in without.difference(&self.without) {
             let versions = &known.canaries.kinds[kind].versions;

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use hourhand_admin::operate::releases::note_switch;
 use hourhand_core::names::Name;
+use hourhand_core::troubles::Trouble;
 use hourhand_handlers::canary::{Canaries, Event, What};
 use hourhand_store::{StoreError, StoredCanaries};
 use tokio::sync::{Mutex, watch};
@@ -54,7 +56,9 @@ impl KnownCanaries {
 pub(crate) async fn read(link: &StoreLink, served: &Served) -> Result<(), StoreError> {
     let _one = served.canaries.asking.lock().await;
     let StoredCanaries { version, record } = link.store.canaries().await?;
-    let known = match Canaries::read(&record) {
+    let canaries = Canaries::read(&record);
+    Trouble::StoreCalls.set("reading the canaries", canaries.as_ref().err());
+    let known = match canaries {
         Ok(canaries) => Known { version, canaries: Arc::new(canaries), is_foreign: false },
         Err(error) => {
             tracing::warn!(%error, "cannot read the canaries: the stable versions run all jobs of this runner");
@@ -98,7 +102,7 @@ pub(crate) async fn change(
         if known.is_foreign || canaries == *known.canaries {
             return Ok(());
         }
-        canaries.release_promoted(now_ms);
+        let has_promoted = canaries.release_promoted(now_ms);
         if let Some(version) = link.store.change_canaries(known.version, &canaries.record()).await? {
             for (kind, canary) in &canaries.kinds {
                 let before = known.canaries.kinds.get(kind).and_then(|canary| canary.events.last());
@@ -107,7 +111,10 @@ pub(crate) async fn change(
                     log(kind, event);
                 }
             }
+            let current = canaries.releases.current().filter(|_| has_promoted).cloned();
             adopt(link, served, Known { version, canaries: Arc::new(canaries), is_foreign: false }).await;
+            drop(one);
+            note_switch(&*link.store, known.canaries.releases.current(), current.as_ref(), None).await;
             return Ok(());
         }
         drop(one);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{Candidate, NamedFiles, Place, RELEASES_KEPT, Release, Releases, What};
 use super::set::{FileHash, Module, Sets};
 use super::signature::Signature;
-use crate::canary::{Canaries, Canary, Versions};
+use crate::canary::{Canaries, Canary, State, Versions};
 
 /// What a command asks for.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -25,6 +25,10 @@ pub enum Change {
     },
     /// Try the modules of this set that differ from those that serve.
     Candidate { index: String, signature: Option<Signature> },
+    /// Make all candidates the stable versions.
+    Promote {},
+    /// End all candidates.
+    Abort {},
     /// Serve what an earlier release served, without its candidates. Pins stay.
     Rollback {
         /// For `rollback`: the number of a release. By default, a rollback ends the candidates. If there are none, it returns
@@ -102,14 +106,12 @@ impl Releases {
                 add_candidates(&mut next, &uploaded, sets)?;
                 What::Candidate
             }
-            Change::Rollback { to: None } if !next.candidates.is_empty() => {
-                next.candidates.clear();
-                let same = self
-                    .list
-                    .iter()
-                    .rfind(|release| release.definition() == next.clone().tidied().definition());
-                What::Rollback(same.unwrap_or(&next).number)
+            Change::Promote {} | Change::Abort {} if next.candidates.is_empty() => {
+                return Err(no_canary(&next));
             }
+            Change::Promote {} => What::Promotion(next.promote(|_| true)),
+            Change::Abort {} => self.end_candidates(&mut next),
+            Change::Rollback { to: None } if !next.candidates.is_empty() => self.end_candidates(&mut next),
             Change::Rollback { to } => {
                 let target = match to {
                     Some(number) => self.numbered(*number)?,
@@ -144,14 +146,15 @@ impl Releases {
         if matches!(change, Change::Unpin { .. }) {
             return Ok(next);
         }
-        if let Some((name, _)) = next.pins.iter().find(|(name, place)| place.module(name, sets).is_none()) {
-            return Err(Refused::Conflict(format!(
-                "the store has lost the version that {name} is pinned to: deploy the directory that had it, or run \
-                 `hourhand handler unpin {name} --handlers-from store`"
-            )));
-        }
-        let missing = next.sets().into_iter().find(|set| !sets.contains_key(set)).map(lost);
-        missing.map_or(Ok(next), Err)
+        check_stored(next, sets)
+    }
+
+    /// Ending the candidates is a rollback to the release before them.
+    fn end_candidates(&self, next: &mut Release) -> What {
+        next.candidates.clear();
+        let definition = next.clone().tidied().definition();
+        let same = self.list.iter().rfind(|release| release.definition() == definition);
+        What::Rollback(same.unwrap_or(next).number)
     }
 
     fn numbered(&self, number: u64) -> Result<&Release, Refused> {
@@ -222,7 +225,7 @@ impl Canaries {
             if is_again && self.of(kinds, versions).is_some_and(Canary::is_given_up) {
                 return Err(Refused::Conflict(format!(
                     "this candidate of {name} was aborted, and gets no jobs: change it, or leave it out. To try it anew, \
-                     first end it with `hourhand deploy rollback`"
+                     first end it with `hourhand deploy abort`"
                 )));
             }
         }
@@ -233,7 +236,7 @@ impl Canaries {
     /// current one, that only gets its id.
     ///
     /// # Errors
-    /// When another release has come since the change was planned.
+    /// When another release has come since the change was planned, or it promotes an aborted candidate.
     pub fn switch(&mut self, sets: &Sets, now_ms: u64, above: u64) -> Result<(), Refused> {
         let Some(pending) = self.releases.pending.clone() else { return Ok(()) };
         let next = pending.release;
@@ -249,7 +252,10 @@ impl Canaries {
                 (current.id, self.releases.pending) = (next.id, None);
                 return Ok(());
             }
-            current.left = matches!(next.what, What::Rollback(_) | What::ModuleRollback(_));
+            current.left = next.what.is_rollback();
+        }
+        if matches!(next.what, What::Promotion(_)) {
+            self.promote_canaries(now_ms, &next.by)?;
         }
         if let What::Rollback(target) = next.what {
             self.releases.list.iter_mut().for_each(|release| release.left |= release.number > target);
@@ -273,6 +279,20 @@ impl Canaries {
         self.releases.drop_until(sets, |releases| releases.list.len() <= RELEASES_KEPT);
         Ok(())
     }
+
+    /// Part of the switch, because runners may abort a candidate until then.
+    fn promote_canaries(&mut self, now_ms: u64, by: &str) -> Result<(), Refused> {
+        let candidates = self.releases.current().map(|it| it.candidates.clone()).unwrap_or_default();
+        for (name, Candidate { kinds, versions, .. }) in &candidates {
+            if self.of(kinds, versions).is_some_and(Canary::is_given_up) {
+                return Err(Refused::Conflict(format!(
+                    "the canary of {name} was aborted: deploy a fix with --canary, or run `hourhand deploy abort`"
+                )));
+            }
+            self.decide(kinds, versions, State::Promoted, now_ms, by);
+        }
+        Ok(())
+    }
 }
 
 /// What a rollback to `target` serves. The pins of `current` hold, and those that have ended don't come back as pins.
@@ -293,6 +313,26 @@ fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
          put the version that is to serve into the directory, deploy that as before, run `hourhand handler unpin {name} \
          --handlers-from store`, and then sign with this key"
     )))
+}
+
+/// Refuses a release that needs a set which the store has lost.
+fn check_stored(next: Release, sets: &Sets) -> Result<Release, Refused> {
+    if let Some((name, _)) = next.pins.iter().find(|(name, place)| place.module(name, sets).is_none()) {
+        return Err(Refused::Conflict(format!(
+            "the store has lost the version that {name} is pinned to: deploy the directory that had it, or run \
+             `hourhand handler unpin {name} --handlers-from store`"
+        )));
+    }
+    let missing = next.sets().into_iter().find(|set| !sets.contains_key(set)).map(lost);
+    missing.map_or(Ok(next), Err)
+}
+
+fn no_canary(current: &Release) -> Refused {
+    Refused::NotFound(format!(
+        "release {} ({}) has no canary: `hourhand deploy DIR --canary 10` starts one, and `hourhand deploy rollback` \
+         undoes a promotion",
+        current.number, current.what
+    ))
 }
 
 fn other_versions(current: &Release) -> String {
@@ -333,7 +373,7 @@ fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(),
     for (name, own) in &sets.get(set).ok_or_else(|| lost(set))?.modules {
         let stable: &Module = serving.get(name).ok_or_else(|| {
             Refused::NotFound(format!(
-                "{name} has no stable version to compare with: deploy it without --candidate"
+                "{name} has no stable version to compare with: deploy it without --canary"
             ))
         })?;
         // The manifest of a webhook is its module.

@@ -73,6 +73,35 @@ impl Changes {
             unchanged: current.is_some_and(|current| current.definition() == next.definition()),
         }
     }
+
+    /// A line for each sort of change.
+    pub fn lines(&self) -> Vec<String> {
+        let sorts = [
+            ("added", &self.added),
+            ("changed", &self.changed),
+            ("REMOVED", &self.removed),
+            ("manifests REMOVED", &self.manifests_removed),
+            ("held by a pin", &self.pinned),
+            ("candidates", &self.candidates),
+            ("candidates ended", &self.candidates_ended),
+            ("schedules added", &self.schedules_added),
+            ("schedules REMOVED", &self.schedules_removed),
+        ];
+        let line = |(sort, names): &(&str, &Vec<String>)| {
+            (!names.is_empty()).then(|| format!("{sort}: {}", names.join(", ")))
+        };
+        let mut lines = Vec::from_iter(self.unchanged.then(|| "nothing has changed".to_owned()));
+        lines.extend(
+            sorts.iter().filter_map(line).chain(self.schedules.then(|| "schedules.toml changed".to_owned())),
+        );
+        lines
+    }
+
+    /// All changes in one line.
+    pub fn in_short(&self) -> String {
+        let lines = self.lines();
+        if lines.is_empty() { "the same versions".to_owned() } else { lines.join("; ") }
+    }
 }
 
 fn those<'a>(names: impl Iterator<Item = &'a String>, is: impl Fn(&str) -> bool) -> Vec<String> {

@@ -37,6 +37,9 @@ pub struct Release {
     pub by: String,
     /// How it was made.
     pub what: What,
+    /// The message of its deploy, such as a commit. Hourhand 0.3 drops it when it rewrites the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
     /// The set of the last full deploy. It has the schedules, and the modules that are neither promoted nor pinned.
     pub set: FileHash,
     /// Versions that serve in place of those of the set until the next deploy, by module: mostly promoted candidates.
@@ -74,6 +77,18 @@ pub enum What {
     Pin(String),
     /// The end of this module's pin.
     Unpin(String),
+}
+
+impl What {
+    /// Whether it goes back to earlier versions.
+    pub fn is_rollback(&self) -> bool {
+        matches!(self, Self::Rollback(_) | Self::ModuleRollback(_))
+    }
+
+    /// Whether it brings new files. Only then do runners check more than whether the release loads.
+    pub fn is_deploy(&self) -> bool {
+        matches!(self, Self::Deploy | Self::Candidate)
+    }
 }
 
 impl std::fmt::Display for What {
@@ -170,6 +185,7 @@ impl Release {
             at_ms: 0,
             by: String::new(),
             what: What::Deploy,
+            message: None,
             set: set.clone(),
             promoted: BTreeMap::new(),
             pins: BTreeMap::new(),
@@ -227,6 +243,13 @@ impl Release {
     /// What runners load, as JSON. Two releases with the same value differ only in their history.
     pub fn definition(&self) -> serde_json::Value {
         serde_json::json!([self.set, self.promoted, self.pins, self.candidates, self.signatures])
+    }
+
+    /// Makes the chosen candidates the stable versions. Returns their names.
+    pub(super) fn promote(&mut self, is_chosen: impl Fn(&Candidate) -> bool) -> Vec<String> {
+        let chosen = Vec::from_iter(self.candidates.extract_if(.., |_, candidate| is_chosen(candidate)));
+        self.promoted.extend(chosen.iter().map(|(name, candidate)| (name.clone(), candidate.place.clone())));
+        chosen.into_iter().map(|(name, _)| name).collect()
     }
 
     /// Drops the signatures of sets that it no longer uses.
@@ -290,13 +313,11 @@ impl Canaries {
     /// Returns whether there were any.
     pub fn release_promoted(&mut self, now_ms: u64) -> bool {
         let Some(mut next) = self.releases.current().cloned() else { return false };
-        let stands = |it: &Candidate| self.promotion(&it.kinds, &it.versions) == Promotion::Stands;
-        let promoted = Vec::from_iter(next.candidates.extract_if(.., |_, candidate| stands(candidate)));
+        let promoted = next.promote(|it| self.promotion(&it.kinds, &it.versions) == Promotion::Stands);
         if promoted.is_empty() {
             return false;
         }
-        next.what = What::Promotion(promoted.iter().map(|(name, _)| name.clone()).collect());
-        next.promoted.extend(promoted.into_iter().map(|(name, candidate)| (name, candidate.place)));
+        next.what = What::Promotion(promoted);
         // The time of the switch serves as the id: no other release has it.
         (next.id, next.by) = (now_ms.max(next.at_ms.saturating_add(1)), "canary".to_owned());
         self.releases.push(next.tidied(), now_ms, 0);

@@ -204,7 +204,7 @@ pub(super) fn check_module(format: Format, name: &str, bytes: u64) -> Result<(),
     if let Some(stable) = stable_stem(name) {
         let file = format.file_name(stable);
         return Err(format!(
-            "a set has no candidates: name it {file} in a directory of its own, and deploy that with --candidate"
+            "a set has no candidates: name it {file} in a directory of its own, and deploy that with --canary"
         ));
     }
     refused_unread(format, name, bytes, MODULE_BYTES_MAX).map_or(Ok(()), Err)

@@ -22,7 +22,7 @@ use crate::{MODULE_BYTES_MAX, schedules_file};
 
 const PIN: &str = "a set has no pins: remove the file, and run `hourhand handler pin` after the deploy";
 const NO_MODULE: &str = "expected a .wasm or .sql file of the same name, or a table [webhook]: add it, or remove this \
-                         file. To try a manifest alone with --candidate, put the module that serves beside it";
+                         file. To try a manifest alone with --canary, put the module that serves beside it";
 const UPPER_CASE: &str = "expected the extension in lower case: rename the file";
 
 /// A set in memory.

@@ -7,25 +7,27 @@ use hourhand_handlers::release::Changes;
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-/// A change that every live runner serves.
+/// A change that every live runner serves, or has loaded in a dry run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Made {
-    /// The number of the current release.
-    pub(crate) release: u64,
+    /// The number of the current release; `None` after a dry run.
+    pub(crate) release: Option<u64>,
     pub(crate) changes: Changes,
     /// The names of the live runners that take their handlers from the store.
     pub(crate) runners: Vec<String>,
     /// How many of them serve all of the release. The warnings name the others.
     #[serde(skip)]
     pub(super) whole: usize,
-    /// What handlers ask for and don't get.
+    /// What may not work as intended.
     pub(crate) warnings: Vec<String>,
 }
 
 impl Made {
     /// `release 4 serves on 3 runners`
     pub(crate) fn summary(&self) -> String {
-        let Self { release, whole, .. } = *self;
+        let Self { release: Some(release), whole, .. } = *self else {
+            return "dry run: no switch was made".to_owned();
+        };
         match self.runners.len() {
             0 => format!("release {release} is current"),
             all if whole < all => {
@@ -37,65 +39,12 @@ impl Made {
     }
 
     pub(super) fn print(&self, out: &mut Out) {
-        let mut lines = lines(&self.changes);
+        let mut lines = self.changes.lines();
         lines.push(self.summary());
         out.answer(self, &Vec::from_iter(lines.iter().map(|line| plain(line))).join("\n"));
         out.flush();
         self.warnings.iter().for_each(|text| note(&plain(&format!("warning: {text}"))));
-        let Changes { removed, pinned, candidates, unchanged, .. } = &self.changes;
-        for (applies, text) in [
-            (
-                self.runners.is_empty(),
-                "warning: no live runner has handlers_from = \"store\", so none serves it yet",
-            ),
-            (
-                !removed.is_empty(),
-                "warning: jobs of the removed modules wait until a release has their kinds again",
-            ),
-            (
-                !pinned.is_empty(),
-                "warning: a pinned module keeps its version until `hourhand handler unpin KIND --handlers-from store`",
-            ),
-            (
-                !candidates.is_empty() && !unchanged,
-                "note: a candidate gets jobs from the ramp in its manifest, or from `hourhand handler canary`. The next \
-                 deploy without --candidate ends it",
-            ),
-        ] {
-            if applies {
-                note(text);
-            }
-        }
     }
-}
-
-/// A line for each sort of change.
-fn lines(changes: &Changes) -> Vec<String> {
-    let sorts = [
-        ("added", &changes.added),
-        ("changed", &changes.changed),
-        ("REMOVED", &changes.removed),
-        ("manifests REMOVED", &changes.manifests_removed),
-        ("held by a pin", &changes.pinned),
-        ("candidates", &changes.candidates),
-        ("candidates ended", &changes.candidates_ended),
-        ("schedules added", &changes.schedules_added),
-        ("schedules REMOVED", &changes.schedules_removed),
-    ];
-    let line = |(sort, names): &(&str, &Vec<String>)| {
-        (!names.is_empty()).then(|| format!("{sort}: {}", names.join(", ")))
-    };
-    let mut lines = Vec::from_iter(changes.unchanged.then(|| "nothing has changed".to_owned()));
-    lines.extend(
-        sorts.iter().filter_map(line).chain(changes.schedules.then(|| "schedules.toml changed".to_owned())),
-    );
-    lines
-}
-
-/// All changes in one line.
-pub(super) fn in_short(changes: &Changes) -> String {
-    let lines = lines(changes);
-    if lines.is_empty() { "the same versions".to_owned() } else { lines.join("; ") }
 }
 
 /// Prints the releases, and then the modules of the current one.
@@ -104,17 +53,20 @@ pub(super) fn print_list(out: &mut Out, listing: &Listing) {
         return out.value(listing);
     }
     let current = listing.releases.first();
-    let mut table = Table::new(&["release", "state", "at", "by", "what", "signed", "changes"]);
-    for ReleaseOut { number, at, by, what, signed, left, changes, .. } in &listing.releases {
+    let mut table = Table::new(&["release", "state", "at", "by", "what", "signed", "message", "changes"]);
+    for ReleaseOut { number, at, by, what, signed, refused, left, message, changes, .. } in &listing.releases
+    {
         let state = match Some(*number) {
             number if number == current.map(|current| current.number) => "current",
             number if number == listing.rollback_to => "rollback goes here",
+            _ if *refused => "refused by deploy_keys",
             _ if *left => "rolled back",
             _ => "",
         };
         let is_known = *number == 1 || listing.releases.iter().any(|other| other.number < *number);
-        let changes = if is_known { in_short(changes) } else { String::new() };
-        table.row([&number.to_string(), state, at, by, what, yes_or_no(*signed), &changes]);
+        let changes = if is_known { changes.in_short() } else { String::new() };
+        let message = message.as_deref().unwrap_or_default();
+        table.row([&number.to_string(), state, at, by, what, yes_or_no(*signed), message, &changes]);
     }
     table.print(out, "no releases: `hourhand deploy DIR` makes one");
     if let Some(current) = current {

@@ -1,13 +1,14 @@
 //! Takes one change of the releases through its steps, until every live runner serves it. Any other end frees the slot, and
 //! says whether the switch was made.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hourhand_admin::config;
+use hourhand_admin::json::deploy_bodies::Advance;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::releases::{
-    self, Begin, Begun, MissingFile, RESTORED_WITHIN, RunnerProgress, RunnerState, Stage,
+    Begin, Begun, MissingFile, Progress, RESTORED_WITHIN, RunnerProgress, RunnerState, Stage,
 };
 use hourhand_commands::context::Context;
 use hourhand_commands::jobs::outage::Outage;
@@ -16,13 +17,14 @@ use hourhand_commands::print::output::{note, plain};
 use hourhand_commands::stop::Stop;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_handlers::release::files::PUT_BYTES_MAX;
-use hourhand_handlers::release::{Change, FileHash, SLOT_LEASE_MS, Upload};
+use hourhand_handlers::release::{Change, Changes, FileHash, SLOT_LEASE_MS, Upload};
 use hourhand_util::document::units_of_ms;
 use indicatif::HumanBytes;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::answers::{Made, in_short};
+use super::answers::Made;
+use super::review::{self, Review};
 use super::screen::Screen;
 use super::steps::Steps;
 
@@ -41,10 +43,12 @@ const NAMES_MAX: usize = 10;
 
 /// What a command asks for.
 pub(super) struct Order<'a> {
-    pub(super) change: Change,
+    pub(super) request: Begin,
     /// The files of a deploy.
     pub(super) upload: Option<&'a Upload>,
-    pub(super) beside_directories: bool,
+    pub(super) review: Review,
+    /// The percentage of jobs for the candidate of each module.
+    pub(super) canaries: BTreeMap<String, u8>,
     pub(super) within_ms: u64,
 }
 
@@ -53,14 +57,16 @@ pub(super) struct Order<'a> {
 /// # Errors
 /// Why not every live runner serves it. The last line says what serves instead.
 pub(super) async fn drive(context: &Context, steps: &Steps, order: Order<'_>) -> Result<Made, CliError> {
-    let Order { change, upload, beside_directories, within_ms } = order;
-    let request = Begin { id: releases::new_id()?, change, beside_directories, waited_for: None };
+    let Order { request, upload, review, canaries, within_ms } = order;
+    let terms = Advance { checked: false, hold: review.dry_run || review.strict, canaries };
     let mut stop = Stop::new()?;
     let mut driver = Driver {
         context,
         steps,
         id: request.id,
         upload,
+        review,
+        warnings: BTreeSet::new(),
         uploaded: Vec::new(),
         screen: Screen::new(),
         outage: Outage::default(),
@@ -71,7 +77,7 @@ pub(super) async fn drive(context: &Context, steps: &Steps, order: Order<'_>) ->
         reached: Reached::Start,
     };
     let ended = tokio::select! {
-        ended = timeout(Duration::from_millis(within_ms), driver.run(request.clone())) => ended.ok(),
+        ended = timeout(Duration::from_millis(within_ms), driver.run(request.clone(), terms)) => ended.ok(),
         () = stop.requested() => Some(Err(CliError::failed("interrupted"))),
     };
     let error = match ended {
@@ -105,6 +111,8 @@ struct Driver<'a> {
     steps: &'a Steps,
     id: u64,
     upload: Option<&'a Upload>,
+    review: Review,
+    warnings: BTreeSet<String>,
     /// An entry for each upload of a file.
     uploaded: Vec<FileHash>,
     screen: Screen,
@@ -119,36 +127,78 @@ struct Driver<'a> {
 }
 
 impl Driver<'_> {
-    async fn run(&mut self, mut request: Begin) -> Result<Made, CliError> {
-        let (steps, id) = (self.steps, self.id);
+    /// Takes the slot, once any removals are confirmed.
+    async fn begin(&mut self, mut request: Begin) -> Result<Changes, CliError> {
+        let (steps, mut confirmed) = (self.steps, None);
+        let asks = self.upload.is_some() && self.review.asks();
         let changes = loop {
-            let holder = match self.retried(async || steps.begin(&request).await).await? {
-                Begun::Taken(changes) => break changes,
-                Begun::Busy(holder) => holder,
-            };
-            self.screen.show("waiting for the", &format!("{} by {}", holder.what, holder.by));
-            request.waited_for = Some(holder);
-            sleep(PAUSE).await;
+            match self.retried(async || steps.begin(&request).await).await? {
+                Begun::Taken(changes) => {
+                    let removals =
+                        review::removals(&changes).filter(|it| asks && confirmed.as_ref() != Some(it));
+                    let Some(removals) = removals else { break changes };
+                    // An open question must not block a rollback.
+                    self.retried(async || steps.give_up(request.id).await).await?;
+                    self.screen.clear();
+                    review::confirm(&removals).await?;
+                    (confirmed, self.review.yes) = (Some(removals), true);
+                }
+                Begun::Busy(holder) => {
+                    self.screen.show("waiting for the", &format!("{} by {}", holder.what, holder.by));
+                    request.waited_for = Some(holder);
+                    sleep(PAUSE).await;
+                }
+            }
         };
         self.reached = Reached::Slot;
         if !changes.unchanged {
-            self.screen.above(|| note(&plain(&format!("plan: {}", in_short(&changes)))));
+            self.screen.above(|| note(&plain(&format!("plan: {}", changes.in_short()))));
         }
+        if matches!(request.change, Change::Deploy { .. } | Change::Rollback { .. }) {
+            self.warnings.extend(self.review.warnings(&changes));
+        }
+        Ok(changes)
+    }
+
+    /// Makes one step, and collects its warnings.
+    async fn advance(&mut self, terms: &Advance) -> Result<Progress, CliError> {
+        let (steps, id) = (self.steps, self.id);
+        let progress = self.retried(async || steps.advance(id, terms).await).await?;
+        // Between these moments, only some runners have reported.
+        let has_switched = progress.release.is_some() && !matches!(self.reached, Reached::Switch(_));
+        if has_switched || matches!(progress.stage, Stage::Ready | Stage::Done) {
+            self.warnings.extend(by_text(&progress.runners, |runner| &runner.notes, ":"));
+            self.warnings.extend(progress.warnings.clone());
+            if terms.checked && progress.runners.is_empty() {
+                self.warnings.extend(review::without_runners(self.context, self.upload));
+            }
+        }
+        self.reached = match progress.release {
+            Some(number) => Reached::Switch(number),
+            None if progress.stage == Stage::Uploading || self.review.dry_run => Reached::Slot,
+            None => Reached::Loading,
+        };
+        Ok(progress)
+    }
+
+    fn made(&self, changes: Changes, Progress { release, runners, .. }: Progress) -> Made {
+        let whole = runners.iter().filter(|runner| runner.whole).count();
+        let runners = runners.into_iter().map(|runner| runner.name).collect();
+        Made { release, changes, runners, whole, warnings: self.warnings.iter().cloned().collect() }
+    }
+
+    async fn run(&mut self, request: Begin, mut terms: Advance) -> Result<Made, CliError> {
+        let changes = self.begin(request).await?;
         // Other changes go back to modules that were checked when they were deployed.
         let (mut unchecked, mut compiling) = (self.upload.filter(|_| !changes.unchanged), None);
-        let (mut checked, mut restored_by) = (false, None);
+        let mut restored_by = None;
         loop {
-            let progress = self.retried(async || steps.advance(id, checked).await).await?;
-            self.reached = match progress.release {
-                Some(number) => Reached::Switch(number),
-                None if progress.stage == Stage::Uploading => Reached::Slot,
-                None => Reached::Loading,
-            };
+            let progress = self.advance(&terms).await?;
             let are_all_known = self.recovered.is_none_or(|at| monotonic().duration_since(at) > RECOVERY);
             let runners = &progress.runners;
-            match (progress.stage, progress.release) {
-                (Stage::Verifying, _) => continue,
-                (Stage::Uploading, _) => {
+            match progress.stage {
+                Stage::Verifying => continue,
+                Stage::Uploading => {
                     let lacking = self.put_all(&progress.missing).await?;
                     if lacking.is_empty() {
                         continue;
@@ -164,18 +214,24 @@ impl Driver<'_> {
                     }
                     self.screen.show("waiting for", &format!("a runner to restore {}", lacking.join(", ")));
                 }
-                (Stage::Failed, _) => return Err(failures(runners)),
-                (Stage::Loading, _) => self.screen.show("loading on", &lagging(runners, RunnerState::Ready)),
-                (Stage::Switched, _) => {
-                    self.screen.show("switching on", &lagging(runners, RunnerState::Serving))
+                Stage::Failed => return Err(failures(runners)),
+                Stage::Loading => self.screen.show("loading on", &lagging(runners, RunnerState::Ready)),
+                Stage::Switched => self.screen.show("switching on", &lagging(runners, RunnerState::Serving)),
+                Stage::Ready if self.review.strict && !self.warnings.is_empty() => {
+                    let error = CliError::failed("--strict allows no warnings:");
+                    return Err(self
+                        .warnings
+                        .iter()
+                        .fold(error, |error, warning| error.and(&plain(warning))));
                 }
-                (Stage::Done, Some(release)) if are_all_known => {
-                    let warnings = by_text(runners, |runner| &runner.notes, ":");
-                    let whole = runners.iter().filter(|runner| runner.whole).count();
-                    let runners = Vec::from_iter(runners.iter().map(|runner| runner.name.clone()));
-                    return Ok(Made { release, changes, runners, whole, warnings });
+                Stage::Ready if self.review.dry_run => {
+                    let (steps, id) = (self.steps, self.id);
+                    self.retried(async || steps.give_up(id).await).await?;
+                    return Ok(self.made(changes, progress));
                 }
-                (Stage::NoRunner, _) if are_all_known => {
+                Stage::Ready => terms.hold = false,
+                Stage::Done if are_all_known => return Ok(self.made(changes, progress)),
+                Stage::NoRunner if are_all_known => {
                     if let Some(upload) = unchecked.take() {
                         compiling = Some(compile(self.context, upload)?);
                     }
@@ -188,10 +244,10 @@ impl Driver<'_> {
                         let Ok(done) = timeout(PAUSE, task).await else { continue };
                         done.map_err(|error| CliError::failed(error.to_string()))??;
                     }
-                    (compiling, checked) = (None, true);
+                    (compiling, terms.checked) = (None, true);
                     continue;
                 }
-                (Stage::Done | Stage::NoRunner, _) => self.screen.show("waiting for", "runners to reconnect"),
+                Stage::Done | Stage::NoRunner => self.screen.show("waiting for", "runners to reconnect"),
             }
             sleep(PAUSE).await;
         }
@@ -259,12 +315,12 @@ impl Driver<'_> {
                 "release {number} is current, but not every live runner is known to serve it: `hourhand runner list` \
                  shows them{}",
                 match change {
-                    Change::Deploy { .. } | Change::Candidate { .. } => ", and `hourhand deploy rollback` goes back".into(),
+                    Change::Deploy { .. } | Change::Candidate { .. } | Change::Promote {} => ", and `hourhand deploy rollback` goes back".into(),
                     Change::Rollback { .. } => format!(
                         ", and `hourhand deploy rollback --to {number}` waits for them. Without --to, it goes further back"
                     ),
                     Change::ModuleRollback { .. } => ". Another rollback would go further back".into(),
-                    Change::Pin { .. } | Change::Unpin { .. } => String::new(),
+                    Change::Pin { .. } | Change::Unpin { .. } | Change::Abort {} => String::new(),
                 }
             ),
             None if reached == Reached::Loading => {

@@ -39,6 +39,11 @@ impl Screen {
         }
     }
 
+    /// Leaves the terminal to a question.
+    pub(super) fn clear(&mut self) {
+        *self = Self { doing: "waiting for your answer".to_owned(), ..Self::new() };
+    }
+
     /// The last text of [`show`](Self::show).
     pub(super) fn doing(&self) -> &str {
         &self.doing

@@ -67,10 +67,10 @@ impl Steps {
         }
     }
 
-    pub(super) async fn advance(&self, id: u64, checked: bool) -> Result<Progress, CliError> {
+    pub(super) async fn advance(&self, id: u64, terms: &Advance) -> Result<Progress, CliError> {
         match self {
-            Self::Store { store, .. } => releases::advance(&**store, id, checked).await,
-            Self::Http(api) => api.post(&format!("/v1/deploys/{id}/advance"), &Advance { checked }).await,
+            Self::Store { store, .. } => releases::advance(&**store, id, terms).await,
+            Self::Http(api) => api.post(&format!("/v1/deploys/{id}/advance"), terms).await,
         }
     }
 

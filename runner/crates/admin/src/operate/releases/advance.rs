@@ -1,21 +1,27 @@
 //! Takes a change from its upload to the moment when every live runner serves it.
 
+use std::collections::BTreeMap;
+
+use hourhand_handlers::canary::{Canary, Ramp};
 use hourhand_handlers::release::{FileHash, Release, What, files};
 use hourhand_store::{Counted, Store};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Record, renew, slot, update, verify};
+use super::{Record, note_switch, renew, slot, update, verify, warnings};
 use crate::fleet::report::{self, ReleaseReport};
+use crate::json::deploy_bodies::Advance;
 use crate::json::stats_out::FRESH_MS;
 use crate::operate::exit::CliError;
+
+const UNCHECKED: &str = "this version of Hourhand checks no statements or grants before a switch: upgrade it";
 
 /// How far a deploy has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "DeployProgress")]
 pub struct Progress {
     /// At `uploading`, upload the missing files. At `no_runner`, advance with `checked`. At `failed`, end the deploy.
-    /// Otherwise, advance again until `done`.
+    /// At `ready`, advance without `hold`, or end the deploy. Otherwise, advance again until `done`.
     pub stage: Stage,
     /// The number of the release, once it has become current.
     pub release: Option<u64>,
@@ -23,6 +29,9 @@ pub struct Progress {
     pub missing: Vec<MissingFile>,
     /// The live runners that take their handlers from the store.
     pub runners: Vec<RunnerProgress>,
+    /// What may not work as intended, beside the `notes` of the runners. Only at `ready`, and from the step that switches.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// How far a change is.
@@ -40,6 +49,8 @@ pub enum Stage {
     Loading,
     /// A runner cannot load the release. Before the switch, give up.
     Failed,
+    /// Only `hold` prevents the switch.
+    Ready,
     /// The release is current, and some runners don't serve it yet.
     Switched,
     /// Every live runner serves it, or a later one.
@@ -66,7 +77,7 @@ pub struct RunnerProgress {
     pub whole: bool,
     /// Why it has failed.
     pub reason: Option<String>,
-    /// What the handlers ask for and don't get on this runner, and what doesn't load there, once it serves the release.
+    /// Why jobs of the release may fail on this runner. Warnings about statements come only up to the step that switches.
     pub notes: Vec<String>,
 }
 
@@ -81,12 +92,14 @@ pub enum RunnerState {
     Serving,
 }
 
-/// Does the next part of a change, and reports how far it is. `checked` allows a switch while no runner takes its handlers
-/// from the store.
+/// Does the next part of a change, and reports how far it is.
 ///
 /// # Errors
 /// When the change has lost the slot, or another release has come meanwhile.
-pub async fn advance(store: &dyn Store, id: u64, checked: bool) -> Result<Progress, CliError> {
+pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Progress, CliError> {
+    if let Some(percent) = terms.canaries.values().find(|percent| !(1..=100).contains(*percent)) {
+        return Err(CliError::usage(format!("canaries: expected a percentage from 1 to 100, got {percent}")));
+    }
     let releases = Record::read(store).await?.canaries.releases;
     if let Some((own, current)) =
         releases.list.iter().find(|release| release.id == id).zip(releases.current())
@@ -106,35 +119,51 @@ pub async fn advance(store: &dyn Store, id: u64, checked: bool) -> Result<Progre
     if !pending.loading {
         let missing = verify::step(store, &releases, &pending).await?;
         let stage = if missing.is_empty() { Stage::Verifying } else { Stage::Uploading };
-        return Ok(Progress { stage, release: None, missing, runners });
+        return Ok(Progress { stage, release: None, missing, runners, warnings: Vec::new() });
     }
     let stage = match stage_of(&runners, RunnerState::Ready, Stage::Loading) {
-        Stage::Done if runners.is_empty() && !checked => Stage::NoRunner,
+        Stage::Done if runners.is_empty() && !terms.checked => Stage::NoRunner,
         stage => stage,
     };
     if stage != Stage::Done {
-        return Ok(Progress { stage, release: None, missing: Vec::new(), runners });
+        return Ok(Progress { stage, release: None, missing: Vec::new(), runners, warnings: Vec::new() });
     }
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
+    let warnings = warnings::of(store, &releases, &pending.release, &sets).await?;
+    if terms.hold {
+        return Ok(Progress { stage: Stage::Ready, release: None, missing: Vec::new(), runners, warnings });
+    }
     // After a loss of data, runners serve numbers that the store has forgotten.
     let above = reports.iter().filter_map(|(_, report, _)| report.serves.or(report.part)).max().unwrap_or(0);
-    let current = update(store, |canaries, now_ms| {
+    let switched = update(store, |record| {
+        let before = record.canaries.releases.current().cloned();
         // A repeat of this step may have overtaken it.
-        if canaries.releases.current().is_none_or(|current| current.id != id) {
-            slot(&mut canaries.releases, id)?;
-            canaries.switch(&sets, now_ms, above)?;
+        if before.as_ref().is_none_or(|before| before.id != id) {
+            slot(&mut record.canaries.releases, id)?;
+            record.canaries.switch(&sets, record.now_ms, above)?;
+            start_canaries(record, &pending.release, &terms.canaries);
         }
-        Ok(canaries.releases.current().unwrap_or(&pending.release).clone())
+        Ok((before, record.canaries.releases.current().unwrap_or(&pending.release).clone()))
     });
-    let current = current.await?;
-    after_switch(store, &current, &current).await
+    let (before, current) = switched.await?;
+    note_switch(store, before.as_ref(), Some(&current), Some(&current.by)).await;
+    let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
+    Ok(Progress { stage, release: Some(current.number), missing: Vec::new(), runners, warnings })
+}
+
+fn start_canaries(record: &mut Record, release: &Release, percents: &BTreeMap<String, u8>) {
+    for (name, candidate) in &release.candidates {
+        let Some(ramp) = percents.get(name).copied().map(Ramp::fixed) else { continue };
+        let canary = Canary::new(candidate.versions.clone(), ramp, record.now_ms, record.version + 1);
+        record.canaries.begin(&candidate.kinds, canary.of_module(Some(name.clone())), &release.by);
+    }
 }
 
 async fn after_switch(store: &dyn Store, own: &Release, current: &Release) -> Result<Progress, CliError> {
     let of = |reported: &Reported| runner(reported, &own.what, current.id, Some(current.number));
     let runners = Vec::from_iter(reports(store, None).await?.iter().map(of));
     let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
-    Ok(Progress { stage, release: Some(own.number), missing: Vec::new(), runners })
+    Ok(Progress { stage, release: Some(own.number), missing: Vec::new(), runners, warnings: Vec::new() })
 }
 
 /// The name, the report and the notes of a runner.
@@ -158,7 +187,7 @@ async fn reports(store: &dyn Store, since_ms: Option<u64>) -> Result<Vec<Reporte
 /// has already stops a deploy, but no change that goes back.
 fn runner((name, report, notes): &Reported, what: &What, id: u64, number: Option<u64>) -> RunnerProgress {
     let next = report.next.as_ref().filter(|(next, _)| *next == id || Some(*next) == number);
-    let goes_back = !matches!(what, What::Deploy | What::Candidate);
+    let goes_back = !what.is_deploy();
     let serves_none = report.serves.or(report.part).is_none();
     let whole = number.is_some() && report.serves == number;
     let mut notes = notes.clone();
@@ -182,7 +211,13 @@ fn runner((name, report, notes): &Reported, what: &What, id: u64, number: Option
         Some(report::Progress::Ready) => (RunnerState::Ready, None),
         Some(report::Progress::Loading) | None => (RunnerState::Loading, None),
     };
-    let notes = if state == RunnerState::Serving { notes } else { Vec::new() };
+    let notes = match state {
+        RunnerState::Serving => notes,
+        RunnerState::Ready if !goes_back && number.is_none() => {
+            report.warnings.clone().unwrap_or_else(|| vec![UNCHECKED.to_owned()])
+        }
+        _ => Vec::new(),
+    };
     RunnerProgress { name: name.clone(), state, whole, reason, notes }
 }
 

@@ -6,8 +6,9 @@ use hourhand_core::clock::monotonic;
 use hourhand_handlers::release::Change;
 use hourhand_store::Store;
 
-use super::{Begin, Begun, Holder, Progress, Record, RunnerState, Stage, advance, begin, give_up, new_id};
+use super::{Begin, Begun, Holder, Progress, Record, RunnerState, Stage, advance, begin, give_up};
 use crate::config::DeploySettings;
+use crate::json::deploy_bodies::Advance;
 use crate::operate::exit::CliError;
 
 /// Less than a request may take.
@@ -25,14 +26,13 @@ pub async fn roll_back(
     by: &str,
     settings: &DeploySettings,
 ) -> Result<Vec<String>, CliError> {
-    let (id, change) = (new_id()?, Change::Rollback { to: None });
-    let request = Begin { id, change, beside_directories: false, waited_for: None };
+    let request = Begin::new(Change::Rollback { to: None })?;
     if let Begun::Busy(Holder { what, by, .. }) = begin(store, &request, by, settings).await? {
         return Err(CliError::conflict(format!("the {what} by {by} is under way: nothing was done")));
     }
-    let switched = switch(store, id, from).await;
+    let switched = switch(store, request.id, from).await;
     if switched.is_err() {
-        give_up(store, id).await?;
+        give_up(store, request.id).await?;
     }
     switched
 }
@@ -47,7 +47,7 @@ async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, Cl
     }
     let until = monotonic() + WITHIN;
     loop {
-        let Progress { stage, release, runners, .. } = advance(store, id, false).await?;
+        let Progress { stage, release, runners, .. } = advance(store, id, &Advance::default()).await?;
         if !matches!(stage, Stage::Done | Stage::Failed | Stage::Uploading) && monotonic() < until {
             tokio::time::sleep(PAUSE).await;
             continue;

@@ -26,7 +26,7 @@ pub(super) async fn ask_for_sets(
 ) -> Result<bool, CliError> {
     let needed = match change {
         Change::Unpin { .. } => 0,
-        Change::Deploy { .. } | Change::Candidate { .. } => 1,
+        Change::Deploy { .. } | Change::Candidate { .. } | Change::Promote {} | Change::Abort {} => 1,
         _ => releases.list.len(),
     };
     let mut lost = Vec::from_iter(releases.list.iter().rev().take(needed).flat_map(|it| it.sets()));

@@ -32,8 +32,8 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn advance(call: Call) -> Result<Answer, Problem> {
-    let Advance { checked } = body(&call)?;
-    Answer::json(StatusCode::OK, &releases::advance(&*call.store()?.store, id(&call)?, checked).await?)
+    let terms: Advance = body(&call)?;
+    Answer::json(StatusCode::OK, &releases::advance(&*call.store()?.store, id(&call)?, &terms).await?)
 }
 
 pub(crate) async fn give_up(call: Call) -> Result<Answer, Problem> {

@@ -1,0 +1,74 @@
+//! What may stop a deploy before its switch: the question about removals, and warnings.
+
+use std::io::{IsTerminal, stderr, stdin};
+
+use clap::Args;
+use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::setup;
+use hourhand_commands::context::Context;
+use hourhand_commands::print::confirm::agrees;
+use hourhand_handlers::manifest::Operator;
+use hourhand_handlers::release::{Changes, Upload};
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
+pub(super) struct Review {
+    /// Print the changes and let the runners check them, but don't switch
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Fail before the switch if there is a warning
+    #[arg(long)]
+    pub(super) strict: bool,
+    /// Remove handlers and schedules without a question or a warning
+    #[arg(long, short)]
+    pub(super) yes: bool,
+}
+
+impl Review {
+    /// Whether removals need an answer first.
+    pub(super) fn asks(self) -> bool {
+        !self.yes && !self.dry_run && stdin().is_terminal() && stderr().is_terminal()
+    }
+
+    /// The warnings that follow from the plan alone.
+    pub(super) fn warnings(self, changes: &Changes) -> Vec<String> {
+        let mut warnings = Vec::from_iter(changes.pinned.iter().map(|name| {
+            format!("a pin holds back this version of {name}: run `hourhand handler unpin {name}`")
+        }));
+        warnings.extend(removals(changes).filter(|_| !self.yes).map(|removals| {
+            format!(
+                "this removes {removals}. Jobs without a handler wait, and removed schedules make no jobs"
+            )
+        }));
+        warnings
+    }
+}
+
+/// `handler mail, schedule nightly`
+pub(super) fn removals(changes: &Changes) -> Option<String> {
+    let handlers = changes.removed.iter().map(|name| format!("handler {name}"));
+    let schedules = changes.schedules_removed.iter().map(|name| format!("schedule {name}"));
+    Some(Vec::from_iter(handlers.chain(schedules)).join(", ")).filter(|all| !all.is_empty())
+}
+
+/// Asks whether these removals are intended.
+pub(super) async fn confirm(removals: &str) -> Result<(), CliError> {
+    let question = format!("the directory lacks {removals}. Remove from all runners? [y/N] ");
+    let (sender, answer) = tokio::sync::oneshot::channel();
+    // After Ctrl-C, the runtime would wait for a blocking task.
+    std::thread::spawn(move || sender.send(agrees(&question)));
+    match answer.await {
+        Ok(true) => Ok(()),
+        _ => Err(CliError::failed("nothing was removed: deploy all files, or try some with --canary")),
+    }
+}
+
+/// The warnings for a release that no runner has checked.
+pub(super) fn without_runners(context: &Context, upload: Option<&Upload>) -> Vec<String> {
+    // The runners may have secrets and databases that this machine lacks.
+    let operator = Operator { stands_in: true, ..setup::operator_without_secrets(context.layers.operator()) };
+    let notes = upload.into_iter().flat_map(|upload| upload.notes(&operator.for_releases()));
+    notes
+        .map(|note| format!("on a runner with the settings of this machine: {note}"))
+        .chain(["no live runner has handlers_from = \"store\", so none checks or serves it yet".to_owned()])
+        .collect()
+}
