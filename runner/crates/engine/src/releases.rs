@@ -3,3 +3,4 @@
 mod loads;
 mod own_copy;
 pub(crate) mod release_keeper;
+mod review;

@@ -47,7 +47,7 @@ pub(crate) struct Published {
     last: Snapshot,
     retired: Vec<Retired>,
     /// The serving version of each name.
-    serving: BTreeMap<String, Serving>,
+    pub(crate) serving: BTreeMap<String, Serving>,
     /// Pending updates of the history.
     pub(crate) updates: Vec<HistoryUpdate>,
     /// The kinds in the store that a pattern covers.
@@ -59,7 +59,7 @@ type Served = BTreeMap<Name, Arc<Handler>>;
 
 /// A serving version. Only running jobs hold other references to its handlers, so the reference count shows when it has drained.
 #[derive(Debug)]
-struct Serving {
+pub(crate) struct Serving {
     chosen: Chosen,
     handlers: Vec<Arc<Handler>>,
 }
@@ -72,6 +72,16 @@ struct Retired {
 }
 
 impl Serving {
+    fn new(chosen: Chosen) -> Self {
+        let handlers = chosen.version.handlers.iter().map(|(handler, _)| Arc::new(handler.clone())).collect();
+        Self { chosen, handlers }
+    }
+
+    /// Builds the handlers again, because secrets or databases may have changed since the version was loaded.
+    fn renewed(mut chosen: Chosen, agree: Agree<'_>) -> Result<Self, String> {
+        agree(&chosen.path, &mut chosen.version).map(|()| Self::new(chosen))
+    }
+
     /// Its handlers, each with its status if it serves.
     fn each(&self) -> impl Iterator<Item = (&Arc<Handler>, HandlerStatus)> {
         let Chosen { version, source, pin, note, .. } = &self.chosen;
@@ -86,8 +96,14 @@ impl Serving {
 impl Published {
     /// Builds the next snapshot; `None` if nothing has changed. Until the start `is_settled`, a module that still loads
     /// may have any kind, so patterns cover none.
-    pub(crate) fn next(&mut self, choice: &Choice, is_settled: bool, wall_ms: u64) -> Option<Snapshot> {
-        self.take(choice);
+    pub(crate) fn next(
+        &mut self,
+        choice: &Choice,
+        agree: Agree<'_>,
+        is_settled: bool,
+        wall_ms: u64,
+    ) -> Option<Snapshot> {
+        self.take(choice, agree);
         let mut next = Snapshot { generation: self.last.generation + 1, ..Snapshot::default() };
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
@@ -112,8 +128,14 @@ impl Published {
         Some(next)
     }
 
+    /// The serving versions with new handlers, or why one of them could not serve.
+    pub(crate) fn renewed(&self, agree: Agree<'_>) -> Result<BTreeMap<String, Serving>, String> {
+        let all = self.serving.iter();
+        all.map(|(stem, was)| Ok((stem.clone(), Serving::renewed(was.chosen.clone(), agree)?))).collect()
+    }
+
     /// Records the serving version of each name.
-    fn take(&mut self, choice: &Choice) {
+    fn take(&mut self, choice: &Choice, agree: Agree<'_>) {
         let mut before = std::mem::take(&mut self.serving);
         for chosen in choice.chosen.iter().flatten() {
             let (stem, version) = (stem_of(&chosen.path), &chosen.version);
@@ -135,8 +157,7 @@ impl Published {
                         Source::Last | Source::Release => None,
                     };
                     self.updates.extend(change.map(|change| HistoryUpdate::new(&chosen.path, change)));
-                    let handlers = version.handlers.iter().map(|(handler, _)| Arc::new(handler.clone()));
-                    Serving { handlers: handlers.collect(), chosen: chosen.clone() }
+                    Serving::renewed(chosen.clone(), agree).unwrap_or_else(|_| Serving::new(chosen.clone()))
                 }
             };
             self.serving.insert(stem, serving);
@@ -180,7 +201,10 @@ impl Published {
             let of_stable = |kind: &Name| next.handlers.get(kind).filter(|serves| serves.name == name);
             let kinds: Vec<Name> = outline.kinds.into_iter().filter(|it| of_stable(it).is_some()).collect();
             let is_alone = kinds.is_empty();
-            let trial = versions.map(|versions| Arc::new(Trial { module: name.to_owned(), kinds, versions }));
+            let is_sql = candidate.chosen.version.module.script().is_some();
+            let changes_sql = is_sql && versions.as_ref().is_some_and(|it| it.stable != it.candidate);
+            let trial = versions
+                .map(|versions| Arc::new(Trial { module: name.to_owned(), kinds, versions, changes_sql }));
             for (handler, status) in candidate.each() {
                 let (kind, mut status) =
                     (&handler.kind, HandlerStatus { status: Status::Candidate, ..status });

@@ -252,6 +252,9 @@ pub struct Trial {
     pub kinds: Vec<Name>,
     /// Both versions.
     pub versions: Versions,
+    /// Whether the candidate is a `.sql` handler with another text.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changes_sql: bool,
 }
 
 /// All handlers at one moment. Immutable.

@@ -187,7 +187,9 @@ impl Survey {
         };
         let format = self.format_of(stem, &stored.bytes);
         let kinds = parsed.map_err(|problems| problems.to_string()).and_then(|parsed| {
-            file_check::kinds_of(format, stem, &stored.bytes, parsed.as_ref().map(|parsed| &parsed.manifest))
+            let manifest = parsed.as_ref().map(|parsed| &parsed.manifest);
+            file_check::check_early_reads(&stored.bytes, manifest)?;
+            file_check::kinds_of(format, stem, &stored.bytes, manifest)
         });
         let (key, manifest) = match manifest {
             StoredManifest::None => (ManifestKey::None, None),

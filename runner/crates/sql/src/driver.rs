@@ -69,6 +69,10 @@ pub trait Connection: Send {
     /// Runs a statement in a transaction of its own. After [`Error::Limit`], it has changed nothing.
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error>;
 
+    /// Prepares a statement without running it, and waits only briefly for a lock. One that cannot be prepared alone passes.
+    /// [`Error::Invalid`] is an error that no migration would mend, as of syntax.
+    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error>;
+
     /// Reads the number that a frequent statement of the runner selects, if possible without any other statement. Only for a
     /// connection that no handler uses, as it may leave settings behind.
     async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {

@@ -2,6 +2,9 @@
 
 use crate::Access;
 
+/// The SQLSTATE of a syntax error in PostgreSQL and SQLite.
+pub(crate) const SYNTAX_ERROR: &str = "42601";
+
 /// An error that the server reported for a statement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (SQLSTATE {sqlstate}{})", if *code == 0 { String::new() } else { format!(", code {code}") })]

@@ -313,6 +313,13 @@ impl Connection for Mysql {
         self.leave(result, true).await
     }
 
+    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
+        self.enter(false)?;
+        self.is_read_only = is_read_only;
+        let result = self.only_prepare(query).await;
+        self.leave(Some(result), true).await
+    }
+
     async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
         self.enter(false)?;
         let work = async {

@@ -25,6 +25,7 @@ use self::steps::{PROBE, Scope};
 use self::types::Types;
 use crate::address::Server;
 use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
+use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Receipt};
 use crate::{
     ANSWER_BYTES_MAX, Bounds, Dialect, Error, Excess, Rows, Settings, Statement, TimeZone, Trouble, Value,
@@ -329,6 +330,22 @@ impl Connection for Postgres {
             self.commit(None).await?;
         }
         Ok(rows)
+    }
+
+    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
+        let described = || Step::unnamed(Role::Described, query.text, query.parameters);
+        let mut steps = self.opening(is_read_only, Scope::Transaction, query.bounds.deadline);
+        steps.extend([Step::unnamed(Role::Own, "set local lock_timeout = '250ms'", &[]), described()]);
+        let Some(failure) = self.session.fly(&steps, None).await?.failure else {
+            return self.rollback().await;
+        };
+        // A wrong number of columns has the SQLSTATE of a syntax error too. In the failed transaction, only the grammar counts.
+        let again = self.session.fly(&[described()], None).await?.failure;
+        self.rollback().await?;
+        Err(match again {
+            Some(again) if again.error.sqlstate == SYNTAX_ERROR => Error::Invalid(again.error.to_string()),
+            _ => self.classify(failure),
+        })
     }
 
     async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {

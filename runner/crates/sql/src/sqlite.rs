@@ -88,11 +88,11 @@ impl Sqlite {
     }
 
     /// Calls with a copy of the query, which the thread may outlive.
-    async fn query(
+    async fn query<T: Send + 'static>(
         &mut self,
         query: Query<'_>,
-        work: impl FnOnce(&mut Session, Query<'_>) -> Result<Rows, Error> + Send + 'static,
-    ) -> Result<Rows, Error> {
+        work: impl FnOnce(&mut Session, Query<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let (text, parameters, bounds) = (query.text.to_owned(), query.parameters.to_vec(), query.bounds);
         self.call(move |session| work(session, Query { text: &text, parameters: &parameters, bounds })).await
     }
@@ -116,6 +116,10 @@ impl Connection for Sqlite {
 
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
         self.query(query, move |session, query| session.alone(query, is_read_only)).await
+    }
+
+    async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
+        self.query(query, move |session, query| session.prepare(query, is_read_only)).await
     }
 
     async fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {

@@ -103,7 +103,12 @@ impl LoadedHandlers {
         let problems: Vec<String> = broken
             .map(|file| {
                 let shown = sources.get(&file.file).unwrap_or(&&file.file).display().to_string();
-                format!("{shown}: {}", file.error.as_deref().unwrap_or("it does not load"))
+                let error = file.error.as_deref().unwrap_or("it does not load");
+                match error.strip_prefix(&format!("{}:", file.file.file_name().unwrap_or_default().display()))
+                {
+                    Some(rest) => format!("{shown}:{rest}"),
+                    None => format!("{shown}: {error}"),
+                }
             })
             .collect();
         if !problems.is_empty() {

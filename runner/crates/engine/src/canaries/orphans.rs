@@ -113,7 +113,7 @@ impl Orphan {
     pub(super) fn settle(&self, canaries: &mut Canaries, now_ms: u64, version: u64) {
         let is_it = |canary: &&mut Canary| canary.is_undecided() && canary.versions == self.versions;
         let Some(canary) = canaries.kinds.get_mut(&self.key).filter(is_it) else { return };
-        let Fate::BeginsAgain(Trial { module, kinds, versions }) = &self.fate else {
+        let Fate::BeginsAgain(Trial { module, kinds, versions, .. }) = &self.fate else {
             return canary.end(now_ms);
         };
         let (new, old) = (versions.stable_name(), self.versions.stable_name());

@@ -14,6 +14,7 @@ use hourhand_store::{Store, StoreError};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::own_copy::OwnCopy;
+use super::review::review;
 use crate::liveness::store_health::RetryDelay;
 use crate::shared::served::Served;
 
@@ -37,6 +38,8 @@ struct Loaded {
     has_gaps: bool,
     /// The modules that don't load. `None` if that may be any.
     lacking: Option<BTreeSet<String>>,
+    /// Those of a pending deploy that has passed its review.
+    warnings: Option<Vec<String>>,
 }
 
 impl Loaded {
@@ -85,6 +88,7 @@ impl Loader {
             // If this fails, the next try asks again.
             let _ = self.ask_for_files().await;
         }
+        let served = Arc::clone(&self.served);
         let loaded = spawn_blocking(move || {
             self.copy.keep(files);
             let prepared = self.served.registry.prepare(&contents, &|kind| self.served.wants(kind));
@@ -97,9 +101,21 @@ impl Loader {
                 (problems, lacking) = (release::check(&contents), None);
             }
             let error = (!problems.is_empty()).then(|| problems.join("; "));
-            Loaded { prepared: Some(prepared), error, has_gaps: !left_out.is_empty(), lacking }
+            Loaded {
+                prepared: Some(prepared),
+                error,
+                has_gaps: !left_out.is_empty(),
+                lacking,
+                warnings: None,
+            }
         });
-        loaded.await.unwrap_or_else(Loaded::failed)
+        let loaded = loaded.await.unwrap_or_else(Loaded::failed);
+        let is_due = release.number == 0 && release.what.is_deploy() && loaded.error.is_none();
+        let Some(prepared) = loaded.prepared.as_ref().filter(|_| is_due) else { return loaded };
+        match review(prepared, &served).await {
+            Ok(warnings) => Loaded { warnings: Some(warnings), ..loaded },
+            Err(error) => Loaded::failed(error),
+        }
     }
 
     /// Waits for a store that is unavailable.
@@ -224,7 +240,9 @@ impl Loads {
             part: self.serving.as_ref().filter(is_part).map(|it| it.release.number),
             has_stable: self.serving.as_ref().is_some_and(|it| it.has_stable),
             current: current.map(|release| release.number),
+            keys: self.loader.settings.keys.iter().map(ToString::to_string).collect(),
             next: of_pending.or_else(|| self.current.as_ref().map(|it| (it.release.number, it.progress()))),
+            warnings: self.pending.as_ref().and_then(|load| load.last.warnings.clone()),
         }
     }
 
@@ -250,7 +268,9 @@ impl Loads {
         let registry = &self.loader.served.registry;
         let may_serve_part = serving.is_some() || registry.snapshot().handlers.is_empty();
         let load = self.current.take().filter(|load| load.is_of(release));
-        let load = load.or_else(|| self.pending.take_if(|load| load.is_of(release)));
+        // A deploy may have switched without this runner. Its checks don't hold for the current release.
+        let is_past_checks = |load: &Load| !release.what.is_deploy() || load.progress() == Progress::Ready;
+        let load = load.or_else(|| self.pending.take_if(|load| load.is_of(release) && is_past_checks(load)));
         let mut load = load.unwrap_or_else(|| Load::start(&self.loader, release));
         load.release.clone_from(release);
         let is_whole = load.last.error.is_none();

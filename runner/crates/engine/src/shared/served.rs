@@ -15,7 +15,7 @@ use crate::canaries::known::KnownCanaries;
 
 mod databases;
 mod obstacles;
-mod report;
+pub(crate) mod report;
 
 pub(crate) struct Served {
     pub(crate) registry: Registry,
@@ -47,6 +47,14 @@ impl Served {
             reloads: settings.deploy.is_from_store().then(Arc::default),
             obstacles: obstacles::MetObstacles::default(),
             reporting: report::Reporting::new(settings.deploy.is_from_store()),
+        }
+    }
+
+    /// Retries the handlers that have failed to load.
+    pub(crate) fn retry_handlers(&self) {
+        match &self.reloads {
+            Some(reloads) => reloads.notify_one(),
+            None => self.registry.reload(),
         }
     }
 

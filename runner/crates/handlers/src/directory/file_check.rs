@@ -165,8 +165,13 @@ pub(crate) fn kinds_of(
     };
     let declared = declared.map_err(|error| error.to_string())?;
     check_format(format, stem, manifest)?;
-    manifest::early_reads::check(&declared, manifest, &[]).map_err(|error| error.to_string())?;
     manifest::kinds(served_stem(stem), &declared, manifest).map_err(|error| error.to_string())
+}
+
+/// Checks that the manifest sets no variable that the module has read during its build.
+pub(crate) fn check_early_reads(bytes: &[u8], manifest: Option<&Manifest>) -> Result<(), String> {
+    let declared = declared_in(bytes).unwrap_or_default();
+    manifest::early_reads::check(&declared, manifest, &[]).map(drop).map_err(|error| error.to_string())
 }
 
 /// The limits and grants of the kinds of a module.

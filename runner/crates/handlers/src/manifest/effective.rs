@@ -100,7 +100,10 @@ pub fn effective_of(
     };
     let mut all = kinds.iter().map(of_kind).collect::<Result<Vec<_>, Problems>>()?;
     let granted: Vec<_> = all.iter().flat_map(|(_, effective)| &effective.grants.env).collect();
-    let notes = early_reads::check(declared, manifest, &granted)?;
+    let notes = match early_reads::check(declared, manifest, &granted) {
+        Err(problems) if operator.allows_early_reads => problems.0,
+        checked => checked?,
+    };
     if let Some((_, first)) = all.first_mut() {
         first.notes.extend(notes);
     }

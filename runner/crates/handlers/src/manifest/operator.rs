@@ -19,6 +19,9 @@ use ipnet::IpNet;
 pub use super::databases::read_databases;
 use super::{CONCURRENCY_MAX, secret};
 
+/// How many former values of a secret are still scrubbed.
+const FORMER_VALUES_MAX: usize = 3;
+
 /// The operator's limits for any handler. `None` is no limit.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OperatorLimits {
@@ -78,6 +81,8 @@ pub struct Operator {
     pub limits: OperatorLimits,
     /// Secrets by name. The value is `None` for commands that run no jobs.
     pub secrets: BTreeMap<String, Option<SecretText>>,
+    /// The values that secrets had before a rotation, the newest first.
+    pub former_secrets: BTreeMap<String, Vec<SecretText>>,
     /// Variables that the limits allow and that are set.
     pub environment: BTreeMap<String, String>,
     /// For replays: whether a placeholder is used for each missing secret.
@@ -88,6 +93,8 @@ pub struct Operator {
     pub is_offline: bool,
     /// Whether the handlers come from the store.
     pub is_of_releases: bool,
+    /// For a version that a deploy has accepted before: a variable that it read during its build only causes a note.
+    pub allows_early_reads: bool,
 }
 
 impl OperatorSettings {
@@ -144,9 +151,19 @@ impl OperatorSettings {
 }
 
 impl Operator {
+    /// The same with a new value of a secret.
+    pub fn with_secret(mut self, name: &str, value: SecretText) -> Self {
+        if let Some(Some(old)) = self.secrets.insert(name.to_owned(), Some(value)) {
+            let former = self.former_secrets.entry(name.to_owned()).or_default();
+            former.insert(0, old.without_line_end());
+            former.truncate(FORMER_VALUES_MAX);
+        }
+        self
+    }
+
     /// The terms for handlers from the store: their webhooks reach only the private networks that the operator lists.
     pub fn for_releases(&self) -> Self {
-        Self { is_of_releases: true, ..self.clone() }
+        Self { is_of_releases: true, allows_early_reads: true, ..self.clone() }
     }
 
     /// Resolves the links in directories with `real`. A directory that is missing stays as it is.

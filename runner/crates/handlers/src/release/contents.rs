@@ -10,7 +10,7 @@ use hourhand_util::document::units_of_bytes;
 use super::change::bytes_of;
 use super::files;
 use super::load::{Contents, ModuleFiles};
-use super::record::{Place, Release};
+use super::record::{Place, Release, What};
 use super::set::{File, FileHash, Module, Set, Sets};
 use super::signature::{PublicKey, check_signature};
 use super::upload::Upload;
@@ -169,11 +169,15 @@ fn contents(
     };
     let mut contents = Contents { changed_ms: release.at_ms, ..Contents::default() };
     let own = sets.get(&release.set);
+    let is_pending = |what| release.number == 0 && release.what == what;
     let mut left_out = Vec::from_iter(unread.get(&release.set).map(|error| (None, error.clone())));
     let names = own.into_iter().flat_map(|set| set.modules.keys());
     for name in BTreeSet::from_iter(names.chain(release.promoted.keys()).chain(release.pins.keys())) {
+        let listed = release.place(name).module(name, sets).or_else(|| own?.modules.get(name).cloned());
+        contents.kinds.extend(listed.into_iter().flat_map(|module| module.kinds));
+        let is_new = is_pending(What::Deploy) && !release.pins.contains_key(name);
         match read(name, &release.place(name)) {
-            Ok(module) => contents.modules.push(module),
+            Ok(module) => contents.modules.push(ModuleFiles { is_new, ..module }),
             Err(error) if release.pins.contains_key(name) => {
                 left_out.push((Some(name.clone()), FetchError::Pinned(name.clone(), Box::new(error))));
             }
@@ -181,8 +185,12 @@ fn contents(
         }
     }
     for (name, candidate) in &release.candidates {
-        let leave_out = |error| left_out.push((Some(candidate_stem(name)), error));
-        contents.candidates.extend(read(name, &candidate.place).map_err(leave_out));
+        match read(name, &candidate.place) {
+            Ok(module) => {
+                contents.candidates.push(ModuleFiles { is_new: is_pending(What::Candidate), ..module })
+            }
+            Err(error) => left_out.push((Some(candidate_stem(name)), error)),
+        }
     }
     if let Some(file) = own.and_then(|set| set.schedules.as_ref()) {
         let schedules = text(SCHEDULES_FILE, file, all);
@@ -196,7 +204,7 @@ fn module_files(name: &str, module: &Module, all: &Files) -> Result<ModuleFiles,
     let manifest =
         module.manifest.as_ref().map(|file| text(&format!("{name}.toml"), file, all)).transpose()?;
     let bytes = bytes(&module.format.file_name(name), &module.file, all)?;
-    Ok(ModuleFiles { name: name.to_owned(), format: module.format, bytes, manifest })
+    Ok(ModuleFiles { name: name.to_owned(), format: module.format, bytes, manifest, is_new: false })
 }
 
 fn bytes(name: &str, file: &File, all: &Files) -> Result<Bytes, FetchError> {

@@ -1,5 +1,6 @@
 //! Loads the files of a release, so that all its modules begin to serve at the same moment.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{Format, Module, Sandbox};
+use hourhand_sandbox::{Format, LoadError, Module, Sandbox};
 
 use crate::directory::{file_check, manifest_file};
 use crate::manifest::Operator;
@@ -17,7 +18,7 @@ use crate::snapshot::one_line;
 use crate::versions::candidate::{candidate_stem, served_stem, stable_stem};
 use crate::versions::version::{LoadedVersion, ParsedManifest};
 use crate::which_serves::{Candidate, Candidates, Source, decide};
-use crate::{HandlerStatus, sha256_of};
+use crate::{Handler, HandlerStatus, sha256_of};
 
 /// A module with its manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct ModuleFiles {
     pub bytes: Bytes,
     /// The text of its manifest.
     pub manifest: Option<String>,
+    /// Whether a pending deploy brings it. Only then does it get the checks that must not stop a rollback or a start.
+    pub is_new: bool,
 }
 
 /// The files that a release serves.
@@ -39,6 +42,8 @@ pub struct Contents {
     pub modules: Vec<ModuleFiles>,
     /// The candidates. Each counts as having a manifest of its own.
     pub candidates: Vec<ModuleFiles>,
+    /// The kinds of the stable versions by the indexes, also of those whose files cannot be read.
+    pub kinds: BTreeSet<Name>,
     /// The text of `schedules.toml`.
     pub schedules: Option<String>,
     /// When it was released, in milliseconds since 1970.
@@ -52,6 +57,8 @@ pub struct Prepared {
     pub(crate) schedules: Arc<FileSchedules>,
     problems: Vec<String>,
     lacking: Vec<String>,
+    /// The handlers of the [new](ModuleFiles::is_new) modules, each with the notes on its limits and grants.
+    pub new: Vec<(Handler, Vec<String>)>,
 }
 
 impl Prepared {
@@ -92,7 +99,11 @@ impl ModuleFiles {
     /// Why it serves none.
     pub fn kinds(&self) -> Result<Vec<Name>, String> {
         let parsed = self.parsed()?;
-        file_check::kinds_of(self.format, &self.name, &self.bytes, parsed.as_ref().map(|it| &it.manifest))
+        let manifest = parsed.as_ref().map(|it| &it.manifest);
+        if self.is_new {
+            file_check::check_early_reads(&self.bytes, manifest)?;
+        }
+        file_check::kinds_of(self.format, &self.name, &self.bytes, manifest)
     }
 
     /// `FILE: reason`. The reason of a webhook begins with its file already.
@@ -108,19 +119,25 @@ impl ModuleFiles {
     }
 
     /// Loads it as the file `path`, unless its module is among those that are `loaded`.
-    fn load(&self, loaded: &[Arc<Module>], sandbox: &Sandbox) -> Result<LoadedVersion, String> {
-        self.kinds()?;
+    fn load(&self, loaded: &[Arc<Module>], sandbox: &Sandbox) -> Result<LoadedVersion, LoadError> {
+        self.kinds().map_err(LoadError::Refused)?;
         let sha256 = sha256_of(&self.bytes);
         let is_it = |module: &&Arc<Module>| module.sha256() == sha256 && module.name() == self.name;
         let module = match loaded.iter().find(is_it) {
             Some(module) => Arc::clone(module),
             None => {
                 let load = AssertUnwindSafe(|| sandbox.load_as(self.format, &self.name, &self.bytes));
-                let module = catch_unwind(load).map_err(|_| "loading it panicked".to_owned())?;
-                Arc::new(module.map_err(|error| error.to_string())?)
+                Arc::new(
+                    catch_unwind(load)
+                        .map_err(|_| LoadError::Refused("loading it panicked".to_owned()))??,
+                )
             }
         };
-        Ok(LoadedVersion::new(module, self.parsed()?.map(Arc::new), clock::wall_ms()))
+        Ok(LoadedVersion::new(
+            module,
+            self.parsed().map_err(LoadError::Refused)?.map(Arc::new),
+            clock::wall_ms(),
+        ))
     }
 }
 
@@ -146,7 +163,7 @@ pub fn check(contents: &Contents) -> Vec<String> {
         let why = candidate.kinds().map_or_else(Some, |kinds| {
             let mut servers = kinds.iter().filter_map(|kind| Some((kind, server(kind)?))).peekable();
             if servers.peek().is_none() {
-                return Some("it has no kind of a stable version: deploy it without --candidate".to_owned());
+                return Some("it has no kind of a stable version: deploy it without --canary".to_owned());
             }
             let (kind, other) = servers.find(|(_, module)| module.name != candidate.name)?;
             Some(format!("{} has the kind {kind} too: take it out of one of them", other.file()))
@@ -161,7 +178,7 @@ fn schedules(contents: &Contents) -> FileSchedules {
     FileSchedules { changed_ms: contents.changed_ms, ..file }
 }
 
-/// Loads all modules. Only the problems of those with a `wanted` kind count. Blocking.
+/// Loads all modules. A problem counts if its module has a `wanted` kind, or is new and would load on no runner. Blocking.
 pub(crate) fn prepare(
     contents: &Contents,
     wanted: &dyn Fn(&Name) -> bool,
@@ -170,20 +187,26 @@ pub(crate) fn prepare(
 ) -> Prepared {
     let schedules = schedules(contents);
     let mut problems = schedules.problems();
-    let (mut chosen, mut broken, mut lacking) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut chosen, mut broken, mut lacking, mut new) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let strict = Operator { allows_early_reads: false, ..operator.clone() };
     let stable = contents.modules.iter().map(|module| (module.name.clone(), module));
     for (stem, module) in stable.chain(contents.candidates.iter().map(|it| (candidate_stem(&it.name), it))) {
         let path = PathBuf::from(module.format.file_name(&stem));
-        let version = module.load(loaded, sandbox).and_then(|mut version| {
+        let version = module.load(loaded, sandbox);
+        let loads_nowhere = !matches!(version, Ok(_) | Err(LoadError::TooLarge(_) | LoadError::NotNow(_)));
+        let version = version.map_err(|error| error.to_string()).and_then(|mut version| {
             version.has_own_manifest = stable_stem(&stem).is_some();
-            agree(&path, &mut version, sandbox, operator).map(|()| version)
+            agree(&path, &mut version, sandbox, if module.is_new { &strict } else { operator })
+                .map(|()| version)
         });
         match version {
             Ok(version) => {
+                new.extend(version.handlers.iter().filter(|_| module.is_new).cloned());
                 chosen.push((stem, Chosen { path, version, source: Source::Release, pin: None, note: None }));
             }
             Err(why) => {
-                if module.kinds().map_or(true, |kinds| kinds.iter().any(wanted)) {
+                let is_wanted = module.kinds().map_or(true, |kinds| kinds.iter().any(wanted));
+                if is_wanted || module.is_new && loads_nowhere {
                     let of = if stable_stem(&stem).is_some() { "candidate " } else { "" };
                     problems.push(format!("{of}{}", module.problem(&why)));
                     lacking.push(stem.clone());
@@ -204,13 +227,8 @@ pub(crate) fn prepare(
         ..Candidates::of(stem)
     });
     let decision = decide(&versions.collect::<Vec<_>>());
-    let failed = contents.modules.iter().filter(|module| chosen.iter().all(|(stem, _)| *stem != module.name));
-    let reserved = failed.flat_map(|module| module.kinds().unwrap_or_default()).collect();
+    let reserved = contents.kinds.iter().filter(|kind| decision.server(kind).is_none()).cloned().collect();
     let chosen = chosen.into_iter().map(|(_, chosen)| Some(chosen)).collect();
-    Prepared {
-        choice: Choice { chosen, decision, broken, reserved },
-        schedules: Arc::new(schedules),
-        problems,
-        lacking,
-    }
+    let choice = Choice { chosen, decision, broken, reserved };
+    Prepared { choice, schedules: Arc::new(schedules), problems, lacking, new }
 }

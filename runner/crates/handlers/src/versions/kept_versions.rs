@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use hourhand_core::clock;
+use hourhand_core::troubles::Trouble;
 use hourhand_util::own_dir;
 
 use super::history_file;
@@ -133,7 +134,9 @@ impl Versions {
         if !self.writes {
             return;
         }
-        if let Err(error) = self.try_keep(stem, sha256, bytes) {
+        let kept = self.try_keep(stem, sha256, bytes);
+        Trouble::CacheDir.set("versions for rollbacks", kept.as_ref().err());
+        if let Err(error) = kept {
             tracing::warn!(
                 dir = %self.dir.display(), handler = stem, hash = &sha256[..12], %error,
                 "cannot keep this version: no rollback to it is possible"
@@ -144,7 +147,7 @@ impl Versions {
     /// Removes old versions. It reads all directories, so call it only when no more loads are pending.
     pub(crate) fn trim(&self) {
         if self.writes {
-            trim(&self.root, BYTES_MAX, FILES_MAX);
+            trim(self, BYTES_MAX, FILES_MAX);
         }
     }
 
@@ -193,9 +196,9 @@ fn hash_in(name: &str) -> Option<&str> {
     is_sha256(hash).then_some(hash)
 }
 
-/// Removes the oldest versions below `root` until the rest is within the limits. The version of each module that served
-/// last is removed after all others.
-fn trim(root: &Path, bytes_max: u64, files_max: usize) {
+/// Removes the oldest versions in the cache until the rest is within the limits. Versions that may serve go after all
+/// others, and those of this handlers directory last.
+fn trim(Versions { root, dir: own, .. }: &Versions, bytes_max: u64, files_max: usize) {
     let below = |dir: &Path| -> Vec<PathBuf> {
         fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
     };
@@ -208,14 +211,21 @@ fn trim(root: &Path, bytes_max: u64, files_max: usize) {
                 path.extension().is_some_and(|extension| extension == EXTENSION || extension == "tmp");
             is_one.then(|| (last.as_ref() == Some(&path), loaded, metadata.len(), path))
         };
-        below(dir).into_iter().filter_map(version).collect()
+        let mut all: Vec<_> = below(dir).into_iter().filter_map(version).collect();
+        // A version serves before the history has it.
+        if let Some((may_serve, ..)) = all.iter_mut().max_by_key(|(_, loaded, ..)| *loaded) {
+            *may_serve = true;
+        }
+        all
     };
     let modules: Vec<PathBuf> = below(root).iter().flat_map(|folder| below(folder)).collect();
     let mut files: Vec<_> = modules.iter().flat_map(of_module).collect();
-    files.sort();
+    files.sort_by_key(|(may_serve, loaded, _, path)| {
+        (*may_serve, *may_serve && path.starts_with(own), *loaded)
+    });
     let mut total: u64 = files.iter().map(|(_, _, size, _)| size).sum();
     let mut number = files.len();
-    for (serves, _, size, path) in files {
+    for (_, _, size, path) in files {
         if total <= bytes_max && number <= files_max {
             return;
         }
@@ -224,9 +234,7 @@ fn trim(root: &Path, bytes_max: u64, files_max: usize) {
             number -= 1;
         }
         // Remove the module's directory with its last version, and the parent directory if that is then empty.
-        if let Some(module) =
-            path.parent().filter(|module| serves || of_module(&module.to_path_buf()).is_empty())
-        {
+        if let Some(module) = path.parent().filter(|module| of_module(&module.to_path_buf()).is_empty()) {
             let _ = fs::remove_dir_all(module);
             let _ = module.parent().map(fs::remove_dir);
         }
@@ -299,19 +307,20 @@ mod tests {
     fn all_together_are_bounded_and_the_oldest_go_first() {
         let cache = tempfile::tempdir().unwrap();
         let versions = versions(cache.path());
-        for (stem, byte) in [("a", 1), ("b", 2), ("c", 3)] {
-            let bytes = vec![byte; 100];
-            versions.keep(stem, &sha256_of(&bytes), &bytes);
+        let other = Versions::of_folder(cache.path(), Path::new("/srv/other"));
+        for (of, byte) in [(&versions, 1), (&versions, 2), (&versions, 3), (&other, 4)] {
+            of.keep("k", &sha256_of(&[byte; 100]), &[byte; 100]);
         }
-        // The oldest version serves, so it outlives the old versions of another module.
-        let served = format!("{} - 1\n", sha256_of(&[1; 100]));
-        fs::write(versions.dir().join("a").join("served"), served).unwrap();
-        trim(&versions.root, 250, 10);
-        assert_eq!(versions.stems().unwrap(), ["a", "c"]);
-        fs::write(versions.dir().join("a").join("served"), "").unwrap();
-        trim(&versions.root, 250, 1);
-        assert_eq!(versions.stems().unwrap(), ["c"]);
-        trim(&versions.root, 0, 1);
+        for (of, byte) in [(&versions, 1), (&other, 4)] {
+            fs::write(of.dir().join("k/served"), format!("{} - 1\n", sha256_of(&[byte; 100]))).unwrap();
+        }
+        // By the history the oldest version serves, and the newest is about to.
+        let may_serve = [3, 1].map(|byte| sha256_of(&[byte; 100]));
+        trim(&other, 350, 10);
+        assert!(hashes(&versions) == may_serve && other.dir().exists());
+        trim(&versions, 350, 2);
+        assert!(hashes(&versions) == may_serve && !other.dir().exists());
+        trim(&versions, 0, 1);
         assert!(!versions.dir().exists() && versions.root.exists());
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand_core::job::reserved::{self, META_SCHEDULED_FOR};
-use hourhand_sql::{Access, Dialect, Excess, Rows, Statement, Value};
+use hourhand_sql::{Access, Dialect, Error, Excess, Preparer, Rows, Statement, Value};
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -88,8 +88,34 @@ pub(super) async fn run(
     }
 }
 
+impl Script {
+    /// Prepares the statements that a job would send. Returns their errors, each with the text `LINE: message`.
+    ///
+    /// # Errors
+    /// Why the rest cannot be prepared, as after the loss of the connection.
+    pub async fn prepare(
+        &self,
+        preparer: &mut Preparer,
+        access: Access,
+    ) -> Result<Vec<(Error, String)>, String> {
+        let (dialect, steps) = self.steps(Some(preparer.dialect), access)?;
+        let (all, mut errors) = (Vec::from_iter(steps.iter().map(Step::statement)), Vec::new());
+        for (index, step) in steps.iter().enumerate() {
+            match preparer.prepare(all[index], &all[..index], access).await {
+                Ok(()) => {}
+                Err(error @ (Error::Broken(_) | Error::Unavailable(_))) => return Err(error.to_string()),
+                Err(error) => {
+                    let text = format!("{}: {}", step.line, with_names(&error, step, dialect));
+                    errors.push((error, text));
+                }
+            }
+        }
+        Ok(errors)
+    }
+}
+
 /// The message with the file's `:name`s in place of numbers and placeholders, which a file cannot have.
-fn with_names(error: &StatementError, step: &Step, dialect: Dialect) -> String {
+fn with_names(error: &impl ToString, step: &Step, dialect: Dialect) -> String {
     let mut message = error.to_string().replace("$n::", ":name::");
     if message.contains("syntax")
         && !step.names.is_empty()

@@ -36,6 +36,9 @@ pub enum LoadError {
     /// This runner cannot run it.
     #[error("{0}")]
     Refused(String),
+    /// It starts with more memory than the settings of this runner allow.
+    #[error("{0}")]
+    TooLarge(String),
     /// It does not compile.
     #[error("it does not compile: {0}")]
     Compile(String),
@@ -52,6 +55,7 @@ impl LoadError {
         match self {
             Self::Incomplete(text) => (b'i', text),
             Self::Refused(text) => (b'r', text),
+            Self::TooLarge(text) => (b'l', text),
             Self::Compile(text) => (b'c', text),
             Self::NotNow(text) => (b'u', text),
         }
@@ -62,6 +66,7 @@ impl LoadError {
         match letter {
             b'i' => Some(Self::Incomplete(text)),
             b'r' => Some(Self::Refused(text)),
+            b'l' => Some(Self::TooLarge(text)),
             b'c' => Some(Self::Compile(text)),
             b'u' => Some(Self::NotNow(text)),
             _ => None,
@@ -311,7 +316,7 @@ impl Loader {
     fn check_memory(&self, info: &ModuleInfo) -> Result<(), LoadError> {
         let starts = exact_size(info.memory_bytes_initial);
         let refused =
-            |rest: String| Err(LoadError::Refused(format!("it starts with {starts} of memory, and {rest}")));
+            |rest: String| Err(LoadError::TooLarge(format!("it starts with {starts} of memory, and {rest}")));
         if info.memory_bytes_initial > self.memory_bytes_max {
             return refused(format!("handlers may have {}", exact_size(self.memory_bytes_max)));
         }

@@ -7,6 +7,7 @@ use mysql_async::prelude::{Protocol, Queryable};
 use mysql_async::{Column, OkPacket, QueryResult, Row, Statement, Value as Wire};
 
 use super::errors::{ended, named_placeholder};
+use super::setup::Commits;
 use super::values;
 use super::warnings::{REPORT, level_of};
 use super::words::{self, Verb, calls};
@@ -18,6 +19,7 @@ pub(super) type Answer = (Rows, Arc<[Column]>);
 
 /// The code for a statement that the server cannot prepare.
 const UNPREPARED: u32 = 1295;
+const PARSE_ERROR: u32 = 1064;
 
 impl Mysql {
     /// Runs a statement, and checks that it has neither ended nor begun a transaction.
@@ -127,6 +129,23 @@ impl Mysql {
             });
         }
         self.execute_in_utc(&statement, parameters, query, verb).await
+    }
+
+    /// See [`Connection::prepare`](crate::driver::Connection::prepare).
+    pub(super) async fn only_prepare(&mut self, query: Query<'_>) -> Result<(), Error> {
+        // A job sends this as text, because of its body or its labels.
+        if words::verb(query.text) == Verb::Other
+            && query.parameters.is_empty()
+            && query.text.contains([';', ':'])
+        {
+            return Ok(());
+        }
+        self.set_up(query.bounds.deadline, Commits::Together, "; set lock_wait_timeout = 1").await?;
+        match self.conn()?.prep(query.text).await.map_err(Error::from) {
+            Err(Error::Failed(error)) if error.code == UNPREPARED && query.parameters.is_empty() => Ok(()),
+            Err(Error::Failed(error)) if error.code == PARSE_ERROR => Err(Error::Invalid(error.to_string())),
+            prepared => prepared.map(drop),
+        }
     }
 
     pub(super) async fn execute(

@@ -8,7 +8,7 @@ use super::guard::{GROWTH_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::{Access, DbError, Error, Trouble};
 
 /// Parts of the messages of `SQLITE_ERROR`, which is the code of most wrong statements.
-const STATES: [(&str, &str); 9] = [
+const STATES: [(&str, &str); 10] = [
     ("no such table", "42P01"),
     ("no such column", "42703"),
     ("has no column named", "42703"),
@@ -16,6 +16,7 @@ const STATES: [(&str, &str); 9] = [
     ("no such savepoint", "3B001"),
     ("syntax error", "42601"),
     ("incomplete input", "42601"),
+    ("unrecognized token", "42601"),
     ("integer overflow", "22003"),
     ("malformed JSON", "22P02"),
 ];

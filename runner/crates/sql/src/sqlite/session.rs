@@ -15,6 +15,7 @@ use super::errors::{convert, failed, over_memory};
 use super::guard::{Guard, Watched, fits_in_transaction};
 use super::{times, values};
 use crate::driver::Query;
+use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Key, Receipt};
 use crate::{Access, Dialect, Error, Excess, Rows, Statement, Trouble};
 
@@ -155,6 +156,20 @@ impl Session {
             .statement(query, is_read_only)
             .and_then(|rows| if is_read_only { Ok(rows) } else { self.commit_now().map(|()| rows) });
         self.finish(result)
+    }
+
+    pub(super) fn prepare(&self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
+        // Many pragmas act while they are prepared, also after EXPLAIN.
+        if Statement::of(query.text).has(Dialect::Sqlite, "pragma") {
+            return Ok(());
+        }
+        self.wait_for_locks(None);
+        match self.compiled(query, if is_read_only { Access::Read } else { Access::Autocommit }) {
+            Err(Error::Failed(error)) if error.sqlstate == SYNTAX_ERROR => {
+                Err(Error::Invalid(error.to_string()))
+            }
+            compiled => compiled.map(drop),
+        }
     }
 
     pub(super) fn begin(&mut self, receipt: Option<Receipt<'_>>, first: Query<'_>) -> Result<Rows, Error> {
@@ -334,8 +349,7 @@ impl Session {
         self.connection.query_row(text, [table], |_| Ok(())).is_ok()
     }
 
-    fn answer(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        let access = if is_read_only { Access::Read } else { Access::Autocommit };
+    fn compiled(&self, query: Query<'_>, access: Access) -> Result<rusqlite::Statement<'_>, Error> {
         let fail = |error| convert(error, &self.path, access);
         let invalid = |what| Err(Error::Invalid(format!("expected one statement, and got {what}")));
         if query.text.contains('\0') {
@@ -344,15 +358,21 @@ impl Session {
         // Not `prepare`, which calls itself for each further statement until the stack is full. Never cached, because
         // SQLite authorizes a statement only while it prepares it.
         let mut batch = Batch::new(&self.connection, query.text);
-        let Some(mut statement) = batch.next().map_err(fail)? else { return invalid("none") };
+        let Some(statement) = batch.next().map_err(fail)? else { return invalid("none") };
         if !matches!(batch.next(), Ok(None)) {
             return invalid("several: send each one alone");
         }
-        let writes = !statement.readonly();
-        if writes && is_read_only {
+        if !statement.readonly() && access == Access::Read {
             let message = "cannot write in a read-only transaction";
             return Err(failed("25006", ffi::SQLITE_READONLY, message));
         }
+        Ok(statement)
+    }
+
+    fn answer(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
+        let access = if is_read_only { Access::Read } else { Access::Autocommit };
+        let fail = |error| convert(error, &self.path, access);
+        let mut statement = self.compiled(query, access)?;
         values::bind(&mut statement, query.parameters, fail)?;
 
         let mut answer = Rows::default();
@@ -380,7 +400,7 @@ impl Session {
             answer.columns = columns(&statement);
         }
         // After other statements, `changes` is still that of an earlier one.
-        if writes
+        if !statement.readonly()
             && Statement::of(query.text).starts_with(Dialect::Sqlite, "insert replace update delete with")
         {
             answer.changed = self.connection.changes();

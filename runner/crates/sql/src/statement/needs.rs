@@ -129,6 +129,25 @@ impl<'a> Statement<'a> {
             .filter(|_| !self.has(dialect, "create nextval setval"))
     }
 
+    /// Whether later statements may find other tables, columns or functions after it.
+    pub(crate) fn may_change_names(&self, dialect: Dialect) -> bool {
+        if self.starts_with(dialect, "set") {
+            return self.has(dialect, "search_path schema role authorization");
+        }
+        let is_select_into =
+            dialect == Dialect::Postgres && self.has(dialect, "into") && !self.has(dialect, "insert merge");
+        is_select_into
+            || self.has(dialect, "'search_path' 'role'") && self.has(dialect, "set_config")
+            || !self
+                .starts_with(dialect, "select with insert replace update delete merge pragma savepoint lock")
+    }
+
+    /// Whether the server may parse later statements differently after it.
+    pub(crate) fn may_change_syntax(&self) -> bool {
+        let text = self.text.to_ascii_lowercase();
+        text.contains("sql_mode") || text.contains("standard_conforming_strings")
+    }
+
     /// Whether it may commit a part of its work, and then fail.
     pub(crate) fn may_commit_midway(&self, dialect: Dialect) -> bool {
         self.starts_with(dialect, "call do execute") || !self.fits_in_transaction(dialect)

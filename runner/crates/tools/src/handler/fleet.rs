@@ -34,34 +34,36 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Asks the store. Creates none.
     pub(super) async fn ask(context: &Context) -> Self {
-        if StoreSettings::resolve(&context.layers).is_ok_and(|settings| settings.missing_file().is_some()) {
-            return Self::default();
-        }
-        let store = match context.store() {
-            Ok(store) => store,
-            Err(error) => return Self::without(&error.message),
-        };
-        match in_time(async { Canaries::read(&store.canaries().await?.record) }).await {
-            Ok(canaries) => Self { store: Some(store), canaries: Some(Arc::new(canaries)) },
-            Err(why) => Self::without(&why),
-        }
+        Self::try_ask(context).await.unwrap_or_else(|why| {
+            note(&plain(&format!(
+                "note: other runners and the latest promotions are unknown without the store: {why}"
+            )));
+            Self::default()
+        })
     }
 
-    fn without(why: &str) -> Self {
-        note(&plain(&format!(
-            "note: other runners and the latest promotions are unknown without the store: {why}"
-        )));
-        Self::default()
+    pub(super) async fn try_ask(context: &Context) -> Result<Self, String> {
+        if StoreSettings::resolve(&context.layers).is_ok_and(|settings| settings.missing_file().is_some()) {
+            return Ok(Self::default());
+        }
+        let store = context.store().map_err(|error| error.message)?;
+        let canaries = in_time(async { Canaries::read(&store.canaries().await?.record) }).await?;
+        Ok(Self { store: Some(store), canaries: Some(Arc::new(canaries)) })
+    }
+
+    /// The live runners, as far as they are known.
+    pub(super) async fn runners(&self) -> Vec<LiveRunner> {
+        let Some(store) = &self.store else { return Vec::new() };
+        in_time(live(&**store)).await.unwrap_or_default()
     }
 
     /// The versions of a kind that live runners serve because of a promotion, each with the name of a runner.
     pub(super) async fn promoted(&self, kind: &Name) -> Vec<(String, String)> {
-        let Some(store) = &self.store else { return Vec::new() };
         let promoted = |runner: LiveRunner| {
             let serving = runner.report?.versions.remove(kind).filter(|it| it.source == Source::Promoted)?;
             Some((serving.version, runner.info.name))
         };
-        in_time(live(&**store)).await.unwrap_or_default().into_iter().filter_map(promoted).collect()
+        self.runners().await.into_iter().filter_map(promoted).collect()
     }
 
     /// Lines that name the live runners with other versions than these, once they have had `within` to follow.

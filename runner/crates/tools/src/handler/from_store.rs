@@ -1,4 +1,4 @@
-//! `handler list`, `versions`, `rollback`, `pin` and `unpin` with `handlers_from = "store"`. They read the releases, and
+//! `handler list`, `versions`, `rollback`, `pin` and `unpin` for runners that serve releases. They read the releases, and
 //! each change is a new release for the whole fleet. The set of the last deploy takes the place of the directory.
 
 use std::collections::BTreeMap;
@@ -12,6 +12,7 @@ use hourhand_commands::context::Context;
 use hourhand_commands::local::{load, released};
 use hourhand_commands::print::output::{note, plain};
 use hourhand_core::names::Name;
+use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::release::{Change, Module, Place, Release, Releases, Sets};
 use hourhand_handlers::versions::version::VersionKey;
 use hourhand_handlers::{PinStatus, Registry, RegistryConfig, Snapshot, Status};
@@ -38,7 +39,8 @@ pub(super) async fn run(
         _ => return Ok(None),
     };
     let settings = DeploySettings::resolve(&context.layers)?;
-    if !settings.is_from_store() {
+    let only_reads = matches!(command, List | Versions { .. });
+    if !settings.is_from_store() && !means_releases(context, only_reads).await? {
         return Ok(None);
     }
     let Some(kind) = kind else { return handlers(context, &settings).await.map(Some) };
@@ -65,14 +67,51 @@ pub(super) async fn run(
     Ok(Some(subject.answer(context, if after.releases.list.is_empty() { &subject } else { &after }).await))
 }
 
+fn has_flag(context: &Context, key: &'static str) -> bool {
+    context.layers.find(key).is_some_and(|found| found.origin.starts_with("--"))
+}
+
+/// Whether the fleet serves releases, although the settings of this machine name a directory.
+///
+/// # Errors
+/// When a change may be meant for either.
+async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, CliError> {
+    if has_flag(context, "handlers_from") {
+        return Ok(false);
+    }
+    let fleet = Fleet::try_ask(context).await.unwrap_or_default();
+    let runners = fleet.runners().await;
+    let has_release = fleet.canaries.is_some_and(|it| it.releases.current().is_some());
+    let doubt = match runners.iter().filter(|runner| runner.has_releases()).count() {
+        0 if runners.is_empty() && has_release => "the store has releases, and no runner is live",
+        0 => return Ok(false),
+        some if some < runners.len() => "some runners serve releases, and others a directory",
+        _ if has_flag(context, "handlers") => "the runners serve releases, and --handlers names a directory",
+        _ => return Ok(true),
+    };
+    let choice = "choose with `--handlers-from store` or `--handlers-from directory`";
+    if !only_reads {
+        return Err(CliError::conflict(format!("nothing was changed: {doubt}: {choice}")));
+    }
+    note(&format!("warning: this shows the directory, but {doubt}: {choice}"));
+    Ok(false)
+}
+
 /// Loads the current release and lists its handlers.
 async fn handlers(context: &mut Context, settings: &DeploySettings) -> Result<ExitCode, CliError> {
     let store = context.store()?;
     let (canaries, sets) = list::read(&*store).await?;
     let ((dir, cache_dir), operator) =
         (config::handlers(&context.layers, &context.machine)?, context.layers.operator());
+    // A machine without a runner's settings lacks the runners' secrets and databases.
+    let stands_in = !settings.is_from_store() || has_flag(context, "handlers_from");
+    if stands_in {
+        note(
+            "note: these are the handlers of the current release, under the operator limits of this machine",
+        );
+    }
     let config = RegistryConfig {
-        operator: Arc::new(setup::operator_with_known_secrets(operator)),
+        operator: Arc::new(Operator { stands_in, ..setup::operator_with_known_secrets(operator) }),
         ..RegistryConfig::new(dir)
     };
     let registry = Registry::of_releases(config, load::sandbox(cache_dir, operator, None)?);

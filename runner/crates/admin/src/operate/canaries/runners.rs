@@ -16,6 +16,8 @@ use crate::operate::fleet;
 /// How long to wait until the runners follow a decision. A killed runner counts as live for 10 s.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SHADOW_OF_SQL: &str = "a shadow sends no statement to the database, so every job with a changed statement will count \
+                             as different: try a .sql handler with --percent";
 
 impl LiveRunner {
     /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
@@ -25,7 +27,7 @@ impl LiveRunner {
         }
         let seen = self.info.candidates.iter().find(|seen| kinds.contains(&seen.kind))?.clone();
         let versions = Versions::of_modules(seen.stable, seen.candidate);
-        Some(Trial { module: String::new(), kinds: kinds.to_vec(), versions })
+        Some(Trial { module: String::new(), kinds: kinds.to_vec(), versions, changes_sql: false })
     }
 
     /// Its stable version of the module with these kinds, if it reports one.
@@ -45,12 +47,13 @@ impl LiveRunner {
     }
 
     /// Whether it takes its handlers from the store.
-    pub(crate) fn has_releases(&self) -> bool {
+    pub fn has_releases(&self) -> bool {
         self.report.as_ref().is_some_and(|report| report.release.is_some())
     }
 }
 
-/// Waits until the live runners follow a decision. Returns a line about those that don't, and one about those that it cannot reach.
+/// Waits until the live runners follow a decision. Returns warnings: about runners that don't, or that it cannot reach,
+/// and about a shadow that can only differ.
 ///
 /// # Errors
 /// When the store is unavailable.
@@ -89,5 +92,7 @@ pub async fn followed(store: &dyn Store, decided: &Decided) -> Result<Vec<String
         ),
         Some(_) => format!("this has no effect on runners that lack {candidate} beside {stable}: {names}"),
     });
-    Ok(late.into_iter().chain(unreached).collect())
+    let changes_sql = live.iter().filter_map(|runner| runner.trial(kinds)).any(|trial| trial.changes_sql);
+    let in_vain = (*state == Some(State::Shadow) && changes_sql).then(|| SHADOW_OF_SQL.to_owned());
+    Ok(late.into_iter().chain(unreached).chain(in_vain).collect())
 }

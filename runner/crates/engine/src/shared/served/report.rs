@@ -25,7 +25,7 @@ const SCHEDULE_ERROR_BYTES_MAX: usize = 300;
 /// Most notes in a heartbeat.
 const NOTES_MAX: usize = 5;
 /// Longest note in a heartbeat, in bytes.
-const NOTE_BYTES_MAX: usize = 300;
+pub(crate) const NOTE_BYTES_MAX: usize = 300;
 /// Longest error of a release in a heartbeat, in bytes.
 const RELEASE_ERROR_BYTES_MAX: usize = 1_000;
 
@@ -113,6 +113,17 @@ impl Served {
         Arc::clone(state.said.insert(said))
     }
 
+    fn not_granted(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
+        let noted = snapshot.files.iter().filter(|file| !file.notes.is_empty());
+        noted
+            .filter(|file| {
+                file.status == Status::Active && Name::new(&file.kind).is_ok_and(|kind| self.wants(&kind))
+            })
+            .take(NOTES_MAX)
+            .map(|file| (file.kind.clone(), capped(file.notes.join("; "), NOTE_BYTES_MAX)))
+            .collect()
+    }
+
     fn say(&self, snapshot: &Snapshot, state: &State, follows: u64) -> Said {
         let (release, schedules) = (state.release.clone(), state.schedules.concat());
         let mut report = Report { release, schedules, follows, ..Report::default() };
@@ -132,6 +143,7 @@ impl Served {
                 notes.into_iter().take(NOTES_MAX).map(|it| capped(it.clone(), NOTE_BYTES_MAX)).collect();
             report.notes.extend((more > 0).then(|| format!("the log has {more} more")));
         }
+        report.not_granted = self.not_granted(snapshot);
         let mut broken = Vec::new();
         // Beside all stable versions of a release, only candidates and modules outside this runner's `kinds` can be broken.
         let has_stable = state.release.as_ref().is_some_and(|release| release.has_stable);

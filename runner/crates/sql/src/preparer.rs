@@ -1,0 +1,53 @@
+//! Lets a database prepare statements without running them.
+
+use std::sync::atomic::AtomicUsize;
+
+use crate::database::own_bounds;
+use crate::driver::{self, Connection, Query};
+use crate::{Access, Dialect, Error, Settings, Statement, Trouble, Value};
+
+/// A connection beside the pool, whose connections may all wait for a lock. No job gets it afterwards.
+pub struct Preparer {
+    connection: Box<dyn Connection>,
+    /// The kind of the database.
+    pub dialect: Dialect,
+}
+
+impl Preparer {
+    /// Connects as for a job.
+    ///
+    /// # Errors
+    /// The cause, and what to do.
+    pub async fn connect(settings: &Settings) -> Result<Self, Trouble> {
+        let address = settings.address().map_err(Trouble::down)?;
+        let connection = driver::connect(&address, settings, &AtomicUsize::new(0)).await?;
+        Ok(Self { connection, dialect: address.dialect() })
+    }
+
+    /// Prepares a statement of a `.sql` handler. The `earlier` statements of its file have not run, so an error that they
+    /// might have prevented doesn't count.
+    ///
+    /// # Errors
+    /// As [`Connection::prepare`].
+    pub async fn prepare(
+        &mut self,
+        statement: Statement<'_>,
+        earlier: &[Statement<'_>],
+        access: Access,
+    ) -> Result<(), Error> {
+        if earlier.iter().any(Statement::may_change_syntax) {
+            return Ok(());
+        }
+        let (text, parameters) = (statement.text_for(self.dialect), vec![Value::Null; statement.names.len()]);
+        let query = Query { text: &text, parameters: &parameters, bounds: own_bounds() };
+        match self.connection.prepare(query, access == Access::Read).await {
+            Err(Error::Failed(_)) if earlier.iter().any(|it| it.may_change_names(self.dialect)) => Ok(()),
+            prepared => prepared,
+        }
+    }
+
+    /// Disconnects.
+    pub async fn close(self) {
+        self.connection.close().await;
+    }
+}
