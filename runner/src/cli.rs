@@ -11,6 +11,7 @@ use std::pin::{Pin, pin};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use hourhand_admin::config::{self, LogFormat, LogSettings};
 use hourhand_admin::observe::telemetry;
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_commands::binary::compile_in_processes;
 use hourhand_commands::context::Context;
@@ -27,6 +28,7 @@ use hourhand_commands::jobs::stats;
 use hourhand_commands::print::output::{complain, explain};
 use hourhand_commands::runners::alerts::{self, AlertsCommand};
 use hourhand_commands::runners::api::{self, ApiArgs};
+use hourhand_commands::runners::events::{self, EventsArgs};
 use hourhand_commands::runners::runner::{self, RunnerCommand};
 use hourhand_commands::runners::token::{self, TokenCommand};
 use hourhand_commands::runners::{dashboard, observe, run, watch};
@@ -144,16 +146,16 @@ enum Command {
     /// If you change an entry that a running job has read, the job runs again.
     #[command(subcommand)]
     State(StateCommand),
-    /// Create, run, test, check, snapshot or list handlers; list, pin, unpin or roll back their versions; run a canary
+    /// Create, run, test, check or list handlers, and manage their versions
     ///
     /// With `handlers_from = "store"`, the commands `list`, `versions`, `rollback`, `pin` and `unpin` use the releases, and
     /// a change applies to all runners.
     #[command(subcommand)]
     Handler(HandlerCommand),
-    /// Deploy a directory of handlers to all runners, list the releases, roll back, or create a signing key
+    /// Deploy a directory of handlers to all runners as a release or a canary, or roll back
     ///
-    /// The command returns when the runners serve the release. It exits with 1 if a runner can't load the release, or if
-    /// --within has passed.
+    /// The command returns when the runners serve the release. It exits with 1 if a runner can't load the release, if
+    /// --strict finds a warning, or if --within has passed.
     ///
     /// For a directory with the name of a subcommand, write `./list`.
     Deploy(DeployArgs),
@@ -183,6 +185,8 @@ enum Command {
     ///
     /// Queues that need attention come first.
     Stats,
+    /// List what has happened in the fleet: lost data, releases, lost runners, alerts, and the actions of operators
+    Events(EventsArgs),
     /// Check the store, its server, the databases and their outbox tables, and with --smoke whether jobs run on time
     ///
     /// The exit code is 1 if an error is not repaired, or if the smoke job failed.
@@ -247,11 +251,25 @@ fn answer(cli: &Cli) -> Result<ExitCode, CliError> {
         | Command::Plan(_) => telemetry::start_nonblocking(&log),
         _ => telemetry::start(&log),
     }
-    let done = run_command(cli, &mut context);
+    let done = run_recorded(cli, &mut context);
     telemetry::flush();
     let written = context.out.finish();
     let code = done?;
     written.map(|()| code)
+}
+
+/// Runs the command, and records its changes as events. An `outbox` command may have no store for them.
+fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
+    let (done, reported) = actions::collect(|| run_command(cli, context));
+    let is_of_applications =
+        matches!(cli.command, Command::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. }));
+    if !reported.is_empty() && !is_of_applications {
+        _ = finish(async {
+            actions::record(&*context.store()?, &context.machine.operator(), reported).await;
+            Ok(ExitCode::Done)
+        });
+    }
+    done
 }
 
 fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
@@ -283,6 +301,7 @@ fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
         Command::Watch => finish(watch::run(context)),
         Command::Alerts(command) => finish(alerts::run(context, command)),
         Command::Stats => finish(stats::run(context)),
+        Command::Events(args) => finish(events::run(context, args)),
         Command::Doctor(args) => finish(doctor::run(context, args)),
         Command::Store(command) => finish(copy::run(context, command)),
         Command::Completions { shell } => {
@@ -324,6 +343,12 @@ pub fn definition() -> clap::Command {
     flags::add(Cli::command(), "")
 }
 
+/// Hides the commands of `handler` that few users need beside `deploy`. clap has `hide_short_help` only for flags.
+fn with_short_help(handler: clap::Command) -> clap::Command {
+    let rare = ["rollback", "pin", "unpin", "canary", "snapshot"];
+    rare.into_iter().fold(handler, |handler, name| handler.mut_subcommand(name, |it| it.hide(true)))
+}
+
 impl Cli {
     /// Parses the arguments of a process. The first is the program's name.
     ///
@@ -331,6 +356,9 @@ impl Cli {
     /// When they are wrong, or ask for help or the version.
     fn read(args: &[OsString]) -> Result<Self, clap::Error> {
         let mut definition = definition();
+        if args.iter().any(|arg| arg == "-h") {
+            definition = definition.mut_subcommand("handler", with_short_help);
+        }
         let matches = definition.try_get_matches_from_mut(args)?;
         let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
         cli.settings = flags::given(&matches, "");

@@ -286,6 +286,8 @@ fn every_answer_of_every_route_is_as_the_document_says(on: StoreKind) {
     let deployer = local.with_token(&here, "ci", &["--role", "deploy"]);
     deploy_step_by_step(&mut document, &deployer);
     decide_about_a_canary(&mut document, &here, &local, &deployer);
+    let event = document.send(&local, 200, "GET /v1/events")["items"][0]["id"].take();
+    document.send(&local, 200, &format!("POST /v1/events/{}/ack", event.as_str().expect("an id")));
 
     // The document is made from the table of routes, so it has them all.
     let (stranger, mut ids) = (Api { token: None, ..local.clone() }, BTreeSet::new());

@@ -6,6 +6,7 @@
 
 pub mod batch_out;
 pub mod deploy_bodies;
+pub mod event_out;
 pub mod fields;
 pub mod grants_out;
 pub mod handler_out;

@@ -4,6 +4,7 @@ pub mod alerts;
 pub mod api;
 pub mod beside;
 pub mod dashboard;
+pub mod events;
 pub mod observe;
 pub mod run;
 pub mod runner;

@@ -22,7 +22,9 @@ use tokio::sync::{oneshot, watch};
 
 use self::canaries::known;
 use self::liveness::heartbeat::Heartbeat;
-use self::outbox::OutboxDrainer;
+use self::outbox::Drainers;
+use self::process::reload::Reloader;
+use self::process::rotation::Rotation;
 use self::process::stopping::StopSignals;
 use self::process::systemd::{Reported, ServiceManager};
 use self::process::{reload, starting};
@@ -167,6 +169,9 @@ impl Runner {
             () = signals.first() => return Ok(RunnerEnd::Clean),
             () = &mut stop => return Ok(RunnerEnd::Clean),
         };
+        if warns {
+            liveness::data_loss::compare_with_last_start(&settings, store.clone(), started.identity.clone());
+        }
         let (registry, io) = (started.registry.clone(), Handle::current());
         status.has_handlers(&registry);
         let given = Parts { store: store.clone(), registry, io, loops: loops.clone() };
@@ -178,12 +183,11 @@ impl Runner {
             () = signals.first() => return Ok(RunnerEnd::Clean),
             () = &mut stop => return Ok(RunnerEnd::Clean),
         }
-        let (spool, spool_wanted) = watch::channel(reload::drained(&settings.spool));
-        let outboxes = if drains_outboxes {
-            OutboxDrainer::all(&settings, &core.link, &core.heartbeat, yields_outboxes)
-        } else {
-            Vec::new()
-        };
+        let (drains, spool_wanted) = watch::channel(reload::drained(&settings.spool));
+        let (served, core) = (core.executor.served.clone(), Arc::new(core));
+        let mut drainers = drains_outboxes.then(|| Drainers::new(&settings, &core, &loops, yields_outboxes));
+        let outboxes =
+            drainers.iter_mut().flat_map(|it| it.follow(&served.registry.operator().databases)).collect();
         let Loops { mut serving, mut completer, idle } =
             core.start_loops(outcomes, spool_wanted, outboxes, &status, &loops);
         if let Some(reloads) = core.executor.served.reloads.clone() {
@@ -191,18 +195,9 @@ impl Runner {
             let keeper = ReleaseKeeper::new(&settings, link, core.heartbeat.clone(), served);
             serving.spawn(keeper.run(reloads, loops.enter("releases")));
         }
-        if let Some(hang_up) = hang_up {
-            let monitored = loops.enter("hang-up");
-            serving.spawn(reload::reload_at(
-                hang_up,
-                monitored,
-                core.executor.served.clone(),
-                reread,
-                settings.spool.clone(),
-                spool,
-                status.clone(),
-            ));
-        }
+        let (rotation, spool) = (Rotation::new(&settings, served.clone(), drainers), settings.spool.clone());
+        let reloader = Reloader { served, reread, rotation, spool, drains, status: status.clone() };
+        serving.spawn(reloader.run(hang_up, loops.enter("hang-up")));
         let reported = core.reported(&loops);
         serving.spawn(report(reported, core.heartbeat.clone(), manager.clone(), status.clone()));
         let _ = parts.send(given);

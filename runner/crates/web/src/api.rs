@@ -33,6 +33,7 @@ pub mod pinned;
 mod places;
 mod problem;
 pub(crate) mod query;
+mod refusals;
 pub(crate) mod routes;
 mod tls;
 
@@ -71,6 +72,7 @@ pub struct Api {
     /// Ends the waits for jobs.
     stopping: watch::Sender<bool>,
     keys: idempotency::RecentKeys,
+    refusals: refusals::Refusals,
     bodies: Arc<Semaphore>,
     /// In KiB, as `bodies`.
     answers: Arc<Semaphore>,
@@ -114,6 +116,7 @@ impl Api {
             waiters: Mutex::default(),
             stopping: watch::Sender::new(false),
             keys: idempotency::RecentKeys::default(),
+            refusals: refusals::Refusals::default(),
             bodies: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
             answers: Arc::new(Semaphore::new(BODIES_KIB_MAX)),
             pages: Semaphore::new(PAGES_MAX),

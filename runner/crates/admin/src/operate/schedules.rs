@@ -16,10 +16,12 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::slot_jobs::{follow, jobs_of};
+use super::actions;
 use super::exit::CliError;
 use crate::json::schema;
 
 pub mod listed;
+pub mod skipping;
 pub mod slot_jobs;
 
 /// How long a runner may take to release a prefetched job of a schedule that changes.
@@ -116,7 +118,7 @@ pub async fn add(
         yielded: None,
         spent: record.spent.clone(),
     };
-    change(store, name, guard, Deleted::StayGone, |known, now_ms| {
+    let added = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
         schedule.first_ms(&times, now_ms).map_err(CliError::usage)?;
         let fresh = || Record::new(schedule.clone(), origin(), now_ms);
         let Some((stored, record)) = known else {
@@ -140,7 +142,11 @@ pub async fn add(
         let new = Record { schedule: schedule.clone(), origin: origin(), ..record.clone() };
         Ok((done("changed", record), Some(record.change_to(new, stored, now_ms, None)?)))
     })
-    .await
+    .await?;
+    if added.result != "unchanged" {
+        actions::report(format!("schedule {name} {}", added.result));
+    }
+    Ok(added)
 }
 
 /// Deletes a schedule, with its jobs that have not started.
@@ -156,7 +162,10 @@ pub async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> Result<
         // This version can't read the record, so it does not know which jobs wait. They stay.
         let gone = ScheduleChange::new(stored.name, stored.version, None);
         return match store.change_schedules(&[gone]).await?[..] {
-            [ScheduleChanged::Done] => Ok(()),
+            [ScheduleChanged::Done] => {
+                actions::report(format!("schedule {name} removed"));
+                Ok(())
+            }
             _ => Err(CliError::conflict(format!("schedule {name} has just changed: try again"))),
         };
     }
@@ -173,6 +182,7 @@ pub async fn remove(store: &dyn Store, name: &Name, guard: Guard<'_>) -> Result<
         Ok((record.lane(), Some(record.remove(stored, now_ms))))
     })
     .await?;
+    actions::report(format!("schedule {name} removed"));
     withdraw_late(store, name, &lane).await
 }
 
@@ -218,20 +228,20 @@ async fn withdraw_late(store: &dyn Store, name: &Name, lane: &Lane) -> Result<()
 /// # Errors
 /// When there is none, or the store fails.
 pub async fn pause(store: &dyn Store, name: &Name, paused: bool, guard: Guard<'_>) -> Result<(), CliError> {
-    let late = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
+    let (lane, was_paused) = change(store, name, guard, Deleted::StayGone, |known, now_ms| {
         let (stored, record) = known.ok_or_else(|| unknown(name))?;
-        let late = paused.then(|| record.lane());
+        let before = (record.lane(), record.paused);
         if record.paused == paused {
-            return Ok((late, None));
+            return Ok((before, None));
         }
         let new = Record { paused, ..record.clone() };
-        Ok((late, Some(record.change_to(new, stored, now_ms, None)?)))
+        Ok((before, Some(record.change_to(new, stored, now_ms, None)?)))
     })
     .await?;
-    match late {
-        Some(lane) => withdraw_late(store, name, &lane).await,
-        None => Ok(()),
+    if was_paused != paused {
+        actions::report(format!("schedule {name} {}", if paused { "paused" } else { "resumed" }));
     }
+    if paused { withdraw_late(store, name, &lane).await } else { Ok(()) }
 }
 
 /// Enqueues a job of a schedule now, beside its slots.
@@ -250,6 +260,7 @@ pub async fn trigger(
     let job = NewJob { source: by.to_owned(), ..record.schedule.job_now(name, &times, now_ms) };
     let mut answers =
         store.enqueue(&[job]).await.map_err(|error| CliError::unsure(error, "a job", "enqueued"))?;
+    actions::report(format!("schedule {name} triggered"));
     answers.pop().ok_or_else(|| CliError::failed("the store returned no answer for the job"))
 }
 

@@ -77,6 +77,11 @@ impl RollbackGuard {
         state.lost
     }
 
+    /// Whether a loss is known, and the jobs in flight are not restored yet.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.state.lock().lost.is_some()
+    }
+
     /// Blocks restores while the guard is held. Hold it across a store call that adds or removes jobs in flight.
     pub(crate) async fn hold_off(&self) -> RwLockReadGuard<'_, ()> {
         self.restoring.read().await

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hourhand_admin::observe::events;
 use hourhand_admin::operate::schedules::listed::why;
+use hourhand_admin::operate::schedules::skipping::Skipping;
 use hourhand_admin::operate::schedules::slot_jobs::{jobs_of, piling_up};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_core::troubles::Trouble;
 use hourhand_handlers::schedule::{CLOCK_MS, Record, unseen};
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{
@@ -33,6 +36,8 @@ const REFUSED_FOR: Duration = Duration::from_secs(60);
 const PILES_AFTER: Duration = Duration::from_secs(60);
 /// How often it looks for them at most.
 const PILES_EVERY: Duration = Duration::from_secs(600);
+/// Most skipping schedules of one batch that get an event, so that they don't delay the other schedules.
+const SKIPPING_MAX: usize = 10;
 
 pub(crate) struct ScheduleKeeper {
     link: Arc<StoreLink>,
@@ -84,6 +89,7 @@ impl ScheduleKeeper {
                     self.link.slots.looked.store(true, Relaxed);
                     self.refused_until = Some(monotonic() + REFUSED_FOR);
                     tracing::warn!(%error, "the store refuses to look after schedules");
+                    Trouble::StoreCalls.recur("firing schedules", error);
                 }
             }
         }
@@ -152,6 +158,7 @@ impl ScheduleKeeper {
                 }
             }
             let answers = write(store, &changes).await?;
+            note_skipping(store, &updated, seen.now_ms).await?;
             if count < BATCH_MAX || !answers.contains(&ScheduleChanged::Done) {
                 self.declared.served.report_schedules(true, stuck);
                 return Ok(updated);
@@ -176,6 +183,25 @@ async fn change_of(
         change = update(record.clone().following(name, &jobs, now_ms))?;
     }
     Ok((record, change))
+}
+
+async fn note_skipping(
+    store: &dyn Store,
+    schedules: &[(Name, Record)],
+    now_ms: u64,
+) -> Result<(), StoreError> {
+    let mut noted = 0;
+    for (name, record) in schedules {
+        // The slot that has just come counts too: the next update can be a day later.
+        let until_ms = now_ms + record.schedule.jitter_ms + 1;
+        if noted < SKIPPING_MAX
+            && let Some(skipping) = Skipping::of(store, name, record, until_ms).await?
+        {
+            events::note(store, skipping.event()).await;
+            noted += 1;
+        }
+    }
+    Ok(())
 }
 
 async fn log_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
@@ -213,6 +239,7 @@ async fn write_batches(
                         Ok(answer) => answers.extend(answer),
                         Err(StoreError::Invalid(error)) => {
                             tracing::error!(schedule = %one.name, error, "the store does not take a schedule");
+                            Trouble::StoreCalls.recur(&format!("schedule {}", one.name), error);
                         }
                         Err(error) => return Err(error),
                     }

@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
+use hourhand_admin::observe::events::{self, Event, Sort};
 use hourhand_admin::observe::metrics::Metrics;
 use hourhand_store::{
-    BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SettleJobs, Settlement, Store,
-    StoreError,
+    BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SessionSeen, SettleJobs,
+    Settlement, Store, StoreError,
 };
 
 use crate::settle::dead_letters::log_lost;
@@ -70,5 +71,18 @@ pub(crate) async fn reclaim(
         );
         log_lost(store, batch, done.dead, since_ms).await;
     }
-    store.end_session(session).await
+    let seen = store.sessions().await?.into_iter().find(|seen| seen.session == *session);
+    store.end_session(session).await?;
+    if let Some(event) = seen.filter(|seen| beat.is_none_or(|beat| beat == seen.beat)).and_then(lost_runner) {
+        events::note(store, event).await;
+    }
+    Ok(())
+}
+
+/// `None` for a runner that was stopping: it is not missed.
+fn lost_runner(seen: SessionSeen) -> Option<Event> {
+    let info = seen.info.filter(|info| !info.stopping)?;
+    let text = format!("runner {} on {} vanished without stopping", info.name, info.host);
+    let event = Event::new(Sort::RunnerLost, info.name, text).after(seen.beat_ms);
+    Some(Event { started_ms: Some(info.started_ms), ..event })
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use hourhand_admin::operate::actions;
 use hourhand_core::clock::{Monotonic, monotonic};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
@@ -164,13 +165,14 @@ pub(super) async fn answer(
     name: Option<String>,
     request: Request<Body>,
 ) -> Response<Body> {
-    let (began, metrics) = (monotonic(), Arc::clone(&api.status.metrics));
-    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(api, route, name, request)).await;
+    let began = monotonic();
+    let answered = timeout(REQUEST_TIMEOUT, answer_in_time(Arc::clone(&api), route, name, request)).await;
     let late = || Problem::unavailable("the request took too long: it may or may not have been done");
     let response = answered.unwrap_or_else(|_| Err(late())).unwrap_or_else(|problem| problem.response());
     let is_accepted = response.status().is_success() || response.status() == StatusCode::GONE;
     if route.needs == Needs::Role(Role::Enqueue) && !is_accepted {
-        metrics.enqueue_rejected(response.status());
+        api.status.metrics.enqueue_rejected(response.status());
+        super::refusals::count(&api, response.status());
     }
     let (status, took) = (response.status().as_u16(), monotonic().saturating_duration_since(began));
     tracing::debug!(method = %route.method, route = route.path, status, ms = took.as_millis() as u64, "answered a request");
@@ -212,7 +214,7 @@ async fn answer_in_time(
     let call = call?;
     let is_bound = call.caller.as_ref().is_some_and(|caller| caller.queues.is_some());
     let place = Arc::clone(&call.place);
-    match (route.run)(call).await {
+    match run_recorded(route, call).await {
         Ok(answer) => {
             let place = place.lock().take();
             answer.response(&api, place)
@@ -224,6 +226,16 @@ async fn answer_in_time(
             Ok(response)
         }
     }
+}
+
+/// Runs a route, and records its changes as events, unless applications call it all day.
+async fn run_recorded(route: &Route, call: Call) -> Result<Answer, Problem> {
+    if route.method.is_safe() || matches!(route.needs, Needs::Role(Role::Enqueue | Role::Cancel)) {
+        return (route.run)(call).await;
+    }
+    let Ok(opened) = call.store() else { return (route.run)(call).await };
+    let by = call.caller()?.operator();
+    Box::pin(actions::recorded(&*opened.store, &by, (route.run)(call))).await
 }
 
 /// Checks where a request comes from and who sends it, and gives it a place among those that are worked on.

@@ -10,6 +10,7 @@ use axum::extract::{Path, Request};
 use axum::routing::{MethodFilter, on};
 use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
 use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
+use hourhand_admin::json::event_out::EventOut;
 use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::json::job_in::keys::Edit;
 use hourhand_admin::json::job_out::{EnqueuedOut, JobOut, LogOut};
@@ -35,6 +36,7 @@ pub(crate) mod bulk;
 pub(crate) mod canaries;
 pub(crate) mod dead;
 pub(crate) mod enqueue;
+pub(crate) mod events;
 pub(crate) mod filter;
 pub(crate) mod health;
 pub(crate) mod jobs;
@@ -149,6 +151,9 @@ routes! {
         &[], None, &[(200, of::<EnqueuedOut>)], schedules::trigger;
     listHandlers: GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, page_of::<HandlerOut>)], runner::handlers;
     listRunners: GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, of::<RunnersOut>)], runner::runners;
+    listEvents: GET "/v1/events" Needs::AllQueues, "List the events of the fleet, the latest first", &[], None, &[(200, page_of::<EventOut>)], events::list;
+    acknowledgeEvent: POST "/v1/events/{event}/ack" ADMIN, "Acknowledge an event, which ends its problem. The token must be bound to no queues",
+        &[], None, &[(200, of::<EventOut>)], events::acknowledge;
     listReleases: GET "/v1/releases" Needs::AllQueuesOrDeploy, "List the releases, the current one first",
         &[], None, &[(200, of::<Listing>)], releases::list;
     beginDeploy: POST "/v1/deploys" DEPLOY, "Begin a deploy or a rollback. Only one can be under way, and you must advance it at least every 10 s",

@@ -1,0 +1,39 @@
+//! The JSON of events.
+
+use hourhand_util::units::rfc3339;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::schema;
+use crate::observe::events::Event;
+
+/// Something that has happened in the fleet, once or repeatedly.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "FleetEvent")]
+pub struct EventOut {
+    id: String,
+    /// `data_lost`, `release`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action` or `alert`. More can come.
+    sort: &'static str,
+    /// What it is about, such as a runner, a schedule, or the number of a release.
+    name: String,
+    /// The description of its latest repeat.
+    text: String,
+    /// The token or the user that did it.
+    by: Option<String>,
+    #[schemars(with = "schema::Time")]
+    first_at: String,
+    #[schemars(with = "schema::Time")]
+    last_at: String,
+    /// How often it happened.
+    count: u64,
+    acknowledged_by: Option<String>,
+}
+
+impl From<Event> for EventOut {
+    fn from(
+        Event { id, sort, name, text, by, first_ms, last_ms, count, acknowledged_by, .. }: Event,
+    ) -> Self {
+        let (first_at, last_at) = (rfc3339(first_ms), rfc3339(last_ms));
+        Self { id, sort: sort.as_str(), name, text, by, first_at, last_at, count, acknowledged_by }
+    }
+}

@@ -1,0 +1,74 @@
+//! `events`: lists the events of the fleet, or acknowledges one.
+
+use clap::{Args, Subcommand};
+use hourhand_admin::json::event_out::EventOut;
+use hourhand_admin::observe::events::{self, Event, Sort};
+use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_util::units::rfc3339;
+
+use crate::context::Context;
+use crate::jobs::listing;
+use crate::print::table::Table;
+
+/// Arguments of `events`.
+#[derive(Debug, Args)]
+pub struct EventsArgs {
+    /// List only these sorts: `data_lost`, `release`, `runner_lost`, `schedule_skipped`, `enqueues_refused`, `action`, `alert`
+    #[arg(long, value_delimiter = ',', value_name = "A,B")]
+    only: Vec<Sort>,
+    #[command(subcommand)]
+    command: Option<EventsCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum EventsCommand {
+    /// Acknowledge an event, such as lost data. That ends its problem
+    Ack {
+        /// Id of the event
+        id: String,
+    },
+}
+
+/// Runs `events`.
+pub async fn run(context: &mut Context, args: &EventsArgs) -> Result<ExitCode, CliError> {
+    let store = context.store()?;
+    if let Some(EventsCommand::Ack { id }) = &args.command {
+        if !args.only.is_empty() {
+            return Err(CliError::usage("--only filters the list of events: leave it out for `events ack`"));
+        }
+        let event = events::acknowledge(&*store, id, &context.machine.operator()).await?;
+        let text = described(&event);
+        context.out.answer(&EventOut::from(event), &text);
+        return Ok(ExitCode::Done);
+    }
+    let mut list = events::list(&*store).await?;
+    list.retain(|event| args.only.is_empty() || args.only.contains(&event.sort));
+    if context.out.json() {
+        listing::whole(context, list.into_iter().map(EventOut::from).collect());
+        return Ok(ExitCode::Done);
+    }
+    // As in a log, the latest event is next to the prompt.
+    let mut table = Table::new(&["id", "time", "by", "event"]);
+    for event in list.iter().rev() {
+        table.row([
+            &event.id,
+            &rfc3339(event.last_ms),
+            event.by.as_deref().unwrap_or("-"),
+            &described(event),
+        ]);
+    }
+    table.print(&mut context.out, "no events");
+    Ok(ExitCode::Done)
+}
+
+fn described(event: &Event) -> String {
+    let mut text = event.text.clone();
+    if event.count > 1 {
+        text += &format!(" ({} times since {})", event.count, rfc3339(event.first_ms));
+    }
+    match &event.acknowledged_by {
+        Some(who) => format!("{text}; acknowledged by {who}"),
+        None if event.needs_acknowledgement() => format!("NOT ACKNOWLEDGED: {text}"),
+        None => text,
+    }
+}

@@ -1,0 +1,54 @@
+//! Counts refused enqueues, and adds them to the fleet's events every few seconds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_admin::observe::events::{self, Event, Sort};
+use http::StatusCode;
+use parking_lot::Mutex;
+
+use super::Api;
+
+const RECORD_EVERY: Duration = Duration::from_secs(3);
+
+/// The refusals that the store doesn't have yet, by status. Each entry has a task that records it.
+#[derive(Default)]
+pub(super) struct Refusals(Mutex<BTreeMap<StatusCode, u64>>);
+
+/// Counts a refused enqueue. A conflict doesn't count: applications use ids to get that answer.
+pub(super) fn count(api: &Arc<Api>, status: StatusCode) {
+    if status == StatusCode::CONFLICT {
+        return;
+    }
+    *api.refusals.0.lock().entry(status).or_insert_with(|| {
+        tokio::spawn(record(Arc::clone(api), status));
+        0
+    }) += 1;
+}
+
+async fn record(api: Arc<Api>, status: StatusCode) {
+    let text = format!("the HTTP API refused enqueues with status {}: {}", status.as_str(), meaning(status));
+    let event = Event::new(Sort::EnqueuesRefused, status.as_str(), text);
+    loop {
+        tokio::time::sleep(RECORD_EVERY).await;
+        let Ok(opened) = api.store() else { continue };
+        let times = api.refusals.0.lock()[&status];
+        if events::record(&*opened.store, event.clone().times(times)).await.is_ok() {
+            let mut waiting = api.refusals.0.lock();
+            let Some(all) = waiting.remove(&status).filter(|all| *all > times) else { return };
+            waiting.insert(status, all - times);
+        }
+    }
+}
+
+fn meaning(status: StatusCode) -> &'static str {
+    match status {
+        StatusCode::UNAUTHORIZED => "the token is missing, revoked or unknown",
+        StatusCode::FORBIDDEN => "the token or the request's origin is not allowed to enqueue them",
+        StatusCode::PAYLOAD_TOO_LARGE => "they are too large",
+        StatusCode::TOO_MANY_REQUESTS => "they exceed the rate limit of their token",
+        _ if status.is_server_error() => "the store or the runner could not take them",
+        _ => "the requests are invalid",
+    }
+}

@@ -1,0 +1,131 @@
+//! The situations that the verdict learns from the list of events.
+
+use std::fs;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::scene::Scene;
+use super::table::{Phase, table};
+use super::views::{of_json, shows, wanted};
+use super::{LONG, NO_ALERTS, all_show, answer, four_show, of_phase, watch};
+use crate::harness::api::runner_with_api;
+use crate::harness::backing::{StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::waiting::eventually;
+
+on_both_stores! {
+    five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues
+    a_problem_names_the_release_that_changed_its_kind
+}
+
+fn latest(here: &Hourhand, sort: &str) -> Value {
+    here.json(&["events", "--only", sort])["items"][0].clone()
+}
+
+fn five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues(on: StoreKind) {
+    let (table, scene) = (table(), Scene::new(on));
+    let here = &scene.here;
+    scene.take(of_phase(&table, Phase::Eventful).flat_map(|one| one.steps));
+    let (_runner, api) = runner_with_api(here, &NO_ALERTS);
+    let other =
+        |name, lease| scene.elsewhere.runner(&[&NO_ALERTS[..], &["--name", name, "--lease", lease]].concat());
+    other("leaves", "1h").stop();
+    let mut crashes = other("crashes", "5s");
+    eventually("its heartbeat", LONG, || here.ok(&["runner", "list"]).contains("crashes").then_some(()));
+    crashes.kill();
+    let application = api.with_token(here, "shop", &["--role", "enqueue"]);
+    here.ok(&["token", "revoke", "shop"]);
+    let (_watch, webhook) = watch(here);
+    let refused = thread::scope(|threads| {
+        let (goes_on, ended) = channel::<()>();
+        let posts = threads.spawn(move || {
+            let mut refused = 0;
+            while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
+                refused +=
+                    u64::from(application.post("/v1/jobs", r#"{"kind":"poll","delay":"1h"}"#).status == 401);
+            }
+            refused
+        });
+        all_show(here, &api, &webhook, &wanted(of_phase(&table, Phase::Eventful)));
+        drop(goes_on);
+        posts.join().unwrap()
+    });
+    assert_eq!(latest(here, "runner_lost")["name"], "crashes");
+    assert_eq!(latest(here, "schedule_skipped")["count"], 1);
+    let event = eventually("all refusals are counted", LONG, || {
+        Some(latest(here, "enqueues_refused")).filter(|event| event["count"] == refused)
+    });
+
+    let ack = format!("/v1/events/{}/ack", event["id"].as_str().unwrap());
+    let tenant = api.with_token(here, "tenant", &["--role", "admin", "--kinds", "poll"]);
+    assert_eq!([tenant.get("/v1/events").status, tenant.post(&ack, "").status], [403; 2]);
+    let admin = api.with_token(here, "ops", &["--role", "admin"]);
+    assert_eq!(admin.post(&ack, "").json()["acknowledged_by"], "token ops");
+    here.ok(&["cron", "pause", "poll"]);
+    let _replacement = other("replaces", "1h");
+    four_show(here, &api, &[]);
+}
+
+#[test]
+fn lost_data_is_a_problem_until_it_is_acknowledged() {
+    let (table, mut redis) = (table(), RedisServer::start());
+    let problems = wanted(of_phase(&table, Phase::Emptied));
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
+    let (mut runner, api) = runner_with_api(&here, &NO_ALERTS);
+    let mut second = here.runner(&NO_ALERTS);
+    eventually("heartbeats", LONG, || answer(&here, "stats")["runners"].get(1).cloned());
+    let (_watch, webhook) = watch(&here);
+    let mut empty = || {
+        redis.kill();
+        redis.restart();
+    };
+
+    empty();
+    all_show(&here, &api, &webhook, &problems);
+    here.ok(&["enqueue", "echo", "--delay", "1h"]);
+    assert_eq!(here.run(&["events", "ack", "typo"]).status.code(), Some(3));
+    here.ok(&["events", "ack", latest(&here, "data_lost")["id"].as_str().unwrap()]);
+    all_show(&here, &api, &webhook, &[]);
+
+    // A reboot: no runner sees it happen.
+    runner.stop();
+    second.stop();
+    empty();
+    let _runner = here.runner(&NO_ALERTS);
+    shows("stats", &problems, || of_json(&answer(&here, "stats")));
+}
+
+fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    fs::write(here.dir.path().join("shop.db"), "").unwrap();
+    let settings = "handlers_from = 'store'\ndatabases.shop.url = 'sqlite:shop.db'";
+    fs::write(here.dir.path().join("hourhand.toml"), settings).unwrap();
+    let deploy = |kind: &str, statement: &str| {
+        here.manifest(kind, "allow.sql.shop = 'read'");
+        fs::write(here.handlers().join(format!("{kind}.sql")), statement).unwrap();
+        here.ok(&["deploy", "handlers"]);
+    };
+    let dead_letters = || {
+        let problems = answer(&here, "stats")["problems"].as_array().unwrap().clone();
+        problems.into_iter().find(|problem| problem["cause"] == "dead_letters").unwrap()
+    };
+    deploy("report", "select 1;");
+    let runner = here.spawned(here.command(&["run"]), |_| ());
+    runner.logs("the runner serves");
+    deploy("report", "select json('{');");
+    here.ok(&["enqueue", "report", "--id", "bad", "--max-attempts", "1"]);
+    here.job_in("bad", "dead", LONG);
+    let problem = dead_letters();
+    assert_eq!(problem["summary"], "report: 1 new dead letter, since release 2");
+    assert!(problem["next_step"].as_str().unwrap().ends_with("`hourhand deploy rollback` undoes it"));
+
+    deploy("other", "select 2;");
+    assert_eq!(dead_letters()["release"], 2);
+    here.ok(&["deploy", "rollback", "1"]);
+    assert_eq!(dead_letters()["release"], json!(null));
+}
