@@ -8,6 +8,7 @@ pub(crate) mod copying;
 pub(crate) mod copying_again;
 pub(crate) mod copying_random;
 pub(crate) mod copying_rehearsals;
+pub(crate) mod dead_groups;
 pub(crate) mod doctor;
 pub(crate) mod doctor_server;
 pub(crate) mod doctor_smoke;

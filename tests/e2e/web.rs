@@ -1,6 +1,8 @@
 //! What goes over HTTP: the API, the dashboard, metrics and alerts.
 
+pub(crate) mod actions;
 pub(crate) mod alert_formats;
+pub(crate) mod alert_history;
 pub(crate) mod alerts;
 pub(crate) mod api;
 pub(crate) mod api_load;
@@ -10,6 +12,7 @@ pub(crate) mod buttons;
 pub(crate) mod charts;
 pub(crate) mod connections;
 pub(crate) mod dashboard;
+pub(crate) mod fleet_pages;
 pub(crate) mod key_pages;
 pub(crate) mod large_requests;
 pub(crate) mod lenient;
@@ -24,4 +27,5 @@ pub(crate) mod situations;
 pub(crate) mod tenants;
 pub(crate) mod tenants_later;
 pub(crate) mod tenants_random;
+pub(crate) mod troubles;
 pub(crate) mod versions;

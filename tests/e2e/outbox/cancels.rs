@@ -100,6 +100,7 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
     shop.here.ok(&["job", "reschedule", "put-off", "--at", "2099-01-01T00:00:00Z"]);
     let states = || ["newer", "revived", "third"].map(|id| shop.here.job(id)["state"].clone());
     shop.here.ok(&["outbox", "retry", "--all"]);
+    assert!(shop.here.ok(&["events"]).contains("outbox rows of database shop retried"));
     shop.drained();
     assert_eq!(
         (shop.rows_in(REFUSED), states()),

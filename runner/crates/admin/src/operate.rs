@@ -2,6 +2,7 @@
 //! the answers and errors are.
 
 pub mod act;
+pub mod actions;
 pub mod batches;
 pub mod bulk;
 pub mod canaries;

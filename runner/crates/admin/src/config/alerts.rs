@@ -25,8 +25,8 @@ pub struct AlertSettings {
     pub name: String,
     /// How long jobs may be overdue, or claims fail, before an alert; `None` for no alerts.
     pub after: Option<Duration>,
-    /// Where alerts are sent. Without it they are only logged.
-    pub webhook: Option<Webhook>,
+    /// Where alerts are sent: to no receiver, to one, or to each member of an Alertmanager cluster.
+    pub webhooks: Vec<Webhook>,
     /// The proxy on the way there.
     pub proxy: Option<Proxy>,
 }
@@ -103,9 +103,9 @@ impl AlertSettings {
 }
 
 pub(super) fn read(reader: &mut Reader<'_>, name: &str, proxy: Option<Proxy>) -> AlertSettings {
-    let url = reader.given("alert_webhook", |text| webhook_url(&secret(text)?));
-    let secret = reader.given("alert_secret", secret);
     let format = reader.value("alert_format", Format::parse);
+    let urls = reader.given("alert_webhook", |text| webhook_urls(&secret(text)?, format));
+    let secret = reader.given("alert_secret", secret);
     let problem = match (reader.origin("alert_webhook"), reader.origin("alert_secret"), format) {
         (None, Some(origin), _) => {
             Some(format!("{origin}: it signs calls of alert_webhook, which is not set"))
@@ -126,10 +126,11 @@ pub(super) fn read(reader: &mut Reader<'_>, name: &str, proxy: Option<Proxy>) ->
     if let Some(problem) = problem {
         reader.problems.push(problem);
     }
+    let webhook = |url| Webhook { url, format, secret: secret.clone().map(SecretText) };
     AlertSettings {
         name: name.to_owned(),
         after: reader.value("alert_after", duration_or_off),
-        webhook: url.map(|url| Webhook { url, format, secret: secret.map(SecretText) }),
+        webhooks: urls.into_iter().flatten().map(webhook).collect(),
         proxy,
     }
 }
@@ -155,6 +156,18 @@ pub(super) fn secret(text: &str) -> Result<String, String> {
     match text.map_err(|error| format!("cannot read {path}: {error}"))?.trim() {
         "" => Err(format!("{path} is empty")),
         text => Ok(text.to_owned()),
+    }
+}
+
+/// Commas or white space separate the URLs of Alertmanager. The URL of another receiver may have commas.
+fn webhook_urls(text: &str, format: Format) -> Result<Vec<Url>, String> {
+    let spaced = text.replace(',', " ");
+    match &spaced.split_whitespace().collect::<Vec<_>>()[..] {
+        urls @ [_, ..] if format == Format::Alertmanager => urls.iter().map(|url| webhook_url(url)).collect(),
+        [first, second, ..] if !first.contains('?') && webhook_url(second).is_ok() => {
+            Err("expected one URL, got several: only the alert_format alertmanager takes a list".to_owned())
+        }
+        _ => Ok(vec![webhook_url(text)?]),
     }
 }
 

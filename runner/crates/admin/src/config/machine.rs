@@ -41,11 +41,14 @@ impl Machine {
         format!("{}:{}", self.host, self.pid)
     }
 
+    /// Who runs this command, in events: `user@host`.
+    pub fn operator(&self) -> String {
+        format!("{}@{}", self.user, self.host).replace(char::is_control, "")
+    }
+
     /// The source of jobs that this command enqueues: at most 256 bytes without control characters.
     pub fn source(&self) -> String {
-        let text = format!("cli:{}@{}", self.user, self.host);
-        let clean: String = text.chars().filter(|c| !c.is_control()).collect();
-        hourhand_core::outcome::capped(clean, 256)
+        hourhand_core::outcome::capped(format!("cli:{}", self.operator()), 256)
     }
 }
 

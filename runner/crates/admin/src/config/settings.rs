@@ -131,7 +131,7 @@ pub static SECTIONS: [Section; 8] = [
             row("alert_after", "DURATION", "30s", WATCHERS,
                 "How long a problem may last before an alert, 1s to 1d, or off"),
             row("alert_webhook", "URL", "none, alerts are only logged", ALERT_SENDERS,
-                "Where alerts are posted as JSON; @FILE reads the URL from a file"),
+                "Where alerts are posted as JSON; for an Alertmanager cluster, URL,URL; @FILE reads the value from a file"),
             row("alert_format", "FORMAT", "hourhand", ALERT_SENDERS,
                 "Format of alerts: hourhand, text, slack, teams, google_chat, feishu, dingtalk, wecom, pagerduty or alertmanager"),
             row("alert_secret", "TEXT", "none", ALERT_SENDERS,
@@ -190,7 +190,7 @@ pub static SECTIONS: [Section; 8] = [
             row("store", "URL", STORE_DEFAULT, EVERY,
                 "Where the jobs are: sqlite://path, redis://host:port/db, rediss://..., with sentinels \
                  redis+sentinel://host:port,host:port/master-name/db, or in a cluster \
-                 redis+cluster://host:port,host:port"),
+                 redis+cluster://host:port,host:port; @FILE reads it from a file"),
             row("durability", "LEVEL", "full", EVERY,
                 "SQLite only: what an enqueued job survives: full (a power cut) or normal (a crash)"),
             row("namespace", "NAME", NAMESPACE_DEFAULT, EVERY,

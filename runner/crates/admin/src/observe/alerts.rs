@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use hourhand_core::clock::wall_ms;
 use hourhand_sandbox::Proxy;
 use hourhand_store::store_view::StoreView;
@@ -19,6 +20,7 @@ mod board;
 mod canaries;
 mod dead_letters;
 mod format;
+mod history;
 mod lasting;
 mod ledger;
 mod message;
@@ -30,6 +32,7 @@ mod versions;
 mod watcher;
 
 use board::Board;
+pub use history::{OpenAlert, open_alerts};
 use ledger::Ledger;
 pub use ledger::open_keys;
 use message::{Context, Message, Status, Subject};
@@ -39,26 +42,32 @@ use watcher::Watcher;
 
 /// Watches a store, and the runner of this process if there is one, until it is dropped.
 pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option<RunnerStatus>) {
-    let AlertSettings { name, after, webhook, proxy } = settings;
+    let AlertSettings { name, after, webhooks, proxy } = settings;
     let Some(after) = after else { return std::future::pending().await };
     if let Some(runner) = &runner {
-        runner.reporter.offer(webhook.is_some());
+        runner.reporter.offer(!webhooks.is_empty());
     }
-    let board = Board::new(webhook.is_some());
-    let ledger = webhook.as_ref().map(|webhook| Ledger::new(view.clone(), webhook, after));
-    let watcher = Watcher::new(name, after, view, runner, ledger.clone());
-    let poster = webhook.map(|webhook| Poster::new(webhook, proxy));
+    let board = Board::for_urls(webhooks.len());
+    let ledger = webhooks.first().map(|webhook| Ledger::new(view.clone(), webhook, after));
+    let watcher = Watcher::new(name.clone(), after, view.clone(), runner, ledger.clone());
+    let posters = Poster::all(webhooks, proxy.as_ref());
+    let history = history::keep(&**view.store(), &name, &board);
     // A slow webhook delays no look.
-    tokio::join!(watcher.run(&board), board.post(poster, after), Ledger::keep(ledger, &board));
+    tokio::join!(watcher.run(&board), board.post(posters, after), Ledger::keep(ledger, &board), history);
 }
 
-/// Sends one message from the process with this name. It leaves no incident open, or returns an error.
-pub async fn test(name: String, webhook: Webhook, proxy: Option<Proxy>) -> Answer {
+/// Sends one message from the process with this name to each URL. Returns the first answer with an error, if any.
+pub async fn test(name: String, webhooks: Vec<Webhook>, proxy: Option<Proxy>) -> Answer {
     let (key, text) =
         (format!("test/{name}/{}", wall_ms()), "this is a test, and needs no action".to_owned());
     let message = Message::new(Subject::Test, key, text, &Context { runner: name, ..Context::default() });
     let message = Message { status: Status::Info, urgent: false, ..message };
-    let mut poster = Poster::new(webhook, proxy);
+    let tests = Poster::all(webhooks, proxy.as_ref()).into_iter().map(|it| test_one(it, message.clone()));
+    join_all(tests).await.into_iter().min_by_key(|answer| answer.error.is_none()).unwrap_or_default()
+}
+
+/// Leaves no incident open, or returns an error.
+async fn test_one(mut poster: Poster, message: Message) -> Answer {
     let mut answer = poster.call(&message).await;
     // A call without an answer may have arrived.
     if poster.format() == Format::PagerDuty

@@ -13,6 +13,7 @@ use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::actions;
 use super::exit::{CliError, ExitCode};
 use super::find::{locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded};
 use super::follow::find_same;
@@ -180,6 +181,7 @@ async fn absent<'a>(
     let place = JobRef { queue: kept.queue.clone(), id: id.clone() };
     if change.deletes() && (kept.state == State::Dead || !change.only_if_dead()) {
         store.free_ids(std::slice::from_ref(&place)).await?;
+        actions::report_job(&place, "deleted, and its id freed");
         let answer = Answer::done(id, "freed", format!("{id} is free again"));
         return Ok(Answer { queue: Some(place.queue), ..answer });
     }
@@ -202,12 +204,16 @@ async fn settle<'a>(
     verdict: Verdict,
 ) -> Result<Answer<'a>, StoreError> {
     let verdict = match (verdict, change) {
-        (Verdict::Asked, Change::Cancel(_)) => return stopped(store, id, place).await,
+        (Verdict::Asked, Change::Cancel(_)) => {
+            actions::report_job(&place, "asked to stop");
+            return stopped(store, id, place).await;
+        }
         (Verdict::Asked, _) => change_released(store, &place, change, by).await?,
         (verdict, _) => verdict,
     };
     let mut answer = match verdict {
         Verdict::Done => {
+            actions::report_job(&place, change.done());
             let mut answer = Answer::done(id, change.done(), format!("{id} {}", change.done()));
             answer.state = change.state_after().map(State::as_str);
             if requeues(change) {
@@ -270,6 +276,7 @@ pub async fn edit<'a>(
             }
         }
     }
+    actions::report_job(place, if edit.requeue { "edited and requeued" } else { "edited" });
     // An error here only makes the answer shorter.
     let view = store.find(Some(queue), id).await.unwrap_or_default().pop();
     let state = view.as_ref().map(JobView::state_word);

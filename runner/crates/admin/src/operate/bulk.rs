@@ -14,6 +14,7 @@ use hourhand_store::{
 
 use self::order::{Listed, change_step, steps, sure};
 use super::act::requeues;
+use super::actions;
 use super::exit::CliError;
 use super::search::Wanted;
 
@@ -288,8 +289,18 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
                 |error| CliError::unsure(error, &format!("up to {} more", jobs.len()), change.done());
             let verdicts =
                 change_step(self.store, &jobs, change, self.by, &mut self.last_ms).await.map_err(unsure)?;
+            let before = self.counts.done + self.counts.asked;
             jobs.iter().zip(verdicts).for_each(|(job, verdict)| self.counts.add(&job.job, change, verdict));
+            actions::report_many(self.counts.done + self.counts.asked - before, self.in_words());
         }
         Ok(())
+    }
+
+    /// Such as "dead letters of kind mail requeued".
+    fn in_words(&self) -> String {
+        let jobs = if self.change.only_if_dead() { "dead letters" } else { "jobs" };
+        let kind = self.query.kind.as_ref().map(|kind| format!(" of kind {kind}")).unwrap_or_default();
+        let queue = self.query.queue.as_ref().map(|queue| format!(" in queue {queue}")).unwrap_or_default();
+        format!("{jobs}{kind}{queue} {}", self.change.done())
     }
 }

@@ -1,6 +1,7 @@
 //! Dead letters, grouped by error.
 
 use hourhand_core::job::JobView;
+use hourhand_core::outcome::Reason;
 
 /// Longest text of a group, in characters.
 const KEY_CHARS_MAX: usize = 160;
@@ -42,11 +43,22 @@ pub fn error_group(view: &JobView) -> String {
     group.unwrap_or_else(|| OTHER.to_owned())
 }
 
-/// The reason and the first line of the error, with every number as `#`. Programs rely on this form of `dead list --by error`.
+/// The reason and the first line of the error, with `#` for codes too: the released form of `dead list --by error --json`.
 pub fn coarse_group(view: &JobView) -> String {
     let Some(error) = &view.error else { return OTHER.to_owned() };
-    let line: String = error.message.lines().next().unwrap_or_default().chars().take(KEY_CHARS_MAX).collect();
-    format!("{}: {}", error.reason, without_numbers(&line.replace(char::is_control, " ")))
+    let line = error.message.lines().next().unwrap_or_default();
+    format!("{}: {}", error.reason, without_numbers(&error_key(line)))
+}
+
+/// The reason at the start of a text that may be that of a group.
+pub(super) fn reason_of_group(text: &str) -> Option<&str> {
+    let (word, _) = text.split_once(':')?;
+    Reason::ALL.iter().any(|reason| reason.as_str() == word).then_some(word)
+}
+
+/// Whether this is the text of the job's group, in either form. A table doesn't show spaces at its end.
+pub(super) fn is_of_group(view: &JobView, text: &str) -> bool {
+    [error_group, coarse_group].iter().any(|group| group(view).trim_end() == text.trim_end())
 }
 
 /// The first line of a message. If that ends with a colon, as a panic's does, the second line follows.

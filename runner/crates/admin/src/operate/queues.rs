@@ -5,6 +5,7 @@ use hourhand_store::{CountJobs, Counted, Counts, Operate, QueueCounts, Registere
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::actions;
 use super::exit::CliError;
 use crate::json::schema;
 use crate::json::stats_out::{QueueOut, by_attention};
@@ -44,10 +45,13 @@ pub async fn look(store: &dyn Operate, queues: Counted<'_>) -> Result<(Counts, R
 /// # Errors
 /// When the store fails.
 pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, CliError> {
-    let known = is_known(store, queue).await?;
+    let was_paused = is_paused(store, queue).await?;
     let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "paused");
     store.pause(queue).await.map_err(unsure)?;
-    Ok(known)
+    if was_paused != Some(true) {
+        actions::report(format!("queue {queue} paused"));
+    }
+    Ok(was_paused.is_some())
 }
 
 /// Lets claims take from a queue again.
@@ -55,15 +59,18 @@ pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, CliError> 
 /// # Errors
 /// When there is no such queue, or the store fails.
 pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), CliError> {
-    if !is_known(store, queue).await? {
-        return Err(unknown(queue));
-    }
+    let was_paused = is_paused(store, queue).await?.ok_or_else(|| unknown(queue))?;
     let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "resumed");
-    store.resume(queue).await.map_err(unsure)
+    store.resume(queue).await.map_err(unsure)?;
+    if was_paused {
+        actions::report(format!("queue {queue} resumed"));
+    }
+    Ok(())
 }
 
-async fn is_known(store: &dyn CountJobs, queue: &Name) -> Result<bool, CliError> {
-    Ok(!store.counts_of(Counted::One(queue)).await?.queues.is_empty())
+/// `None` if there is no such queue.
+async fn is_paused(store: &dyn CountJobs, queue: &Name) -> Result<Option<bool>, CliError> {
+    Ok(store.counts_of(Counted::One(queue)).await?.queues.first().map(|counts| counts.paused))
 }
 
 pub fn unknown(queue: &Name) -> CliError {

@@ -12,7 +12,7 @@ use hourhand_core::names::Name;
 use hourhand_store::operate::listing::{self, Phase};
 use hourhand_store::{FindJobs, ListQuery, Page, StoreError};
 
-use super::dead::error_group;
+use super::dead::{error_group, is_of_group, reason_of_group};
 
 /// How long a page is searched for.
 pub const SEARCH_FOR: Duration = Duration::from_millis(300);
@@ -37,6 +37,10 @@ pub struct Wanted {
     pub group: Option<String>,
     /// The stored name of the batch that it belongs to, or waits for.
     pub batch: Option<String>,
+    /// The runner of its current or last attempt.
+    pub runner: Option<String>,
+    /// A runner on which one of its attempts has failed.
+    pub failed_on: Option<String>,
     /// Whether it must wait for another attempt after a failure.
     pub retrying: bool,
     /// Whether found jobs come with their whole payloads, or only with the start.
@@ -52,6 +56,8 @@ impl Default for Wanted {
             without_payloads: false,
             group: None,
             batch: None,
+            runner: None,
+            failed_on: None,
             retrying: false,
             keeps_payloads: true,
             within: SEARCH_FOR,
@@ -93,20 +99,29 @@ impl Wanted {
         shown: impl Fn(&mut JobView) -> bool,
     ) -> Result<Page<JobView>, StoreError> {
         let mut asked = query.clone();
+        // A store knows no groups, so it filters only by their reason.
+        let group = query.error.as_deref().filter(|text| reason_of_group(text).is_some());
+        asked.error = group.and_then(reason_of_group).map(str::to_owned).or(asked.error);
         if self.retrying {
             asked.error = Some(String::new());
             asked.states = if query.states.is_empty() { WAITING.to_vec() } else { asked.states };
         }
         let mut page = store.list(&asked).await?;
+        page.items
+            .retain(|view| listing::wanted(view, query) || group.is_some_and(|it| is_of_group(view, it)));
         // `shown` removes the scope from the name of a batch.
-        page.items.retain(|view| listing::wanted(view, query) && self.is_of_batch(&view.job));
+        page.items.retain(|view| self.is_of_batch(&view.job));
         page.items.retain_mut(|view| shown(view) && self.matches(view));
         Ok(page)
     }
 
     /// Whether about every job that the store returns matches.
     pub fn wants_all(&self) -> bool {
-        self.texts.is_empty() && self.group.is_none() && self.batch.is_none()
+        self.texts.is_empty() && self.group.is_none() && self.batch.is_none() && !self.names_a_runner()
+    }
+
+    pub fn names_a_runner(&self) -> bool {
+        self.runner.is_some() || self.failed_on.is_some()
     }
 
     fn is_of_batch(&self, job: &Job) -> bool {
@@ -124,7 +139,10 @@ impl Wanted {
                 || meta.any(|part| has(part.as_bytes()))
                 || !self.without_payloads && has(&job.payload)
         };
+        let mut failures = view.history.iter().filter(|event| event.reason.is_some());
         (self.texts.is_empty() || has_text())
+            && (self.runner.is_none() || view.runner == self.runner)
+            && (self.failed_on.is_none() || failures.any(|event| event.runner == self.failed_on))
             && (!self.retrying || is_retrying(view))
             && self.group.as_ref().is_none_or(|group| error_group(view) == *group)
     }

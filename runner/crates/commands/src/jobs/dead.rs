@@ -59,7 +59,7 @@ pub enum By {
     Day,
     /// The kind
     Kind,
-    /// The reason and the first line of the error, with numbers shown as #. Status codes stay, except with --json
+    /// The reason and the first line of the error, with ids and numbers as #. Status codes stay, except with --json
     Error,
     /// The error as the dashboard groups it: status codes and the message of a panic stay
     Message,
@@ -74,7 +74,7 @@ pub struct DeadFilter {
     /// Only dead letters in this queue
     #[arg(long, value_parser = filter::<Name>)]
     queue: Option<Name>,
-    /// Only dead letters whose reason or message contains this text
+    /// Only dead letters whose reason or message contains this text, or a group of `dead list --by error`
     #[arg(long, value_name = "TEXT", value_parser = filter::<String>)]
     error: Option<String>,
 }
@@ -136,7 +136,7 @@ async fn list(
     let key = if matches!(by, By::Error) && !context.out.json() { By::Message } else { by };
     let mut groups = Groups::default();
     loop {
-        let page = store.list(&query).await?;
+        let page = Wanted::default().list(&*store, &query, |_| true).await?;
         for view in &page.items {
             groups.add(key_of(key, view), view.ended_us.unwrap_or_default() / 1_000);
         }
@@ -183,7 +183,7 @@ impl Groups {
             listing::whole(context, items);
             return;
         }
-        let mut table = Table::new(&["count", name, "first", "last"]);
+        let mut table = Table::new(&["count", name, "first", "last"]).uncut();
         for (key, group) in groups {
             table.row([group.count.to_string(), key, rfc3339(group.first_ms), rfc3339(group.last_ms)]);
         }

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use hourhand_admin::config;
 use hourhand_admin::json::job_out::List;
 use hourhand_admin::observe::verdict::words::{listed, span};
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_core::names::Name;
 use hourhand_sql::Error;
@@ -222,7 +223,9 @@ async fn change(
                 rows.len()
             ))
         };
-        changed += explained(table, apply(table, page).await).await.map_err(so_far)?;
+        let count = explained(table, apply(table, page).await).await.map_err(so_far)?;
+        actions::report_many(count, format!("outbox rows of database {} {done}", table.settings().name));
+        changed += count;
     }
     let skipped = (rows.len() as u64).saturating_sub(changed);
     let answer = json!({"database": table.settings().name, done: changed, "skipped": skipped});

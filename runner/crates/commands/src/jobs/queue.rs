@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::queues::{PausedOut, QueueDetails, details, look, pause, resume, unknown};
 use hourhand_admin::operate::schedules::renew;
@@ -125,6 +126,7 @@ async fn purge(context: &mut Context, store: &dyn Store, queue: &Name, yes: bool
             CliError::unsure(error, "more jobs", "deleted")
         })?;
         deleted += step.jobs;
+        actions::report_many(step.jobs, format!("jobs in queue {queue} purged"));
         if !step.more {
             break;
         }

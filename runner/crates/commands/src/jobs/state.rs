@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_core::effects::{BucketSeen, RESERVED_PREFIX, StateEntry, StateValue, is_reserved};
 use hourhand_core::names::Name;
@@ -115,6 +116,7 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
             let value = payload::read(Some(value), None)?;
             let unsure = |error| CliError::unsure(error, &entry_named(bucket, key), "set");
             let version = store.set_state(bucket, key, &value).await.map_err(unsure)?;
+            actions::report(format!("state in bucket {bucket} set"));
             context.out.answer(
                 &EntryOut::new(bucket, key, &StateValue { value, version }),
                 &format!("{} set", entry_named(bucket, key)),
@@ -125,6 +127,7 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
             if !store.delete_state(bucket, key).await.map_err(unsure)? {
                 return Err(missing(bucket, key));
             }
+            actions::report(format!("state in bucket {bucket} deleted"));
             say_deleted(context, bucket, 1);
         }
         StateCommand::Delete { bucket, key: None, yes } => {
@@ -242,6 +245,7 @@ async fn empty(
             CliError::unsure(error, "more entries", "deleted")
         })?;
         deleted += count;
+        actions::report_many(count, format!("state in bucket {bucket} deleted"));
         if !more {
             break;
         }

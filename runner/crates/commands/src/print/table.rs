@@ -5,7 +5,7 @@
 
 use super::output::{Out, note, plain};
 
-/// Columns are not cut below this width.
+/// The default of [`Table::column_min`].
 const COLUMN_MIN: usize = 10;
 /// Spaces between two columns.
 const GAP: usize = 2;
@@ -15,12 +15,19 @@ const GAP: usize = 2;
 pub struct Table {
     header: Vec<&'static str>,
     rows: Vec<Vec<String>>,
+    /// Columns are not cut below this width.
+    column_min: usize,
 }
 
 impl Table {
     /// A table with these columns.
     pub fn new(header: &[&'static str]) -> Self {
-        Self { header: header.to_vec(), rows: Vec::new() }
+        Self { header: header.to_vec(), rows: Vec::new(), column_min: COLUMN_MIN }
+    }
+
+    /// Cuts no cell, for texts that users pass to another command.
+    pub fn uncut(self) -> Self {
+        Self { column_min: usize::MAX, ..self }
     }
 
     /// Adds a row, with a cell for each column.
@@ -58,7 +65,7 @@ impl Table {
             }
         }
         if let Some(columns) = columns
-            && !fit(&mut widths, columns)
+            && !fit(&mut widths, columns, self.column_min)
         {
             return self.blocks();
         }
@@ -82,15 +89,15 @@ impl Table {
 }
 
 /// Cuts the widest columns until all fit into `columns`. False if they cannot fit.
-fn fit(widths: &mut [usize], columns: usize) -> bool {
+fn fit(widths: &mut [usize], columns: usize, column_min: usize) -> bool {
     let gaps = GAP * widths.len().saturating_sub(1);
     loop {
         let total: usize = widths.iter().sum::<usize>() + gaps;
         if total <= columns {
             return true;
         }
-        let Some(widest) = widths.iter_mut().filter(|w| **w > COLUMN_MIN).max() else { return false };
-        *widest -= (total - columns).min(*widest - COLUMN_MIN).min((*widest / 4).max(1));
+        let Some(widest) = widths.iter_mut().filter(|w| **w > column_min).max() else { return false };
+        *widest -= (total - columns).min(*widest - column_min).min((*widest / 4).max(1));
     }
 }
 

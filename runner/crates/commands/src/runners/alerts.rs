@@ -20,9 +20,9 @@ pub enum AlertsCommand {
 
 /// Runs `alerts`.
 pub async fn run(context: &mut Context, AlertsCommand::Test: &AlertsCommand) -> Result<ExitCode, CliError> {
-    let AlertSettings { name, after, webhook, proxy } =
+    let AlertSettings { name, after, webhooks, proxy } =
         AlertSettings::resolve(&context.layers, &context.machine)?;
-    let Some(webhook) = webhook else {
+    let Some(webhook) = webhooks.first() else {
         return Err(CliError::usage(
             "alert_webhook is not set: give this command the runner's variables and settings file, or --alert-webhook",
         ));
@@ -32,7 +32,7 @@ pub async fn run(context: &mut Context, AlertsCommand::Test: &AlertsCommand) -> 
     }
     let has_variable = ["HTTPS_PROXY", "https_proxy"].iter().any(|name| std::env::var_os(name).is_some());
     let (format, lacks_proxy) = (webhook.format.as_str(), has_variable && proxy.is_none());
-    let Answer { status, answer, error, .. } = alerts::test(name, webhook, proxy).await;
+    let Answer { status, answer, error, .. } = alerts::test(name, webhooks, proxy).await;
     if context.out.json() {
         let accepted = error.is_none();
         context.out.value(&json!({"format": format, "accepted": accepted, "status": status, "answer": answer, "error": error}));

@@ -1,6 +1,7 @@
 //! `token`: adds, lists and revokes tokens of the HTTP API.
 
 use clap::Subcommand;
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
@@ -75,6 +76,7 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
                     "there is a token {name}: revoke it first, or choose another name"
                 )));
             }
+            actions::report(format!("token {name} added"));
             #[derive(Serialize)]
             struct Added<'a> {
                 name: &'a str,
@@ -90,6 +92,7 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
             if !context.store()?.revoke_token(name).await? {
                 return Err(CliError::not_found(format!("there is no token {name}")));
             }
+            actions::report(format!("token {name} revoked"));
             #[derive(Serialize)]
             struct Revoked<'a> {
                 name: &'a str,

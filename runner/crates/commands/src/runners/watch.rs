@@ -18,7 +18,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     }
     let store = context.store()?;
     let mut stop = Stop::new()?;
-    tracing::info!(store = store.describe(), webhook = settings.webhook.is_some(), "watching the store");
+    tracing::info!(store = store.describe(), webhook = !settings.webhooks.is_empty(), "watching the store");
     tokio::select! {
         () = alerts::watch(settings, Arc::new(StoreView::new(store)), None) => {}
         () = stop.requested() => {}

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::verdict::Verdicts;
+use hourhand_admin::observe::verdict::{Problem, State, Verdicts};
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
 use hourhand_core::names::Name;
 use hourhand_store::maintain::examination::{Facts, Value};
@@ -32,8 +33,8 @@ mod unserved;
 const ASIDE_SHOWN: usize = 20;
 /// Default time after its due time in which a smoke job must finish.
 const SMOKE_WITHIN_MS: u64 = 30_000;
-/// The problems that `--strict` fails for: they never end by themselves, and no start or update of runners causes them.
-const STRICT: [Delay; 3] = [Delay::HeldKey, Delay::BrokenModule, Delay::BrokenSchedule];
+/// `--strict` accepts jobs that are late by less, as after a burst.
+const LATE_MAX: Duration = Duration::from_secs(30);
 
 /// Flags of `doctor`.
 #[derive(Debug, Args)]
@@ -41,8 +42,8 @@ pub struct DoctorArgs {
     /// Repair damage in the store. Nothing is deleted: entries that cannot be repaired are quarantined
     #[arg(long)]
     repair: bool,
-    /// Also exit with 1 for held keys, broken modules or schedules, and warnings. Warnings about unserved jobs, outbox rows
-    /// or directories don't count
+    /// Also exit with 1 for warnings and problems, such as jobs that fail or are 30 s late. Unserved jobs, dead letters, refused
+    /// outbox rows, lost runners, differing versions and this machine's directories don't count
     #[arg(long)]
     strict: bool,
     /// Run a real job and report how late it started. The doctor starts its own runner. With =KIND, the live runners run a
@@ -122,7 +123,7 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, C
                 .retain(|own| !verdict.problems.iter().any(|problem| outboxes::repeats(own, problem)));
             out.items.extend(unserved::findings(&verdict.problems).into_iter().chain(damaged));
             out.problems = ProblemsOut::new(&verdict);
-            is_neglected = verdict.problems.iter().any(|problem| STRICT.contains(&problem.cause));
+            is_neglected = verdict.problems.iter().any(fails_strict);
         }
         Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => return Err(error.into()),
         Err(_) => {}
@@ -159,6 +160,17 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, C
     })
 }
 
+fn fails_strict(problem: &Problem) -> bool {
+    match (problem.state, problem.cause) {
+        // Scripts run the doctor before the runners start, and while they are replaced.
+        (_, Delay::NoRunner | Delay::NoHandler | Delay::Versions | Delay::LostRunner) => false,
+        // A healthy fleet gets bad jobs too.
+        (_, Delay::DeadLetters | Delay::RefusedRows) => false,
+        (State::Late, _) => problem.age >= Some(LATE_MAX),
+        (state, _) => state != State::Waiting,
+    }
+}
+
 fn answer(context: &mut Context, out: &DoctorOut, as_text: fn(&mut Out, &DoctorOut)) {
     if context.out.json() {
         context.out.value(out);
@@ -182,6 +194,7 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
     match store.doctor(repair).await {
         Ok(data) => {
             if data.iter().any(|finding| finding.repaired.is_some()) {
+                actions::report("store repaired".to_owned());
                 // The repair may have removed the cause.
                 server = store.examine().await?;
             } else if let Some(error) = refused {
@@ -228,6 +241,23 @@ fn summary(all: usize, left: usize, repair: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn strict_fails_for_late_and_failing_jobs_but_not_for_a_burst_or_an_update() {
+        let any = hourhand_admin::observe::verdict::unknown(&StoreError::Refused(String::new()));
+        for (state, cause, seconds, fails) in [
+            (State::Late, Delay::FullRunners, 42, true),
+            (State::Late, Delay::FullRunners, 2, false),
+            (State::Late, Delay::NoRunner, 42, false),
+            (State::Failing, Delay::Failing, 0, true),
+            (State::Held, Delay::HeldKey, 0, true),
+            (State::Broken, Delay::Versions, 42, false),
+            (State::Waiting, Delay::Rate, 42, false),
+        ] {
+            let problem = Problem { state, cause, age: Some(Duration::from_secs(seconds)), ..any.clone() };
+            assert_eq!(fails_strict(&problem), fails, "{problem:?}");
+        }
+    }
 
     #[test]
     fn the_summary_says_what_is_left() {

@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use hourhand_admin::config::StoreSettings;
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::setup;
 use hourhand_core::names::Name;
@@ -37,8 +38,14 @@ pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitC
     })?;
     match command {
         ShardsCommand::List => {}
-        ShardsCommand::Set { shards } => store.set_shards(*shards).await?,
-        ShardsCommand::Buckets { queue, buckets } => store.set_buckets(queue, *buckets).await?,
+        ShardsCommand::Set { shards } => {
+            store.set_shards(*shards).await?;
+            actions::report(format!("shards set to {shards}"));
+        }
+        ShardsCommand::Buckets { queue, buckets } => {
+            store.set_buckets(queue, *buckets).await?;
+            actions::report(format!("buckets of queue {queue} set to {buckets}"));
+        }
     }
     let sharding = store.sharding().await?;
     if context.out.json() {

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::bulk::{Action, Counts, change_all, was_retrying, was_there};
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{JobView, State};
@@ -80,11 +81,12 @@ impl Order {
         };
         filter.query = ListQuery { states: states.clone(), cursor: None, ..filter.query };
         let which = format!("{} ({})", action.of("all"), filter.words(given));
-        // Another failure moves a job only into a filter by error, or by one waiting state.
+        // Another failure moves a job only into a filter by error, by runner, or by one waiting state.
         let follows_retries = action == Action::Cancel
             && [State::Scheduled, State::Ready].iter().all(|state| states.contains(state))
             && filter.query.error.is_none()
-            && filter.wanted.group.is_none();
+            && filter.wanted.group.is_none()
+            && !filter.wanted.names_a_runner();
         let was_there = Box::new(move |view: &JobView| {
             was_there(view, &states, until_ms) || follows_retries && was_retrying(view, &states, until_ms)
         });
@@ -205,10 +207,14 @@ impl Bulks {
                     sleep(CHECK_EVERY).await;
                 }
             };
-            let ended = tokio::select! {
-                ended = bulk.run(&*opened.store, order) => ended,
-                () = revoked => Err(Problem::forbidden("its token was revoked")),
+            let changes = async {
+                tokio::select! {
+                    ended = bulk.run(&*opened.store, order) => ended,
+                    () = revoked => Err(Problem::forbidden("its token was revoked")),
+                }
             };
+            // This task outlives the hook of its request.
+            let ended = actions::recorded(&*opened.store, &bulk.by.operator(), changes).await;
             let Counts { done, .. } = bulk.counts();
             tracing::info!(token = %bulk.by.name, done, change = bulk.change.done(), "jobs were changed over HTTP");
             opened.view.forget().await;

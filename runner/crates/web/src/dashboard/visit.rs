@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::map_response;
 use axum::routing::{get, post};
+use hourhand_admin::operate::actions;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::JobRef;
 use http::header::{
@@ -22,10 +23,10 @@ use url::form_urlencoded;
 use super::address::{HOP, at_another_runner};
 use super::form::{Form, Mark};
 use super::pages::{
-    batches, charts, dead, handlers, job, jobs, keys, live, new_job, new_schedule, overview, schedule,
-    schedules, sign_in,
+    batches, charts, dead, events, handlers, job, jobs, keys, live, new_job, new_schedule, overview, runner,
+    schedule, schedules, sign_in,
 };
-use super::parts::frame;
+use super::parts::frame::{self, Badges};
 use super::parts::text::link;
 use super::{Dashboard, assets};
 use crate::api::access::sign_in::SignedIn;
@@ -47,8 +48,7 @@ pub(super) struct Visit {
     pub(super) query: Query,
     uri: Uri,
     form: Form,
-    /// Dead letters in the queues of the viewer, if they are known.
-    pub(super) dead: Option<u64>,
+    pub(super) badges: Badges,
 }
 
 type Running = Pin<Box<dyn Future<Output = Result<Answer, Problem>> + Send>>;
@@ -92,6 +92,8 @@ pages! {
     "/new-job" new_job::QUERY, new_job::show, new_job::act;
     "/charts" charts::QUERY, charts::show;
     "/handlers" handlers::QUERY, handlers::show, handlers::act;
+    "/events" &["sort"], events::show, events::act;
+    "/runner" &["name"], runner::show;
 }
 
 /// The routes of the API, with those of the pages.
@@ -196,11 +198,14 @@ async fn answer_in_time(
         .filter(|(name, value)| !value.is_empty() && name != HOP);
     let given = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
     let query = Query::read(&given, page.query)?;
-    let dead = dead_letters(&dashboard, &caller).await;
-    let visit = Visit { dashboard, viewer: viewer.clone(), query, uri: parts.uri, form, dead };
+    let badges = match api.store() {
+        Ok(opened) => Badges::new(&*opened.verdicts.look().await, &caller),
+        Err(_) => Badges::default(),
+    };
+    let visit = Visit { dashboard, viewer: viewer.clone(), query, uri: parts.uri, form, badges };
     let answered = match page.act {
         Some(act) if acts => match viewer.check_form(visit.field("form")) {
-            Ok(()) => act(visit).await,
+            Ok(()) => actions::recorded(&*api.store()?.store, &caller.operator(), act(visit)).await,
             Err(problem) => Err(problem),
         },
         _ => (page.show)(visit).await,
@@ -211,13 +216,6 @@ async fn answer_in_time(
     }
 }
 
-/// How many dead letters there are, by the last counts.
-pub(super) async fn dead_letters(dashboard: &Dashboard, caller: &Caller) -> Option<u64> {
-    let seen = dashboard.api.store().ok()?.view.look().await.ok()?;
-    let own = seen.counts.queues.iter().filter(|counts| caller.check_queue(&counts.queue).is_ok());
-    Some(own.map(|counts| counts.dead).sum())
-}
-
 impl Visit {
     /// What every form that changes something has.
     pub(super) fn form_key(&self) -> Markup {
@@ -226,6 +224,16 @@ impl Visit {
 
     pub(super) fn caller(&self) -> &Caller {
         &self.viewer.caller
+    }
+
+    /// For a page about the whole fleet.
+    pub(super) fn check_unbound(&self) -> Result<(), Problem> {
+        match self.caller().queues {
+            Some(_) => {
+                Err(Problem::forbidden("this page is about all queues, and the token is bound to some"))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Whether the buttons that change something are shown.

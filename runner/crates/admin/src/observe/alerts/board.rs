@@ -7,22 +7,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::outcome::capped;
+use hourhand_core::troubles::Trouble;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::history::OpenAlert;
 use super::message::{Message, Open, Status, Subject};
 use super::post::{Failure, Poster};
 use crate::config::alerts::Format;
+use crate::observe::events::{Event, Sort};
 
 /// The longest time between two calls about an open alert, for Alertmanager. It ends alerts that are not repeated.
 const REPEAT_MAX: Duration = Duration::from_secs(30);
 /// Urgent messages go before others that have waited less long than this.
 const HEAD_START: Duration = Duration::from_secs(120);
+/// The longest text, and the longest error, of an [`OpenAlert`].
+const SHOWN_BYTES: usize = 500;
 
 /// The alerts that were sent since the last write to the store, by key: `Some` if open, `None` if resolved.
 pub(super) type Changes = BTreeMap<String, Option<Open>>;
 
+#[derive(Default)]
 pub(super) struct Board {
     open: Mutex<BTreeMap<String, Alert>>,
     changed: Notify,
@@ -31,6 +39,11 @@ pub(super) struct Board {
     left: Mutex<BTreeMap<String, Open>>,
     unsaved: Mutex<Changes>,
     to_save: Notify,
+    /// A board for each further member of an Alertmanager cluster, so that a member that hangs delays no other.
+    members: Vec<Self>,
+    /// The events that are not recorded yet.
+    events: Mutex<Vec<Event>>,
+    news: Notify,
 }
 
 struct Alert {
@@ -39,12 +52,46 @@ struct Alert {
     send_at: Option<Monotonic>,
     /// How the webhook may have it as open.
     known: Option<Open>,
+    /// Why the latest call has failed.
+    error: Option<String>,
 }
 
 impl Board {
     pub(super) fn new(has_webhook: bool) -> Self {
-        let (open, left, unsaved) = Default::default();
-        Self { open, changed: Notify::new(), has_webhook, left, unsaved, to_save: Notify::new() }
+        Self { has_webhook, ..Self::default() }
+    }
+
+    /// A board that posts to so many URLs.
+    pub(super) fn for_urls(count: usize) -> Self {
+        Self { members: (1..count).map(|_| Self::new(true)).collect(), ..Self::new(count > 0) }
+    }
+
+    /// This board and those of the further members.
+    fn each(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.members)
+    }
+
+    /// Waits until there are events, or the open alerts have changed.
+    pub(super) async fn news(&self) {
+        self.news.notified().await;
+    }
+
+    pub(super) fn take_events(&self) -> Vec<Event> {
+        std::mem::take(&mut self.events.lock())
+    }
+
+    /// The open alerts, without their times.
+    pub(super) fn shown(&self) -> Vec<OpenAlert> {
+        let messages: Vec<_> = self.open.lock().values().map(|alert| alert.message.clone()).collect();
+        let shown = |message: &Arc<Message>| OpenAlert {
+            key: message.key.clone(),
+            text: capped(message.text.clone(), SHOWN_BYTES),
+            urgent: message.urgent,
+            webhook_error: self.each().find_map(|board| board.open.lock().get(&message.key)?.error.clone()),
+            reporter: message.context.runner.clone(),
+            ..OpenAlert::default()
+        };
+        messages.iter().filter(|message| message.status == Status::Firing).map(shown).collect()
     }
 
     /// Whether this is wrong, and was reported.
@@ -83,7 +130,9 @@ impl Board {
 
     /// Another runner reports what is wrong with the store from now on, and finds the open alerts there.
     pub(super) fn hand_over(&self) {
-        self.open.lock().retain(|_, alert| alert.message.alert == Subject::Claims);
+        for board in self.each() {
+            board.open.lock().retain(|_, alert| alert.message.alert == Subject::Claims);
+        }
         self.left.lock().clear();
     }
 
@@ -136,16 +185,27 @@ impl Board {
     /// Reports a message with the status that it has.
     pub(super) fn put(&self, message: Message) {
         message.log();
+        if !(message.status == Status::Firing && self.is_open(&message.key)) {
+            let what = if message.status == Status::Resolved { "ended" } else { "fired" };
+            let (name, text) = (format!("{} {what}", message.key), format!("{what}: {}", message.text));
+            self.events.lock().push(Event::new(Sort::Alert, name, text));
+        }
+        let inherited = self.left.lock().remove(&message.key);
+        self.each().for_each(|board| board.queue(message.clone(), inherited.clone()));
+        self.news.notify_one();
+    }
+
+    fn queue(&self, message: Message, inherited: Option<Open>) {
         let mut open = self.open.lock();
         if message.status != Status::Firing && !self.has_webhook {
             open.remove(&message.key);
             return;
         }
-        let known = open.remove(&message.key).and_then(|alert| alert.known);
-        let known = known.or(self.left.lock().remove(&message.key));
+        let (known, error) = open.remove(&message.key).map(|it| (it.known, it.error)).unwrap_or_default();
+        let known = known.or(inherited);
         open.insert(
             message.key.clone(),
-            Alert { message: Arc::new(message), send_at: Some(monotonic()), known },
+            Alert { message: Arc::new(message), send_at: Some(monotonic()), known, error },
         );
         self.changed.notify_one();
     }
@@ -167,6 +227,7 @@ impl Board {
         let Some(alert) = open.get_mut(&message.key) else { return };
         if Arc::ptr_eq(&alert.message, message) {
             alert.send_at = repeat.map(|repeat| monotonic() + repeat);
+            alert.error = None;
             if message.status != Status::Firing {
                 open.remove(&message.key);
             }
@@ -174,20 +235,28 @@ impl Board {
     }
 
     /// The webhook has not got this message. Those about other things do not wait for it.
-    fn rejected(&self, message: &Arc<Message>, rest: Duration) {
+    fn rejected(&self, message: &Arc<Message>, Failure { error, rest }: Failure) {
         let mut open = self.open.lock();
         if let Some(alert) = open.get_mut(&message.key)
             && Arc::ptr_eq(&alert.message, message)
         {
             alert.send_at = Some(monotonic() + rest);
+            alert.error = Some(capped(error, SHOWN_BYTES));
+            self.news.notify_one();
         }
     }
 
-    /// Sends messages to the webhook until it is dropped. `after` is the time before an alert.
-    pub(super) async fn post(&self, poster: Option<Poster>, after: Duration) {
-        let Some(mut poster) = poster else { return std::future::pending().await };
+    /// Sends messages to each URL until it is dropped. `after` is the time before an alert.
+    pub(super) async fn post(&self, posters: Vec<Poster>, after: Duration) {
+        let urls = self.each().zip(posters).zip(1..);
+        join_all(urls.map(|((board, poster), number)| board.post_to(poster, number, after))).await;
+    }
+
+    async fn post_to(&self, mut poster: Poster, number: u32, after: Duration) {
         let repeat = (poster.format() == Format::Alertmanager).then_some(after.min(REPEAT_MAX));
         loop {
+            let error = self.open.lock().values().find_map(|alert| alert.error.clone());
+            Trouble::AlertWebhook.set(&format!("URL {number}"), error);
             poster.wait().await;
             let Some((at, message)) = self.next() else {
                 self.changed.notified().await;
@@ -202,13 +271,13 @@ impl Board {
             }
             match self.send(&mut poster, &message).await {
                 Ok(()) => self.delivered(&message, repeat),
-                Err(Failure { error, rest }) => {
+                Err(failure) => {
                     tracing::warn!(
-                        error,
+                        error = failure.error,
                         key = message.key,
                         "an alert did not reach the webhook, trying again later"
                     );
-                    self.rejected(&message, rest);
+                    self.rejected(&message, failure);
                 }
             }
         }
@@ -268,7 +337,8 @@ mod tests {
         board.raise(message("a"));
         let (_, refused) = board.next().expect("a message");
         board.raise(message("b"));
-        board.rejected(&refused, Duration::from_secs(60));
+        board.rejected(&refused, Failure { error: "refused".to_owned(), rest: Duration::from_secs(60) });
+        assert_eq!(board.shown()[0].webhook_error.as_deref(), Some("refused"));
         let (at, other) = board.next().expect("a message");
         assert!(other.key == "b" && at <= monotonic());
         board.delivered(&other, None);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
+use hourhand_core::troubles::Trouble;
 use hourhand_sandbox::sha256_of;
 use hourhand_store::records::own::{self, ALERTS_MAX, FormerOpenAlerts, OpenAlerts};
 use hourhand_store::store_view::StoreView;
@@ -85,8 +86,10 @@ impl Ledger {
             let Err(error) = ledger.write(changes.clone()).await else {
                 board.saved(&changes);
                 has_failed = false;
+                Trouble::StoreCalls.end("open alerts");
                 continue;
             };
+            Trouble::StoreCalls.recur("open alerts", &error);
             if !std::mem::replace(&mut has_failed, true) {
                 tracing::warn!(%error, "cannot keep the open alerts in the store, trying again later");
             }
@@ -125,7 +128,7 @@ impl Ledger {
     }
 }
 
-/// A damaged record counts as empty.
+/// A damaged record counts as empty, and so does the [list for the dashboard](super::history).
 fn parsed(record: &[u8]) -> Map<String, Value> {
     serde_json::from_slice(record).unwrap_or_default()
 }

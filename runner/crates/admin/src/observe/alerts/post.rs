@@ -29,6 +29,8 @@ const WORDS: [&str; 10] =
 pub(super) struct Poster {
     client: OwnClient,
     webhook: Webhook,
+    /// The start of its errors, if there are several URLs.
+    label: String,
     /// The receiver takes no call before.
     free_at: Monotonic,
 }
@@ -54,8 +56,15 @@ pub(super) struct Failure {
 }
 
 impl Poster {
+    /// One for each URL.
+    pub(super) fn all(webhooks: Vec<Webhook>, proxy: Option<&Proxy>) -> Vec<Self> {
+        let count = webhooks.len();
+        let label = |n| if count > 1 { format!("URL {n} of {count}: ") } else { String::new() };
+        (1..).zip(webhooks).map(|(n, webhook)| Self::new(webhook, label(n), proxy.cloned())).collect()
+    }
+
     /// Logs a warning if the format cannot work at this URL.
-    pub(super) fn new(webhook: Webhook, proxy: Option<Proxy>) -> Self {
+    fn new(webhook: Webhook, label: String, proxy: Option<Proxy>) -> Self {
         if let Some(needed) = format::needed(&webhook) {
             tracing::warn!(
                 alert_format = webhook.format.as_str(),
@@ -63,7 +72,7 @@ impl Poster {
                 "the URL in alert_webhook is of a receiver that needs another format"
             );
         }
-        Self { client: OwnClient::new(proxy), webhook, free_at: monotonic() }
+        Self { client: OwnClient::new(proxy), webhook, label, free_at: monotonic() }
     }
 
     pub(super) fn format(&self) -> Format {
@@ -102,7 +111,7 @@ impl Poster {
             Answer { error: Some(self.shown(error, now_ms)), ..Answer::default() }
         });
         self.free_at = monotonic() + answer.retry_after.max(format::pause(self.format()));
-        answer
+        Answer { error: answer.error.map(|error| format!("{}{error}", self.label)), ..answer }
     }
 
     async fn exchange(&self, message: &Message, now_ms: u64) -> Result<Answer, String> {

@@ -4,6 +4,7 @@ use hourhand_core::job::{Due, JobView};
 use hourhand_store::{Change, JobRef, Operate, Verdict};
 
 use super::change_released;
+use crate::operate::actions;
 use crate::operate::exit::{CliError, Refusal};
 use crate::operate::find::not_found;
 
@@ -20,7 +21,7 @@ pub async fn reschedule(
     let JobRef { queue, id } = place;
     let unsure = |error| CliError::unsure(error, id.as_str(), "rescheduled");
     match change_released(store, place, Change::Reschedule(due), by).await.map_err(unsure)? {
-        Verdict::Done => {}
+        Verdict::Done => actions::report_job(place, "rescheduled"),
         Verdict::Asked => {
             return Err(CliError::conflict(format!("{id}: its runner did not release it")).into());
         }

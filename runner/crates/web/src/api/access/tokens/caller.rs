@@ -137,6 +137,11 @@ impl Caller {
         self.name == other.name && self.mark == other.mark
     }
 
+    /// Who it is, in events: `token NAME`.
+    pub(crate) fn operator(&self) -> String {
+        format!("token {}", self.name)
+    }
+
     /// Who it is, in the lives of jobs.
     pub(crate) fn source(&self) -> String {
         format!("http:{}", self.name)

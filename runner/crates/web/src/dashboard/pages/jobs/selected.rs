@@ -1,5 +1,6 @@
 //! Changes the jobs that are selected in a list.
 
+use hourhand_admin::operate::actions;
 use hourhand_admin::operate::bulk::order::{Listed, change_step, steps};
 use hourhand_admin::operate::bulk::{Action, is_superseded, superseded_text};
 use hourhand_core::job::State;
@@ -81,6 +82,9 @@ async fn change_all(
             change_step(&*opened.store, &some, change, &visit.caller().source(), &mut last_ms).await?;
         for (Listed { job, .. }, verdict) in some.into_iter().zip(verdicts) {
             superseded += u64::from(is_superseded(job, change, verdict));
+            if verdict == Verdict::Done {
+                actions::report_job(job, change.done());
+            }
             *match verdict {
                 Verdict::Done => &mut done,
                 Verdict::Asked => &mut asked,

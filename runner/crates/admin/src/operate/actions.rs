@@ -1,0 +1,63 @@
+//! The actions of operators, as events.
+//!
+//! An operation [reports](report) a change when the store has taken it. One hook around all commands, one around all routes
+//! and one around all forms add the operator's name, and record the events. Outside a hook, a report has no effect.
+//!
+//! Reports have names and ids, but no payloads, values, secrets or texts of filters.
+
+use std::cell::RefCell;
+
+use futures_util::future::join_all;
+use hourhand_store::{JobRef, Store};
+
+use crate::observe::events::{self, Event, Sort};
+
+tokio::task_local! {
+    static REPORTED: RefCell<Vec<Event>>;
+}
+
+/// Reports a change, such as "queue mail paused".
+pub fn report(text: String) {
+    report_many(1, text);
+}
+
+/// Reports the same change of `count` jobs, rows or entries.
+pub fn report_many(count: u64, text: String) {
+    if count > 0 {
+        add(Event::new(Sort::Action, text.clone(), text).times(count));
+    }
+}
+
+/// Reports a change of one job. Those of a queue are counted in one event, so a script can't flood the list.
+pub fn report_job(JobRef { queue, id }: &JobRef, done: &str) {
+    let name = format!("job in queue {queue} {done}");
+    add(Event::new(Sort::Action, name, format!("job {id} in queue {queue} {done}")));
+}
+
+fn add(event: Event) {
+    _ = REPORTED.try_with(|reported| {
+        let mut reported = reported.borrow_mut();
+        match reported.iter_mut().find(|known| known.name == event.name) {
+            Some(known) => *known = Event { count: known.count + event.count, ..event },
+            None => reported.push(event),
+        }
+    });
+}
+
+/// Runs a request, and records the changes that it reports, also if it fails midway.
+pub async fn recorded<T>(store: &dyn Store, by: &str, request: impl Future<Output = T>) -> T {
+    let (answer, reported) =
+        REPORTED.scope(RefCell::default(), async { (request.await, REPORTED.with(RefCell::take)) }).await;
+    record(store, by, reported).await;
+    answer
+}
+
+/// Runs a command, and returns the changes that it reports on this thread.
+pub fn collect<T>(command: impl FnOnce() -> T) -> (T, Vec<Event>) {
+    REPORTED.sync_scope(RefCell::default(), || (command(), REPORTED.with(RefCell::take)))
+}
+
+/// Records reported changes. They wait for the store together, so a store that hangs costs one timeout.
+pub async fn record(store: &dyn Store, by: &str, reported: Vec<Event>) {
+    join_all(reported.into_iter().map(|event| events::note(store, event.by(by)))).await;
+}

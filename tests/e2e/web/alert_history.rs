@@ -1,0 +1,71 @@
+//! Alerts as events and in the list of open ones, and their way to each member of an Alertmanager cluster.
+
+use std::time::Duration;
+
+use hourhand_admin::observe::alerts::{OpenAlert, open_alerts};
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::web::{Reply, Web};
+use crate::harness::waiting::eventually;
+
+const LONG: Duration = Duration::from_secs(120);
+
+on_both_stores! {
+    an_alert_without_a_webhook_is_open_and_leaves_events
+}
+
+fn wait_for_open(store: &Backing, what: &str, fits: impl Fn(&[OpenAlert]) -> bool) {
+    let io = Runtime::new().unwrap();
+    let store = io.block_on(async { store.open() });
+    eventually(what, LONG, || io.block_on(open_alerts(&*store)).ok().filter(|open| fits(open)));
+}
+
+fn an_alert_without_a_webhook_is_open_and_leaves_events(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    here.ok(&["enqueue", "mail", "--id", "x"]);
+    let _watch = here.watch(&["--alert-after", "1s"]);
+    wait_for_open(&store, "it fires", |open| open.iter().any(|it| it.urgent && it.text.contains("mail")));
+    here.ok(&["job", "cancel", "x"]);
+    wait_for_open(&store, "it ends", <[_]>::is_empty);
+    eventually("both are events", LONG, || {
+        let events = here.ok(&["events", "--only", "alert"]);
+        (events.contains("fired: 1 job of queues mail") && events.contains("ended: ")).then_some(())
+    });
+}
+
+#[test]
+fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let busy = Web::start(|_| Reply::Plain(503, vec![("retry-after", "300".to_owned())], Vec::new()));
+    let members = [(); 2].map(|()| Web::start(|_| Reply::status(200)));
+    let urls = [&busy, &members[0], &members[1]].map(|web| web.url("/api/v2/alerts")).join(", ");
+    let flags = ["--alert-webhook", &urls, "--alert-format", "alertmanager"];
+    here.ok(&["enqueue", "mail", "--id", "x"]);
+    let _watch = here.watch(&[&flags[..], &["--alert-after", "1s"]].concat());
+    members.iter().for_each(|web| web.wait_for_requests(2));
+    let error = "URL 1 of 3: it answered 503";
+    wait_for_open(&store, error, |open| {
+        open.iter().flat_map(|it| &it.webhook_error).any(|it| it.contains(error))
+    });
+    here.ok(&["job", "cancel", "x"]);
+    let ends = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()[0]["endsAt"].is_string();
+    for web in &members {
+        eventually("the end", LONG, || web.seen().into_iter().find(|seen| ends(&seen.body)));
+    }
+
+    for (flags, code, error) in [(&flags[..], 1, error), (&flags[..2], 2, "expected one URL, got several")] {
+        let test = here.run(&[&["alerts", "test"], flags].concat());
+        assert!(
+            test.status.code() == Some(code) && String::from_utf8_lossy(&test.stderr).contains(error),
+            "{test:?}"
+        );
+    }
+    for web in &members {
+        assert!(web.seen().iter().any(|seen| String::from_utf8_lossy(&seen.body).contains("hourhand_test")));
+    }
+}
