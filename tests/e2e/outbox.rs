@@ -9,6 +9,7 @@ mod model;
 mod operating;
 mod order;
 mod results;
+mod rotation;
 mod rules;
 mod runners;
 mod tables;

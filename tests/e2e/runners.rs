@@ -7,6 +7,7 @@ pub(crate) mod half_dead;
 pub(crate) mod many_runners;
 pub(crate) mod not_stuck;
 pub(crate) mod recovery;
+pub(crate) mod rotation;
 pub(crate) mod service;
 pub(crate) mod stopping;
 pub(crate) mod stopping_early;

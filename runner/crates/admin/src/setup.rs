@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use hourhand_client::{Spool, SpoolOptions};
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
-use hourhand_redis::{ClusterStore, RedisOptions, RedisStore, is_cluster};
+use hourhand_redis::{ClusterStore, RedisOptions, RedisStore};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{Store, StoreError};
 use hourhand_util::secret_source;
@@ -36,9 +36,9 @@ pub fn open_again(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError
 /// # Errors
 /// As [`open_store`].
 pub fn open_cluster(settings: &StoreSettings) -> Result<Option<ClusterStore>, StoreError> {
-    let url = settings.url.expose();
-    is_cluster(url)
-        .then(|| ClusterStore::connect(url, &settings.namespace, redis_options(settings)))
+    let url = &settings.url;
+    url.is_cluster()
+        .then(|| ClusterStore::connect_to(&url.redis, &settings.namespace, redis_options(settings)))
         .transpose()
 }
 
@@ -55,10 +55,10 @@ fn open(settings: &StoreSettings, is_second: bool) -> Result<Arc<dyn Store>, Sto
     let (url, namespace) = (&settings.url, &settings.namespace);
     let Some(file) = url.file() else {
         let options = RedisOptions { is_second, ..redis_options(settings) };
-        if is_cluster(url.expose()) {
-            return Ok(Arc::new(ClusterStore::connect(url.expose(), namespace, options)?));
+        if url.is_cluster() {
+            return Ok(Arc::new(ClusterStore::connect_to(&url.redis, namespace, options)?));
         }
-        return Ok(Arc::new(RedisStore::connect(url.expose(), namespace, options)?));
+        return Ok(Arc::new(RedisStore::connect_to(&url.redis, namespace, options)?));
     };
     let options = SqliteOptions {
         durability: settings.durability,
@@ -91,10 +91,14 @@ pub fn operator(settings: &OperatorSettings) -> Result<Operator, Problems> {
 pub fn operator_for_runner(settings: &OperatorSettings) -> Result<Operator, Problems> {
     let operator = operator(settings);
     let mut problems = operator.as_ref().err().cloned().unwrap_or_default();
-    for (name, database) in &settings.databases {
-        problems.0.extend(database.address().err().map(|why| format!("databases.{name}.url: {why}")));
+    let mut databases = settings.databases.clone();
+    for (name, database) in &mut databases {
+        match database.resolved() {
+            Ok(resolved) => *database = resolved,
+            Err(why) => problems.push(format!("databases.{name}.url: {why}")),
+        }
     }
-    problems.or(operator)?
+    Ok(Operator { databases, ..problems.or(operator)?? })
 }
 
 /// The same for tests of handlers: they need no database of the settings.

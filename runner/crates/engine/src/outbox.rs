@@ -9,6 +9,7 @@
 //! 2. No runner starts jobs of a table's kinds while the table is behind ([`holds`]).
 
 mod batch;
+mod drainers;
 mod fold;
 mod holds;
 mod mark;
@@ -22,27 +23,30 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use hourhand_admin::config::RunSettings;
-use hourhand_admin::fleet::outbox_report::{Culprit, Hold};
+use hourhand_admin::fleet::outbox_report::Culprit;
 use hourhand_admin::observe::metrics::{OutboxWatch, RowCounts};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::throttled::Throttled;
+use hourhand_core::troubles::Trouble;
 use hourhand_sql::Settings;
 use hourhand_sql::outbox::{Drain, Outbox, Row, RowResult, State, Table};
 use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::{Retention, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
+use tokio::sync::watch;
 
 use self::batch::Batches;
+pub(crate) use self::drainers::Drainers;
 pub(crate) use self::holds::Holds;
 use self::mark::{LossWatch, Mark};
 use self::request::Request;
 use self::send::{Answers, Sender};
-use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_health::RetryDelay;
 use crate::liveness::store_link::StoreLink;
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
+use crate::wiring::Core;
 
 /// With the counts and the deletions, an idle runner stays below ten reads a second. A notification would be quicker, but
 /// PostgreSQL commits transactions with one only in turn.
@@ -66,20 +70,20 @@ enum Stop {
 }
 
 /// Drains one table.
-pub(crate) struct OutboxDrainer {
+struct OutboxDrainer {
     table: Table,
     name: Name,
     rules: Outbox,
     link: Arc<StoreLink>,
     retention: Retention,
-    /// Whether the store recognises a repeated id for as long as a row can be sent again.
-    keeps_ids: bool,
+    /// How long the store recognises a repeated id.
+    id_memory: Duration,
     /// Whether sent rows that the store lacks belong to another store. Otherwise this store has lost them.
     yields: bool,
     losses: LossWatch,
     watch: Arc<OutboxWatch>,
     /// False while the table is known to have no row that the store lacks.
-    pub(crate) may_have_rows: Arc<AtomicBool>,
+    may_have_rows: Arc<AtomicBool>,
     next_due: Arc<NextDue>,
     batches: Batches,
     has_result_column: bool,
@@ -91,46 +95,61 @@ pub(crate) struct OutboxDrainer {
 }
 
 impl OutboxDrainer {
-    /// One for each database with the setting `outbox`.
-    pub(crate) fn all(
+    fn new(
+        database: &Arc<Settings>,
+        rules: &Outbox,
         settings: &RunSettings,
-        link: &Arc<StoreLink>,
-        heartbeat: &Arc<Heartbeat>,
+        core: &Core,
         yields: bool,
-    ) -> Vec<Self> {
-        let one = |database: &Arc<Settings>| {
-            let (rules, name) = (database.outbox.clone()?, database.name.clone());
-            let terms = Hold { kinds: rules.kinds.clone(), max_ms: rules.hold_ms, ..Hold::default() };
-            link.holds.add_own(&name, terms);
-            Some(Self {
-                table: Table::new(Arc::clone(database)),
-                link: Arc::clone(link),
-                retention: settings.retention.finished,
-                keeps_ids: u128::from(settings.store.id_memory.age_ms) >= rules.keep.as_millis(),
-                losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
-                watch: link.metrics.outboxes.watch(&name),
-                may_have_rows: Arc::new(AtomicBool::new(true)),
-                next_due: Arc::clone(&heartbeat.next_due),
-                batches: Batches::default(),
-                has_result_column: false,
-                ignored_logged: std::array::from_fn(|_| Throttled::new()),
-                check_at: monotonic(),
-                count_at: monotonic(),
-                delete_at: monotonic(),
-                yields,
-                name,
-                rules,
-            })
-        };
-        settings.operator.databases.values().filter_map(one).collect()
+    ) -> Self {
+        let (Core { link, heartbeat, .. }, name) = (core, database.name.clone());
+        Self {
+            table: Table::new(Arc::clone(database)),
+            link: Arc::clone(link),
+            retention: settings.retention.finished,
+            id_memory: Duration::from_millis(settings.store.id_memory.age_ms),
+            losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
+            watch: link.metrics.outboxes.watch(&name),
+            may_have_rows: Arc::new(AtomicBool::new(true)),
+            next_due: Arc::clone(&heartbeat.next_due),
+            batches: Batches::default(),
+            has_result_column: false,
+            ignored_logged: std::array::from_fn(|_| Throttled::new()),
+            check_at: monotonic(),
+            count_at: monotonic(),
+            delete_at: monotonic(),
+            yields,
+            name,
+            rules: rules.clone(),
+        }
+    }
+
+    /// Goes on with other settings. A suspected loss of data stays suspected.
+    async fn change(&mut self, database: Arc<Settings>) {
+        if let Some(rules) = &database.outbox {
+            self.rules = rules.clone();
+        }
+        (self.batches, self.check_at) = (Batches::default(), monotonic());
+        std::mem::replace(&mut self.table, Table::new(database)).close().await;
     }
 
     /// Runs until the runner is over, because other runners wait for the table while this one stops.
-    pub(crate) async fn run(mut self, shutdown: Arc<Shutdown>, monitored: MonitoredLoop) {
+    async fn run(
+        mut self,
+        mut wanted: watch::Receiver<Arc<Settings>>,
+        shutdown: Arc<Shutdown>,
+        monitored: MonitoredLoop,
+    ) {
         let (mut delay, mut logged) = (RetryDelay::default(), None);
-        while !shutdown.is_over() {
+        while !shutdown.is_over()
+            && let Ok(has_changed) = wanted.has_changed()
+        {
             // It waits for a database or for the store, each with a timeout, and a restart would help neither.
             let _idle = monitored.idle();
+            if has_changed {
+                let database = Arc::clone(&wanted.borrow_and_update());
+                self.change(database).await;
+            }
             let round = self.round().await;
             let database = self.name.as_str();
             let pause = match round {
@@ -160,6 +179,7 @@ impl OutboxDrainer {
             };
             tokio::time::sleep(pause).await;
         }
+        self.may_have_rows.store(false, SeqCst);
     }
 
     /// Looks at the table, and does what is due. True if there may be more to do at once.
@@ -264,6 +284,7 @@ impl OutboxDrainer {
                 rows = resent,
                 "the store may have lost rows of the outbox table: sending them again"
             );
+            Trouble::SharedOutbox.recur(database, "this store keeps missing rows that were sent");
             return Ok((RowCounts { resent, ..RowCounts::default() }, true));
         }
         let (rows, has_more) = self.batches.next(drain).await?;
@@ -281,7 +302,7 @@ impl OutboxDrainer {
                 Err(why) => _ = answers.insert(row.seq, Err(why)),
             }
         }
-        let (retention, keeps_ids) = (self.retention, self.keeps_ids);
+        let (retention, keeps_ids) = (self.retention, self.id_memory >= self.rules.keep);
         let sender =
             Sender { store, database: &self.name, rules: &self.rules, retention, keeps_ids, offset_ms };
         answers.extend(sender.send(drain, &requests).await?);

@@ -2,6 +2,7 @@
 
 pub(crate) mod handle;
 pub(crate) mod reload;
+pub(crate) mod rotation;
 pub(crate) mod starting;
 pub(crate) mod stopping;
 pub(crate) mod systemd;

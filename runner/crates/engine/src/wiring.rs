@@ -27,7 +27,6 @@ use super::liveness::contact::Contact;
 use super::liveness::heartbeat::Heartbeat;
 use super::liveness::session::Session;
 use super::liveness::store_link::StoreLink;
-use super::outbox::OutboxDrainer;
 use super::process::starting::{self, Started};
 use super::process::stopping::Stopping;
 use super::process::systemd::Reported;
@@ -64,7 +63,7 @@ pub(super) struct Core {
     next_due: Arc<NextDue>,
     pub(super) heartbeat: Arc<Heartbeat>,
     pub(super) executor: Arc<Executor>,
-    shutdown: Arc<Shutdown>,
+    pub(super) shutdown: Arc<Shutdown>,
     /// The directory of handlers, if they come from one.
     handlers: Option<PathBuf>,
 }
@@ -153,7 +152,7 @@ impl Core {
         &self,
         outcomes: OutcomeReceiver,
         spool: watch::Receiver<Option<Spool>>,
-        outboxes: Vec<OutboxDrainer>,
+        outboxes: Vec<Arc<AtomicBool>>,
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> Loops {
@@ -199,11 +198,7 @@ impl Core {
         let drainer =
             SpoolDrainer::new(link(), heartbeat(), shutdown(), spool_waits.clone(), monitored("spool"));
         serving.spawn(drainer.run(spool));
-        let mut sources = vec![spool_waits];
-        for drainer in outboxes {
-            sources.push(drainer.may_have_rows.clone());
-            serving.spawn(drainer.run(shutdown(), monitored("outbox")));
-        }
+        let sources = outboxes.into_iter().chain([spool_waits]).collect();
         serving.spawn(self.lock.clone().follow(self.heartbeat.store_names(), monitored("store-name")));
         let completer =
             Completer::new(link(), next_due(), heartbeat(), executor(), shutdown(), monitored("settle"));
@@ -239,8 +234,14 @@ impl Core {
         }
     }
 
-    pub(super) fn stopping(self, grace: Duration) -> Stopping {
+    pub(super) fn stopping(&self, grace: Duration) -> Stopping {
         let Self { link, lock, executor, shutdown, .. } = self;
-        Stopping { link, lock, executor, shutdown, grace }
+        Stopping {
+            link: link.clone(),
+            lock: lock.clone(),
+            executor: executor.clone(),
+            shutdown: shutdown.clone(),
+            grace,
+        }
     }
 }

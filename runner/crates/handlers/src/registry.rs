@@ -17,6 +17,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use hourhand_core::clock;
 use hourhand_core::names::Name;
+use hourhand_core::troubles::Trouble;
 use hourhand_sandbox::{Format, Sandbox};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
@@ -31,6 +32,7 @@ use crate::directory::when_to_load::SCAN_PAUSE;
 use crate::files::loader::{self, LoadOrder, Task};
 use crate::files::scan::{ScannedName, Scanner};
 use crate::files::watch::Watch;
+use crate::manifest::Operator;
 use crate::patterns::COVERED_MAX;
 use crate::release::load::{Contents, Prepared, prepare};
 use crate::versions::history_file::was_webhook;
@@ -80,6 +82,8 @@ struct Orders {
 /// The state shared by all threads and the `Registry` handle.
 pub(crate) struct Shared {
     pub(crate) config: RegistryConfig,
+    /// That of `config`, with the current secrets and databases.
+    operator: ArcSwap<Operator>,
     pub(crate) sandbox: Arc<Sandbox>,
     pub(crate) directory: Mutex<Directory>,
     pub(crate) stopping: AtomicBool,
@@ -147,7 +151,7 @@ impl Registry {
         let (shared, snapshot) = (&self.0.shared, self.snapshot());
         let loaded = snapshot.handlers.values().chain(snapshot.candidates.values());
         let loaded: Vec<_> = loaded.map(|handler| Arc::clone(&handler.module)).collect();
-        let prepared = prepare(contents, wanted, &loaded, (&shared.sandbox, &shared.config.operator));
+        let prepared = prepare(contents, wanted, &loaded, (&shared.sandbox, &self.operator()));
         shared.sandbox.trim_cache();
         prepared
     }
@@ -200,6 +204,36 @@ impl Registry {
         let _ = answer.await;
     }
 
+    /// The operator's settings that handlers have now.
+    pub fn operator(&self) -> Arc<Operator> {
+        self.0.shared.operator.load_full()
+    }
+
+    /// Why a handler that serves now could not serve with these settings.
+    pub fn objection_to(&self, operator: &Operator) -> Option<String> {
+        let shared = &self.0.shared;
+        shared
+            .published
+            .lock()
+            .renewed(&|path, version| agree(path, version, &shared.sandbox, operator))
+            .err()
+    }
+
+    /// Gives all handlers these settings at once. Running jobs keep the old ones.
+    ///
+    /// # Errors
+    /// An [objection](Self::objection_to). Nothing changes then.
+    pub fn set_operator(&self, operator: Operator) -> Result<(), String> {
+        let shared = &self.0.shared;
+        let mut published = shared.published.lock();
+        published.serving =
+            published.renewed(&|path, version| agree(path, version, &shared.sandbox, &operator))?;
+        shared.operator.store(Arc::new(operator));
+        drop(published);
+        shared.publish();
+        Ok(())
+    }
+
     /// Triggers a scan now, and retries all files that failed to load.
     pub fn reload(&self) {
         self.0.shared.directory.lock().try_again();
@@ -250,6 +284,7 @@ impl Shared {
         Self {
             scanner: Scanner::default(),
             directory: Mutex::new(Directory::new(config.module_bytes_max, config.follow, config.stands_in)),
+            operator: ArcSwap::new(Arc::clone(&config.operator)),
             config,
             sandbox,
             stopping: AtomicBool::new(false),
@@ -309,6 +344,7 @@ impl Shared {
             watch.follow();
             let scanned = self.scanner.scan(&self.config.dir, &|stem| self.was_webhook(stem));
             drop(blocked);
+            Trouble::HandlersDir.set(&self.config.dir.to_string_lossy(), scanned.as_ref().err());
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
             match scanned {
                 Ok(scanned) => self.take_in(scanned, orders, Some(monitored)),
@@ -377,6 +413,7 @@ impl Shared {
     pub(crate) fn publish(&self) {
         let mut published = self.published.lock();
         let (now, wall_ms) = (clock::monotonic(), clock::wall_ms());
+        let agree = |path: &_, version: &mut _| agree(path, version, &self.sandbox, &self.operator.load());
         let (choice, settled) = match &self.release {
             Some(release) => {
                 let Some(choice) = release.lock().clone() else { return };
@@ -384,14 +421,12 @@ impl Shared {
             }
             None => {
                 let (mut directory, canaries) = (self.directory.lock(), self.canaries.lock().clone());
-                let agree =
-                    |path: &_, version: &mut _| agree(path, version, &self.sandbox, &self.config.operator);
                 let choice =
                     directory.choose(&agree, canaries.as_deref(), (now, wall_ms), &mut published.updates);
                 (choice, directory.is_settled(now))
             }
         };
-        if let Some(snapshot) = published.next(&choice, settled, wall_ms) {
+        if let Some(snapshot) = published.next(&choice, &agree, settled, wall_ms) {
             let generation = snapshot.generation;
             self.snapshot.store(Arc::new(snapshot));
             self.generation.send_replace(generation);

@@ -38,6 +38,7 @@ pub(crate) mod sentinel_address;
 pub(crate) mod slot;
 pub(crate) mod stream;
 pub(crate) mod traffic;
+pub(crate) mod url;
 
 pub(super) use calls::{KEYS_MAX, Repeat};
 use lone::Lone;

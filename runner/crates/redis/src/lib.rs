@@ -15,11 +15,13 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::random_text;
 use hourhand_store::{IdMemory, Store, StoreError};
 
-use self::connection::address::Address;
 pub use self::connection::cluster_address::is_cluster;
-use self::connection::primary::Finder;
+use self::connection::primary::{Finder, kept_alive};
 use self::connection::replicas::Replicas;
-use self::connection::sentinel_address::is_sentinel;
+use self::connection::stream::Endpoint;
+use self::connection::url::Hosts;
+#[doc(hidden)]
+pub use self::connection::url::RedisUrl;
 use self::connection::{Repeat, SharedConnection, Target};
 use self::format::keys::Keys;
 #[doc(hidden)]
@@ -38,7 +40,6 @@ mod records;
 mod shards;
 mod work;
 
-use self::connection::{cluster_address, primary, sentinel_address};
 use self::format::with_keys::LanesWithKeys;
 use self::work::prune;
 
@@ -114,28 +115,7 @@ pub struct RedisStore {
 /// # Errors
 /// The reason why the URL is invalid. The message quotes no part of the URL.
 pub fn check_url(url: &str) -> Result<(), &'static str> {
-    target_of(url, 0).map(drop)
-}
-
-/// Returns how to reach the server of a URL, and the server's name for messages.
-///
-/// # Errors
-/// The reason why the URL is invalid. The message quotes no part of the URL.
-fn target_of(url: &str, shard: usize) -> Result<(Target, String), &'static str> {
-    // Each host gets a copy of the password, so the memory grows with the square of the length.
-    if url.len() > 16 << 10 {
-        return Err("it is longer than 16 KiB");
-    }
-    let guides = if is_sentinel(url) {
-        sentinel_address::read(url)?
-    } else if is_cluster(url) {
-        cluster_address::read(url)?
-    } else {
-        let Address { info, place, .. } = Address::read(url)?;
-        return Ok((Target::One(Arc::new(primary::kept_alive(info).into())), place));
-    };
-    let place = guides.place.clone();
-    Ok((Target::Found(Arc::new(Finder::new(guides, shard))), place))
+    Hosts::read(url).map(drop)
 }
 
 fn load_scripts(options: &RedisOptions) -> Result<Scripts, StoreError> {
@@ -152,23 +132,34 @@ impl RedisStore {
     /// # Errors
     /// [`StoreError::Invalid`] when the URL is invalid. The message never has the password.
     pub fn connect(url: &str, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
+        Self::connect_to(&RedisUrl::new(url, || None), namespace, options)
+    }
+
+    /// Like `connect`, with logins that can change.
+    #[doc(hidden)]
+    pub fn connect_to(url: &RedisUrl, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
         Self::open(url, namespace, &options, Arc::new(load_scripts(&options)?), None)
     }
 
     /// Like `connect`, but can also open one `shard` of the namespace, which needs [guarded](Scripts::guarded) scripts.
     fn open(
-        url: &str,
+        url: &RedisUrl,
         namespace: &Name,
         options: &RedisOptions,
         scripts: Arc<Scripts>,
         shard: Option<usize>,
     ) -> Result<Self, StoreError> {
-        let (target, mut place) = target_of(url, shard.unwrap_or(0))
+        let hosts = Hosts::read(&url.text)
             .map_err(|problem| StoreError::Invalid(format!("invalid Redis URL: {problem}")))?;
+        let mut place = hosts.place().to_owned();
+        let target = match hosts {
+            Hosts::One(address) => Target::One(Arc::new(Endpoint::new(kept_alive(address.info), url))),
+            Hosts::Several(guides) => Target::Found(Arc::new(Finder::new(guides, url, shard.unwrap_or(0)))),
+        };
         if let Some(shard @ 1..) = shard {
             place = format!("{place} (shard {shard})");
         }
-        let keys = Arc::new(Keys::new(namespace, is_cluster(url), shard));
+        let keys = Arc::new(Keys::new(namespace, is_cluster(&url.text), shard));
         let connection = SharedConnection::new(
             target,
             place,

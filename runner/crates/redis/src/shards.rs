@@ -22,7 +22,7 @@ use self::map::Map;
 pub(super) use self::placing::Guard;
 use self::search::IfNone;
 pub use self::setting::{ShardSeen, Sharding};
-use super::{RedisOptions, RedisStore, is_cluster, load_scripts};
+use super::{RedisOptions, RedisStore, RedisUrl, is_cluster, load_scripts};
 use crate::connection::slot::TAGS;
 
 mod claim;
@@ -55,7 +55,7 @@ const RECORDS: u64 = 100_000_000_000_000;
 pub struct ClusterStore(Arc<Shared>);
 
 struct Shared {
-    url: String,
+    url: RedisUrl,
     options: RedisOptions,
     /// All possible shards. Each connects at its first use.
     shards: Vec<Shard>,
@@ -93,7 +93,13 @@ impl ClusterStore {
     /// # Errors
     /// [`StoreError::Invalid`] when the URL is invalid. The message never has the password.
     pub fn connect(url: &str, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
-        if !is_cluster(url) {
+        Self::connect_to(&RedisUrl::new(url, || None), namespace, options)
+    }
+
+    /// Like `connect`, with logins that can change.
+    #[doc(hidden)]
+    pub fn connect_to(url: &RedisUrl, namespace: &Name, options: RedisOptions) -> Result<Self, StoreError> {
+        if !is_cluster(&url.text) {
             return Err(StoreError::Invalid(
                 "invalid URL of a cluster: expected redis+cluster://host:port".to_owned(),
             ));
@@ -110,7 +116,7 @@ impl ClusterStore {
         };
         Ok(Self(Arc::new(Shared {
             shards: (0..SHARDS_MAX).map(open).collect::<Result<_, StoreError>>()?,
-            url: url.to_owned(),
+            url: url.clone(),
             options,
             map: watch::Sender::default(),
             has_searched: tokio::sync::Mutex::default(),

@@ -26,6 +26,8 @@ pub struct Grants {
     pub env: Vec<(String, String)>,
     /// Secrets that the handler may use.
     pub secrets: Vec<SecretGrant>,
+    /// Values that these secrets had before a rotation. Only the scrubber uses them.
+    pub former_secrets: Vec<SecretGrant>,
     /// Client certificates that the runner presents for the handler.
     pub certificates: Vec<CertificateGrant>,
     /// State that outlives its jobs; `None` without a grant.

@@ -46,8 +46,8 @@ impl Scrub {
     pub fn new(handlers: &[&Grants]) -> Self {
         let tokens =
             handlers.iter().flat_map(|grants| &grants.webhook).flat_map(|webhook| webhook.url.tokens());
-        let secrets: Vec<SecretGrant> =
-            handlers.iter().flat_map(|grants| &grants.secrets).cloned().chain(tokens).collect();
+        let granted = handlers.iter().flat_map(|grants| grants.secrets.iter().chain(&grants.former_secrets));
+        let secrets: Vec<SecretGrant> = granted.cloned().chain(tokens).collect();
         let pointers: Vec<String> = handlers.iter().flat_map(|grants| &grants.hidden).cloned().collect();
         if secrets.is_empty() && pointers.is_empty() {
             return Self(None);

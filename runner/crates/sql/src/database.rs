@@ -68,6 +68,7 @@ impl Databases {
 /// One database.
 pub struct Database {
     settings: Arc<Settings>,
+    address: Result<Arc<Address>, Trouble>,
     pool: Arc<Pool>,
     health: Mutex<Health>,
     /// The place of the host that answered last, in the URL's list.
@@ -76,8 +77,6 @@ pub struct Database {
 
 #[derive(Default)]
 struct Health {
-    /// The URL as it was last read.
-    address: Option<Arc<Address>>,
     /// Those of the newest connection.
     caveat: Option<String>,
     is_pooled: Option<bool>,
@@ -92,10 +91,11 @@ struct Health {
 
 impl Database {
     pub(crate) fn new(settings: Arc<Settings>) -> Self {
-        let database =
-            Self { settings, pool: Pool::new(1), health: Mutex::default(), host: AtomicUsize::new(0) };
-        drop(database.address());
-        database
+        let address = settings.address().map(Arc::new).map_err(Trouble::down);
+        let default =
+            if matches!(address.as_deref(), Ok(Address::Sqlite(_))) { 1 } else { CONNECTIONS_DEFAULT };
+        let pool = Pool::new(settings.connections.map_or(default, |count| count as usize));
+        Self { settings, address, pool, health: Mutex::default(), host: AtomicUsize::new(0) }
     }
 
     /// Its name in the operator's settings.
@@ -127,21 +127,12 @@ impl Database {
         self.known_address().map(|address| address.dialect())
     }
 
-    /// Its URL, as it was last read.
+    /// Its URL.
     ///
     /// # Errors
     /// When that cannot be read.
     pub fn known_address(&self) -> Result<Arc<Address>, Trouble> {
-        let known = self.health.lock().address.clone();
-        known.map_or_else(|| self.address(), Ok)
-    }
-
-    fn address(&self) -> Result<Arc<Address>, Trouble> {
-        let address = Arc::new(self.settings.address().map_err(Trouble::down)?);
-        let default = if address.dialect() == Dialect::Sqlite { 1 } else { CONNECTIONS_DEFAULT };
-        self.pool.resize(self.settings.connections.map_or(default, |count| count as usize));
-        self.health.lock().address = Some(Arc::clone(&address));
-        Ok(address)
+        self.address.clone()
     }
 
     /// What an operator must know about the server, and what to do. `None` before the first connection.
@@ -196,7 +187,7 @@ impl Database {
     /// After an attempt has run out of time without an answer: whether the server takes a login, or why the attempt
     /// doesn't count. This connects beside the pool, whose connections may all wait for the same server.
     pub(crate) async fn takes_a_login(self: &Arc<Self>) -> Result<bool, Verdict> {
-        let connecting = async { driver::connect(&*self.address()?, &self.settings, &self.host).await };
+        let connecting = async { driver::connect(&*self.known_address()?, &self.settings, &self.host).await };
         match tokio::time::timeout(SILENCE_MAX, connecting).await {
             Ok(Ok(connection)) => {
                 tokio::spawn(connection.close());
@@ -242,7 +233,7 @@ impl Database {
         if seat.reuse().await {
             return Ok(false);
         }
-        let connection = driver::connect(&*self.address()?, &self.settings, &self.host).await?;
+        let connection = driver::connect(&*self.known_address()?, &self.settings, &self.host).await?;
         let mut health = self.health.lock();
         (health.caveat, health.is_pooled) = (connection.caveat(), Some(connection.is_pooled()));
         seat.put(connection);

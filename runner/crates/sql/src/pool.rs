@@ -94,10 +94,6 @@ impl Pool {
         Usage { open: state.open, busy: state.busy, waiting: state.waiting.len(), max: state.max(), pace }
     }
 
-    pub(crate) fn resize(&self, max: usize) {
-        self.0.lock().max = max;
-    }
-
     /// Limits the pool to the connections that it has, for a while. Returns their number; 0 changes nothing.
     pub(crate) fn shrink(&self, why: &Trouble) -> usize {
         let mut state = self.0.lock();

@@ -1,6 +1,7 @@
 //! The operator's settings for one database: a table `[databases.NAME]` of `hourhand.toml`.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
@@ -69,7 +70,7 @@ impl TimeZone {
     }
 }
 
-/// The source of a URL. It is read again for each new connection.
+/// The source of a URL.
 #[derive(Debug, Clone, PartialEq)]
 pub enum UrlSource {
     /// The URL itself.
@@ -110,6 +111,14 @@ impl Settings {
             time_zone: None,
             outbox: None,
         }
+    }
+
+    /// These settings with the URL that their source has now.
+    ///
+    /// # Errors
+    /// As [`address`](Self::address).
+    pub fn resolved(&self) -> Result<Arc<Self>, String> {
+        Ok(Arc::new(Self { url: UrlSource::Given(Box::new(self.address()?)), ..self.clone() }))
     }
 
     /// Reads the URL.

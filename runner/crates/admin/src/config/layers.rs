@@ -117,17 +117,11 @@ impl Layers {
         bare.with_file(named.as_deref(), dir)
     }
 
-    /// Keys and tables that differ between the two.
+    /// The keys that differ between the two, and `ceiling` if that table does.
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
         let text = |layers: &Self, key| layers.find(key).map(|found| found.text);
         let keys = settings::keys().into_iter().filter(|key| text(self, key) != text(other, key));
-        let [ceiling, secrets, databases] = TABLES;
-        let tables = [
-            (ceiling, self.operator.limits != other.operator.limits),
-            (secrets, self.operator.secrets != other.operator.secrets),
-            (databases, self.operator.databases != other.operator.databases),
-        ];
-        keys.chain(tables.into_iter().filter_map(|(table, differs)| differs.then_some(table))).collect()
+        keys.chain((self.operator.limits != other.operator.limits).then_some(TABLES[0])).collect()
     }
 
     /// Operator limits, secrets and databases for all handlers.

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_redis as redis;
+use hourhand_redis::{self as redis, RedisUrl};
 use hourhand_sqlite::{self as sqlite, Durability};
 use hourhand_store::IdMemory;
 use hourhand_util::problems::cut_short;
+use hourhand_util::secret_source::SecretSource;
 use hourhand_util::units;
 
 use super::reader::Reader;
@@ -34,6 +35,10 @@ pub struct StoreUrl {
     text: String,
     /// The file of an embedded store.
     file: Option<PathBuf>,
+    /// The file that has the URL, if that can be read again.
+    source: Option<SecretSource>,
+    /// The same URL for connections to Redis, with the logins that came later.
+    pub redis: RedisUrl,
 }
 
 impl StoreUrl {
@@ -67,7 +72,32 @@ impl StoreUrl {
             }
         };
         let file = read.map_err(|problem| format!("expected {form}, got {shown}: {problem}"))?;
-        Ok(Self { text: text.to_owned(), file })
+        Ok(Self { text: text.to_owned(), file, source: None, redis: RedisUrl::new(text, || None) })
+    }
+
+    /// Parses a URL, or with `@FILE` the URL in a file. Each new connection to Redis reads that file again.
+    fn of_setting(text: &str) -> Result<Self, String> {
+        let Some(path) = text.strip_prefix('@') else { return Self::new(text) };
+        let source = SecretSource::File(path.into());
+        let first = Self::read(&source)?;
+        let url = Self { source: Path::new(path).is_file().then_some(source), ..first };
+        let again = url.clone();
+        Ok(Self { redis: RedisUrl::new(&url.text, move || Some(again.reread().ok()?.text)), ..url })
+    }
+
+    fn read(source: &SecretSource) -> Result<Self, String> {
+        // In a part of a URL, the password cannot be found, so the message quotes nothing.
+        let wrong =
+            "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text";
+        Self::new(&source.read()?).map_err(|_| wrong.to_owned())
+    }
+
+    /// The URL that its file has now, or else the same URL. Blocking.
+    ///
+    /// # Errors
+    /// When the file has no URL of a store.
+    pub fn reread(&self) -> Result<Self, String> {
+        self.source.as_ref().map_or_else(|| Ok(self.clone()), Self::read)
     }
 
     /// The whole URL with its password, to connect.
@@ -190,7 +220,9 @@ impl StoreSettings {
         let durability = reader.value("durability", durability);
         let id_memory = read_id_memory(&mut reader);
         let mut url = |flag: &str, text: &str| {
-            StoreUrl::new(text).map_err(|message| reader.problems.push(format!("{flag}: {message}"))).ok()
+            StoreUrl::of_setting(text)
+                .map_err(|message| reader.problems.push(format!("{flag}: {message}")))
+                .ok()
         };
         let urls = url("--from", from).zip(url("--to", to));
         for (key, why) in
@@ -223,7 +255,7 @@ impl StoreSettings {
 
 pub(super) fn read(reader: &mut Reader<'_>) -> StoreSettings {
     let problems = reader.problems.0.len();
-    let url = reader.value("store", StoreUrl::new);
+    let url = reader.value("store", StoreUrl::of_setting);
     let is_known = reader.problems.0.len() == problems;
     let settings = StoreSettings {
         url,

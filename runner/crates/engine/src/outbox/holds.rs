@@ -3,13 +3,14 @@
 //! Every runner does that, with or without the setting. The drainers' heartbeats report how far a table is drained. A record in
 //! the store names the table to a runner that starts before them. Times are on the store's clock, in milliseconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_admin::fleet::outbox_report::{Hold, OutboxReport};
 use hourhand_admin::json::stats_out::is_live;
 use hourhand_core::names::Name;
+use hourhand_sql::outbox::Outbox;
 use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::{HandlerState, Pulse, Reports, StoreError};
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ pub(crate) struct Holds {
 struct State {
     tables: BTreeMap<Name, Hold>,
     /// The tables that this runner drains.
-    own: Vec<Name>,
+    own: BTreeSet<Name>,
     /// The first heartbeat after the runner's start, or after a fault of the store. A table must have been drained since.
     since_ms: Option<u64>,
     beat_ms: u64,
@@ -55,7 +56,7 @@ impl State {
     }
 
     /// Takes in the reports of the live drainers. Returns their tables.
-    fn learn(&mut self, pulse: &Pulse, reports: &Reports) -> Vec<Name> {
+    fn learn(&mut self, pulse: &Pulse, reports: &Reports) -> BTreeSet<Name> {
         let mut drained = self.own.clone();
         for seen in pulse.sessions.iter().filter(|seen| is_live(seen, pulse.now_us / 1_000)) {
             let text = reports.get(&seen.session).map(|it| it.get()).filter(|it| it.contains("outboxes"));
@@ -68,7 +69,7 @@ impl State {
                 if let Some(theirs) = theirs.filter(|_| !self.own.contains(&name)) {
                     (hold.kinds, hold.max_ms) = (theirs.kinds, theirs.max_ms);
                 }
-                drained.push(name);
+                drained.insert(name);
             }
         }
         drained
@@ -84,12 +85,18 @@ impl Holds {
         }
     }
 
-    /// Adds a table that this runner drains.
-    pub(super) fn add_own(&self, database: &Name, terms: Hold) {
+    /// Adds a table that this runner drains, or changes its terms.
+    pub(super) fn add_own(&self, database: &Name, rules: &Outbox) {
         let mut state = self.state.lock();
-        state.tables.insert(database.clone(), terms);
-        state.own.push(database.clone());
+        let hold = state.tables.entry(database.clone()).or_default();
+        (hold.kinds, hold.max_ms) = (rules.kinds.clone(), rules.hold_ms);
+        state.own.insert(database.clone());
         self.has_tables.store(true, SeqCst);
+    }
+
+    /// This runner no longer drains the table.
+    pub(super) fn remove_own(&self, database: &Name) {
+        self.state.lock().own.remove(database);
     }
 
     /// The store has the rows that were committed before `at_ms`. Returns whether jobs may have waited for that.

@@ -1,16 +1,22 @@
 //! Handles SIGHUP: retries handlers that failed to load and rereads the settings file, while jobs keep running.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hourhand_admin::config::machine::Machine;
 use hourhand_admin::config::{self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings};
 use hourhand_admin::observe::status::RunnerStatus;
 use hourhand_client::Spool;
+use hourhand_core::troubles::Trouble;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
+use super::rotation::Rotation;
 use crate::shared::served::Served;
+
+/// How often the files of secrets are read. Kubernetes replaces them without a signal.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The sources of a runner's settings, kept for rereading.
 pub struct Reread {
@@ -24,18 +30,17 @@ impl Reread {
         Self { layers: layers.clone(), machine: machine.clone() }
     }
 
-    /// The current spool settings, and the keys of other settings that have changed since startup.
+    /// The current settings, and the keys of those that have changed since startup.
     ///
     /// # Errors
     /// All problems in the settings.
-    fn read(&self) -> Result<(SpoolSettings, Vec<&'static str>), Problems> {
+    fn read(&self) -> Result<(RunSettings, Vec<&'static str>), Problems> {
         let now = self.layers.reread()?;
         let log = LogSettings::resolve(&now, "", LogFormat::Text);
         let (Ok(settings), Ok(_)) = (RunSettings::resolve(&now, &self.machine, false), log) else {
             return Err(config::all_problems(&now, &self.machine));
         };
-        let others = self.layers.differences(&now).into_iter().filter(|key| !key.starts_with("spool"));
-        Ok((settings.spool, others.collect()))
+        Ok((settings, self.layers.differences(&now)))
     }
 }
 
@@ -44,50 +49,56 @@ pub(crate) fn drained(settings: &SpoolSettings) -> Option<Spool> {
     settings.drained.then(|| hourhand_admin::setup::spool(settings))
 }
 
-/// Reloads at each SIGHUP. Wrong settings change nothing.
-pub(crate) async fn reload_at(
-    mut hang_up: Signal,
-    monitored: MonitoredLoop,
-    served: Arc<Served>,
-    reread: Option<Reread>,
-    mut spool: SpoolSettings,
-    drains: watch::Sender<Option<Spool>>,
-    status: RunnerStatus,
-) {
-    loop {
-        let idle = monitored.idle();
-        if hang_up.recv().await.is_none() {
-            // There will be no more signals; the runner goes on.
-            std::future::pending::<()>().await;
-        }
-        drop(idle);
-        if let Some(reloads) = &served.reloads {
-            tracing::info!("SIGHUP received: reading the releases");
-            reloads.notify_one();
-        } else {
-            tracing::info!("SIGHUP received: scanning the handlers directory");
-            served.registry.reload();
-        }
-        match reread.as_ref().map(Reread::read) {
-            None => {}
-            Some(Err(problems)) => {
-                let problems = problems.0.join("; ");
-                tracing::error!(problems, "the settings are invalid: nothing was changed");
-            }
-            Some(Ok((now, others))) => {
-                if !others.is_empty() {
-                    tracing::warn!(
-                        settings = others.join(", "),
-                        "changed settings take effect after a restart"
-                    );
+/// The parts of a runner that change while it runs.
+pub(crate) struct Reloader {
+    pub(crate) served: Arc<Served>,
+    pub(crate) reread: Option<Reread>,
+    pub(crate) rotation: Rotation,
+    pub(crate) spool: SpoolSettings,
+    pub(crate) drains: watch::Sender<Option<Spool>>,
+    pub(crate) status: RunnerStatus,
+}
+
+impl Reloader {
+    /// Reloads at each SIGHUP, and looks for new secrets in between.
+    pub(crate) async fn run(mut self, mut hang_up: Option<Signal>, monitored: MonitoredLoop) {
+        loop {
+            // It waits for files and servers, and a restart would help neither.
+            let _idle = monitored.idle();
+            tokio::select! {
+                Some(()) = async { hang_up.as_mut()?.recv().await } => {
+                    tracing::info!("SIGHUP received: reloading handlers and settings");
+                    self.served.retry_handlers();
+                    let problems = self.reload().err();
+                    if let Some(problems) = &problems {
+                        tracing::error!(problems, "the settings are invalid: nothing was changed");
+                    }
+                    Trouble::Settings.set("SIGHUP", problems);
                 }
-                if now != spool {
-                    tracing::info!(drained = now.drained, dir = %now.dir.display(), "spool settings reloaded");
-                    drains.send_replace(drained(&now));
-                    status.spool.send_replace(Some(now.clone()));
-                    spool = now;
-                }
+                () = tokio::time::sleep(LOOK_EVERY) => {}
             }
+            self.rotation.look().await;
         }
+    }
+
+    /// Wrong settings change nothing.
+    fn reload(&mut self) -> Result<(), String> {
+        let Some(reread) = &self.reread else { return Ok(()) };
+        let (settings, mut changed) = reread.read().map_err(|problems| problems.0.join("; "))?;
+        let is_same_store = self.rotation.follow(&settings)?;
+        changed.retain(|key| !(key.starts_with("spool") || *key == "store" && is_same_store));
+        let changed = (!changed.is_empty()).then(|| changed.join(", "));
+        if let Some(settings) = &changed {
+            tracing::warn!(settings, "changed settings take effect after a restart");
+        }
+        Trouble::Restart.set("changed", changed);
+        let now = settings.spool;
+        if now != self.spool {
+            tracing::info!(drained = now.drained, dir = %now.dir.display(), "spool settings reloaded");
+            self.drains.send_replace(drained(&now));
+            self.status.spool.send_replace(Some(now.clone()));
+            self.spool = now;
+        }
+        Ok(())
     }
 }

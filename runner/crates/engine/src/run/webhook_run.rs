@@ -27,7 +27,7 @@ impl<'a> WebhookRun<'a> {
         let stable = served.handler(&job.job.kind)?;
         let (origins, origin) = (&served.origins, origin_of(&stable)?.clone());
         let request = Some(origins.begin(&origin, &job.job.kind, &stable.name, job.lease.record));
-        let has_other_way = way(&stable) != way(handler);
+        let has_other_way = stable.version != handler.version && way(&stable) != way(handler);
         Some(Box::new(Self { origins, origin, request, has_other_way }))
     }
 

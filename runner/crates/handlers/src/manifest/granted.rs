@@ -32,6 +32,7 @@ impl Layers<'_> {
         let mut grants = Grants {
             env,
             secrets,
+            former_secrets: Vec::new(),
             certificates,
             state: allow.state.grant(&ceiling.state, asks.state, &mut self.narrowing),
             enqueue: allow.enqueue.grant(&ceiling.enqueue, asks.enqueue.as_deref(), &mut self.narrowing),
@@ -44,6 +45,10 @@ impl Layers<'_> {
         };
         if let Some(url) = &url {
             self.add_webhook(manifest, url, &mut grants);
+        }
+        for secret in &grants.secrets {
+            let values = self.operator.former_secrets.get(&secret.name).into_iter().flatten().cloned();
+            grants.former_secrets.extend(values.map(|value| SecretGrant { value, ..secret.clone() }));
         }
         for name in self.asks.secrets.iter().flatten() {
             if !allow.secrets.iter().any(|ask| ask.name == *name) {

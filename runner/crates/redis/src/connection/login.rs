@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use hourhand_store::StoreError;
-use redis::Cmd;
+use redis::{Cmd, RedisConnectionInfo};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 use super::errors::{refusal, wrong_login};
@@ -39,14 +39,30 @@ pub(crate) struct LoggedIn {
 /// Connects, logs in, and sends the commands in `questions`, whose replies must be texts.
 ///
 /// # Errors
-/// When there is no connection, or the server refuses the login.
+/// When there is no connection, or the server refuses each login of the URL's versions.
 pub(crate) async fn log_in(
     server: &Endpoint,
     place: &str,
     opening: &Arc<Traffic>,
     questions: &[Cmd],
 ) -> Result<LoggedIn, StoreError> {
-    let settings = server.info.redis_settings();
+    let mut refused = wrong_login(place, "");
+    for login in server.url.logins(server.is_guide) {
+        match log_in_as(&login, server, place, opening, questions).await {
+            Err(error) if error.is_locked_out() => refused = error,
+            done => return done,
+        }
+    }
+    Err(refused)
+}
+
+async fn log_in_as(
+    settings: &RedisConnectionInfo,
+    server: &Endpoint,
+    place: &str,
+    opening: &Arc<Traffic>,
+    questions: &[Cmd],
+) -> Result<LoggedIn, StoreError> {
     let auth = settings.password().map(|password| {
         let mut auth = redis::cmd("AUTH");
         auth.arg(settings.username()).arg(password);

@@ -26,6 +26,7 @@ use super::errors::store_error;
 use super::slot::{Served, served};
 use super::stream::Endpoint;
 use super::traffic::{Traffic, in_time};
+use super::url::RedisUrl;
 use crate::format::keys::Keys;
 
 /// The kind of guides, and which primary they are asked for.
@@ -53,6 +54,7 @@ pub(crate) struct Guides {
 pub(crate) struct Finder {
     /// In a cluster: the shard whose primary is wanted.
     shard: usize,
+    url: RedisUrl,
     question: Question,
     server: ConnectionInfo,
     tls: bool,
@@ -84,13 +86,13 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 impl Finder {
     /// Does not connect.
-    pub(crate) fn new(guides: Guides, shard: usize) -> Self {
+    pub(crate) fn new(guides: Guides, url: &RedisUrl, shard: usize) -> Self {
         let Guides { hosts, question, server, tls, place: _ } = guides;
         let what = if question == Question::Cluster { "node" } else { "sentinel" };
         let guide = |address: Address| {
             let place = format!("{what} {}", address.host_and_port());
             Arc::new(Guide {
-                address: kept_alive(address.info).into(),
+                address: Endpoint { is_guide: true, ..Endpoint::new(kept_alive(address.info), url) },
                 place,
                 is_in_url: true,
                 kept: Mutex::default(),
@@ -99,7 +101,7 @@ impl Finder {
         let mut url_hosts: Vec<String> = hosts.iter().map(|host| host_of(&host.info).to_owned()).collect();
         url_hosts.dedup();
         let guides = Mutex::new(hosts.into_iter().map(guide).collect());
-        Self { shard, question, server: kept_alive(server), tls, url_hosts, guides }
+        Self { shard, url: url.clone(), question, server: kept_alive(server), tls, url_hosts, guides }
     }
 
     /// Whether an old primary may accept writes for some seconds after a failover, and lose them. In a cluster, the old
@@ -296,7 +298,7 @@ impl Finder {
         } else {
             ConnectionAddr::Tcp(host, port)
         });
-        Endpoint { info, url_hosts: self.url_hosts.clone() }
+        Endpoint { url_hosts: self.url_hosts.clone(), ..Endpoint::new(info, &self.url) }
     }
 
     async fn dial(
@@ -393,7 +395,7 @@ mod tests {
     fn a_node_that_knows_nobody_makes_no_other_forgotten() {
         let guides =
             cluster_address::read("redis+cluster://old").unwrap_or_else(|problem| panic!("{problem}"));
-        let finder = Finder::new(guides, 0);
+        let finder = Finder::new(guides, &RedisUrl::new("redis+cluster://old", || None), 0);
         let old = finder.guides.lock()[0].clone();
         let places = || finder.guides.lock().iter().map(|guide| guide.place.clone()).collect::<Vec<_>>();
         let told = |text: &str| {

@@ -16,6 +16,7 @@ use tokio_rustls::TlsConnector;
 
 use super::no_connection::NoConnection;
 use super::traffic::{Traffic, Watched};
+use super::url::RedisUrl;
 
 /// Any transport.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -28,11 +29,14 @@ pub(crate) struct Endpoint {
     /// The hosts in the store's URL, if one of them announced this server. Services announce their nodes by IP address, and
     /// have a certificate only for the name in the URL.
     pub(crate) url_hosts: Vec<String>,
+    pub(crate) url: RedisUrl,
+    /// Whether it is one of several hosts in the URL, which are asked for the primary.
+    pub(crate) is_guide: bool,
 }
 
-impl From<ConnectionInfo> for Endpoint {
-    fn from(info: ConnectionInfo) -> Self {
-        Self { info, url_hosts: Vec::new() }
+impl Endpoint {
+    pub(crate) fn new(info: ConnectionInfo, url: &RedisUrl) -> Self {
+        Self { info, url_hosts: Vec::new(), url: url.clone(), is_guide: false }
     }
 }
 

@@ -1,0 +1,55 @@
+//! Keeps one drainer running for each database with the setting `outbox`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use hourhand_admin::config::RunSettings;
+use hourhand_core::names::Name;
+use hourhand_sql::Settings;
+use hourhand_util::loop_monitor::LoopMonitor;
+use tokio::sync::watch;
+
+use super::OutboxDrainer;
+use crate::wiring::Core;
+
+pub(crate) struct Drainers {
+    settings: RunSettings,
+    core: Arc<Core>,
+    loops: LoopMonitor,
+    yields: bool,
+    /// A drainer ends when its sender is dropped.
+    running: BTreeMap<Name, watch::Sender<Arc<Settings>>>,
+}
+
+impl Drainers {
+    pub(crate) fn new(settings: &RunSettings, core: &Arc<Core>, loops: &LoopMonitor, yields: bool) -> Self {
+        Self {
+            settings: settings.clone(),
+            core: core.clone(),
+            loops: loops.clone(),
+            yields,
+            running: BTreeMap::new(),
+        }
+    }
+
+    /// Starts, changes and ends drainers. Returns `may_have_rows` of each new one.
+    pub(crate) fn follow(&mut self, databases: &BTreeMap<Name, Arc<Settings>>) -> Vec<Arc<AtomicBool>> {
+        let (mut before, mut started) = (std::mem::take(&mut self.running), Vec::new());
+        for (name, database) in databases {
+            let Some(rules) = &database.outbox else { continue };
+            self.core.link.holds.add_own(name, rules);
+            let sender = before.remove(name).unwrap_or_else(|| {
+                let (sender, wanted) = watch::channel(Arc::clone(database));
+                let drainer = OutboxDrainer::new(database, rules, &self.settings, &self.core, self.yields);
+                started.push(Arc::clone(&drainer.may_have_rows));
+                tokio::spawn(drainer.run(wanted, self.core.shutdown.clone(), self.loops.enter("outbox")));
+                sender
+            });
+            sender.send_if_modified(|known| std::mem::replace(known, Arc::clone(database)) != *database);
+            self.running.insert(name.clone(), sender);
+        }
+        before.keys().for_each(|name| self.core.link.holds.remove_own(name));
+        started
+    }
+}

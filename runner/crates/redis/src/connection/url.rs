@@ -1,0 +1,102 @@
+//! The URL of a store, whose users and passwords can change while the store is open.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use redis::RedisConnectionInfo;
+
+use super::address::Address;
+use super::primary::Guides;
+use super::{cluster_address, sentinel_address};
+
+/// How many versions of a URL a new connection tries. A server may get a new password later than this program.
+const VERSIONS_MAX: usize = 4;
+
+/// A URL. Clones share its versions, which differ only in their logins.
+#[derive(Clone)]
+pub struct RedisUrl {
+    pub(crate) text: Arc<str>,
+    /// The newest comes first.
+    versions: Arc<Mutex<Vec<String>>>,
+    reread: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+}
+
+/// The hosts of a URL.
+pub(crate) enum Hosts {
+    One(Address),
+    Several(Guides),
+}
+
+impl Hosts {
+    /// Parses a URL. The error quotes no part of it.
+    pub(crate) fn read(url: &str) -> Result<Self, &'static str> {
+        // Each host gets a copy of the password, so the memory grows with the square of the length.
+        if url.len() > 16 << 10 {
+            Err("it is longer than 16 KiB")
+        } else if sentinel_address::is_sentinel(url) {
+            sentinel_address::read(url).map(Self::Several)
+        } else if cluster_address::is_cluster(url) {
+            cluster_address::read(url).map(Self::Several)
+        } else {
+            Address::read(url).map(Self::One)
+        }
+    }
+
+    /// The URL without its logins.
+    pub(crate) fn place(&self) -> &str {
+        let (Self::One(Address { place, .. }) | Self::Several(Guides { place, .. })) = self;
+        place
+    }
+}
+
+impl RedisUrl {
+    /// Each new connection calls `reread` for a newer version of `text`.
+    pub fn new(text: &str, reread: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Self {
+            text: text.into(),
+            versions: Arc::new(Mutex::new(vec![text.to_owned()])),
+            reread: Arc::new(reread),
+        }
+    }
+
+    /// Lets new connections try the logins in `text` first.
+    ///
+    /// # Errors
+    /// When more than the logins differs. The message quotes no part of `text`.
+    pub fn renew(&self, text: &str) -> Result<(), &'static str> {
+        if Hosts::read(text)?.place() != Hosts::read(&self.text)?.place() {
+            return Err("expected only another user or password, got another store: that needs a restart");
+        }
+        let mut versions = self.versions.lock();
+        versions.retain(|known| known != text);
+        versions.insert(0, text.to_owned());
+        versions.truncate(VERSIONS_MAX);
+        Ok(())
+    }
+
+    /// The logins to try, in order. Sentinels have logins of their own.
+    pub(crate) fn logins(&self, is_guide: bool) -> Vec<RedisConnectionInfo> {
+        if let Some(text) = (self.reread)() {
+            // The earlier versions stay in use, and a runner reports the fault.
+            let _ = self.renew(&text);
+        }
+        let login = |hosts| match hosts {
+            Hosts::One(address) => address.info.redis_settings().clone(),
+            Hosts::Several(guides) if is_guide => guides.hosts[0].info.redis_settings().clone(),
+            Hosts::Several(guides) => guides.server.redis_settings().clone(),
+        };
+        let mut logins: Vec<_> =
+            self.versions.lock().iter().flat_map(|text| Hosts::read(text)).map(login).collect();
+        // The handshake does not show that a password is missing.
+        logins.sort_by_key(|login| login.password().is_none());
+        logins
+    }
+}
+
+impl PartialEq for RedisUrl {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for RedisUrl {}
