@@ -141,12 +141,15 @@ impl Retry {
     }
 }
 
-/// Repeats the search, less often if it takes long.
+/// Repeats the search, less often if it takes long or nothing fails.
 #[derive(Default)]
 pub(super) struct RetrySearch {
     last: Arc<Retries>,
     took: Duration,
-    next: Option<Monotonic>,
+    began: Option<Monotonic>,
+    pause: Duration,
+    /// The attempts that had ever failed in its queues.
+    failed: u64,
 }
 
 impl RetrySearch {
@@ -159,7 +162,10 @@ impl RetrySearch {
         let mut queues: Vec<_> =
             counts.queues.iter().filter(|queue| queue.failed_total > 0 && waiting(queue) > 0).collect();
         let began = monotonic();
-        if !queues.is_empty() && self.next > Some(began) {
+        let failed = queues.iter().map(|queue| queue.failed_total).sum();
+        let is_quiet = self.last.found.is_empty() && failed == self.failed;
+        let pause = if is_quiet { PAUSE.1 } else { self.pause };
+        if !queues.is_empty() && self.began.is_some_and(|then| began < then + pause) {
             return Ok(Arc::clone(&self.last));
         }
         queues.sort_by_key(waiting);
@@ -179,7 +185,7 @@ impl RetrySearch {
         }
         // One slow search is no reason for a long pause.
         let pause = (took().min(self.took) * PAUSE.0).min(PAUSE.1);
-        *self = Self { last: Arc::new(retries), took: took(), next: Some(began + pause) };
+        *self = Self { last: Arc::new(retries), took: took(), began: Some(began), pause, failed };
         Ok(Arc::clone(&self.last))
     }
 }
