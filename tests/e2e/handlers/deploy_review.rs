@@ -46,7 +46,7 @@ fn ci_starts_promotes_and_aborts_canaries_and_each_switch_is_one_event(on: Store
     };
     let runs_on = |id: &str, mark: &str| {
         here.ok(&["enqueue", "shop", "--id", id]);
-        assert_eq!(here.job_in(id, "completed", LONG)["handler"], sha256_of(&version(mark))[..12]);
+        here.job_in(id, "completed", LONG)["handler"] == sha256_of(&version(mark))[..12]
     };
     let canary = || here.json(&["handler", "canary", "shop"]);
     write_set(&here, "one", &[("shop.wasm", &version("1")), ("mail.wasm", &version("1"))]);
@@ -61,17 +61,19 @@ fn ci_starts_promotes_and_aborts_canaries_and_each_switch_is_one_event(on: Store
     here.ok(&["handler", "canary", "shop", "abort"]);
     ci("promote", 4, &["the canary of shop was aborted", "no switch was made"]);
     ci("abort", 0, &["candidates ended: shop\nrelease 3 serves"]);
-    runs_on("aborted", "1");
+    assert!(runs_on("aborted", "1"));
 
     ci("two --canary 100 -m 4f2a\nbody", 0, &[]);
-    runs_on("tried", "2");
+    // A runner may learn of the share just after its switch.
+    let mut ids = (0..).map(|number| format!("tried-{number}"));
+    eventually("a job on the candidate", LONG, || runs_on(&ids.next()?, "2").then_some(()));
     ci("promote", 0, &["changed: shop\n", "release 5 serves"]);
-    runs_on("promoted", "2");
+    assert!(runs_on("promoted", "2"));
     assert_eq!(canary()["state"], "promoted");
     ci("list", 0, &["4f2a "]);
     ci("one --strict", 1, &["shop goes back from its promoted version to that of release 1"]);
     ci("rollback", 0, &["changed: shop\nrelease 6 serves"]);
-    runs_on("back", "1");
+    assert!(runs_on("back", "1"));
     ci("two --canary 1", 0, &[]);
     here.ok(&["handler", "canary", "shop", "promote"]);
 
@@ -164,4 +166,19 @@ fn only_the_long_help_has_the_older_ways() {
     for (command, older) in [("deploy", "--candidate"), ("handler", "\n  canary ")] {
         assert_eq!(["-h", "--help"].map(|flag| here.ok(&[command, flag]).contains(older)), [false, true]);
     }
+}
+
+#[test]
+fn a_dry_run_drops_no_release_to_make_room() {
+    let file = SqliteFile::new();
+    let here = Hourhand::patient(&file.url(), &[]);
+    fs::write(here.dir.path().join("hourhand.toml"), "deploy_bytes = '1MiB'").expect("a file");
+    for (mark, line) in [("1", "set"), ("2", "set"), ("3", "set"), ("4", "set --dry-run")] {
+        write_set(&here, "set", &[("shop.wasm", &module(&guests::echo(), mark, 300_000))]);
+        run(&here, &format!("deploy {line}"), 0, &[]);
+    }
+    let oldest = || here.json(&["deploy", "list"])["items"][2]["number"].take();
+    assert_eq!(oldest(), 1);
+    run(&here, "deploy set", 0, &[]);
+    assert_eq!(oldest(), 2);
 }
