@@ -60,8 +60,13 @@ pub(super) fn name_it(
 }
 
 fn can_come_from_handlers(cause: Delay) -> bool {
-    use Delay::{DeadLetters, Failing, HeldKey, Limit, NoHandler, SkippedSchedule, UnavailableOrigin};
-    matches!(cause, Failing | DeadLetters | HeldKey | Limit | NoHandler | SkippedSchedule | UnavailableOrigin)
+    use Delay::{
+        DeadLetters, Failing, HeldKey, Limit, NoHandler, Retrying, SkippedSchedule, UnavailableOrigin,
+    };
+    matches!(
+        cause,
+        Failing | Retrying | DeadLetters | HeldKey | Limit | NoHandler | SkippedSchedule | UnavailableOrigin
+    )
 }
 
 fn serves(handler: &str, kind: &Name, runners: &[LiveRunner]) -> bool {
