@@ -366,6 +366,19 @@ tests:
               summary: 'A runner or a schedule no longer runs: lost_runner'
               description: '`hourhand stats` has the next step, and `hourhand events` the time.'
 
+  - name: the problem expired
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="failing", cause="expired", name="sms"}', values: '30x5' }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HourhandJobsExpire
+        exp_alerts:
+          - exp_labels: { severity: warning, job: hourhand, name: sms }
+            exp_annotations:
+              summary: 'Most jobs of kind sms expire'
+              description: 'They never ran. `hourhand stats` has the next step.'
+
   - name: a database that is down
     interval: 1m
     input_series:

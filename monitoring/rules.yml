@@ -156,6 +156,15 @@ groups:
           summary: 'A runner or a schedule no longer runs: {{ $labels.cause }}'
           description: '`hourhand stats` has the next step, and `hourhand events` the time.'
 
+      - alert: HourhandJobsExpire
+        expr: max by (job, name) (hourhand_problem_size{cause="expired"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Most jobs of kind {{ $labels.name }} expire'
+          description: 'They never ran. `hourhand stats` has the next step.'
+
       - alert: HourhandDatabaseDown
         expr: hourhand_database_up == 0
         for: 1m

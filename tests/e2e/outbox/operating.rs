@@ -201,7 +201,7 @@ fn every_place_names_a_stuck_outbox_and_refused_rows() {
     shop.db.sql("grant update (result) on hourhand_outbox to shop");
     message(json!({"key": stuck["key"], "status": "resolved"}));
     eventually("the overview is done with it", PATIENCE, || {
-        (!browser.get("/").text.contains("outbox")).then_some(())
+        (!browser.get("/").text.contains("The outbox of")).then_some(())
     });
 
     // A table that cannot be read does not look empty.

@@ -6,13 +6,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
+use hourhand_admin::fleet::delay::Delay;
+use hourhand_core::troubles::Trouble;
+
 /// Calls with a text for the log, and the files in which they count. The notes about manifests are logged as they are.
-const CALLS: [(&str, &str); 5] = [
+const CALLS: [(&str, &str); 7] = [
     ("warn!(", ""),
     ("error!(", ""),
-    ("self.note(", "handlers/manifest/effective.rs"),
-    ("self.note(", "handlers/manifest/granted.rs"),
-    ("self.notes.push(", "handlers/manifest/effective.rs"),
+    ("note(", "handlers/manifest/"),
+    ("notes.push(", "handlers/"),
+    ("narrowing.note(", "sandbox/"),
+    ("self.note(", "sandbox/grants/"),
+    ("notes.push(", "sandbox/grants/"),
 ];
 /// Texts that are made elsewhere: notes about manifests, findings of the doctor, and panics. The page lists what they
 /// can hold.
@@ -133,6 +138,8 @@ fn shown(literal: &str) -> String {
                 rest = rest.strip_prefix(c).unwrap_or(rest);
                 text.push(c);
             }
+            // The page has each line between backticks.
+            '`' => text.push('\''),
             c => text.push(c),
         }
     }
@@ -190,9 +197,36 @@ fn every_warning_and_error_of_the_log_is_explained() {
     assert!(
         missing.is_empty(),
         "docs/reference/log-lines.md does not explain these lines of the log. Add a row for each to the table of its subject \
-         (| line | what to do |), with the text as it is here:\n{}",
+         (| line | what to do | problem |), with the text as it is here:\n{}",
         listed(&missing)
     );
+}
+
+#[test]
+fn every_line_passes_or_names_its_problem() {
+    let (lines, mut named) = (page("reference/log-lines.md"), BTreeSet::new());
+    let troubles = BTreeSet::from(Trouble::ALL.map(|trouble| trouble.to_string()));
+    let tables =
+        lines.split("\n\n").filter(|part| part.starts_with("| line |") || part.starts_with("| message |"));
+    for row in tables.flat_map(|table| table.lines().skip(2)) {
+        for word in row.split('|').nth(3).unwrap_or_default().split(',') {
+            let word = word.trim_matches([' ', '`']);
+            let is_problem = troubles.contains(word) || Delay::ALL.map(Delay::as_str).contains(&word);
+            assert!(
+                is_problem || ["passes", "advice"].contains(&word),
+                "expected a cause, a trouble, `passes` or `advice` in the third column of\n{row}"
+            );
+            named.insert(word.to_owned());
+        }
+    }
+    assert_eq!(&troubles - &named, BTreeSet::new(), "no line leads to these troubles");
+    assert_eq!(first_column(&page("operate/problems.md"), "trouble"), troubles);
+    let sources = sources();
+    for trouble in Trouble::ALL {
+        let calls = ["begin", "recur", "set"].map(|verb| format!("Trouble::{trouble:?}.{verb}("));
+        let is_raised = sources.iter().any(|source| calls.iter().any(|call| source.code.contains(call)));
+        assert!(is_raised, "no code reports the trouble {trouble}");
+    }
 }
 
 #[test]

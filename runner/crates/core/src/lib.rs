@@ -9,4 +9,5 @@ pub mod names;
 pub mod outcome;
 pub mod throttled;
 pub mod tls;
+pub mod troubles;
 pub mod words;

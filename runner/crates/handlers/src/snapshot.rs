@@ -47,6 +47,8 @@ pub struct Handler {
     pub keep_results: bool,
     /// The handler's grants.
     pub grants: Arc<Grants>,
+    /// Its requests that were reduced or not granted.
+    pub not_granted: Vec<String>,
     /// Jobs of this kind that one runner runs at once; `None` for no limit of its own.
     pub concurrency: Option<u32>,
     /// Jobs of this kind that are claimed for each job of a kind of weight 1.
@@ -85,6 +87,7 @@ impl Handler {
             backoff: effective.backoff,
             keep_results: effective.keep_results,
             grants: Arc::new(effective.grants),
+            not_granted: effective.not_granted,
             concurrency: effective.concurrency,
             weight: effective.weight,
             fleet: effective.fleet,

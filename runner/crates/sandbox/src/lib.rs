@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::BootTime;
+use hourhand_core::troubles::Trouble;
 use hourhand_util::loop_monitor::LoopMonitor;
 use hourhand_util::units::exact_size;
 
@@ -179,6 +180,7 @@ impl Sandbox {
                     dir = %dir.display(), %error,
                     "no cache for compiled code: each start compiles all handlers again"
                 );
+                Trouble::CacheDir.begin("compiled code", error);
                 None
             }
         });

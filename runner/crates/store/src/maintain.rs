@@ -19,9 +19,13 @@ impl<T: ExamineStore + RepairStore + ExportJobs + ImportJobs + CountJobs> Mainta
 /// Checks the store's environment: the server, or the file and its disk.
 #[async_trait]
 pub trait ExamineStore: Send + Sync {
-    /// Warnings about the store's configuration: the findings of [`examine`](Self::examine) that need no measurement. A
-    /// runner logs them when it starts.
-    async fn warnings(&self) -> Result<Vec<String>, StoreError>;
+    /// The findings of [`examine`](Self::examine) that need no measurement.
+    async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError>;
+
+    /// The same as lines, which a runner logs when it starts.
+    async fn warnings(&self) -> Result<Vec<String>, StoreError> {
+        Ok(self.quick_findings().await?.iter().map(Finding::line).collect())
+    }
 
     /// Reports the store's configuration and health, its clock offset from this machine, and the latency of calls and
     /// claims. Takes a few dozen calls, and leaves no data behind.

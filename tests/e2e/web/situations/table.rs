@@ -1,8 +1,13 @@
 //! The situations: how each comes about, and what all five views must show for it.
 
 use Alert::{Calm, Silent, Urgent};
-use Phase::{Busy, Emptied, Eventful, Frozen, Idle, Killed, Stranded, Unattended};
-use Step::{Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Sql, Waves};
+use Phase::{Ailing, Busy, Emptied, Eventful, Frozen, Idle, Killed, Stranded, Unattended, Uneven};
+use Step::{Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Redis, Running, Sql, Waves};
+
+use super::outages::outages;
+use super::redis_days::{restore_backup, use_memory};
+use crate::harness::hourhand::Hourhand;
+use crate::harness::servers::redis_server::RedisServer;
 
 /// When a situation holds. Those of one phase live side by side, each in a queue of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,6 +21,10 @@ pub enum Phase {
     Busy,
     /// A runner has crashed, and the application posts with a revoked token.
     Eventful,
+    /// Three runners take different queues.
+    Uneven,
+    /// Redis answers, but has a fault. Each of these situations has its own server.
+    Ailing,
     /// Redis has restarted without its data.
     Emptied,
     /// Redis is gone.
@@ -42,6 +51,10 @@ pub enum Step {
     /// So many equal jobs, again and again: the number of times, and the milliseconds between them.
     Waves(usize, &'static str, (u64, u64)),
     Command(&'static str),
+    /// A job of this kind that has started, and hangs.
+    Running(&'static str),
+    /// A change of the Redis server.
+    Redis(fn(&mut RedisServer, &Hourhand)),
     /// A job of this kind that died an hour ago.
     OldDeadLetter(&'static str),
 }
@@ -64,6 +77,14 @@ pub struct Wanted {
     /// One size, unless it changes with time.
     pub sizes: Vec<u64>,
     pub alert: Alert,
+    /// Words that `stats` and `doctor` have in its detail or its next step.
+    pub words: &'static str,
+}
+
+impl Wanted {
+    pub fn saying(self, words: &'static str) -> Self {
+        Self { words, ..self }
+    }
 }
 
 pub struct Situation {
@@ -77,13 +98,13 @@ pub struct Situation {
     pub problems_after: Vec<Wanted>,
 }
 
-fn problem(what: &'static str, size: u64, alert: Alert) -> Wanted {
+pub fn problem(what: &'static str, size: u64, alert: Alert) -> Wanted {
     let mut words = what.split(' ');
     let mut word = || words.next().unwrap_or_default();
-    Wanted { state: word(), cause: word(), about: word(), sizes: vec![size], alert }
+    Wanted { state: word(), cause: word(), about: word(), sizes: vec![size], alert, words: "" }
 }
 
-fn row<const N: usize>(
+pub fn row<const N: usize>(
     phase: Phase,
     name: &'static str,
     steps: &'static [Step],
@@ -93,13 +114,17 @@ fn row<const N: usize>(
 }
 
 impl Situation {
-    fn mended_by<const N: usize>(self, mend: &'static [Step], left: [Wanted; N]) -> Self {
+    pub fn mended_by<const N: usize>(self, mend: &'static [Step], left: [Wanted; N]) -> Self {
         Self { mend, problems_after: left.into(), ..self }
     }
 }
 
-#[rustfmt::skip]
 pub fn table() -> Vec<Situation> {
+    own().into_iter().chain(outages()).collect()
+}
+
+#[rustfmt::skip]
+fn own() -> Vec<Situation> {
     vec![
         // Late.
         row(Stranded, "no runner, and jobs are due",
@@ -112,6 +137,9 @@ pub fn table() -> Vec<Situation> {
         row(Busy, "full runners",
             &[Elsewhere("render", ""), Jobs(6, r#"{"kind":"render","payload":"hang"}"#)],
             [problem("late full_runners render", 5, Urgent("overdue"))]),
+        row(Uneven, "a hanging kind fills the runner of another kind",
+            &[Elsewhere("close", ""), Elsewhere("thank", ""), Running("close"), Jobs(3, r#"{"kind":"thank","payload":200}"#)],
+            [problem("late full_runners thank", 3, Urgent("overdue")).saying("--kind close` hang")]),
         row(Busy, "a runner's own concurrency",
             &[Handler("resize", "concurrency = 1"), Jobs(7, r#"{"kind":"resize","payload":"hang"}"#)],
             [problem("late limit resize", 6, Urgent("overdue"))]),
@@ -183,6 +211,12 @@ pub fn table() -> Vec<Situation> {
             &[Handler("quote", "retry.base = '1h'"), Waves(30, r#"{"kind":"quote","payload":200}"#, (12, 50_000)),
               Waves(20, r#"{"kind":"quote","payload":500}"#, (12, 50_000))],
             [Wanted { sizes: (3..=240).collect(), ..problem("failing failing quote", 0, Calm("failing")) }]),
+        row(Uneven, "the application refuses one runner",
+            &[Handler("hook", "retry.base = '1h'"), Waves(7, r#"{"kind":"hook","queue":"east","payload":200}"#, (12, 50_000)),
+              Elsewhere("hook", "retry.base = '1h'"), Waves(3, r#"{"kind":"hook","queue":"west","payload":401}"#, (12, 50_000))],
+            [Wanted { sizes: (1..=36).collect(), ..problem("failing failing hook", 0, Calm("failing")).saying("stop r2") }]),
+        row(Ailing, "Redis uses 95 % of its memory", &[Redis(|redis, here| use_memory(redis, here, 95))],
+            [problem("failing store_at_risk memory", 1, Calm("failing")).saying("maxmemory")]),
         row(Busy, "both jobs of a nightly kind wait for a long retry",
             &[Handler("closing", "retry.base = '1h'"), Jobs(2, r#"{"kind":"closing","payload":500}"#)],
             [Wanted { sizes: vec![1, 2], ..problem("failing retrying closing", 0, Calm("failing")) }]),
@@ -209,12 +243,17 @@ pub fn table() -> Vec<Situation> {
             &[File("echo.toml", "allow.env.REGION = { from = 'REGION' }"), Module("echo")],
             [problem("broken not_granted echo", 1, Calm("broken"))])
             .mended_by(&[File("echo.toml", "weight = 1")], []),
+        row(Busy, "a handler that writes, under a ceiling of reading",
+            &[File("purge.toml", "allow.sql.shop = 'write'"), File("purge.sql", "delete from hourhand_outbox;")],
+            [problem("broken not_granted purge", 1, Calm("broken")).saying("[ceiling.allow] sql")]),
         row(Busy, "runners on different versions",
             &[Handler("label", ""), Elsewhere("label", "weight = 2")],
             [problem("broken versions label", 2, Calm("versions"))]),
 
         // Known from events.
         row(Emptied, "Redis restarts empty", &[], [problem("failing data_lost store", 1, Urgent("data_lost"))]),
+        row(Ailing, "an older backup is restored under a runner", &[Redis(restore_backup)],
+            [problem("failing data_lost store", 1, Urgent("data_lost")).saying("enqueue the lost jobs again")]),
         row(Eventful, "one runner stops, and another is killed", &[], [problem("failing lost_runner", 1, Calm("failing"))]),
         row(Eventful, "the application's token is revoked", &[],
             [Wanted { sizes: (5..500).collect(), ..problem("failing refused_enqueues 401", 0, Urgent("failing")) }]),
@@ -233,6 +272,7 @@ pub fn table() -> Vec<Situation> {
         row(Busy, "a steady flow", &[Handler("track", ""), Waves(1, r#"{"kind":"track","payload":200}"#, (120, 1_000))], []),
         row(Busy, "one retry among many successes",
             &[Handler("sync", "retry.base = '1h'"), Jobs(9, r#"{"kind":"sync","payload":200}"#), Jobs(1, r#"{"kind":"sync","payload":503}"#)], []),
+        row(Busy, "a few expired jobs", &[Handler("ping", ""), Jobs(5, r#"{"kind":"ping","expires_in":"1ms"}"#)], []),
         row(Busy, "a job that keeps snoozing",
             &[File("faults.toml", "kinds = ['snooze']"), Module("faults"), Jobs(1, r#"{"kind":"snooze","payload":{"ms":1000}}"#)], []),
     ]

@@ -41,6 +41,8 @@ spelled! {
         Failing = "failing",
         /// Jobs keep retrying, or wait long for a retry.
         Retrying = "retrying",
+        /// Many jobs have expired before their start.
+        Expired = "expired",
         /// Its runners complete jobs, but too few.
         TooSlow = "too_slow",
         /// The store does not answer, or does not take the rows of an outbox table.

@@ -8,6 +8,7 @@ use hourhand_admin::observe::status::RunnerStatus;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::setup;
 use hourhand_client::Client;
+use hourhand_core::troubles::Trouble;
 use hourhand_engine::{Reread, Runner, RunnerEnd, RunnerHandle};
 use hourhand_store::store_view::StoreView;
 use hourhand_store::{Store, StoreError};
@@ -73,6 +74,7 @@ pub fn beside(
             let Some((address, requests)) = http else { return stopped.await };
             if let Err(error) = local.make().and_then(|()| local.read()) {
                 tracing::warn!(%error, file = %local.path().display(), "cannot make the token of this machine's user");
+                Trouble::StateDir.begin("the local token", error);
             }
             let routes = (Arc::clone(&api), dashboard::router(&api, store_flags(&settings.store)), requests);
             let opened = |url: Option<String>| announce(&api, url.filter(|_| shows_link));

@@ -8,6 +8,7 @@ use hourhand_admin::observe::status::ClaimHealth;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::throttled::Throttled;
+use hourhand_core::troubles::Trouble;
 use hourhand_store::{
     BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, Lane, LaneClaim, StoreError,
 };
@@ -374,6 +375,7 @@ impl Claimer {
                 left_out,
                 "index entries that name no job were quarantined, or whole indexes skipped"
             );
+            Trouble::StoreCalls.recur("indexes", "claims keep finding damaged entries");
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::troubles::Trouble;
 use hourhand_store::StoreError;
 use parking_lot::Mutex;
 
@@ -43,6 +44,10 @@ enum Line {
 impl StoreHealth {
     /// A call failed. Logs it, unless something was logged a moment ago.
     pub(crate) fn failed(&self, verb: &'static str, error: &StoreError) {
+        // An outage, a full store and failing claims are problems of their own.
+        if !error.is_passing() && verb != "claim" {
+            Trouble::StoreCalls.recur(verb, error);
+        }
         let line = {
             let mut state = self.state.lock();
             state.error = Some(error.clone());
@@ -102,8 +107,9 @@ impl State {
     }
 
     fn succeeded(&mut self, verb: &'static str, now: Monotonic) {
-        if self.failing.remove(verb) && self.failing.is_empty() {
-            self.ended = Some(now);
+        if self.failing.remove(verb) {
+            Trouble::StoreCalls.end(verb);
+            self.ended = self.failing.is_empty().then_some(now);
         }
     }
 

@@ -11,6 +11,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use hourhand_admin::config::RunSettings;
+use hourhand_core::troubles::Trouble;
 use hourhand_handlers::release::{File, FileHash, Release, Releases, Set, Sets};
 use hourhand_handlers::sha256_of;
 use hourhand_util::own_dir;
@@ -134,6 +135,7 @@ impl OwnCopy {
         let Some(dir) = &self.dir else { return false };
         let written = own_dir::make(dir)
             .and_then(|dir| own_dir::write_whole(&dir.join(name), bytes, fs::File::sync_all));
+        Trouble::CacheDir.set("releases", written.as_ref().err());
         let warn = |error: &io::Error| {
             tracing::warn!(%error, dir = %dir.display(), "cannot keep the releases on disk: keeping them in memory");
         };

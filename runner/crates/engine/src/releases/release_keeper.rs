@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hourhand_admin::config::RunSettings;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::troubles::Trouble;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{File, FileHash, Release, Releases, files};
 use hourhand_store::{StoreError, StoredCanaries};
@@ -174,6 +175,7 @@ impl ReleaseKeeper {
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot restore the releases that the store has lost");
+                Trouble::StoreCalls.recur("restoring lost releases", error);
                 self.refused_until = Some(monotonic() + REFUSED_FOR);
             }
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use hourhand_core::clock::monotonic;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
 use hourhand_core::throttled::Throttled;
+use hourhand_core::troubles::Trouble;
 use hourhand_store::batch::calls;
 use hourhand_store::{Settled, Settlement, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
@@ -267,6 +268,7 @@ impl Completer {
             let blocked = self.monitored.blocked_on_os();
             let written = self.link.store.write_journals(&some).await;
             drop(blocked);
+            Trouble::StoreCalls.set("journals", written.as_ref().err().filter(|error| !error.is_passing()));
             match written {
                 Ok(_) => self.link.health.succeeded("write_journals"),
                 Err(error) if error.is_passing() => self.link.health.failed("write_journals", &error),

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{JobView, State};
 use hourhand_core::names::Name;
+use hourhand_core::troubles::Trouble;
 use hourhand_sql::receipts::Old;
 use hourhand_sql::{Access, Database};
 use hourhand_store::checks::lasting_name;
@@ -22,6 +23,8 @@ use crate::shared::shutdown::Shutdown;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The longest time between two sweeps of a database. A shorter one would keep a serverless database awake.
 const SWEEP_AT_LEAST_EVERY: Duration = Duration::from_secs(3_600);
+/// The longest time before a failed sweep is retried.
+const RETRY_AT_LEAST_EVERY: Duration = Duration::from_secs(60);
 /// The jobs that a sweep looks up in the store at once.
 const LOOKUPS_AT_ONCE: usize = 16;
 
@@ -61,7 +64,7 @@ pub(crate) async fn keep_databases(
                 && is_due
                 && database.trouble(access).is_none()
             {
-                let task = tasks.spawn(sweep(Arc::clone(&served), Arc::clone(&store), database));
+                let task = tasks.spawn(sweep(Arc::clone(&served), Arc::clone(&store), database, every));
                 sweeps.insert(name, (monotonic(), task));
             }
         }
@@ -73,12 +76,24 @@ pub(crate) async fn keep_databases(
     }
 }
 
-async fn sweep(served: Arc<Served>, store: Arc<dyn Store>, database: Arc<Database>) {
+/// Retries while the database is in use and available, so that a failure is reported as long as it lasts.
+async fn sweep(served: Arc<Served>, store: Arc<dyn Store>, database: Arc<Database>, every: Duration) {
     let name = database.name().as_str();
-    match delete_old(&served, &*store, &database).await {
-        Ok(deleted) => tracing::debug!(database = name, deleted, "old receipts deleted"),
-        Err(error) => tracing::warn!(database = name, %error, "cannot delete old receipts"),
+    let is_in_use = || served.databases_in_use().iter().any(|(used, _)| Arc::ptr_eq(used, &database));
+    while is_in_use() && database.trouble(Access::Write).is_none() {
+        match delete_old(&served, &*store, &database).await {
+            Ok(deleted) => {
+                tracing::debug!(database = name, deleted, "old receipts deleted");
+                break;
+            }
+            Err(error) => {
+                tracing::warn!(database = name, %error, "cannot delete old receipts");
+                Trouble::Receipts.recur(name, error);
+            }
+        }
+        tokio::time::sleep(every.clamp(LOOK_EVERY, RETRY_AT_LEAST_EVERY)).await;
     }
+    Trouble::Receipts.end(name);
 }
 
 /// Deletes the old receipts of this store, except those that a job may still need.

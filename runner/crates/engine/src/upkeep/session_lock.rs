@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hourhand_core::clock::{self, HostClock, SystemClock};
+use hourhand_core::troubles::Trouble;
 use hourhand_store::SessionId;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
@@ -80,6 +81,7 @@ impl SessionLock {
                 "cannot lock a session file: after a crash, jobs wait for the lease; choose another --state-dir"
             );
         });
+        Trouble::StateDir.set("the session file", made.as_ref().err());
         *kept = made.ok();
     }
 

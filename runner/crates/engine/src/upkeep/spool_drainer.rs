@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hourhand_client::{Client, DrainError, Spool, SpoolError};
 use hourhand_core::clock::monotonic;
+use hourhand_core::troubles::Trouble;
 use hourhand_store::StoreError;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
@@ -58,6 +59,8 @@ impl SpoolDrainer {
             }
             if !has_spool {
                 self.waits.store(false, SeqCst);
+                self.unusable = None;
+                Trouble::Spool.end_all();
                 self.link.health.succeeded("drain");
             }
             let changed = async {
@@ -90,6 +93,7 @@ impl SpoolDrainer {
                     DrainError::Store(error) => self.link.health.failed("drain", &error),
                     DrainError::Spool(error) if self.unusable.as_ref() != Some(&error) => {
                         tracing::warn!(%error, "cannot drain the spool, retrying");
+                        Trouble::Spool.begin("sending", &error);
                         self.unusable = Some(error);
                     }
                     DrainError::Busy | DrainError::Spool(_) => {}
@@ -102,11 +106,22 @@ impl SpoolDrainer {
         if let Some(error) = refused.as_ref().filter(|error| self.refused.as_ref() != Some(error)) {
             tracing::warn!(%error, "the store refuses some jobs from the spool for now: they wait there, and the others are sent");
         }
+        Trouble::Spool.set("sending", refused.as_ref());
         (self.unusable, self.refused) = (None, refused);
         self.link.health.succeeded("drain");
         if drained.sent > 0 {
             tracing::info!(jobs = drained.sent, "enqueued jobs from the spool");
         }
+        if let Some(spool) = client.spool().filter(|_| !drained.left) {
+            self.report_quarantined(spool).await;
+        }
         drained.left
+    }
+
+    /// Jobs that the store has refused for good stay in the spool until an operator deletes them.
+    async fn report_quarantined(&self, spool: Spool) {
+        let store = self.link.store.describe();
+        let Ok(Ok(rest)) = tokio::task::spawn_blocking(move || spool.rest(&store)).await else { return };
+        Trouble::Spool.set("jobs that the store has refused", Some(rest.aside).filter(|jobs| *jobs > 0));
     }
 }

@@ -46,7 +46,9 @@ pub struct Effective {
     pub retention_dead: Keep,
     /// The schedule of the kind, if the module declares one.
     pub schedule: Option<Schedule>,
-    /// Warnings about requests of the module or the manifest that were reduced or not granted.
+    /// The requests of the module or the manifest that were reduced or not granted.
+    pub not_granted: Vec<String>,
+    /// Those, and other warnings.
     pub notes: Vec<String>,
 }
 
@@ -150,6 +152,8 @@ pub fn effective(
     };
     let module = declared.and_then(|d| d.backoff).unwrap_or_default();
     let base_ms = written.retry.base_ms.unwrap_or(module.base_ms);
+    let grants = layers.grants(written);
+    let not_granted = layers.narrowing.into_notes();
     let effective = Effective {
         limits,
         max_attempts,
@@ -161,7 +165,7 @@ pub fn effective(
             jitter: written.retry.jitter.unwrap_or(module.jitter),
         },
         keep_results: written.results.unwrap_or_else(|| declared.is_some_and(|d| d.keep_results)),
-        grants: layers.grants(written),
+        grants,
         concurrency,
         weight: written.weight.unwrap_or(1),
         fleet: written.fleet.clone(),
@@ -170,7 +174,8 @@ pub fn effective(
         retention_finished: written.retention_finished,
         retention_dead: written.retention_dead,
         schedule,
-        notes: layers.narrowing.into_notes(),
+        notes: not_granted.clone(),
+        not_granted,
     };
     layers.problems.or(effective)
 }

@@ -164,6 +164,11 @@ impl Record {
         waiting.or_else(|| self.slot_after(times, now_ms)).filter(|_| !self.paused)
     }
 
+    /// Whether it has a next slot.
+    pub fn fires_after(&self, now_ms: u64) -> bool {
+        self.schedule.times().is_ok_and(|times| self.next_ms(&times, now_ms).is_some())
+    }
+
     /// The first slot after a time that is not spent.
     pub(super) fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
         self.spent.first_free(ms, |ms| self.schedule.slot_after(times, ms))

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hourhand_core::clock;
+use hourhand_core::troubles::Trouble;
 use hourhand_sandbox::Format;
 use hourhand_util::own_dir;
 
@@ -121,7 +122,9 @@ impl Versions {
         if !self.writes() {
             return;
         }
-        if let Err(error) = self.try_remember(update) {
+        let written = self.try_remember(update);
+        Trouble::CacheDir.set("the history of versions", written.as_ref().err());
+        if let Err(error) = written {
             tracing::warn!(
                 dir = %self.dir().display(), file = %update.path.display(), %error,
                 "cannot write the history: after a restart, the runner may not know which version served"

@@ -40,10 +40,10 @@ const SLOW_LOG: usize = 128;
 impl ExamineStore for RedisStore {
     /// Leaves out a missing permission for INFO: the doctor reports it, so that it doesn't cause a warning at
     /// each start.
-    async fn warnings(&self) -> Result<Vec<String>, StoreError> {
+    async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
         let server = self.look_at_server().await?;
         let found = judge::set_up(&server, self.connection.place(), self.replicas_wanted());
-        Ok(found.iter().filter(|finding| finding.check != "access").map(Finding::line).collect())
+        Ok(found.into_iter().filter(|finding| finding.check != "access").collect())
     }
 
     async fn examine(&self) -> Result<Examination, StoreError> {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Job;
 use hourhand_core::throttled::Throttled;
+use hourhand_core::troubles::Trouble;
 use hourhand_store::checks::random_text;
 use hourhand_store::work::skipped_children;
 use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Lane, StoreError};
@@ -102,6 +103,7 @@ impl ClusterStore {
             && let Some(left_out) = SAID.lock().admit(monotonic())
         {
             tracing::warn!(shard, %error, left_out, "jobs wait in the outbox of a shard");
+            Trouble::StoreCalls.recur("moving jobs between shards", error);
         }
     }
 

@@ -58,8 +58,8 @@ impl PruneJobs for ClusterStore {
 
 #[async_trait]
 impl ExamineStore for ClusterStore {
-    async fn warnings(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self.in_all(|shard| shard.warnings()).await?.concat())
+    async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
+        Ok(self.in_all(|shard| shard.quick_findings()).await?.concat())
     }
 
     /// Examines all shards. The server details in the report are those of shard 0.

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use hourhand_core::troubles::Trouble;
 use hourhand_store::{Lane, SessionId, Wake, WakeSignals};
 use redis::aio::{PubSub, PubSubSink, PubSubStream};
 use redis::{Msg, RedisError};
@@ -71,6 +72,7 @@ async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
                 }
             }
             Ok(Err(Some(error))) if error.code() == Some("NOPERM") => {
+                Trouble::StoreCalls.begin("wake-ups", &error);
                 if !std::mem::replace(&mut refused, true) {
                     warn_of_refusal(&store, &error);
                 }
@@ -96,6 +98,7 @@ async fn subscribe(store: &RedisStore) -> Result<(PubSubSink, PubSubStream), Opt
         log_in(&server, store.connection.place(), &Arc::default(), &[]).await.map_err(|_| None)?;
     let (mut sink, stream) = PubSub::new(&nothing_more(), logged_in.stream).await?.split();
     sink.subscribe(store.keys.wake_channel()).await?;
+    Trouble::StoreCalls.end("wake-ups");
     Ok((sink, stream))
 }
 

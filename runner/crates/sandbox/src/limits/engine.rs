@@ -7,6 +7,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use hourhand_core::spelled;
+use hourhand_core::troubles::Trouble;
 use wasmtime::{
     Config, Enabled, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig, Store, Trap,
     WasmBacktraceDetails,
@@ -99,6 +100,7 @@ pub(crate) fn build_for(settings: CodeSettings) -> Result<Engine, SandboxError> 
 }
 
 fn warn_about(allocation: Allocation, config: &SandboxConfig, error: &str) {
+    Trouble::Resources.begin("address space for the sandbox's pool", error);
     let concurrency = config.concurrency;
     match allocation {
         Allocation::TightPool => tracing::warn!(

@@ -10,6 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use hourhand_core::troubles::Trouble;
 use hourhand_util::own_dir;
 use sha2::{Digest, Sha256};
 use wasmtime::Engine;
@@ -70,7 +71,9 @@ impl CodeCache {
     pub(crate) fn put(&self, sha256: &str, framed: &[u8]) {
         let private =
             |file: &File| file.set_permissions(Permissions::from_mode(0o600)).and_then(|()| file.sync_all());
-        match own_dir::write_whole(&self.path(sha256), framed, private) {
+        let written = own_dir::write_whole(&self.path(sha256), framed, private);
+        Trouble::CacheDir.set("compiled code", written.as_ref().err());
+        match written {
             Ok(()) => self.trim_to(2 * self.bytes_max),
             Err(error) => {
                 tracing::warn!(

@@ -25,9 +25,9 @@ const SLOW_DISK: &str = "put the file on a faster local disk, or choose --durabi
 
 #[async_trait]
 impl ExamineStore for SqliteStore {
-    async fn warnings(&self) -> Result<Vec<String>, StoreError> {
+    async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
         let seen = self.look_at_file().await?.0;
-        Ok(set_up(&seen).iter().map(Finding::line).collect())
+        Ok(set_up(&seen))
     }
 
     async fn examine(&self) -> Result<Examination, StoreError> {

@@ -17,6 +17,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_core::troubles::Trouble;
 use hourhand_store::{Lane, SessionId, StoreError, Wake, WakeSignals};
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use rusqlite::Connection;
@@ -47,6 +48,7 @@ impl WakeSignals for SqliteStore {
             .spawn(move || Listener { shared, sender }.listen());
         if let Err(error) = spawned {
             tracing::warn!("cannot listen to wake-ups, so jobs may start up to a second late: {error}");
+            Trouble::Resources.begin("the thread for wake-ups", error);
         }
         receiver
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
+use hourhand_core::troubles::Trouble;
 
 use super::Sign;
 
@@ -64,6 +65,7 @@ impl Watch {
     pub fn log_stalled(&mut self, signs: &[(&'static str, Sign)], now: Monotonic) {
         for Stuck { name, since, blocked } in self.stuck(signs, now) {
             let seconds = since.as_secs();
+            Trouble::Stalled.recur(name, format_args!("no progress for {seconds} s"));
             if blocked {
                 tracing::warn!(
                     name,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use hourhand_admin::config::http::HttpAddress;
+use hourhand_core::troubles::Trouble;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -73,6 +74,7 @@ pub async fn serve(
             Err(error) => {
                 // Too many open files, most likely.
                 tracing::warn!(%error, "the HTTP API cannot accept a connection");
+                Trouble::Resources.recur("connections of the HTTP API", error);
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -174,7 +176,10 @@ pub fn reached_here(mut address: SocketAddr) -> SocketAddr {
 async fn listen(address: &HttpAddress) -> Listener {
     let mut warned = false;
     loop {
-        let error = match try_listen(address).await {
+        let listened = try_listen(address).await;
+        // The runners of one machine may share an address.
+        Trouble::Api.set("address", listened.as_ref().err().filter(|it| it.kind() != ErrorKind::AddrInUse));
+        let error = match listened {
             Ok(listener) => return listener,
             Err(error) => error,
         };

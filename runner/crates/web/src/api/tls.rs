@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use hourhand_admin::config::http::TlsFiles;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::troubles::Trouble;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -41,8 +42,12 @@ impl Certificate {
         if monotonic().saturating_duration_since(loaded.looked) >= LOOK_EVERY {
             loaded.looked = monotonic();
             let now = changed(&self.files);
-            if now != loaded.changed {
-                match read(&self.files) {
+            if now == loaded.changed {
+                Trouble::Api.end("certificate");
+            } else {
+                let config = read(&self.files);
+                Trouble::Api.set("certificate", config.as_ref().err());
+                match config {
                     Ok(config) => (loaded.config, loaded.changed) = (config, now),
                     Err(error) => tracing::warn!(
                         error,

@@ -9,23 +9,21 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::outcome::capped;
 use hourhand_core::troubles::Trouble;
+use hourhand_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::history::OpenAlert;
+use super::history;
 use super::message::{Message, Open, Status, Subject};
 use super::post::{Failure, Poster};
 use crate::config::alerts::Format;
-use crate::observe::events::{Event, Sort};
+use crate::observe::events::{self, Event};
 
 /// The longest time between two calls about an open alert, for Alertmanager. It ends alerts that are not repeated.
 const REPEAT_MAX: Duration = Duration::from_secs(30);
 /// Urgent messages go before others that have waited less long than this.
 const HEAD_START: Duration = Duration::from_secs(120);
-/// The longest text, and the longest error, of an [`OpenAlert`].
-const SHOWN_BYTES: usize = 500;
 
 /// The alerts that were sent since the last write to the store, by key: `Some` if open, `None` if resolved.
 pub(super) type Changes = BTreeMap<String, Option<Open>>;
@@ -71,27 +69,15 @@ impl Board {
         std::iter::once(self).chain(&self.members)
     }
 
-    /// Waits until there are events, or the open alerts have changed.
-    pub(super) async fn news(&self) {
-        self.news.notified().await;
-    }
-
-    pub(super) fn take_events(&self) -> Vec<Event> {
-        std::mem::take(&mut self.events.lock())
-    }
-
-    /// The open alerts, without their times.
-    pub(super) fn shown(&self) -> Vec<OpenAlert> {
-        let messages: Vec<_> = self.open.lock().values().map(|alert| alert.message.clone()).collect();
-        let shown = |message: &Arc<Message>| OpenAlert {
-            key: message.key.clone(),
-            text: capped(message.text.clone(), SHOWN_BYTES),
-            urgent: message.urgent,
-            webhook_error: self.each().find_map(|board| board.open.lock().get(&message.key)?.error.clone()),
-            reporter: message.context.runner.clone(),
-            ..OpenAlert::default()
-        };
-        messages.iter().filter(|message| message.status == Status::Firing).map(shown).collect()
+    /// Records the events of its alerts until it is dropped.
+    pub(super) async fn record(&self, store: &dyn Store) {
+        loop {
+            self.news.notified().await;
+            let happened = std::mem::take(&mut *self.events.lock());
+            for event in happened {
+                events::note(store, event).await;
+            }
+        }
     }
 
     /// Whether this is wrong, and was reported.
@@ -185,14 +171,15 @@ impl Board {
     /// Reports a message with the status that it has.
     pub(super) fn put(&self, message: Message) {
         message.log();
-        if !(message.status == Status::Firing && self.is_open(&message.key)) {
-            let what = if message.status == Status::Resolved { "ended" } else { "fired" };
-            let (name, text) = (format!("{} {what}", message.key), format!("{what}: {}", message.text));
-            self.events.lock().push(Event::new(Sort::Alert, name, text));
+        let is_repeat = |open: Arc<Message>| {
+            (open.status, open.urgent, open.cause) == (message.status, message.urgent, message.cause)
+        };
+        if !self.firing(&message.key).is_some_and(is_repeat) {
+            self.events.lock().push(history::event(&message));
+            self.news.notify_one();
         }
         let inherited = self.left.lock().remove(&message.key);
         self.each().for_each(|board| board.queue(message.clone(), inherited.clone()));
-        self.news.notify_one();
     }
 
     fn queue(&self, message: Message, inherited: Option<Open>) {
@@ -241,8 +228,7 @@ impl Board {
             && Arc::ptr_eq(&alert.message, message)
         {
             alert.send_at = Some(monotonic() + rest);
-            alert.error = Some(capped(error, SHOWN_BYTES));
-            self.news.notify_one();
+            alert.error = Some(error);
         }
     }
 
@@ -338,7 +324,6 @@ mod tests {
         let (_, refused) = board.next().expect("a message");
         board.raise(message("b"));
         board.rejected(&refused, Failure { error: "refused".to_owned(), rest: Duration::from_secs(60) });
-        assert_eq!(board.shown()[0].webhook_error.as_deref(), Some("refused"));
         let (at, other) = board.next().expect("a message");
         assert!(other.key == "b" && at <= monotonic());
         board.delivered(&other, None);

@@ -65,7 +65,7 @@ fn subject(problem: &Problem) -> Option<Subject> {
         // Its alert could only arrive once it is over.
         _ if problem.is_trouble(Trouble::AlertWebhook) => None,
         (_, Delay::Trouble | Delay::NotGranted | Delay::UnservedSchedule) => Some(Subject::Broken),
-        (_, Delay::StoreAtRisk) => Some(Subject::Failing),
+        (_, Delay::StoreAtRisk | Delay::Expired) => Some(Subject::Failing),
         _ => None,
     }
 }
@@ -147,9 +147,7 @@ fn end(Known { cause, what, .. }: &Known) -> String {
     match cause {
         Delay::HeldKey => format!("no dead letter holds jobs of queue {what} any more"),
         Delay::DataLost => "an operator has acknowledged the loss of data".to_owned(),
-        Delay::LostRunner => {
-            "the lost runners are replaced, acknowledged, or have been gone for an hour".to_owned()
-        }
+        Delay::LostRunner => "lost runners are no longer reported".to_owned(),
         Delay::SkippedSchedule => format!("schedule {what} is no longer blocked, or that is acknowledged"),
         Delay::RefusedEnqueues => format!("enqueues are no longer refused with status {what}"),
         Delay::RefusingStore => "the store takes new jobs again".to_owned(),
@@ -157,6 +155,7 @@ fn end(Known { cause, what, .. }: &Known) -> String {
             format!("the problem {cause} ({what}) has ended")
         }
         Delay::Failing => format!("kind {what} has few or no new failures"),
+        Delay::Expired => format!("kind {what} has few or no newly expired jobs"),
         Delay::Retrying => format!("long retries of kind {what} are no longer reported"),
         Delay::UnavailableDatabase => format!("no live runner finds database {what} unavailable any more"),
         Delay::UnavailableOrigin => format!("no live runner finds {what} unavailable any more"),

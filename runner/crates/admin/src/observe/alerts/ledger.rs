@@ -89,7 +89,9 @@ impl Ledger {
                 Trouble::StoreCalls.end("open alerts");
                 continue;
             };
-            Trouble::StoreCalls.recur("open alerts", &error);
+            if !error.is_passing() {
+                Trouble::StoreCalls.recur("open alerts", &error);
+            }
             if !std::mem::replace(&mut has_failed, true) {
                 tracing::warn!(%error, "cannot keep the open alerts in the store, trying again later");
             }
@@ -128,7 +130,7 @@ impl Ledger {
     }
 }
 
-/// A damaged record counts as empty, and so does the [list for the dashboard](super::history).
+/// A damaged record counts as empty.
 fn parsed(record: &[u8]) -> Map<String, Value> {
     serde_json::from_slice(record).unwrap_or_default()
 }
@@ -141,7 +143,7 @@ pub async fn open_keys(store: &dyn Store) -> Result<BTreeSet<String>, StoreError
 }
 
 /// The key of a shared alert names no queue, kind or file. Its members are not kept, so each problem of its sort counts.
-fn is_about(key: &str, open: &Open, problem: &Problem, after: Duration) -> bool {
+pub(super) fn is_about(key: &str, open: &Open, problem: &Problem, after: Duration) -> bool {
     let is_shared = open.alert != Subject::Store && key.matches('/').count() == 1;
     let is_same = is_shared || (&open.queue, &open.name) == (&problem.queue, &problem.name);
     let has_cause = open.cause.as_deref() == Some(problem.cause.as_str());

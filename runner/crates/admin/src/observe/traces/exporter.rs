@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::troubles::Trouble;
 use hourhand_sandbox::OwnClient;
 use http::Request;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
@@ -155,6 +156,7 @@ impl Exporter {
         if spans > 0 {
             let error = failure.as_deref().unwrap_or("the collector is too slow, and the queue was full");
             tracing::warn!(spans, error, "spans were dropped");
+            Trouble::Traces.recur("export", error);
             self.warned = Some((monotonic(), dropped));
         }
     }

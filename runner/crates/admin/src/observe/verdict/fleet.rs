@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use hourhand_core::names::Name;
 
 use super::words::{NAMED_MAX, listed};
-use super::{Problem, State};
+use super::{Problem, State, troubles};
 use crate::fleet::delay::Delay;
 use crate::fleet::differences::{Difference, What};
 use crate::fleet::outbox_report::{OutboxReport, STUCK_AFTER, outboxes, refused_rows};
@@ -81,8 +81,23 @@ pub(super) fn problems(runners: &[LiveRunner], differences: &[Difference]) -> Ve
         |_| failing_claims(),
     ));
     problems.extend(of_origins(runners));
+    problems.extend(of_troubles(runners));
+    problems.extend(of_grants(runners));
     problems.extend(differences.iter().filter(|one| one.is_fault()).map(of_difference));
     problems
+}
+
+fn of_troubles(runners: &[LiveRunner]) -> Vec<Problem> {
+    let faults = |runner: &LiveRunner| runner.report.iter().flat_map(|it| it.troubles.clone()).collect();
+    shared(runners, faults, troubles::problem)
+}
+
+fn of_grants(runners: &[LiveRunner]) -> Vec<Problem> {
+    let faults = |runner: &LiveRunner| runner.report.iter().flat_map(|it| it.not_granted.clone()).collect();
+    shared(runners, faults, |kind| {
+        Problem::new(State::Broken, Delay::NotGranted, format!("handler {kind} gets less than it asks for"))
+            .next("allow it in the manifest and in `[ceiling]`, or let the handler ask for less")
+    })
 }
 
 fn of_origins(runners: &[LiveRunner]) -> Vec<Problem> {

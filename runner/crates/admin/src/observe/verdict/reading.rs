@@ -10,7 +10,7 @@ use hourhand_store::{Counted, Store, StoreError};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::retries::RetrySearch;
+use super::retries::search::RetrySearch;
 use super::risks::Risks;
 use super::{Happened, Known, Verdict, judge};
 use crate::observe::events;
@@ -155,7 +155,8 @@ impl Verdicts {
             _ => None,
         };
         let risks = risks.read(&**view.store(), &seen).await;
-        let retries = retry_search.read(&**view.store(), &seen.counts).await;
+        let retries =
+            retry_search.read(&**view.store(), &seen.counts, &hour.clone().unwrap_or_default()).await;
         let own_claims = claims
             .as_ref()
             .filter(|claims| claims.since_good() >= CLAIMS_FAIL_AFTER)

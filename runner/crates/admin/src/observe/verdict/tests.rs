@@ -9,6 +9,7 @@ use hourhand_store::{
 use super::*;
 use crate::fleet::report::{LimitUse, Obstacles, Report, Serving};
 use crate::fleet::waits_out::waits_for;
+use crate::observe::events::Sort;
 use crate::samples::{NOW, counts, name, sample, session};
 
 /// A runner with 2 of 128 slots in use, and this backlog of its kind.
@@ -93,6 +94,8 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
     let rate = LimitUse { interval_us: Some(1_000), percent: 100, met_ms: Some(NOW), ..LimitUse::default() };
     for (obstacles, change, expected) in [
         (using(rate), same, Delay::Rate),
+        (none(), same, Delay::TooSlow),
+        (none(), same, Delay::Failing),
         (using(LimitUse { places: Some(2), running: 2, ..LimitUse::default() }), same, Delay::FleetLimit),
         (Obstacles { no_room: vec![name("k")], ..none() }, same, Delay::Limit),
         (Obstacles { claims: Some("NOPERM".to_owned()), ..none() }, same, Delay::FailingClaims),
@@ -101,9 +104,11 @@ fn a_late_job_waits_for_the_cause_of_its_problem() {
         (none(), |seen| seen.info.as_mut().expect("info").stopping = true, Delay::NoRunner),
         (none(), |seen| seen.beat_ms = 0, Delay::NoRunner),
     ] {
-        let mut known = known(overdue(5, 9_000), obstacles, &[]);
+        let (backlog, failed) = (overdue(5, 9_000), u64::from(expected == Delay::Failing));
+        let mut known = known(backlog, obstacles, &[(0, 0, failed)]);
         change(&mut Arc::get_mut(&mut known.seen).expect("not shared").sessions[0]);
-        let waits = waits_for(&job, None, &live(&known.seen.sessions, &known.seen.reports, NOW), false);
+        let late = Some((backlog, lately(known.hour.as_ref().expect("runs"))["k"]));
+        let waits = waits_for(&job, None, &live(&known.seen.sessions, &known.seen.reports, NOW), false, late);
         assert_eq!([judge(&known).problems[0].cause, waits[0].reason], [expected; 2]);
     }
 }
@@ -149,7 +154,7 @@ fn a_low_failure_rate_is_a_problem_while_it_lasts() {
     for minutes in ["33333", "3030303030", "3333300", "3....3....3....3....3...."] {
         assert!(is_failing(minutes), "{minutes}");
     }
-    for minutes in ["3333", "1111111111", "3003003003003", "33333000", "33333..........."] {
+    for minutes in ["3333", "1111111111", "0202020202", "3003003003003", "33333000", "33333..........."] {
         assert!(!is_failing(minutes), "{minutes}");
     }
 }
@@ -204,6 +209,54 @@ fn a_part_that_cannot_be_read_is_not_taken_for_healthy() {
     assert_eq!(words(&healthy), "");
     let held = Err(StoreError::Refused("NOPERM".to_owned()));
     assert_eq!(words(&Known { held, ..healthy }), "unknown unavailable_store");
+}
+
+#[test]
+fn refused_enqueues_are_urgent_unless_they_only_exceed_the_rate_limit() {
+    for (status, is_urgent) in [("401", true), ("429", false)] {
+        let event = Event::new(Sort::EnqueuesRefused, status, "").times(5);
+        let events = vec![Event { first_ms: NOW - 9_000, last_ms: NOW, ..event }];
+        let problems = happened::problems(&Happened { events, ..Happened::default() }, &[], NOW);
+        assert_eq!(problems[0].is_urgent(), is_urgent);
+    }
+}
+
+#[test]
+fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
+    let ago = |minutes: u64| NOW - minutes * 60_000;
+    let event = |sort, name: &str, ms| Event { first_ms: ms, last_ms: ms, ..Event::new(sort, name, "") };
+    let lost = |name, started, silent| Event {
+        started_ms: Some(ago(started)),
+        ..event(Sort::RunnerLost, name, ago(silent) + 30_000).after(ago(silent))
+    };
+    let acknowledged = Event { acknowledged_by: Some("ada".to_owned()), ..lost("h:2", 5, 4) };
+    let restore = event(Sort::DataLost, "store", ago(2) + 1);
+    // The events, when the live runners started, and the problem.
+    for (events, starts, expected) in [
+        (vec![lost("h:1", 9, 2)], &[90][..], "h:1 has not been replaced"),
+        (vec![lost("h:1", 9, 2)], &[1], ""),
+        (vec![lost("h:1", 9, 2)], &[], ""),
+        (vec![lost("h:1", 9, 2), restore], &[90], ""),
+        (vec![acknowledged, lost("h:1", 9, 6)], &[90], ""),
+        (
+            vec![lost("h:3", 3, 2), lost("h:2", 5, 4), lost("h:1", 9, 6)],
+            &[1],
+            "h:3 is the last of 3 losses in a row",
+        ),
+        (vec![lost("h:3", 3, 2), lost("h:2", 25, 24), lost("h:1", 29, 26)], &[1], ""),
+        (vec![lost("h:3", 9, 2), lost("h:2", 9, 2), lost("h:1", 9, 2)], &[1, 1, 1], ""),
+    ] {
+        let mut known = known(Backlog::default(), Obstacles::default(), &[]);
+        known.happened = Ok(Happened { events: events.clone(), ..Happened::default() });
+        let runner = |started: &u64| {
+            let mut runner = session(&["k"], 0);
+            runner.info.as_mut().expect("its info").started_ms = ago(*started);
+            runner
+        };
+        Arc::get_mut(&mut known.seen).expect("not shared").sessions = starts.iter().map(runner).collect();
+        let problem = judge(&known).problems.into_iter().find(|one| one.cause == Delay::LostRunner);
+        assert_eq!(problem.map(|one| one.detail).unwrap_or_default(), expected, "{events:?}");
+    }
 }
 
 #[test]

@@ -80,10 +80,7 @@ impl Listed {
                 let fires = !is_stored
                     && schedules.iter().any(|(own, record)| {
                         (own.as_str() == name || name == SCHEDULES_FILE && is_in_file(record))
-                            && record
-                                .schedule
-                                .times()
-                                .is_ok_and(|times| record.next_ms(&times, now_ms).is_some())
+                            && record.fires_after(now_ms)
                     });
                 let runners = vec![runner.info.name.clone()];
                 broken.push(BrokenSchedule { name, error, runner: runners.first().cloned(), runners, fires });

@@ -78,11 +78,8 @@ pub async fn piling_up<'a>(
     store: &dyn Store,
     schedules: &'a [(Name, Record)],
 ) -> Result<Vec<(&'a Name, String)>, StoreError> {
-    let is_unbounded = |record: &Record| {
-        let fires =
-            || record.schedule.times().is_ok_and(|times| record.next_ms(&times, record.looked_ms).is_some());
-        record.schedule.overlap == Overlap::Allow && fires()
-    };
+    let is_unbounded =
+        |record: &Record| record.schedule.overlap == Overlap::Allow && record.fires_after(record.looked_ms);
     if !schedules.iter().any(|(_, record)| is_unbounded(record)) {
         return Ok(Vec::new());
     }

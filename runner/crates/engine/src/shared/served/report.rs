@@ -114,13 +114,11 @@ impl Served {
     }
 
     fn not_granted(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
-        let noted = snapshot.files.iter().filter(|file| !file.notes.is_empty());
-        noted
-            .filter(|file| {
-                file.status == Status::Active && Name::new(&file.kind).is_ok_and(|kind| self.wants(&kind))
-            })
+        let lacking =
+            snapshot.handlers.iter().filter(|(kind, it)| !it.not_granted.is_empty() && self.wants(kind));
+        lacking
             .take(NOTES_MAX)
-            .map(|file| (file.kind.clone(), capped(file.notes.join("; "), NOTE_BYTES_MAX)))
+            .map(|(kind, it)| (kind.to_string(), capped(it.not_granted.join("; "), NOTE_BYTES_MAX)))
             .collect()
     }
 
