@@ -37,12 +37,14 @@ fn moves_to_another_user(kind: DatabaseKind, store: StoreKind) {
     let url = shop.db.url().replace(&format!("shop:{PASSWORD}"), "green:hush") + "?sslmode=disable";
     shop.db.file(&format!("{}.url", shop.db.port()), url);
     reports(&shop.here, Some("databases.shop"));
-    runs("old user");
     shop.db.admin(shop.pick(
-        "create user green password 'hush' in role shop",
-        "create user green identified by 'hush'; grant all on shop.* to green",
+        "create user green password 'hush'; grant all on hourhand_receipts to green",
+        "create user green identified by 'hush'; grant all on shop.hourhand_receipts to green",
         "",
     ));
+    reports(&shop.here, Some("cannot use the table hourhand_outbox"));
+    runs("old user");
+    shop.db.admin(shop.pick("grant shop to green", "grant all on shop.* to green", ""));
     takes(&runner, "databases.shop", 2);
     reports(&shop.here, None);
     shop.gates.open("open");

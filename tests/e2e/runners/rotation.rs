@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::hmac;
@@ -126,6 +127,28 @@ fn secrets_rotate(store: StoreKind, handlers_from: &str) {
 }
 
 #[test]
+fn pipes_are_read_only_at_the_start() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["echo"]);
+    let [key, url, file] = ["key", "url", "hourhand.toml"].map(|name| here.dir.path().join(name));
+    let settings = format!("secrets.key.file = {key:?}\ndatabases.shop.url.file = {url:?}\n");
+    fs::write(&file, &settings).unwrap();
+    for pipe in [key.clone(), url] {
+        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        std::thread::spawn(move || fs::write(pipe, "sqlite:shop.db"));
+    }
+    let runner = here.runner(&[]);
+    fs::write(&file, format!("{settings}databases.shop.connections = 2\nsecrets.late.file = {key:?}"))
+        .unwrap();
+    runner.signal(libc::SIGHUP);
+    takes(&runner, "databases.shop", 1);
+    reports(&here, Some("secrets.late: expected a regular file"));
+
+    let refused = here.command(&["stats", "--store", "@/dev/null"]).output().unwrap();
+    assert!(text(&refused.stderr).contains("expected a regular file"), "{refused:?}");
+}
+
+#[test]
 fn the_login_of_a_server_rotates() {
     let redis = RedisServer::start();
     login_rotates(&redis.url(), "", &[redis.port()]);
@@ -190,7 +213,11 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
     reports(&here, Some("store: "));
     on_all("CLIENT KILL USER blue");
     runs("the file is ahead of the server");
-    on_all("ACL SETUSER green on >green-hush ~* &* +@all");
+    on_all("ACL SETUSER green on >green-hush &* +@all");
+    reports(&here, Some("lacks a permission"));
+    on_all("CLIENT KILL USER blue");
+    runs("the new user has no keys");
+    on_all("ACL SETUSER green ~*");
     takes(&runner, "store", 1);
     reports(&here, None);
 

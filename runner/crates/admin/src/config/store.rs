@@ -35,7 +35,7 @@ pub struct StoreUrl {
     text: String,
     /// The file of an embedded store.
     file: Option<PathBuf>,
-    /// The file that has the URL, if that can be read again.
+    /// The file that has the URL.
     source: Option<SecretSource>,
     /// The same URL for connections to Redis, with the logins that came later.
     pub redis: RedisUrl,
@@ -78,9 +78,13 @@ impl StoreUrl {
     /// Parses a URL, or with `@FILE` the URL in a file. Each new connection to Redis reads that file again.
     fn of_setting(text: &str) -> Result<Self, String> {
         let Some(path) = text.strip_prefix('@') else { return Self::new(text) };
+        if Path::new(path).metadata().is_ok_and(|it| !it.is_file()) {
+            return Err(format!(
+                "expected a regular file, got {path}: put the URL into one, or into HOURHAND_STORE"
+            ));
+        }
         let source = SecretSource::File(path.into());
-        let first = Self::read(&source)?;
-        let url = Self { source: Path::new(path).is_file().then_some(source), ..first };
+        let url = Self { source: Some(source.clone()), ..Self::read(&source)? };
         let again = url.clone();
         Ok(Self { redis: RedisUrl::new(&url.text, move || Some(again.reread().ok()?.text)), ..url })
     }

@@ -9,12 +9,15 @@ use hourhand_core::names::Name;
 use hourhand_core::troubles::Trouble;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_sandbox::grants::SecretText;
-use hourhand_sql::{Access, Settings};
+use hourhand_sql::outbox::Table;
+use hourhand_sql::{Access, Settings, UrlSource};
 use hourhand_util::file::is_open_for_writing;
 use hourhand_util::secret_source::SecretSource;
 
 use crate::outbox::Drainers;
 use crate::shared::served::Served;
+
+const NEW_PIPE: &str = "expected a regular file, got a pipe: a runner reads those only when it starts";
 
 pub(crate) struct Rotation {
     served: Arc<Served>,
@@ -50,24 +53,47 @@ impl Sources {
             let old = current.secrets.get(name).and_then(Option::as_ref);
             Some((name.clone(), changed_secret(source, old).transpose()?))
         });
-        let databases = self.operator.databases.iter().map(|(name, it)| (name.clone(), it.resolved()));
-        let databases = databases
-            .filter(|(name, new)| !new.as_ref().is_ok_and(|new| current.databases.get(name) == Some(new)));
+        let databases = self.operator.databases.iter().filter_map(|(name, written)| {
+            Some((name.clone(), changed_database(written, current.databases.get(name)).transpose()?))
+        });
         Values { store: self.store.reread(), secrets: secrets.collect(), databases: databases.collect() }
     }
 }
 
+/// A second read of a pipe finds nothing, or never returns.
+fn is_pipe(source: &SecretSource) -> bool {
+    matches!(source, SecretSource::File(path) if path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir()))
+}
+
 fn changed_secret(source: &SecretSource, old: Option<&SecretText>) -> Result<Option<SecretText>, String> {
-    let path = if let SecretSource::File(path) = source { Some(path.as_path()) } else { None };
-    // A pipe can be read only once.
-    if path.is_some_and(|path| path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir())) {
-        return Ok(None);
+    let new = if is_pipe(source) { old.ok_or(NEW_PIPE)?.clone() } else { SecretText(source.read()?) };
+    match source {
+        _ if Some(&new) == old => Ok(None),
+        SecretSource::File(path) if is_open_for_writing(path) == Some(true) => {
+            Err("its file is still open for writing".to_owned())
+        }
+        _ => Ok(Some(new)),
     }
-    let new = Some(SecretText(source.read()?)).filter(|new| Some(new) != old);
-    if new.is_some() && path.and_then(is_open_for_writing) == Some(true) {
-        return Err("its file is still open for writing".to_owned());
-    }
-    Ok(new)
+}
+
+fn changed_database(
+    written: &Settings,
+    old: Option<&Arc<Settings>>,
+) -> Result<Option<Arc<Settings>>, String> {
+    let new = match &written.url {
+        UrlSource::Secret(source) if is_pipe(source) => {
+            Arc::new(Settings { url: old.ok_or(NEW_PIPE)?.url.clone(), ..written.clone() })
+        }
+        _ => written.resolved()?,
+    };
+    Ok(Some(new).filter(|new| Some(new) != old))
+}
+
+async fn check_outbox(database: &Arc<Settings>) -> Result<(), String> {
+    let table = Table::new(Arc::clone(database));
+    let checked = table.check().await;
+    table.close().await;
+    checked.map(drop).map_err(|error| error.to_string())
 }
 
 impl Rotation {
@@ -91,7 +117,7 @@ impl Rotation {
         next.databases.retain(|name, _| operator.databases.contains_key(name));
         self.serve(next)?;
         let url = &settings.store.url;
-        let is_same = self.store.url.redis.renew(url.expose()).is_ok();
+        let is_same = self.store.url.redis.has_place_of(url.expose());
         let store = if is_same { url } else { &self.sources.store }.clone();
         self.sources = Arc::new(Sources { store, operator });
         Ok(is_same)
@@ -136,21 +162,32 @@ impl Rotation {
         new: Arc<Settings>,
         old: Option<&Arc<Settings>>,
     ) -> Result<Arc<Settings>, String> {
-        if old.is_some_and(|old| old.url != new.url) {
+        if let Some(old) = old.filter(|old| old.url != new.url) {
             let mut in_use = self.served.databases_in_use().into_iter();
             let works =
                 in_use.find(|(old, access)| *old.name() == new.name && old.trouble(*access).is_none());
             let access = works.map_or(Access::Read, |(_, access)| access);
             self.served.databases.get(&new).check(access).await.map_err(|trouble| trouble.message)?;
+            if new.outbox.is_some()
+                && let Err(why) = check_outbox(&new).await
+                && check_outbox(old).await.is_ok()
+            {
+                return Err(why);
+            }
         }
         Ok(new)
     }
 
     /// New connections fall back to earlier logins, so only a store of its own shows whether this one works.
     async fn try_store(&mut self, url: StoreUrl) -> Result<(), String> {
-        self.store.url.redis.renew(url.expose())?;
+        if !self.store.url.redis.has_place_of(url.expose()) {
+            return Err(
+                "expected only another user or password, got another store: that needs a restart".into()
+            );
+        }
         let alone = StoreSettings { url: StoreUrl::new(url.expose())?, ..self.store.clone() };
         async { setup::open_again(&alone)?.lanes().await }.await.map_err(|error| error.to_string())?;
+        self.store.url.redis.renew(url.expose());
         self.accepted = url.expose().to_owned();
         Ok(())
     }

@@ -47,9 +47,13 @@ pub(crate) async fn log_in(
     questions: &[Cmd],
 ) -> Result<LoggedIn, StoreError> {
     let mut refused = wrong_login(place, "");
-    for login in server.url.logins(server.is_guide) {
+    for (version, login) in server.url.logins(server.is_guide) {
         match log_in_as(&login, server, place, opening, questions).await {
             Err(error) if error.is_locked_out() => refused = error,
+            Ok(logged_in) if !server.url.knows(&version) => {
+                server.url.renew(&version);
+                return Ok(logged_in);
+            }
             done => return done,
         }
     }

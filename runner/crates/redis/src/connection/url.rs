@@ -16,7 +16,7 @@ const VERSIONS_MAX: usize = 4;
 #[derive(Clone)]
 pub struct RedisUrl {
     pub(crate) text: Arc<str>,
-    /// The newest comes first.
+    /// Only those that have worked, and that of the start. The newest comes first.
     versions: Arc<Mutex<Vec<String>>>,
     reread: Arc<dyn Fn() -> Option<String> + Send + Sync>,
 }
@@ -59,36 +59,39 @@ impl RedisUrl {
         }
     }
 
-    /// Lets new connections try the logins in `text` first.
-    ///
-    /// # Errors
-    /// When more than the logins differs. The message quotes no part of `text`.
-    pub fn renew(&self, text: &str) -> Result<(), &'static str> {
-        if Hosts::read(text)?.place() != Hosts::read(&self.text)?.place() {
-            return Err("expected only another user or password, got another store: that needs a restart");
-        }
+    /// Whether `text` differs at most in its logins.
+    pub fn has_place_of(&self, text: &str) -> bool {
+        matches!((Hosts::read(text), Hosts::read(&self.text)), (Ok(new), Ok(old)) if new.place() == old.place())
+    }
+
+    /// Lets new connections try this version first. A server must have accepted it.
+    pub fn renew(&self, text: &str) {
         let mut versions = self.versions.lock();
         versions.retain(|known| known != text);
         versions.insert(0, text.to_owned());
         versions.truncate(VERSIONS_MAX);
-        Ok(())
     }
 
-    /// The logins to try, in order. Sentinels have logins of their own.
-    pub(crate) fn logins(&self, is_guide: bool) -> Vec<RedisConnectionInfo> {
-        if let Some(text) = (self.reread)() {
-            // The earlier versions stay in use, and a runner reports the fault.
-            let _ = self.renew(&text);
-        }
+    pub(crate) fn knows(&self, text: &str) -> bool {
+        self.versions.lock().iter().any(|known| known == text)
+    }
+
+    /// The versions to try in order, each with its login. Sentinels have logins of their own.
+    pub(crate) fn logins(&self, is_guide: bool) -> Vec<(String, RedisConnectionInfo)> {
+        let mut versions = self.versions.lock().clone();
+        // An untried version comes last: its user may be able to log in, but lack permissions.
+        versions.extend((self.reread)().filter(|text| self.has_place_of(text) && !versions.contains(text)));
         let login = |hosts| match hosts {
             Hosts::One(address) => address.info.redis_settings().clone(),
             Hosts::Several(guides) if is_guide => guides.hosts[0].info.redis_settings().clone(),
             Hosts::Several(guides) => guides.server.redis_settings().clone(),
         };
-        let mut logins: Vec<_> =
-            self.versions.lock().iter().flat_map(|text| Hosts::read(text)).map(login).collect();
+        let mut logins: Vec<_> = versions
+            .into_iter()
+            .flat_map(|text| Hosts::read(&text).map(|hosts| (text, login(hosts))))
+            .collect();
         // The handshake does not show that a password is missing.
-        logins.sort_by_key(|login| login.password().is_none());
+        logins.sort_by_key(|(_, login)| login.password().is_none());
         logins
     }
 }
