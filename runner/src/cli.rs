@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
+use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use hourhand_admin::config::{self, LogFormat, LogSettings};
@@ -258,14 +259,22 @@ fn answer(cli: &Cli) -> Result<ExitCode, CliError> {
     written.map(|()| code)
 }
 
-/// Runs the command, and records its changes as events. An `outbox` command may have no store for them.
+/// An `outbox` command works without the store, so it waits only this long to record its event.
+const OUTBOX_EVENT_WITHIN: Duration = Duration::from_secs(2);
+
+/// Runs the command, and records its changes as events.
 fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
     let (done, reported) = actions::collect(|| run_command(cli, context));
     let is_of_applications =
         matches!(cli.command, Command::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. }));
     if !reported.is_empty() && !is_of_applications {
         _ = finish(async {
-            actions::record(&*context.store()?, &context.machine.operator(), reported).await;
+            let (store, by) = (context.store()?, context.machine.operator());
+            let recorded = actions::record(&*store, &by, reported);
+            match cli.command {
+                Command::Outbox { .. } => _ = tokio::time::timeout(OUTBOX_EVENT_WITHIN, recorded).await,
+                _ => recorded.await,
+            }
             Ok(ExitCode::Done)
         });
     }

@@ -99,9 +99,12 @@ fn a_cancel_that_is_sent_again_spares_newer_jobs() {
     shop.here.ok(&["job", "retry", "revived"]);
     shop.here.ok(&["job", "reschedule", "put-off", "--at", "2099-01-01T00:00:00Z"]);
     let states = || ["newer", "revived", "third"].map(|id| shop.here.job(id)["state"].clone());
-    shop.here.ok(&["outbox", "retry", "--all"]);
-    assert!(shop.here.ok(&["events"]).contains("outbox rows of database shop retried"));
-    shop.drained();
+    // The command waits only briefly to record its event. The row is refused again each time.
+    eventually("the retry is an event", PATIENCE, || {
+        shop.here.ok(&["outbox", "retry", "--all"]);
+        shop.drained();
+        shop.here.ok(&["events"]).contains("outbox rows of database shop retried").then_some(())
+    });
     assert_eq!(
         (shop.rows_in(REFUSED), states()),
         (1, ["scheduled", "ready", "scheduled"].map(|it| json!(it)))

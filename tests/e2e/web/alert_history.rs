@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use hourhand_admin::observe::alerts::{OpenAlert, open_alerts};
 use serde_json::Value;
-use tokio::runtime::Runtime;
 
-use crate::harness::backing::{Backing, StoreKind, on_both_stores};
+use super::dashboard::Browser;
+use crate::harness::api::api_of;
+use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::web::{Reply, Web};
 use crate::harness::waiting::eventually;
@@ -17,24 +17,30 @@ on_both_stores! {
     an_alert_without_a_webhook_is_open_and_leaves_events
 }
 
-fn wait_for_open(store: &Backing, what: &str, fits: impl Fn(&[OpenAlert]) -> bool) {
-    let io = Runtime::new().unwrap();
-    let store = io.block_on(async { store.open() });
-    eventually(what, LONG, || io.block_on(open_alerts(&*store)).ok().filter(|open| fits(open)));
-}
-
 fn an_alert_without_a_webhook_is_open_and_leaves_events(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
     here.ok(&["enqueue", "mail", "--id", "x"]);
-    let _watch = here.watch(&["--alert-after", "1s"]);
-    wait_for_open(&store, "it fires", |open| open.iter().any(|it| it.urgent && it.text.contains("mail")));
+    let dashboard = here.dashboard();
+    let browser = Browser::sign_in(&api_of(&dashboard, &here));
+    let wait_for_open = |what, count| {
+        let open = || browser.get("/events").text.matches("Urgent: ").count();
+        eventually(what, LONG, || (open() == count).then_some(()));
+    };
+    let mut watch = here.watch(&["--alert-after", "1s"]);
+    wait_for_open("it fires", 1);
     here.ok(&["job", "cancel", "x"]);
-    wait_for_open(&store, "it ends", <[_]>::is_empty);
+    wait_for_open("it ends", 0);
     eventually("both are events", LONG, || {
         let events = here.ok(&["events", "--only", "alert"]);
         (events.contains("fired: 1 job of queues mail") && events.contains("ended: ")).then_some(())
     });
+
+    here.ok(&["enqueue", "mail", "--id", "y"]);
+    wait_for_open("it fires again", 1);
+    watch.kill();
+    here.ok(&["job", "cancel", "y"]);
+    wait_for_open("it ends without its reporter", 0);
 }
 
 #[test]
@@ -49,9 +55,6 @@ fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
     let _watch = here.watch(&[&flags[..], &["--alert-after", "1s"]].concat());
     members.iter().for_each(|web| web.wait_for_requests(2));
     let error = "URL 1 of 3: it answered 503";
-    wait_for_open(&store, error, |open| {
-        open.iter().flat_map(|it| &it.webhook_error).any(|it| it.contains(error))
-    });
     here.ok(&["job", "cancel", "x"]);
     let ends = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()[0]["endsAt"].is_string();
     for web in &members {

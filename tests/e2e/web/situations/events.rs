@@ -126,6 +126,6 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
 
     deploy("other", "select 2;");
     assert_eq!(dead_letters()["release"], 2);
-    here.ok(&["deploy", "rollback", "1"]);
+    here.ok(&["deploy", "rollback", "--to", "1"]);
     assert_eq!(dead_letters()["release"], json!(null));
 }

@@ -32,9 +32,10 @@ mod versions;
 mod watcher;
 
 use board::Board;
-pub use history::{OpenAlert, open_alerts};
+pub use history::open_alerts;
 use ledger::Ledger;
 pub use ledger::open_keys;
+pub use message::Open;
 use message::{Context, Message, Status, Subject};
 pub use post::Answer;
 use post::Poster;
@@ -49,9 +50,9 @@ pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option
     }
     let board = Board::for_urls(webhooks.len());
     let ledger = webhooks.first().map(|webhook| Ledger::new(view.clone(), webhook, after));
-    let watcher = Watcher::new(name.clone(), after, view.clone(), runner, ledger.clone());
+    let watcher = Watcher::new(name, after, view.clone(), runner, ledger.clone());
     let posters = Poster::all(webhooks, proxy.as_ref());
-    let history = history::keep(&**view.store(), &name, &board);
+    let history = board.record(&**view.store());
     // A slow webhook delays no look.
     tokio::join!(watcher.run(&board), board.post(posters, after), Ledger::keep(ledger, &board), history);
 }

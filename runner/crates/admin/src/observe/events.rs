@@ -16,6 +16,7 @@ use hourhand_store::{Counted, Store, StoreError};
 use hourhand_util::problems::cut_short;
 use serde::{Deserialize, Serialize};
 
+use super::alerts::Open;
 use crate::operate::exit::CliError;
 
 #[cfg(test)]
@@ -26,7 +27,9 @@ const KEPT: usize = 100;
 /// Most kinds that an event names.
 const KINDS_MAX: usize = 200;
 /// A repeat within so many milliseconds is counted in the same event.
-pub(crate) const REPEATS_WITHIN_MS: u64 = 600_000;
+const REPEATS_WITHIN_MS: u64 = 600_000;
+/// The same for refused enqueues, whose count decides about an alert: rare ones must not add up.
+const REFUSALS_WITHIN_MS: u64 = 120_000;
 /// How long [`note`] waits for the store.
 const NOTE_WITHIN: Duration = Duration::from_secs(10);
 
@@ -76,6 +79,9 @@ pub struct Event {
     /// When a lost runner had started: it may have replaced another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_ms: Option<u64>,
+    /// The alert that has fired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alert: Option<Box<Open>>,
     /// See [`after`](Self::after).
     pub after_ms: Option<u64>,
     pub first_ms: u64,
@@ -95,6 +101,7 @@ impl Event {
             by: None,
             kinds: Vec::new(),
             started_ms: None,
+            alert: None,
             after_ms: None,
             first_ms: 0,
             last_ms: 0,
@@ -127,8 +134,11 @@ impl Event {
         sha256_of(subject.as_bytes())[..16].to_owned()
     }
 
-    fn takes_repeat(&self, now_ms: u64) -> bool {
-        let is_recent = self.last_ms.abs_diff(now_ms) <= REPEATS_WITHIN_MS;
+    /// Whether a repeat at this time is counted in it.
+    pub(crate) fn takes_repeat(&self, now_ms: u64) -> bool {
+        let within_ms =
+            if self.sort == Sort::EnqueuesRefused { REFUSALS_WITHIN_MS } else { REPEATS_WITHIN_MS };
+        let is_recent = self.last_ms.abs_diff(now_ms) <= within_ms;
         self.needs_acknowledgement() || is_recent && self.acknowledged_by.is_none()
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use hourhand_admin::config::RunSettings;
+use hourhand_admin::observe::events;
 use hourhand_admin::observe::metrics::Metrics;
 use hourhand_admin::observe::status::{ClaimHealth, RunnerStatus};
 use hourhand_admin::setup;
@@ -153,7 +154,9 @@ async fn reclaim_all(
     }
     let leases = leases::all(store).await?;
     for session in gone {
-        leases::reclaim(store, session, None, &leases, dead, "restart", metrics).await?;
+        if let Some(event) = leases::reclaim(store, session, None, &leases, dead, "restart", metrics).await? {
+            events::note(store, event).await;
+        }
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use hourhand_admin::observe::events::{self, Event, Sort};
+use hourhand_admin::observe::events::{Event, Sort};
 use hourhand_admin::observe::metrics::Metrics;
 use hourhand_store::{
     BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SessionSeen, SettleJobs,
@@ -43,7 +43,7 @@ pub(crate) async fn release<'a>(
 }
 
 /// Reclaims every lease of a lost session, and removes the session once it has none. A session that no longer
-/// has this `beat` is alive and keeps its jobs.
+/// has this `beat` is alive and keeps its jobs. Returns the event to record, if any.
 ///
 /// # Errors
 /// The store's error. The next call continues where this one stopped.
@@ -55,7 +55,7 @@ pub(crate) async fn reclaim(
     dead: Retention,
     why: &str,
     metrics: &Metrics,
-) -> Result<(), StoreError> {
+) -> Result<Option<Event>, StoreError> {
     let theirs: Vec<LeaseSeen> = leases.iter().filter(|l| l.lease.session == *session).cloned().collect();
     for batch in theirs.chunks(BATCH_MAX) {
         // Other runners' jobs may have died in the same lanes a moment ago.
@@ -63,7 +63,7 @@ pub(crate) async fn reclaim(
         let done = store.reclaim_silent(batch, beat, dead).await?;
         metrics.reclaimed(&done);
         if beat.is_some() && done.stale == batch.len() as u64 {
-            return Ok(());
+            return Ok(None);
         }
         tracing::warn!(
             %session, why, ready = done.ready, dead = done.dead, cancelled = done.cancelled, stale = done.stale,
@@ -73,10 +73,7 @@ pub(crate) async fn reclaim(
     }
     let seen = store.sessions().await?.into_iter().find(|seen| seen.session == *session);
     store.end_session(session).await?;
-    if let Some(event) = seen.filter(|seen| beat.is_none_or(|beat| beat == seen.beat)).and_then(lost_runner) {
-        events::note(store, event).await;
-    }
-    Ok(())
+    Ok(seen.filter(|seen| beat.is_none_or(|beat| beat == seen.beat)).and_then(lost_runner))
 }
 
 /// `None` for a runner that was stopping: it is not missed.
@@ -84,5 +81,7 @@ fn lost_runner(seen: SessionSeen) -> Option<Event> {
     let info = seen.info.filter(|info| !info.stopping)?;
     let text = format!("runner {} on {} vanished without stopping", info.name, info.host);
     let event = Event::new(Sort::RunnerLost, info.name, text).after(seen.beat_ms);
-    Some(Event { started_ms: Some(info.started_ms), ..event })
+    // A first heartbeat has no start time yet.
+    let started_ms = if info.started_ms == 0 { seen.beat_ms } else { info.started_ms };
+    Some(Event { started_ms: Some(started_ms), ..event })
 }

@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use hourhand_admin::observe::events;
 use hourhand_core::clock::{BootTime, boot_time, monotonic};
 use hourhand_sandbox::Stop;
 use hourhand_store::{LeaseSeen, Pulse, Recall, RecallAction, StoreError};
@@ -179,7 +180,12 @@ impl Rescuer {
             let seen = pulse.sessions.iter().find(|seen| seen.session == session);
             let (beat, dead) = (Some(seen.map_or(0, |seen| seen.beat)), self.executor.policy.dead);
             let StoreLink { store, metrics, .. } = &*self.link;
-            leases::reclaim(&**store, &session, beat, &leases, dead, "lost", metrics).await?;
+            let event = leases::reclaim(&**store, &session, beat, &leases, dead, "lost", metrics).await?;
+            if let Some(event) = event {
+                // The next heartbeat doesn't wait for this.
+                let store = Arc::clone(store);
+                tokio::spawn(async move { events::note(&*store, event).await });
+            }
         }
         Ok(())
     }

@@ -108,9 +108,9 @@ pub(super) struct Message {
 
 /// What is kept of an open alert, in order to end it. The store has it too, so it has no text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Open {
+pub struct Open {
     pub(super) alert: Subject,
-    pub(super) urgent: bool,
+    pub urgent: bool,
     pub(super) runner: String,
     pub(super) cause: Option<String>,
     pub(super) queue: Option<Name>,

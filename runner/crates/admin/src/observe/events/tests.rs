@@ -27,6 +27,14 @@ async fn close_repeats_of_one_subject_are_one_event() {
 }
 
 #[tokio::test]
+async fn rare_refusals_do_not_add_up() {
+    let (store, _dir) = store();
+    for (later_ms, counts) in [(0, &[1][..]), (120_000, &[2]), (240_001, &[1, 2])] {
+        assert_eq!(counts_with(&store, Event::new(Sort::EnqueuesRefused, "400", ""), later_ms).await, counts);
+    }
+}
+
+#[tokio::test]
 async fn a_loss_counts_once_outlasts_a_flood_and_is_acknowledged_only_as_shown() {
     let (store, _dir) = store();
     let loss = |whole_ms| Event::new(Sort::DataLost, "store", "lost").after(NOW + whole_ms);

@@ -1,5 +1,6 @@
 //! The problems that follow from events: lost data, lost runners, skipping schedules and refused enqueues.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use hourhand_util::units::{counted, rfc3339};
@@ -8,7 +9,7 @@ use super::words::listed;
 use super::{Problem, State};
 use crate::fleet::delay::Delay;
 use crate::fleet::report::LiveRunner;
-use crate::observe::events::{Event, REPEATS_WITHIN_MS, Sort, open};
+use crate::observe::events::{Event, Sort, open};
 use crate::operate::schedules::skipping::Skipping;
 
 /// For so many milliseconds, a lost runner is missed. After that the fleet is taken to be smaller on purpose.
@@ -18,8 +19,6 @@ const CRASHES_MIN: u64 = 3;
 /// Refused enqueues are a problem from this number on, if they go on for so many milliseconds.
 const REFUSED_MIN: u64 = 5;
 const REFUSED_FOR_MS: u64 = 8_000;
-/// That problem ends so many milliseconds after the last refusal.
-const REFUSED_OVER_MS: u64 = 120_000;
 
 /// The list of events, and what is needed to judge it.
 #[derive(Debug, Clone, Default)]
@@ -37,7 +36,8 @@ pub(super) fn problems(
     let mut problems = Vec::from_iter(losses.map(lost_data));
     problems.extend(lost_runners(events, runners, now_ms));
     problems.extend(skipping.iter().map(skipping_schedule));
-    problems.extend(open(events, Sort::EnqueuesRefused).filter_map(|event| refused_enqueues(event, now_ms)));
+    let refusals = open(events, Sort::EnqueuesRefused).filter(|event| event.takes_repeat(now_ms));
+    problems.extend(refusals.filter_map(refused_enqueues));
     problems
 }
 
@@ -52,20 +52,25 @@ fn lost_data(Event { id, text, first_ms, last_ms, count, .. }: &Event) -> Proble
 }
 
 /// A runner is back if a live one has its name. Otherwise any runner that has started since replaces it: pods get new names.
+/// Without any live runner, a replacement may have done its work and stopped, and `no_runner` is the problem.
 fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option<Problem> {
-    let lost =
-        Vec::from_iter(open(events, Sort::RunnerLost).filter(|it| now_ms < it.last_ms + MISSED_FOR_MS));
+    let mut lost = Vec::from_iter(open(events, Sort::RunnerLost));
+    lost.retain(|event| now_ms < event.last_ms + MISSED_FOR_MS && !may_have_stopped(event, events));
+    lost.sort_by_key(|event| Reverse(event.after_ms));
     let is_back = |event: &Event| runners.iter().any(|runner| runner.info.name == event.name);
     let others = runners.iter().filter(|runner| lost.iter().all(|event| event.name != runner.info.name));
     let mut starts = Vec::from_iter(others.map(|runner| runner.info.started_ms));
-    starts.extend(lost.iter().filter(|event| !is_back(event)).filter_map(|event| event.started_ms));
+    let gone = events.iter().filter(|event| event.sort == Sort::RunnerLost && !is_back(event));
+    starts.extend(gone.filter_map(|event| event.started_ms));
     starts.sort_unstable();
+    let crashing =
+        lost.iter().find(|event| event.takes_repeat(now_ms) && in_a_row(event, &lost) >= CRASHES_MIN);
     let mut missed = Vec::new();
-    for event in lost {
+    for event in &lost {
         let is_replaced = is_back(event) || starts.pop_if(|ms| Some(*ms) > event.after_ms).is_some();
-        if event.count >= CRASHES_MIN && now_ms < event.last_ms + REPEATS_WITHIN_MS {
-            missed.push(format!("{} was lost {} times in a row", event.name, event.count));
-        } else if !is_replaced {
+        if crashing == Some(event) {
+            missed.push(format!("{} is the last of {} losses in a row", event.name, in_a_row(event, &lost)));
+        } else if !is_replaced && !runners.is_empty() {
             missed.push(format!("{} has not been replaced", event.name));
         }
     }
@@ -74,6 +79,21 @@ fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option
         "read the machine's log, and start the runner again; if it is gone on purpose, acknowledge its entry in `hourhand events`",
     );
     (!missed.is_empty()).then_some(Problem { size: missed.len() as u64, ..problem })
+}
+
+/// Whether the store has lost data since this runner's last heartbeat. A backup lists runners that have stopped since.
+fn may_have_stopped(runner: &Event, events: &[Event]) -> bool {
+    let silence = runner.after_ms.unwrap_or(0)..runner.last_ms;
+    events.iter().any(|event| event.sort == Sort::DataLost && silence.contains(&event.last_ms))
+}
+
+/// Counts the losses of this runner and of its predecessors, whose names can differ: the default name has the process id.
+fn in_a_row(last: &Event, lost: &[&Event]) -> u64 {
+    let predecessor = |next: &&Event| {
+        let started_ms = next.started_ms.min(next.after_ms);
+        lost.iter().copied().find(|event| event.after_ms < started_ms && event.takes_repeat(next.first_ms))
+    };
+    std::iter::successors(Some(last), predecessor).map(|event| event.count).sum()
 }
 
 fn skipping_schedule(Skipping { schedule, kind, job, skipped, .. }: &Skipping) -> Problem {
@@ -85,12 +105,9 @@ fn skipping_schedule(Skipping { schedule, kind, job, skipped, .. }: &Skipping) -
     Problem { kinds: vec![kind.clone()], ..problem }
 }
 
-fn refused_enqueues(
-    Event { name, text, first_ms, last_ms, count, .. }: &Event,
-    now_ms: u64,
-) -> Option<Problem> {
+fn refused_enqueues(Event { name, text, first_ms, last_ms, count, .. }: &Event) -> Option<Problem> {
     let lasted_ms = last_ms.saturating_sub(*first_ms);
-    if *count < REFUSED_MIN || lasted_ms < REFUSED_FOR_MS || last_ms + REFUSED_OVER_MS < now_ms {
+    if *count < REFUSED_MIN || lasted_ms < REFUSED_FOR_MS {
         return None;
     }
     let problem =

@@ -96,15 +96,12 @@ impl Problem {
 
     /// Whether it should wake an operator, once it has lasted.
     pub fn is_urgent(&self) -> bool {
-        self.state <= State::Late
-            || [
-                Delay::HeldKey,
-                Delay::FailingClaims,
-                Delay::RefusingStore,
-                Delay::DataLost,
-                Delay::RefusedEnqueues,
-            ]
-            .contains(&self.cause)
+        match self.cause {
+            Delay::HeldKey | Delay::FailingClaims | Delay::RefusingStore | Delay::DataLost => true,
+            // Clients repeat requests that exceed the rate limit.
+            Delay::RefusedEnqueues => self.name.as_deref() != Some("429"),
+            _ => self.state <= State::Late,
+        }
     }
 
     /// Whether its jobs are due in a queue, and no key or limit over all runners holds them back. A pause may be

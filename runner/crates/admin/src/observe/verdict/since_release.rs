@@ -52,7 +52,7 @@ pub(super) fn name_it(
     let number = &release.name;
     let back = match newer {
         0 => "`hourhand deploy rollback` undoes it",
-        _ => "`hourhand deploy list` shows the release before it, for `hourhand deploy rollback NUMBER`",
+        _ => "`hourhand deploy list` shows the release before it, for `hourhand deploy rollback --to NUMBER`",
     };
     problem.release = number.parse().ok();
     problem.summary += &format!(", since release {number}");
