@@ -59,6 +59,7 @@ fn a_page_shows_what_a_runner_did_and_what_waits(on: StoreKind) {
         api.get("/metrics").head.contains("text/plain; version=0.0.4"),
         "Prometheus knows the format by it"
     );
+    page_with(&api, &[r#"hourhand_oldest_due_age_seconds{queue="(other)"} 0.0"#]);
     here.ok(&["enqueue", "echo", "1", "--queue", "orders"]);
     here.ok(&["enqueue", "boom", r#"{"msg":"no"}"#, "--max-attempts", "1"]);
     here.ok(&["enqueue", "echo", "1", "--queue", "orders", "--delay", "1h"]);

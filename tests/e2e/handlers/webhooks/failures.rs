@@ -5,6 +5,7 @@ use super::*;
 
 on_both_stores! {
     a_runner_that_fails_alone_is_named
+    a_retry_behind_a_backlog_of_another_kind_is_counted
     a_job_that_retries_beyond_its_attempts_is_a_problem
     the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it
 }
@@ -32,9 +33,22 @@ fn a_runner_that_fails_alone_is_named(on: StoreKind) {
     enqueue(&here, (0..50).map(job));
     let text = eventually("r2 stands out", LONG, || stats_with(&here, "next step: stop r2, or compare"));
     assert!(text.contains(": 100 % fail on r2\n") && !text.contains("All on time"), "{text}");
-    let runners = here.json(&["runner", "list"]);
-    let failed = |at: usize| runners["items"][at]["work"]["runs"]["failed"].as_u64().expect("a count");
-    assert!(failed(0) == 0 && failed(1) >= 3, "{runners}");
+    eventually("the list shows it", LONG, || {
+        let runners = here.json(&["runner", "list"]);
+        let failed = |at: usize| runners["items"][at]["work"]["runs"]["failed"].as_u64();
+        (failed(0)? == 0 && failed(1)? >= 3).then_some(())
+    });
+}
+
+fn a_retry_behind_a_backlog_of_another_kind_is_counted(on: StoreKind) {
+    let store = on.start();
+    let web = Web::start(|_| Reply::status(500));
+    let here = machine(&store.url(), format!("retry.base = '1h'\n{}", table(&web.url("/"))));
+    enqueue(&here, vec![json!({"kind": "close", "queue": "hook", "delay": "20m"}); 2_100]);
+    here.ok(&["enqueue", "hook"]);
+    let _runner = here.runner(&[]);
+    let is_counted = || here.json(&["stats"])["retrying"] == json!({"jobs": 1, "partial": false});
+    eventually("one retry", LONG, || is_counted().then_some(()));
 }
 
 fn a_job_that_retries_beyond_its_attempts_is_a_problem(on: StoreKind) {
@@ -67,8 +81,8 @@ fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on
     enqueue(&here, vec![json!({"kind": "close"}); 2]);
     web.wait_for_requests(5);
     here.ok(&["enqueue", "notify", "204", "--id", "late"]);
+    let words = "are busy, 2 of them with jobs of close, the oldest for ";
     let stats = eventually("the advice", LONG, || stats_with(&here, "--state running --kind close` hang"));
-    for text in [stats, here.ok(&["job", "show", "late"])] {
-        assert!(text.contains("are busy, 2 of them with jobs of close, the oldest for "), "{text}");
-    }
+    assert!(stats.contains(words), "{stats}");
+    eventually("the same cause", LONG, || here.ok(&["job", "show", "late"]).contains(words).then_some(()));
 }

@@ -1,7 +1,7 @@
 //! What a waiting job waits for, by what the store knows of its queue and of the runners.
 
 use hourhand_core::job::{Blocked, JobView, Key, State};
-use hourhand_store::{BrokenModule, Lane};
+use hourhand_store::{Backlog, BrokenModule, Lane};
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::delay::Delay;
 use super::report::LiveRunner;
 use super::why_waiting::{Slots, Why, why_waiting};
+use super::work::Runs;
 use crate::json::schema;
 
 /// One thing that a job waits for.
@@ -23,12 +24,13 @@ pub struct WaitOut {
 }
 
 /// Everything that a job waits for, of the last heartbeats of all runners. Empty for a job that runs or has finished.
-/// `before` is the job that goes first in its ordering key.
+/// `before` is the job that goes first in its ordering key. `late` has the backlog and the recent runs of a lane with overdue jobs.
 pub fn waits_for(
     view: &JobView,
     before: Option<&JobView>,
     live: &[LiveRunner],
     paused: bool,
+    late: Option<(Backlog, Runs)>,
 ) -> Vec<WaitOut> {
     if !matches!(view.state, State::Scheduled | State::Ready) {
         return Vec::new();
@@ -61,7 +63,10 @@ pub fn waits_for(
     if paused {
         add(Delay::PausedQueue, format!("its queue, which is paused: hourhand queue resume {}", lane.queue));
     }
-    let why = why_waiting(&lane, Some(view.due_ms), live);
+    let mut why = why_waiting(&lane, Some(view.due_ms), live);
+    if let Some((backlog, runs)) = late {
+        why = why.when_late(&backlog, runs);
+    }
     // What is busy or used up only matters to a job that could start now.
     if waits.is_empty()
         || why.is_unserved()
@@ -119,6 +124,8 @@ fn message(Lane { queue, kind }: &Lane, why: Why<'_>) -> String {
             names(&slots)
         ),
         Why::Turn(slots) => format!("its turn on {}, with free slots", names(&slots)),
+        Why::Failing(runs) => format!("its turn: {} % of the attempts of kind {kind} fail", runs.percent()),
+        Why::TooSlow => "its turn: jobs became due faster than its runners start them".to_owned(),
     }
 }
 
@@ -135,7 +142,7 @@ mod tests {
     fn a_waiting_job_has_its_reasons() {
         let ready = JobView { state: State::Ready, ..sample() };
         let of = |view: &JobView, live: &[&LiveRunner], paused| {
-            let waits = waits_for(view, None, &Vec::from_iter(live.iter().copied().cloned()), paused);
+            let waits = waits_for(view, None, &Vec::from_iter(live.iter().copied().cloned()), paused, None);
             waits.iter().map(|wait| wait.reason.as_str()).collect::<Vec<_>>().join(" ")
         };
         let with = |change: fn(&mut RunnerInfo)| {
@@ -156,7 +163,7 @@ mod tests {
             ("order_close", "broken_module", "does not on host:7: no export"),
             ("shop", "no_handler", "may be a kind of module shop, which does not load on host:7: no export"),
         ] {
-            let wait = waits_for(&ready, None, &[without(module)], false).remove(0);
+            let wait = waits_for(&ready, None, &[without(module)], false, None).remove(0);
             assert!(wait.reason.as_str() == reason && wait.message.ends_with(end), "{wait:?}");
         }
         assert_eq!(

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
-use hourhand_store::{BrokenModule, Lane};
+use hourhand_store::{Backlog, BrokenModule, Lane};
 
 use super::database_wait::waits_for_database;
 use super::delay::Delay;
 use super::origin_wait::waits_for_origin;
 use super::outbox_report::waits_for_outbox;
 use super::report::{LimitUse, LiveRunner};
-use super::work::SlotUse;
+use super::work::{Runs, SlotUse};
 use crate::json::stats_out::serves;
 use crate::observe::verdict::words::span;
 
@@ -47,6 +47,10 @@ pub(crate) enum Why<'a> {
     Limit(Slots<'a>),
     /// Nothing that the runners report: the jobs start in their turn.
     Turn(Slots<'a>),
+    /// The jobs are late, and most of these recent attempts failed.
+    Failing(Runs),
+    /// The jobs are late, with no other cause.
+    TooSlow,
 }
 
 /// The slots of the runners that take a lane's jobs.
@@ -91,6 +95,23 @@ impl Why<'_> {
             Self::Full(_) => Delay::FullRunners,
             Self::Limit(_) => Delay::Limit,
             Self::Turn(_) => Delay::Turn,
+            Self::Failing(_) => Delay::Failing,
+            Self::TooSlow => Delay::TooSlow,
+        }
+    }
+
+    /// For a lane with overdue jobs. Where the runners have free slots, its backlog and its recent runs tell more.
+    pub(crate) fn when_late(self, Backlog { overdue, blocked, .. }: &Backlog, runs: Runs) -> Self {
+        match self {
+            // The next job of a key has been due for long, and starts a moment after the end of the one before.
+            Self::Turn(Slots { busy, all, are_limits_known: true, .. })
+                if blocked.jobs > 0 && overdue.jobs <= all - busy =>
+            {
+                self
+            }
+            Self::Limit(_) | Self::Turn(_) if runs.failed > runs.completed => Self::Failing(runs),
+            Self::Turn(_) => Self::TooSlow,
+            _ => self,
         }
     }
 

@@ -56,7 +56,8 @@ pub struct Priority(#[schemars(extend("enum" = job::Priority::ALL))] pub String)
 /// | `limit` | room under the `concurrency` of its manifest, or memory |
 /// | `full_runners` | a free slot |
 /// | `key` | another job with its key, or the end of a batch |
-/// | `turn` | its turn, although slots are free. If this lasts, `hourhand stats` names the cause |
+/// | `turn` | its turn, although slots are free |
+/// | `failing`, `too_slow` | its turn among late jobs: most attempts fail, or its runners lag behind |
 #[derive(JsonSchema)]
 pub struct WaitReason(pub String);
 

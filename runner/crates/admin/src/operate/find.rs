@@ -3,13 +3,14 @@
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::is_lasting_name_of;
-use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, Operate, StoreError};
+use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, Lane, Operate, Store, StoreError};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::exit::CliError;
 use crate::fleet::report::live;
 use crate::fleet::waits_out::{WaitOut, waits_for};
+use crate::fleet::work::{LATELY, Runs};
 
 /// What is known of a job whose record was removed, while its id is taken.
 #[derive(Debug, Serialize)]
@@ -105,19 +106,31 @@ pub async fn not_found(store: &dyn JobIds, queue: Option<&Name>, id: &JobId) -> 
 ///
 /// # Errors
 /// When the store fails.
-pub async fn what_waits(store: &dyn Operate, view: &JobView) -> Result<(Vec<WaitOut>, u64), StoreError> {
+pub async fn what_waits(store: &dyn Store, view: &JobView) -> Result<(Vec<WaitOut>, u64), StoreError> {
     if view.state.is_finished() {
         return Ok((Vec::new(), store.counts_of(Counted::None).await?.now_ms));
     }
     let queue = &view.job.queue;
-    let (all, counts) = (store.registered().await?, store.counts_of(Counted::One(queue)).await?);
+    let all = store.registered().await?;
+    let (counts, backlogs) = store.counts_by_lane(Counted::One(queue)).await?;
     let paused = counts.queues.iter().any(|counts| counts.queue == *queue && counts.paused);
     let before = match (view.job.key(), view.blocked.as_ref().and_then(|blocked| blocked.by.as_ref())) {
         (Some(Key::Ordering(_)), Some(id)) => store.find(Some(queue), id).await?.pop(),
         _ => None,
     };
     let runners = live(&all.sessions, &all.reports, counts.now_ms);
-    Ok((waits_for(view, before.as_ref(), &runners, paused), counts.now_ms))
+    let lane = Lane { queue: queue.clone(), kind: view.job.kind.clone() };
+    let mut late = backlogs.0.get(&lane).filter(|it| it.overdue.jobs > 0).map(|it| (*it, Runs::default()));
+    // Programs poll jobs, so runs are read only if they can matter.
+    if let Some((_, runs)) = &mut late
+        && runners.iter().filter_map(|runner| runner.work()).any(|work| work.failing.contains_key(&lane.kind))
+    {
+        let minutes = store.runs_since((counts.now_ms / 60_000 + 1).saturating_sub(LATELY)).await?;
+        *runs = Runs::sum(
+            minutes.iter().filter(|it| it.kind == lane.kind.as_str() && !it.is_of_canary()).map(Runs::of),
+        );
+    }
+    Ok((waits_for(view, before.as_ref(), &runners, paused, late), counts.now_ms))
 }
 
 /// The word that `job show` prints for a job in this state. The verdicts of a store call a blocked job `ready`.

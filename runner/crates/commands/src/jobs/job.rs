@@ -14,7 +14,7 @@ use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what
 use hourhand_admin::operate::search::Wanted;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Edit, ListQuery, Operate};
+use hourhand_store::{Change, Edit, ListQuery, Store};
 
 use super::{action, listing};
 use crate::context::Context;
@@ -175,7 +175,7 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
 }
 
 /// Prints all details of a job, with what it waits for.
-async fn show(context: &mut Context, store: &dyn Operate, view: &JobView) -> Result<ExitCode, CliError> {
+async fn show(context: &mut Context, store: &dyn Store, view: &JobView) -> Result<ExitCode, CliError> {
     let (waits, now_ms) = what_waits(store, view).await?;
     if context.out.json() {
         context.out.value(&JobOut::from(view).waiting_for(&waits));

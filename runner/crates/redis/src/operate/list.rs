@@ -20,6 +20,8 @@ use crate::format::reply::{Items, text};
 
 /// Indexes that one script reads.
 const STEP_INDEXES: usize = 256;
+/// The smallest step that [skips](skips_untried) entries. It scans about 2,000 of them, and a full step about 25,000.
+const STEP_TRIED_MIN: usize = 10;
 
 /// Separates the shard's number from the rest of a cursor.
 const IN_SHARD: char = '_';
@@ -120,7 +122,7 @@ pub(crate) async fn list_of(
         if phase == Phase::Finished { ascending.reverse() } else { ascending }
     });
     // Only the first entries are sure to have no gaps: an entry that a shard did not return may sort before later ones.
-    let sure = entries.len().min(entries_of(phase, query));
+    let sure = entries.len().min(step_size(phase, query));
     let (items, looked) = view_step(query, &entries[..sure]).await?;
     let last = entries[..looked].last().filter(|_| more || looked < entries.len());
     let position = last.map(|InShard { shard, entry: Entry { score, member }, .. }| match shard {
@@ -128,6 +130,16 @@ pub(crate) async fn list_of(
         _ => (*score, format!("{member}{IN_SHARD}{shard}")),
     });
     Ok(Page { items, cursor: cursor_behind(phase, position, query) })
+}
+
+/// How many entries a step returns. Redis serves no claim during a step, so a small page of one lane takes a small step.
+/// Spread over many lanes, such a step would skip next to nothing.
+fn step_size(phase: Phase, query: &ListQuery) -> usize {
+    let is_one_lane = query.queue.is_some() && query.kind.is_some();
+    if phase == Phase::Waiting && skips_untried(query) && is_one_lane {
+        return query.limit.clamp(STEP_TRIED_MIN, entries_of(phase, query));
+    }
+    entries_of(phase, query)
 }
 
 /// Reads the jobs of the first entries until the page is full. Returns the views that match the query, and how many entries
@@ -167,7 +179,7 @@ impl RedisStore {
             after = Some(Entry { score: now_ms, member: "~".to_owned() });
         }
         let direction = if skips_untried(query) { "tried" } else { "asc" };
-        let mut step = self.merged(&indexes, direction, after, entries_of(Phase::Waiting, query)).await?;
+        let mut step = self.merged(&indexes, direction, after, step_size(Phase::Waiting, query)).await?;
         if let Some(now_ms) = now_ms.filter(|_| wants(State::Ready)) {
             let due = step.entries.iter().take_while(|entry| entry.score <= now_ms).count();
             step.more &= due == step.entries.len();

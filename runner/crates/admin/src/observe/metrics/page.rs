@@ -374,11 +374,13 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
              for a limit of their kind",
         by_queue(|sample| sample.overdue),
     )?;
+    let ages = all.iter().map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3));
     metrics.gauges(
         "hourhand_oldest_due_age_seconds",
         "Time since the oldest overdue job was due; 0 if there is none. Jobs of a paused queue count, \
              but jobs that wait for a rate, a key or a limit in [fleet] don't. Use it for autoscaling",
-        all.iter().map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3)),
+        // An autoscaler needs a value before the first queue exists.
+        ages.chain(all.is_empty().then_some(([("queue", OTHERS)], 0.0))),
     )?;
     metrics.gauges(
         "hourhand_unserved_queues",

@@ -1,4 +1,4 @@
-//! The problems of kinds: attempts fail on all runners or on some, or jobs have failed for good.
+//! The problems of kinds: attempts fail on all runners or on some, or jobs have failed for good or expired.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,13 +11,15 @@ use super::words::listed;
 use super::{Problem, State};
 use crate::fleet::delay::Delay;
 use crate::fleet::report::LiveRunner;
-use crate::fleet::work::{LATELY, Runs};
+use crate::fleet::work::{EXPIRED_LATELY, LATELY, Runs};
 
 /// Failures that are a problem at once: at least so many attempts, and more than this percentage.
 const ACUTE: [(u64, u64); 2] = [(3, 50), (20, 10)];
+/// Expired jobs are a problem from this number on, if more expire than complete.
+const EXPIRED_MIN: u64 = 20;
 /// Up to this percentage, failures are occasional. A minute with more is bad.
 const OCCASIONAL_PERCENT: u64 = 1;
-/// Failures last if half of so many minutes with runs are bad.
+/// Failures last if half of so many minutes with runs are bad, and so is their sum.
 const LASTING_MINUTES: usize = 10;
 /// Lasting failures are over after so many good minutes with runs.
 const RECOVERY_MINUTES: usize = 3;
@@ -64,7 +66,27 @@ pub(super) fn problems(seen: &Seen, hour: &LastHour, runners: &[LiveRunner]) -> 
         let age = since_ms.map(|since_ms| Duration::from_millis(seen.counts.now_ms.saturating_sub(since_ms)));
         problems.push(Problem { age, ..dead_letters(kind, jobs) });
     }
+    problems.extend(expired(hour, runners));
     problems
+}
+
+fn expired(hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
+    let mut kinds: BTreeMap<&Name, u64> = BTreeMap::new();
+    for (kind, jobs) in runners.iter().filter_map(|runner| runner.work()).flat_map(|work| &work.expired) {
+        *kinds.entry(kind).or_default() += jobs;
+    }
+    let runs = runs_since(hour, (hour.minute + 1).saturating_sub(EXPIRED_LATELY));
+    let completed = |kind: &Name| runs.get(kind.as_str()).map_or(0, |runs| runs.completed);
+    kinds.retain(|kind, jobs| *jobs >= EXPIRED_MIN && *jobs > completed(kind));
+    let problem = |(kind, jobs): (&Name, u64)| {
+        let summary = format!("{kind}: {jobs} jobs expired in the last {EXPIRED_LATELY} minutes");
+        let list = format!("`hourhand job list --state cancelled --kind {kind}`");
+        let problem = Problem::new(State::Failing, Delay::Expired, summary)
+            .about(kind.as_str(), jobs as usize)
+            .next(format!("{list} lists them; remove the cause of their delay, or raise `expires_in`"));
+        Problem { kinds: vec![kind.clone()], ..problem }
+    };
+    kinds.into_iter().map(problem).collect()
 }
 
 /// The problem of a kind whose failures last, or are acute in the fleet or on any runner.
@@ -120,7 +142,10 @@ fn lasting(minutes: &Minutes, now: u64) -> Option<u64> {
     let (latest, _) = bad_of_last(RECOVERY_MINUTES).next()?;
     let (first, _) = bad_of_last(LASTING_MINUTES).next_back()?;
     let is_recent = latest + LASTING_MINUTES as u64 >= now;
-    (is_recent && bad_of_last(LASTING_MINUTES).count() * 2 >= LASTING_MINUTES).then(|| now + 1 - first)
+    // In a minute with few runs, a single failure is bad.
+    let sum = Runs::sum(minutes.values().rev().take(LASTING_MINUTES).copied());
+    (is_recent && is_bad(sum) && bad_of_last(LASTING_MINUTES).count() * 2 >= LASTING_MINUTES)
+        .then(|| now + 1 - first)
 }
 
 pub(crate) fn dead_letters(kind: &Name, count: u64) -> Problem {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::OVERDUE_MS;
 use hourhand_store::store_view::Seen;
-use hourhand_store::{Backlog, HELD_KEYS_MAX, KeySeen, Pile, QueueCounts, StoreError};
+use hourhand_store::{HELD_KEYS_MAX, KeySeen, Pile, QueueCounts, StoreError};
 
 use super::fleet::REPAIR_ORIGIN;
 use super::words::{NAMED_MAX, jobs, listed, span};
@@ -32,6 +32,8 @@ struct Alike<'a> {
     note: String,
     /// The kind whose long jobs fill the runners.
     hanging: Option<&'a Name>,
+    /// Whether runners have a handler for the first kind, but take only other queues.
+    is_queue_left_out: bool,
 }
 
 pub(super) fn problems(
@@ -48,10 +50,12 @@ pub(super) fn problems(
     let mut alike: BTreeMap<(Name, Delay), Alike<'_>> = BTreeMap::new();
     for (lane, backlog) in &seen.backlogs.0 {
         let runs = || runs.get(lane.kind.as_str()).copied().unwrap_or_default();
-        let why = (backlog.overdue.jobs > 0).then(|| why_waiting(lane, backlog.overdue.since_ms, runners));
+        let why = (backlog.overdue.jobs > 0)
+            .then(|| why_waiting(lane, backlog.overdue.since_ms, runners).when_late(backlog, runs()));
         let hanging = why.as_ref().and_then(hanging_kind);
+        let is_queue_left_out = matches!(why, Some(Why::OtherQueues(_)));
         let overdue = why.map(|why| {
-            (cause_and_note(&lane.kind, backlog, is_paused(&lane.queue), why, runs()), backlog.overdue)
+            (cause_and_note(&lane.kind, backlog.overdue, is_paused(&lane.queue), why), backlog.overdue)
         });
         // Runners that can't write can't report that, and soon look lost.
         let overdue = overdue.map(|(why, pile)| match (no_claims, why.0) {
@@ -66,6 +70,7 @@ pub(super) fn problems(
             let sum = alike.entry((lane.queue.clone(), cause)).or_insert_with(|| Alike {
                 note,
                 hanging,
+                is_queue_left_out,
                 ..Alike::default()
             });
             sum.pile.add(pile);
@@ -136,14 +141,8 @@ fn age(since_ms: u64, now_ms: u64) -> Duration {
     Duration::from_millis(now_ms.saturating_sub(since_ms))
 }
 
-/// The cause of a lane's overdue jobs, with a note. Where the runners have free slots, the backlog and the runs tell more.
-fn cause_and_note(
-    kind: &Name,
-    Backlog { overdue, blocked, .. }: &Backlog,
-    is_paused: bool,
-    why: Why<'_>,
-    runs: Runs,
-) -> (Delay, String) {
+/// The cause of a lane's overdue jobs, with a note.
+fn cause_and_note(kind: &Name, overdue: Pile, is_paused: bool, why: Why<'_>) -> (Delay, String) {
     if is_paused && !why.is_unserved() {
         return (Delay::PausedQueue, String::new());
     }
@@ -166,24 +165,20 @@ fn cause_and_note(
         Why::Full(slots) => {
             (cause, format!("all {} slots of its runners are busy{}", slots.all, slots.busy_with()))
         }
-        // The next job of a key has been due for long, and starts a moment after the end of the one before.
-        Why::Turn(Slots { busy, all, are_limits_known: true, .. })
-            if blocked.jobs > 0 && overdue.jobs <= all - busy =>
-        {
-            (Delay::Key, String::new())
-        }
-        Why::Limit(_) | Why::Turn(_) if runs.failed > runs.completed => {
-            (Delay::Failing, format!("{} % of the attempts failed in the last {LATELY} min", runs.percent()))
+        // Only the next jobs of keys are overdue in their turn.
+        Why::Turn(_) => (Delay::Key, String::new()),
+        Why::Failing(runs) => {
+            (cause, format!("{} % of the attempts failed in the last {LATELY} min", runs.percent()))
         }
         Why::Limit(Slots { busy, all, .. }) => (cause, format!("its runners use {busy} of {all} slots")),
-        Why::Turn(_) => (Delay::TooSlow, "jobs became due faster than its runners start them".to_owned()),
+        Why::TooSlow => (cause, "jobs became due faster than its runners start them".to_owned()),
     }
 }
 
 fn described(
     queue: &Name,
     cause: Delay,
-    Alike { pile, kinds, note, hanging }: Alike<'_>,
+    Alike { pile, kinds, note, hanging, is_queue_left_out }: Alike<'_>,
     now_ms: u64,
 ) -> Problem {
     let (size, named) = (jobs(pile.jobs), listed(&kinds));
@@ -192,6 +187,9 @@ fn described(
     let raise = |what: &str| format!("wait, or raise {what} in `[fleet]` of the manifest");
     let problem = match cause {
         Delay::NoRunner => late("no runner is live").next(START_A_RUNNER),
+        Delay::NoHandler if is_queue_left_out => late("no runner serves it")
+            .because(format!("no live runner with a handler for {named} takes this queue"))
+            .next(format!("add {queue} to the setting `queues` of such a runner")),
         Delay::NoHandler => late("no runner serves it")
             .because(format!("no live runner has a handler for {named}, or takes this queue{note}"))
             .next("add the handler, or delete jobs with a mistyped kind; `hourhand handler list` shows modules with errors"),
@@ -204,7 +202,7 @@ fn described(
         Delay::UnavailableOrigin => late("its application is unavailable").because(note).next(REPAIR_ORIGIN),
         Delay::BusyOrigin => late("its application is busy")
             .because(note)
-            .next("give the application more workers, or set `parallel` in `[webhook]` of the manifest"),
+            .next("after a burst of jobs, wait; else give the application more workers, or set `parallel` in `[webhook]`"),
         Delay::Outbox => late("an outbox table is not drained").because(note).next(super::fleet::DRAIN_IT),
         Delay::FailingClaims => {
             late("claims fail").because(note).next("run `hourhand doctor` on a runner's machine")

@@ -11,7 +11,7 @@ use hourhand_client::SpoolEntry;
 use hourhand_core::clock;
 use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::{JobId, Name};
-use hourhand_store::{Change, Edit, FindJobs, JobRef, Operate};
+use hourhand_store::{Change, Edit, FindJobs, JobRef, Operate, Store};
 use hourhand_util::units;
 use http::StatusCode;
 
@@ -29,7 +29,7 @@ pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
     answer_with(&call, &*opened.store, found(&call, &*opened.store).await?).await
 }
 
-async fn answer_with(call: &Call, store: &dyn Operate, mut view: JobView) -> Result<Answer, Problem> {
+async fn answer_with(call: &Call, store: &dyn Store, mut view: JobView) -> Result<Answer, Problem> {
     let caller = call.caller()?;
     hide(&mut view, caller);
     let (mut waits, _) = what_waits(store, &view).await?;
@@ -73,7 +73,7 @@ async fn apply(call: Call, change: Change) -> Result<Answer, Problem> {
 /// Changes one job for this caller. A change that wasn't made is a problem.
 pub(crate) async fn change_as<'a>(
     caller: &Caller,
-    store: &dyn Operate,
+    store: &dyn Store,
     change: Change,
     id: &'a JobId,
     queue: Option<&Name>,
@@ -134,7 +134,7 @@ pub(crate) async fn edit(call: Call) -> Result<Answer, Problem> {
 /// Edits a job that is within the caller's bounds.
 pub(crate) async fn edit_as<'a>(
     caller: &Caller,
-    store: &dyn Operate,
+    store: &dyn Store,
     place: &'a JobRef,
     payload: Bytes,
     requeue: bool,
