@@ -42,7 +42,7 @@ fn reaches(api: &Api, id: &str, wanted: &str) {
 fn open_complete(browser: &Browser, path: &str) {
     browser.waits_for("the page is complete", || {
         browser.open(path);
-        !browser.text("body").contains("Search further")
+        !browser.text("body").contains("Searched ")
     });
 }
 
@@ -88,7 +88,7 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     fs::write(here.handlers().join("broken.wasm"), "no module").unwrap();
-    let (_runner, api) = runner_with_api(&here, &[]);
+    let (_runner, api) = runner_with_api(&here, &["--name", "r1"]);
     let Some(browser) = Browser::start(&api) else { return };
     let axe = axe();
     for (path, text) in [
@@ -135,6 +135,8 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
         ("/jobs?state=dead&all=retry", &["Retry 3 jobs?"]),
         ("/dead", &["3 dead letters", "no route", "disk full"]),
         ("/handlers", &["Not loaded", "broken on ", "echo", "boom"]),
+        ("/events", &["Open alerts", "queue held paused"]),
+        ("/runner?name=r1", &["Slots in use", "busy", "disk full"]),
         ("/job?queue=echo&id=done", &["completed", "customer: Ada", "2 items"]),
         ("/job?queue=boom&id=d3", &["dead letter", "disk full"]),
         ("/job?queue=reach&id=busy", &["40 %", "page 2 of 5"]),
@@ -229,6 +231,8 @@ fn each_button_does_what_it_says() {
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let Some(browser) = Browser::start(&api) else { return };
+    // An empty overview reloads at the first job, which can cancel the opening of another page.
+    browser.open("/jobs");
     queues_are_paused_and_resumed(&browser, &api);
     jobs_are_changed_one_by_one(&browser, &api, ["r1", "e1", "f1"]);
     jobs_are_changed_together(&browser, &api);
@@ -464,6 +468,8 @@ fn text_of_jobs_stays_text() {
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach", "nap"]);
     let (_runner, api) = runner_with_api(&here, &[]);
     let Some(browser) = Browser::start(&api) else { return };
+    // An empty overview reloads at the first job, which can cancel the opening of another page.
+    browser.open("/jobs");
     let long = format!("a/../b?c#d&e=%2e{}", "é".repeat(91));
     let turned = "\u{202e}turned\u{202d} \u{2066}x";
     let text = format!("{HOSTILE}\r\n{turned}\r\rend");

@@ -100,8 +100,8 @@ pub(super) fn pages() -> Vec<String> {
                 format!("{path}?queue=own&id=own-1")
             } else if path == "/key" {
                 "/key?queue=own&key=%3Cscript%3E".to_owned()
-            } else if path == "/batch" {
-                "/batch?name=%3Cscript%3E".to_owned()
+            } else if path == "/batch" || path == "/runner" {
+                format!("{path}?name=%3Cscript%3E")
             } else {
                 path.to_owned()
             }

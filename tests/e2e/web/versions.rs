@@ -17,7 +17,7 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     let run = here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
     let runner = here.spawned(run, |_| ());
     let local = api_of(&runner, &here);
-    here.ok(&["deploy", "handlers"]);
+    here.ok(&["deploy", "handlers", "--message", "a1b2c3 <first>"]);
     here.manifest("echo", "timeout = '9s'\n[canary]\nramp = [10, 100]\ndwell = '1h'");
     here.ok(&["deploy", "handlers", "--candidate"]);
     let with = |name, rights: &[&str]| Browser::sign_in(&local.with_token(&here, name, rights));
@@ -41,15 +41,17 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     assert!(running.contains("on 1 of 1 runner.") && running.contains("Since <time"), "{running}");
     assert_eq!(actions(&running), "rollback promote abort restart");
     let (of_admin, of_reader) = (page_with(&admin, "echo: 10 %"), page_with(&reader, "echo: 10 %"));
-    assert_eq!([actions(&of_admin), actions(&of_reader)], ["abort", ""]);
+    assert_eq!([actions(&of_admin), actions(&of_reader)], ["rollback abort", ""]);
     assert!(of_admin.contains("canary echo promote</code> or <code>restart"), "{of_admin}");
-    for action in ["promote", "restart", "rollback"] {
+    for action in ["promote", "restart"] {
         assert_eq!(press(&admin, &of_admin, action), 403, "{action}");
     }
-    assert_eq!(
-        [&reader, &tenant].map(|browser| browser.submit("/handlers", "action=abort").status),
-        [403; 2]
-    );
+    for fields in ["action=abort", "action=rollback&release=2"] {
+        assert_eq!([&reader, &tenant].map(|browser| browser.submit("/handlers", fields).status), [403; 2]);
+    }
+    for text in ["deploy “a1b2c3 &lt;first&gt;”", ">release 2</a> beside <a href=\"#release-1\""] {
+        assert!(of_reader.contains(text), "{text}: {of_reader}");
+    }
     assert_eq!(deployer.submit_from(&running, "/", "action=pause&queue=echo", &[]).status, 403);
 
     assert_eq!(press(&deployer, &running, "promote"), 303);
@@ -64,4 +66,9 @@ fn a_candidate_is_promoted_and_its_release_rolled_back() {
     assert_eq!((&now["number"], &now["by"]), (&4.into(), &"http:ci".into()), "{releases:#}");
     assert_eq!(now["modules"][0]["version"], first["modules"][0]["version"]);
     assert!(releases["pending"].is_null(), "{releases:#}");
+
+    here.ok(&["deploy", "handlers"]);
+    assert_eq!(press(&admin, &of_admin, "rollback"), 409);
+    assert_eq!(press(&admin, &page_with(&admin, "Roll back release 5?"), "rollback"), 303);
+    page_with(&admin, "Release 6 is the rollback");
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use hourhand_admin::json::stats_out::{attention, serving};
 use hourhand_admin::observe::verdict::Verdict;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_store::QueueCounts;
 use hourhand_store::store_view::Seen;
 use parking_lot::Mutex;
 
@@ -88,12 +89,12 @@ impl Outlooks {
 }
 
 impl Outlook {
-    /// How many jobs of a queue complete in a minute; `None` until it was counted for a moment.
-    pub(super) fn completed_per_minute(&self, place: usize) -> Option<u64> {
+    /// How much a total of a queue grows in a minute; `None` until it was counted for a moment.
+    pub(super) fn per_minute(&self, place: usize, total: fn(&QueueCounts) -> u64) -> Option<u64> {
         let (queue, before) = (&self.seen.counts.queues[place], &self.earlier.seen.counts.queues);
         let before = &before[before.binary_search_by(|other| other.queue.cmp(&queue.queue)).ok()?];
-        let completed = queue.completed_total.saturating_sub(before.completed_total);
+        let growth = total(queue).saturating_sub(total(before));
         (self.since >= COUNTED_AFTER)
-            .then(|| (completed as f64 * 60.0 / self.since.as_secs_f64()).round() as u64)
+            .then(|| (growth as f64 * 60.0 / self.since.as_secs_f64()).round() as u64)
     }
 }

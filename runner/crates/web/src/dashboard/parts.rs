@@ -6,6 +6,7 @@ pub(crate) mod content;
 pub(crate) mod fields;
 pub(crate) mod frame;
 pub(crate) mod json_tree;
+pub(crate) mod marks;
 pub(crate) mod question;
 pub(crate) mod related;
 pub(crate) mod text;

@@ -35,7 +35,9 @@ impl Filter {
         if retrying && query.states.is_empty() {
             query.states = WAITING.to_vec();
         }
-        Ok(Self { query, wanted: Wanted { group, retrying, ..Wanted::default() }.with_text(given.text("q")) })
+        let (runner, failed_on) = (given.parsed("runner")?, given.parsed("failed_on")?);
+        let wanted = Wanted { group, retrying, runner, failed_on, ..Wanted::default() };
+        Ok(Self { query, wanted: wanted.with_text(given.text("q")) })
     }
 
     /// The filter in words, such as "scheduled jobs, kind mail". `given` has the parameters that it was read from.
@@ -59,6 +61,8 @@ impl Filter {
             ("since", "since"),
             ("error", "error contains"),
             ("group", "error like"),
+            ("runner", "runner"),
+            ("failed_on", "failed on"),
             ("q", "text"),
         ] {
             text.extend(given.text(name).map(|value| format!(", {label} “{value}”")));

@@ -64,6 +64,9 @@ pub(crate) fn check_filter(caller: &Caller, query: &ListQuery, wanted: &Wanted) 
             "texts of errors may quote payloads, and this token may not read those",
         ));
     }
+    if caller.queues.is_some() && wanted.names_a_runner() {
+        return Err(Problem::forbidden("a token that is bound to queues may not filter by runner"));
+    }
     query.queue.as_ref().map_or(Ok(()), |queue| caller.check_queue(queue))?;
     query.kind.as_ref().map_or(Ok(()), |kind| caller.check_kind(kind))
 }

@@ -199,8 +199,7 @@ async function fetchAgain() {
         update(old, now);
         prepare(old);
         document.title = page.title;
-        const dead = page.querySelector("#dead-count");
-        if (dead) document.querySelector("#dead-count")?.replaceWith(dead);
+        for (const badge of all(".badge", page)) document.getElementById(badge.id)?.replaceWith(badge);
         if (!page.body.dataset.reload && !leftOut) return say("As of"); // the job has ended
       }
     } catch {

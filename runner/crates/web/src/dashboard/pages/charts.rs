@@ -20,6 +20,7 @@ use crate::api::Problem;
 use crate::api::call::Answer;
 use crate::dashboard::parts::charts::{of_range, within};
 use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::marks::Marks;
 use crate::dashboard::parts::text::{full_time, link, number};
 use crate::dashboard::visit::Visit;
 
@@ -65,13 +66,10 @@ struct Asked<'a> {
 }
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    if visit.caller().queues.is_some() {
-        return Err(Problem::forbidden(
-            "charts count the runs of all queues, and the token is bound to some",
-        ));
-    }
+    visit.check_unbound()?;
     let opened = visit.store()?;
-    let (seen, hour) = (opened.view.look().await?, opened.view.last_hour().await?);
+    let (verdict, seen) = opened.verdicts.read().await?;
+    let hour = opened.view.last_hour().await?;
     let asked = Asked::new(&visit, hour.minute)?;
     let mut only = visit.query.parsed::<Name>("kind")?.map(|kind| BTreeSet::from([kind.to_string()]));
     if let Some(queue) = visit.query.parsed::<Name>("queue")? {
@@ -88,7 +86,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let summing = tokio::task::spawn_blocking(move || Sums::new(window, &hour, &reading.1, only.as_ref()));
     let sums = summing.await.map_err(|_| Problem::unavailable("cannot sum the counts of runs"))?;
     Ok(Frame { title: "Charts", place: "/charts", ..Frame::default() }
-        .around(&visit, &asked.page(sums, &seen)))
+        .around(&visit, &asked.page(sums, &seen, &Marks::new(&verdict.events, window.from..window.until))))
 }
 
 impl<'a> Asked<'a> {
@@ -122,7 +120,7 @@ impl<'a> Asked<'a> {
         link("/charts", &[("kind", kind), ("queue", self.queue), ("range", range.name), ("until", &until)])
     }
 
-    fn page(&self, mut sums: Sums, seen: &Seen) -> Markup {
+    fn page(&self, mut sums: Sums, seen: &Seen, marks: &Marks<'_>) -> Markup {
         let (Window { from, until, bar: bar_minutes }, range) = (self.window, self.range);
         let has_closer = bar_minutes > CLOSE.bar.0;
         for bar in sums.bars.iter_mut().filter(|_| has_closer) {
@@ -155,8 +153,9 @@ impl<'a> Asked<'a> {
             }
             @if !self.queue.is_empty() { (self.about_queue(&sums, seen)) }
             section.charts.pairs aria-label=(range.words) {
-                (of_range(std::mem::take(&mut sums.bars), range.ticks, range.bar.1))
+                (of_range(std::mem::take(&mut sums.bars), range.ticks, range.bar.1, marks))
             }
+            (marks.legend(seen.counts.now_ms))
             p.dim.more {
                 @if has_closer { "Click a bar for the six hours around it. " }
                 @if has_no_data { "Shaded at the left: no data. " }

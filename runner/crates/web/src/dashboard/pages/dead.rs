@@ -19,11 +19,11 @@ use crate::api::bulks::Order;
 use crate::api::call::Answer;
 use crate::api::routes::filter::Filter;
 use crate::api::{OpenedStore, Problem};
-use crate::dashboard::parts::frame::Frame;
+use crate::dashboard::parts::frame::{Frame, dead_letters};
 use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{counted, cut_link, failure, job_link, link, number, time};
-use crate::dashboard::visit::{Visit, dead_letters, lead_to};
+use crate::dashboard::visit::{Visit, lead_to};
 
 pub(crate) const QUERY: &[&str] = &["queue", "kind", "bulk"];
 
@@ -72,9 +72,9 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
     bulks.retain(|bulk| bulk.change.only_if_dead());
     // Before all reads: the page stops to reload only with numbers from after the end.
     let is_under_way = bulks.iter().any(|bulk| bulk.ended().is_none());
-    visit.dead = dead_letters(&visit.dashboard, visit.caller()).await;
     let opened = visit.store()?;
     let seen = opened.view.look().await?;
+    visit.badges.dead = dead_letters(&seen.counts, visit.caller());
     let (names, now_ms) = (Names::new(visit.caller(), &seen.counts, &visit.query), seen.counts.now_ms);
     let groups = if names.can_list() { look(&visit, &opened).await? } else { Groups::default() };
     let mut sorted: Vec<_> = groups.groups.iter().collect();
@@ -85,10 +85,10 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
     let filter = visit.query.text("queue").or(visit.query.text("kind"));
     let content = html! {
         h1 {
-            @match (filter, visit.dead) {
+            @match (filter, visit.badges.dead) {
                 (Some(filter), _) => { "Dead letters of " code { (filter) } }
-                (None, Some(0) | None) => "Dead letters",
-                (None, Some(dead)) => (counted(dead, "dead letter")),
+                (None, 0) => "Dead letters",
+                (None, dead) => (counted(dead, "dead letter")),
             }
         }
         @if sorted.is_empty() && groups.reached_ms.is_none() {

@@ -8,7 +8,7 @@ use hourhand_admin::fleet::report::{LiveRunner, live};
 use hourhand_admin::json::grants_out::in_short;
 use hourhand_admin::observe::verdict::words::span;
 use hourhand_admin::operate::canaries::{self, CanaryOut};
-use hourhand_admin::operate::releases::list;
+use hourhand_admin::operate::releases::list::{self, ReleaseOut};
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::State;
 use hourhand_handlers::which_serves::Source;
@@ -24,6 +24,7 @@ use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::text::{counted, from_now, link, number, size};
 use crate::dashboard::visit::Visit;
 
+mod releases;
 mod versions;
 
 pub(crate) use versions::act;
@@ -37,9 +38,7 @@ const KINDS_MAX: usize = 500;
 type Runs<'a> = BTreeMap<&'a str, (u64, u64)>;
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    if visit.caller().queues.is_some() {
-        return Err(Problem::forbidden("this page is about all queues, and the token is bound to some"));
-    }
+    visit.check_unbound()?;
     let (verdict, seen) = visit.store()?.verdicts.read().await?;
     let (seen, now_ms) = (&seen, seen.counts.now_ms);
     let own = visit.dashboard.api.status.handlers();
@@ -54,9 +53,10 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         State::Promoted => false,
     };
     let (open, decided): (Vec<_>, Vec<_>) = canaries.iter().partition(is_open);
-    let (idle, releases) = (idle(&live, &canaries), releases(&live));
+    let (idle, served) = (idle(&live, &canaries), by_release(&live));
     // Without a readable list, the rest of the page is still of use.
-    let listing = if releases.is_empty() { None } else { list::all(store).await.ok() };
+    let listing = list::all(store).await.ok();
+    let releases = listing.as_ref().map_or(&[][..], |listing| &listing.releases);
     let broken = broken_modules(seen);
     let serves = |runner: &str, kind: &str| {
         live.iter()
@@ -69,10 +69,10 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         @if let Some(canary) = canaries.iter().find(|canary| visit.query.text("decided") == Some(canary.kind.as_str())) {
             p.said role="status" { (versions::decided(canary)) }
         }
-        @for (release, runners) in &releases {
+        @for (release, runners) in &served {
             p { "Release " b { (release) } " serves on " (some_or_all(runners, live.len())) "." }
         }
-        @if let Some(listing) = &listing { (versions::release(&visit, listing)) }
+        @if let Some(listing) = listing.as_ref().filter(|_| !served.is_empty()) { (versions::release(&visit, listing, now_ms)) }
         @if !verdict.differences.is_empty() {
             section #differences {
                 h2 { "Differences" }
@@ -99,7 +99,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             section #canaries {
                 h2 { "Canaries" }
                 ul.canaries {
-                    @for canary in open { (versions::canary(&visit, canary, now_ms)) }
+                    @for canary in open { (versions::canary(&visit, canary, releases, now_ms)) }
                     @for (module, candidate) in &idle {
                         li {
                             h3 { (module) ": not started" }
@@ -128,18 +128,25 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                     tbody {
                         @for (kind, sides) in kinds.iter().take(KINDS_MAX) {
                             @let file = files(own.as_deref()).find(|file| file.kind == kind.as_str() && file.status == Status::Active);
-                            (row(kind, file, runs.get(kind.as_str()), (sides, &live), now_ms))
+                            (row(kind, file, runs.get(kind.as_str()), (sides, &live), releases, now_ms))
                         }
                     }
                 }
                 @if more > 0 { p.dim { "And " (more) " more." } }
-                p.dim.more { "A version is the hash of the module, “+”, and the hash of its manifest. “+none” means no manifest." }
+                p.dim.more {
+                    @if releases.is_empty() {
+                        "A version is the hash of the module, “+”, and the hash of its manifest. “+none” means no manifest."
+                    } @else {
+                        "A version is named after the oldest listed release that has it."
+                    }
+                }
             }
         }
+        @if !releases.is_empty() { (releases::table(releases, now_ms)) }
         @if !decided.is_empty() {
             section #earlier {
                 h2 { "Earlier canaries" }
-                ul.canaries { @for canary in decided { (versions::canary(&visit, canary, now_ms)) } }
+                ul.canaries { @for canary in decided { (versions::canary(&visit, canary, releases, now_ms)) } }
             }
         }
         @if !notes.is_empty() {
@@ -180,7 +187,7 @@ fn runs(hour: &LastHour) -> BTreeMap<&str, Runs<'_>> {
 }
 
 /// The runners that serve each release.
-fn releases(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
+fn by_release(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
     let mut releases: BTreeMap<u64, Vec<&String>> = BTreeMap::new();
     for LiveRunner { info, report, .. } in live {
         if let Some(number) = report.as_ref().and_then(|report| report.release.as_ref()?.serves) {
@@ -191,7 +198,7 @@ fn releases(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
 }
 
 fn some_or_all(runners: &[&String], live: usize) -> String {
-    if live > 1 && runners.len() == live { format!("all {live}") } else { some(runners) }
+    if live > 1 && runners.len() == live { format!("all {live} runners") } else { some(runners) }
 }
 
 fn row(
@@ -199,6 +206,7 @@ fn row(
     file: Option<&HandlerStatus>,
     runs: Option<&Runs<'_>>,
     (sides, live): (&Sides, &[LiveRunner]),
+    releases: &[ReleaseOut],
     now_ms: u64,
 ) -> Markup {
     let mut runners: Vec<&String> = sides.values().flatten().collect();
@@ -214,7 +222,7 @@ fn row(
             td {
                 @for (version, runners) in sides {
                     div {
-                        code { (version) }
+                        (releases::version(releases, kind, version))
                         @if let Some((_, since_ms)) = own.as_ref().filter(|(own, _)| own == version) {
                             " " span.dim { "loaded " (from_now(now_ms.min(*since_ms), now_ms)) }
                         }
@@ -230,7 +238,9 @@ fn row(
                             li {
                                 (counted(*all, "run")) ", "
                                 span.(if *failed > 0 { "bad" } else { "dim" }) { (number(*failed)) " failed" } " "
-                                @if runs.len() > 1 { code.dim { (version) } }
+                                @if runs.len() > 1 || !sides.keys().any(|serving| serving.starts_with(version)) {
+                                    span.dim { "with " (releases::version(releases, kind, version)) }
+                                }
                             }
                         }
                     }
@@ -245,7 +255,7 @@ fn row(
                     @if grants.is_empty() { "nothing" } @else { (grants) }
                 }
             }
-            td data-label="runners" { (some_or_all(&runners, live.len())) }
+            td data-label="on" { (some_or_all(&runners, live.len())) }
         }
     }
 }

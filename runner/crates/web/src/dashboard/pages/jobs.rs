@@ -25,13 +25,26 @@ pub(super) mod names;
 mod selected;
 pub(crate) mod table;
 
-pub(crate) const QUERY: &[&str] =
-    &["kind", "queue", "state", "since", "error", "group", "q", "cursor", "all", "bulk"];
-pub(crate) const RETRIES: &[&str] = &["kind", "queue", "since", "error", "q", "cursor", "all", "bulk"];
+pub(crate) const QUERY: &[&str] = &[
+    "kind",
+    "queue",
+    "state",
+    "since",
+    "error",
+    "group",
+    "runner",
+    "failed_on",
+    "q",
+    "cursor",
+    "all",
+    "bulk",
+];
+pub(crate) const RETRIES: &[&str] =
+    &["kind", "queue", "since", "error", "runner", "failed_on", "q", "cursor", "all", "bulk"];
 
 /// Jobs on a page.
 const PAGE: usize = 100;
-const FINISHED: &str = "completed,cancelled,dead";
+pub(super) const FINISHED: &str = "completed,cancelled,dead";
 /// The sections of the first page of all jobs, with their states and sizes. They are read in the order in which a job moves,
 /// so that none is missed.
 const OF_ALL: &[(&str, &str, usize)] =
@@ -153,8 +166,9 @@ impl List {
             sections.iter().all(|section| section.found.items.is_empty() && section.found.cursor.is_none());
         let mut bulks = visit.dashboard.api.bulks.seen_by(visit.caller());
         bulks.retain(|bulk| bulk.ended().is_none() || visit.query.text("bulk") == Some(&bulk.id.to_string()));
-        // A search for a text reads every job: it is repeated only for a change that is under way.
-        let reloads = self.value("q").is_empty() || bulks.iter().any(|bulk| bulk.ended().is_none());
+        // A search for a text or a runner reads every job: it is repeated only for a change that is under way.
+        let is_search = ["q", "runner", "failed_on"].iter().any(|name| !self.value(name).is_empty());
+        let reloads = !is_search || bulks.iter().any(|bulk| bulk.ended().is_none());
         let title = if self.is_of_retries() { "Retries" } else { "Jobs" };
         let here = self.link(&[("cursor", visit.query.text("cursor").unwrap_or_default())]);
         let content = html! {

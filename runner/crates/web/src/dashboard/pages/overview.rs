@@ -1,15 +1,15 @@
 //! The overview: first whether everything is on time, and if not, why; then the last hour, queues and runners.
 
-use std::time::Duration;
-
 use hourhand_admin::fleet::delay::Delay;
+use hourhand_admin::fleet::report::Report;
+use hourhand_admin::fleet::work::{LATELY, Runs};
 use hourhand_admin::json::stats_out::is_live;
 use hourhand_admin::observe::verdict::words::span;
 use hourhand_admin::observe::verdict::{State, Verdict};
 use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
-use hourhand_store::SessionSeen;
+use hourhand_store::{QueueCounts, Reports, SessionSeen};
 use http::StatusCode;
 use maud::{Markup, html};
 
@@ -20,8 +20,9 @@ use crate::api::call::Answer;
 use crate::api::routes::page::A_RUNNER;
 use crate::dashboard::outlook::Outlook;
 use crate::dashboard::parts::charts;
-use crate::dashboard::parts::frame::{Frame, dead_count, title};
-use crate::dashboard::parts::text::{clock_time, from_now, link, number};
+use crate::dashboard::parts::frame::{Badges, Frame, title};
+use crate::dashboard::parts::marks::Marks;
+use crate::dashboard::parts::text::{clock_time, from_now, link, number, retries, runner_link};
 use crate::dashboard::visit::{Visit, lead_to};
 
 mod problems;
@@ -66,14 +67,11 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
 pub(crate) fn parts(verdict: &Verdict, outlook: Option<&Outlook>, viewer: &SignedIn) -> Markup {
     let (caller, problems) = (&viewer.caller, Problems::new(verdict, &viewer.caller));
     let view = outlook.map(|outlook| View { outlook, problems: &problems, viewer });
-    let dead = outlook.map(|outlook| {
-        let own =
-            outlook.seen.counts.queues.iter().filter(|counts| caller.check_queue(&counts.queue).is_ok());
-        own.map(|counts| counts.dead).sum()
-    });
+    let badges = Badges::new(verdict, caller);
     html! {
         (title(&problems.title()))
-        (dead_count(dead))
+        (badges.retries())
+        (badges.dead())
         (as_of(verdict))
         (problems.markup())
         (last_hour(verdict, caller))
@@ -91,9 +89,12 @@ fn last_hour(verdict: &Verdict, caller: &Caller) -> Markup {
         verdict.shown().iter().filter(|one| [Delay::Rate, Delay::FleetLimit].contains(&one.cause));
     let waiting: Vec<&str> = at_limits.flat_map(|problem| &problem.kinds).map(Name::as_str).collect();
     let is_known = verdict.problems.first().is_none_or(|problem| problem.state != State::Unknown);
+    let until = verdict.hour.minute + 1;
+    let marks = Marks::new(&verdict.events, until.saturating_sub(charts::MINUTES)..until);
     html! {
         @if caller.queues.is_none() {
-            section.charts #charts aria-label="The last 60 minutes" { @if is_known { (charts::all(&verdict.hour, &waiting)) } }
+            section.charts #charts aria-label="The last 60 minutes" { @if is_known { (charts::all(&verdict.hour, &waiting, &marks)) } }
+            (marks.legend(until * 60_000))
         }
     }
 }
@@ -165,8 +166,9 @@ impl View<'_> {
                         tr {
                             th scope="col" { "Queue" } th scope="col" { "State" }
                             th.n scope="col" { "Waiting" } th.n scope="col" { "Due now" } th.n scope="col" { "Blocked" }
-                            th.n scope="col" { "Running" } th.n scope="col" { "Dead" }
-                            th.n scope="col" { "Completed/min" } th scope="col" { "Next or oldest due" }
+                            th.n scope="col" { "Running" } th.n scope="col" { "Retrying" } th.n scope="col" { "Dead" }
+                            th.n scope="col" { "Completed" wbr; "/min" } th.n scope="col" { "Failed" wbr; "/min" }
+                            th scope="col" { "Next or oldest due" }
                             th scope="col" { span.sr { "Actions" } }
                         }
                     }
@@ -186,19 +188,24 @@ impl View<'_> {
         let counts = &self.outlook.seen.counts.queues[place];
         let (queue, name) = (&counts.queue, counts.queue.as_str());
         let problem = self.problems.of_queue(counts);
+        let retrying = self.problems.retries.of_queue(queue);
         let (class, state) = match problem.map(|problem| (problem.state, problem)) {
             _ if counts.paused => ("late", "paused".to_owned()),
             Some((State::Late, problem)) => {
                 ("late", format!("late by {}", span(problem.age.unwrap_or_default())))
             }
             Some((state, problem)) => (problems::class(problem), state.as_str().to_owned()),
+            None if retrying.jobs > 0 => ("late", "retrying".to_owned()),
             None => ("dim", "on time".to_owned()),
         };
         let due = counts.oldest_due_ms.map(|due_ms| {
             let what = if due_ms > self.now_ms() { "next" } else { "oldest" };
             format!("{what} {}", from_now(due_ms, self.now_ms()))
         });
-        let per_minute = self.outlook.completed_per_minute(place);
+        let per_minute = |label, total: fn(&QueueCounts) -> u64| match self.outlook.per_minute(place, total) {
+            Some(per_minute) => count(label, per_minute),
+            None => html! { td.n.zero { "–" } },
+        };
         let (action, label) = if counts.paused { ("resume", "Resume") } else { ("pause", "Pause") };
         html! {
             tr id=(format!("queue-{queue}")) {
@@ -208,15 +215,18 @@ impl View<'_> {
                 (count("due now", counts.ready))
                 (count("blocked", counts.blocked))
                 (count("running", counts.running))
+                @if retrying.jobs > 0 || retrying.is_partial {
+                    td.n data-label="retrying" { a href=(link("/retries", &[("queue", name)])) { (retries(retrying)) } }
+                } @else {
+                    (count("retrying", 0))
+                }
                 @if counts.dead > 0 {
                     td.n.bad data-label="dead" { a href=(self.dead_link("queue", name)) { (number(counts.dead)) } }
                 } @else {
                     (count("dead", 0))
                 }
-                @match per_minute {
-                    Some(per_minute) => (count("per minute", per_minute)),
-                    None => td.n.zero data-label="per minute" { "–" },
-                }
+                (per_minute("completed/min", |counts| counts.completed_total))
+                (per_minute("failed/min", |counts| counts.failed_total))
                 td.when { (due.unwrap_or_default()) }
                 td.act.corner {
                     @if self.caller().may(Role::Admin) {
@@ -251,10 +261,12 @@ impl View<'_> {
                         thead {
                             tr {
                                 th scope="col" { "Runner" } th scope="col" { "Heartbeat" }
-                                th scope="col" { "Slots in use" } @if !is_bound { th scope="col" { "Kinds" } } th scope="col" { "Version" }
+                                th scope="col" { "Slots in use" }
+                                @if !is_bound { th scope="col" { "Failed in " (LATELY) " min" } th scope="col" { "Kinds" } }
+                                th scope="col" { "Version" }
                             }
                         }
-                        tbody { @for session in sessions.iter().take(RUNNERS_MAX) { (runner(session, now_ms, is_bound)) } }
+                        tbody { @for session in sessions.iter().take(RUNNERS_MAX) { (runner(session, &seen.reports, now_ms, is_bound)) } }
                     }
                     @if more > 0 { p.dim { "And " (more) " more." } }
                 }
@@ -268,14 +280,23 @@ fn count(label: &str, count: u64) -> Markup {
     html! { td class=(class) data-label=(label) { (number(count)) } }
 }
 
-fn runner(seen: &SessionSeen, now_ms: u64, is_bound: bool) -> Markup {
-    let Some(info) = &seen.info else { return html! {} };
-    let beat = format!("{} ago", span(Duration::from_millis(now_ms.saturating_sub(seen.beat_ms))));
-    let (class, beat) = match (is_live(seen, now_ms), info.stopping) {
+/// The colour and the words for the last heartbeat of a runner.
+pub(super) fn heartbeat(seen: &SessionSeen, now_ms: u64) -> (&'static str, String) {
+    let beat = from_now(seen.beat_ms.min(now_ms), now_ms);
+    match (is_live(seen, now_ms), seen.info.as_ref().is_some_and(|info| info.stopping)) {
         (false, _) => ("late", format!("lost, {beat}")),
         (true, true) => ("late", format!("stopping, {beat}")),
         (true, false) => ("dim", beat),
-    };
+    }
+}
+
+pub(super) fn failed_runs(runs: Runs) -> Markup {
+    html! { span.bad[runs.failed > 0] { (number(runs.failed)) " of " (number(runs.all)) } }
+}
+
+fn runner(seen: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool) -> Markup {
+    let Some(info) = &seen.info else { return html! {} };
+    let (class, beat) = heartbeat(seen, now_ms);
     let kinds: Vec<&str> = info.kinds.iter().take(KINDS_SHOWN).map(Name::as_str).collect();
     let more = info.kinds.len().saturating_sub(KINDS_SHOWN);
     // Names of runners are for those who may see all queues.
@@ -283,13 +304,15 @@ fn runner(seen: &SessionSeen, now_ms: u64, is_bound: bool) -> Markup {
     let slots = format!("Slots of {name} in use");
     html! {
         tr id=(format!("runner-{}", seen.session)) {
-            th scope="row" { span.name { (name) } }
+            th scope="row" { span.name { (runner_link(name)) } }
             td.when.(class) { (beat) }
             td.when data-label="slots" {
                 span.slots { progress value=(info.running) max=(info.concurrency.max(1)) aria-label=(slots) {} }
                 (info.running) " of " (info.concurrency)
             }
             @if !is_bound {
+                @let work = Report::read(seen, reports).and_then(|report| report.work);
+                td.when data-label="failed" { @if let Some(work) = work { (failed_runs(work.runs)) } }
                 td.long data-label="serves" { (kinds.join(", ")) @if more > 0 { " and " (more) " more" } }
             }
             td.dim data-label="version" { (info.version) }

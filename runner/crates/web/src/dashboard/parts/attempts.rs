@@ -8,7 +8,7 @@ use hourhand_store::AttemptLog;
 use maud::{Markup, html};
 
 use super::content::exact;
-use super::text::{duration_us, exact_time, failure};
+use super::text::{duration_us, exact_time, failure, runner_link};
 
 /// Bytes of an error that the page shows in full. A longer one scrolls.
 const ERROR_MAX: usize = 600;
@@ -138,7 +138,6 @@ fn one(attempt: &Attempt<'_>, late_us: Option<u64>) -> Markup {
     let facts = [
         late_us.map(|us| format!("started {} late", duration_us(us))),
         ran.map(|us| format!("ran {}", duration_us(us))),
-        attempt.runner.map(|runner| format!("on {runner}")),
         attempt.handler.map(|handler| format!("handler {handler}")),
     ];
     html! {
@@ -160,7 +159,10 @@ fn one(attempt: &Attempt<'_>, late_us: Option<u64>) -> Markup {
         } @else if let Some(message) = attempt.message {
             p { (message) }
         }
-        p.dim { (facts.into_iter().flatten().collect::<Vec<_>>().join(", ")) }
+        p.dim {
+            (facts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+            @if let Some(name) = attempt.runner { " on " (runner_link(name)) }
+        }
     }
 }
 

@@ -6,10 +6,11 @@ use hourhand_store::{KindMinute, quantile_us};
 use hourhand_util::units::rfc3339;
 use maud::{Markup, html};
 
+use super::marks::Marks;
 use super::text::{duration_us, number};
 
 /// Minutes of a chart of the overview, with the current one.
-const MINUTES: u64 = 60;
+pub(crate) const MINUTES: u64 = 60;
 /// Width of a bar, in the units of a chart.
 const WIDTH: usize = 10;
 /// The lowest top of a chart with bars: a single failure is no tower.
@@ -40,6 +41,8 @@ pub(crate) struct Plot {
     ticks: usize,
     /// How many times ten lead from the bottom of a chart with lines to its top.
     decades: f64,
+    /// The marks of events.
+    events: Markup,
 }
 
 /// One layer of bars: its class, its word, and its number.
@@ -52,8 +55,8 @@ const DELAY: Histogram = |counts| &counts.start_delay;
 const DURATION: Histogram = |counts| &counts.run;
 
 /// The charts of the overview. The start delay leaves out the kinds that wait on purpose: they would hide all others.
-pub(crate) fn all(hour: &LastHour, waiting: &[&str]) -> Markup {
-    let (plot, others) = (Plot::of_hour(hour, &[]), Plot::of_hour(hour, waiting));
+pub(crate) fn all(hour: &LastHour, waiting: &[&str], marks: &Marks<'_>) -> Markup {
+    let (plot, others) = (Plot::of_hour(hour, &[], marks), Plot::of_hour(hour, waiting, marks));
     // The current minute has only begun: it comes second.
     let last_full = plot.bars.len() - 2;
     let last = &plot.bars[last_full].counts;
@@ -71,10 +74,10 @@ pub(crate) fn all(hour: &LastHour, waiting: &[&str]) -> Markup {
 }
 
 /// The charts of a longer time, with its sums in the captions. `per` is the time of a bar in words.
-pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str) -> Markup {
+pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str, marks: &Marks<'_>) -> Markup {
     let mut sum = KindMinute::default();
     bars.iter().for_each(|bar| sum.add(&bar.counts));
-    let plot = Plot { bars, ticks, decades: 7.5 };
+    let plot = Plot { bars, ticks, decades: 7.5, events: marks.drawn() };
     let failures = html! { (TOTAL) b { (number(sum.failed())) } };
     html! {
         (plot.bars("chart-jobs", &format!("Attempts per {per}"), &ended(TOTAL, &sum), &[COMPLETED, FAILED]))
@@ -99,7 +102,7 @@ pub(crate) fn within(us: Option<u64>) -> String {
 }
 
 impl Plot {
-    fn of_hour(hour: &LastHour, without: &[&str]) -> Self {
+    fn of_hour(hour: &LastHour, without: &[&str], marks: &Marks<'_>) -> Self {
         let mut bars: Vec<Bar> = (0..MINUTES).map(|_| Bar::default()).collect();
         for counts in hour.counts.iter().filter(|counts| !without.contains(&counts.kind.as_str())) {
             let place = (counts.minute + MINUTES - 1).checked_sub(hour.minute);
@@ -107,7 +110,7 @@ impl Plot {
                 bar.counts.add(counts);
             }
         }
-        Self { bars, ticks: 0, decades: 6.0 }
+        Self { bars, ticks: 0, decades: 6.0, events: marks.drawn() }
     }
 
     fn bars(&self, id: &str, title: &str, caption: &Markup, layers: &[Layer]) -> Markup {
@@ -206,6 +209,7 @@ impl Plot {
                         @let y = format!("{depth:.1}%");
                         line.grid x1="0" x2="100%" y1=(y) y2=(y) {}
                     }
+                    (self.events)
                     svg viewBox=(format!("0 0 {} 100", self.bars.len() * WIDTH)) preserveAspectRatio="none"
                         width="100%" height="100%" aria-hidden="true" {
                         (drawn)
@@ -309,11 +313,11 @@ mod tests {
         counts.start_delay[1] = 7;
         let older = KindMinute { minute: 941, ..counts.clone() };
         let hour = LastHour { minute: 1_000, counts: vec![older, counts] };
-        let plot = Plot::of_hour(&hour, &[]);
+        let plot = Plot::of_hour(&hour, &[], &Marks::new(&[], 0..1));
         assert_eq!([0, 1, 59].map(|place| plot.bars[place].counts.outcomes[0]), [7, 0, 7]);
         let path = plot.path(|counts| quantile_us(DELAY(counts), 0.99));
         assert_eq!(path, "M0 76.7H5H10M590 76.7H595H600");
-        let page = all(&hour, &[]).0;
+        let page = all(&hour, &[], &Marks::new(&[], 0..1)).0;
         assert!(page.contains("14 in all, most with 7 59 min ago"), "{page}");
     }
 

@@ -1,11 +1,13 @@
 //! What surrounds each page, and pages that only say something.
 
 use axum::body::Body;
+use hourhand_admin::observe::verdict::{Retrying, Verdict};
+use hourhand_store::Counts;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};
 
-use super::text::{link, number};
+use super::text::{link, number, retries};
 use crate::api::Problem;
 use crate::api::access::tokens::{Caller, Role};
 use crate::api::call::Answer;
@@ -30,7 +32,7 @@ pub(crate) struct Frame<'a> {
 /// Who looks, and what else the frame shows.
 struct Around<'a> {
     caller: Option<&'a Caller>,
-    dead: Option<u64>,
+    badges: Badges,
     search: &'a str,
     store: Option<String>,
 }
@@ -40,7 +42,7 @@ impl Frame<'_> {
     pub(crate) fn around(self, visit: &Visit, content: &Markup) -> Answer {
         let around = Around {
             caller: Some(visit.caller()),
-            dead: visit.dead,
+            badges: visit.badges,
             search: visit.query.text("q").unwrap_or_default(),
             store: visit
                 .store()
@@ -90,15 +92,16 @@ fn navigation(frame: &Frame<'_>, around: &Around<'_>, caller: &Caller) -> Markup
         nav aria-label="Pages" {
             (place("/", html! { "Overview" }))
             (place("/jobs", html! { "Jobs" }))
-            (place("/retries", html! { "Retries" }))
+            (place("/retries", html! { "Retries " (around.badges.retries()) }))
             // Only what the token may see.
-            (place(if caller.payloads { "/dead" } else { "/jobs?state=dead" }, html! { "Dead letters " (dead_count(around.dead)) }))
+            (place(if caller.payloads { "/dead" } else { "/jobs?state=dead" }, html! { "Dead letters " (around.badges.dead()) }))
             (place("/keys", html! { "Keys" }))
             (place("/batches", html! { "Batches" }))
             (place("/schedules", html! { "Schedules" }))
             @if caller.queues.is_none() {
                 (place("/handlers", html! { "Handlers" }))
                 (place("/charts", html! { "Charts" }))
+                (place("/events", html! { "Events" }))
             }
         }
         form.search role="search" aria-label="Jobs" action=(link("/jobs", &[])) {
@@ -124,9 +127,33 @@ pub(crate) fn title(text: &str) -> Markup {
     html! { title #title { (text) " · Hourhand" } }
 }
 
-/// The number of dead letters in the navigation.
-pub(crate) fn dead_count(dead: Option<u64>) -> Markup {
-    html! { span #dead-count { @if let Some(dead) = dead.filter(|dead| *dead > 0) { (number(dead)) } } }
+/// The numbers in the navigation, of the viewer's queues.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Badges {
+    retrying: Retrying,
+    pub(crate) dead: u64,
+}
+
+impl Badges {
+    pub(crate) fn new(verdict: &Verdict, caller: &Caller) -> Self {
+        let dead = verdict.seen.as_ref().map_or(0, |seen| dead_letters(&seen.counts, caller));
+        let retrying = verdict.retries.count(|queue| caller.check_queue(queue).is_ok());
+        Self { retrying, dead }
+    }
+
+    pub(crate) fn retries(self) -> Markup {
+        html! { span.badge.late #retry-count { @if self.retrying.jobs > 0 { (retries(self.retrying)) } } }
+    }
+
+    pub(crate) fn dead(self) -> Markup {
+        html! { span.badge.bad #dead-count { @if self.dead > 0 { (number(self.dead)) } } }
+    }
+}
+
+/// The number of dead letters in the viewer's queues.
+pub(crate) fn dead_letters(counts: &Counts, caller: &Caller) -> u64 {
+    let own = counts.queues.iter().filter(|counts| caller.check_queue(&counts.queue).is_ok());
+    own.map(|counts| counts.dead).sum()
 }
 
 /// A page that says something about what was done.
@@ -200,7 +227,7 @@ fn alone(
     caller: Option<&Caller>,
     content: &Markup,
 ) -> Response<Body> {
-    let around = Around { caller, dead: None, search: "", store: None };
+    let around = Around { caller, badges: Badges::default(), search: "", store: None };
     let page = page(&Frame { title, ..Frame::default() }, &around, content);
     let mut response = Response::new(Body::from(moved_to(path, &page)));
     *response.status_mut() = status;

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use hourhand_admin::observe::verdict::Retrying;
 use hourhand_admin::observe::verdict::words::span;
 use hourhand_admin::operate::dead::headline;
 use hourhand_core::job::JobView;
@@ -12,6 +13,7 @@ use maud::{Markup, html};
 use url::form_urlencoded;
 
 use crate::api::access::tokens::Caller;
+use crate::api::routes::page::A_RUNNER;
 
 /// Times that are longer ago have their date.
 const CLOCK_ALONE_MS: u64 = 12 * 3_600_000;
@@ -47,6 +49,11 @@ pub(crate) fn jobs(count: u64) -> String {
     counted(count, "job")
 }
 
+/// A number of retrying jobs, with a plus if there may be more.
+pub(crate) fn retries(retrying: Retrying) -> String {
+    number(retrying.jobs) + if retrying.is_partial { "+" } else { "" }
+}
+
 /// An id or a key as a link on one line. A long one is cut before its end, where similar ones differ.
 pub(crate) fn cut_link(address: &str, name: &str) -> Markup {
     let end = name.char_indices().nth_back(END_KEPT - 1).filter(|(at, _)| *at > END_KEPT);
@@ -75,7 +82,17 @@ pub(crate) fn last_error(view: &JobView, caller: &Caller) -> Option<String> {
     if !caller.payloads {
         return Some(format!("{} (the text is hidden from this token)", error.reason));
     }
-    Some(failure(error.reason, &headline(&error.message)).chars().take(ERROR_SHOWN).collect())
+    Some(failure(error.reason, &cause_first(headline(&error.message))).chars().take(ERROR_SHOWN).collect())
+}
+
+/// Moves a leading request with its URL to the end, because lists cut their lines.
+fn cause_first(line: String) -> String {
+    match line.split_once(": ") {
+        Some((request, cause)) if request.rsplit(' ').next().is_some_and(|word| word.contains("://")) => {
+            format!("{cause} ({request})")
+        }
+        _ => line,
+    }
 }
 
 /// A size for people.
@@ -148,6 +165,11 @@ pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
     if query.is_empty() { path } else { format!("{path}?{query}") }
+}
+
+/// The name of a runner as a link to its page, unless the name is hidden.
+pub(crate) fn runner_link(name: &str) -> Markup {
+    html! { @if name == A_RUNNER { (name) } @else { a href=(link("/runner", &[("name", name)])) { (name) } } }
 }
 
 /// The path of a page about a job.

@@ -1,12 +1,13 @@
 //! Canaries and releases: how a new version does, and the buttons that decide which version serves.
 
 use hourhand_admin::operate::canaries::{CanaryOut, Decision};
-use hourhand_admin::operate::releases::list::Listing;
+use hourhand_admin::operate::releases::list::{Listing, ReleaseOut};
 use hourhand_admin::operate::releases::roll_back;
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::State;
 use maud::{Markup, html};
 
+use super::releases::{switched, version, what};
 use crate::api::Problem;
 use crate::api::access::tokens::Role;
 use crate::api::call::Answer;
@@ -19,7 +20,7 @@ use crate::dashboard::visit::{Visit, lead_to};
 /// The last decisions about a canary.
 const EVENTS_SHOWN: usize = 5;
 
-/// Decides about a canary, or rolls a release back.
+/// Decides about a canary, or rolls a release back. An administrator may roll back too, as that brings no new code.
 pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let (opened, caller) = (visit.store()?, visit.caller());
     let (store, field) = (&*opened.store, |name| visit.field(name).unwrap_or_default());
@@ -34,7 +35,6 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         let kind = field("kind").parse::<Name>().map_err(|error| Problem::wrong(error.to_string()))?;
         decide(store, caller, &kind, &decision, field("mark")).await?
     } else {
-        caller.check_role(Role::Deploy)?;
         let from =
             field("release").parse().map_err(|_| Problem::wrong("expected the number of a release"))?;
         tracing::info!(token = %caller.name, "a deploy or a rollback has begun over HTTP");
@@ -58,32 +58,33 @@ pub(super) fn decided(canary: &CanaryOut) -> String {
 }
 
 /// The current release, and the way back from it.
-pub(super) fn release(visit: &Visit, listing: &Listing) -> Markup {
+pub(super) fn release(visit: &Visit, listing: &Listing, now_ms: u64) -> Markup {
     let Some(current) = listing.releases.first() else { return html! {} };
     let result = |to| match current.modules.iter().any(|module| module.candidate.is_some()) {
         true => "All candidates end. The stable versions go on serving.".to_owned(),
         false => format!("All runners go back to the versions and schedules of release {to}. Pins stay."),
     };
     html! {
-        p.dim { "Release " (current.number) " is the " (current.what) " by " (current.by) "." }
+        p.dim { "Release " (current.number) " is the " (what(current)) " by " (current.by) ", at " (switched(current, now_ms)) "." }
         @if let Some(to) = listing.rollback_to {
-            @if visit.caller().may(Role::Deploy) {
+            @if visit.may_change() || visit.caller().may(Role::Deploy) {
                 form.more method="post" action=(link("/handlers", &[])) {
                     (visit.form_key())
                     input type="hidden" name="release" value=(current.number);
                     (asking("rollback", "rollback", "Roll back", &format!("release {}", current.number), &result(to)))
                 }
             } @else {
-                p.dim { "To go back to release " (to) ", use a token with the role deploy, or " code { "hourhand deploy rollback" } "." }
+                p.dim { "To go back to release " (to) ", use a token with the role admin or deploy, or " code { "hourhand deploy rollback" } "." }
             }
         }
     }
 }
 
 /// How a new version does, with the last decisions about it.
-pub(super) fn canary(visit: &Visit, canary: &CanaryOut, now_ms: u64) -> Markup {
+pub(super) fn canary(visit: &Visit, canary: &CanaryOut, releases: &[ReleaseOut], now_ms: u64) -> Markup {
     let CanaryOut { versions, state, percent, step, steps, runners_with_it, runners, .. } = canary;
-    let (candidate, stable) = (versions.candidate_name(), versions.stable_name());
+    let candidate = version(releases, &canary.kind, &versions.candidate_name());
+    let stable = version(releases, &canary.kind, &versions.stable_name());
     html! {
         li id=(format!("canary-{}", canary.kind)) {
             h3 {
@@ -97,7 +98,7 @@ pub(super) fn canary(visit: &Visit, canary: &CanaryOut, now_ms: u64) -> Markup {
             }
             @if *state == State::Running { progress max="100" value=(percent) aria-label="Share of the candidate" {} }
             p.dim {
-                "Since " (time(canary.since_ms, now_ms)) ". Candidate " code { (candidate) } " beside " code { (stable) }
+                "Since " (time(canary.since_ms, now_ms)) ". Candidate " (candidate) " beside " (stable)
                 ", on " (runners_with_it) " of " (counted(*runners as u64, "runner")) "."
             }
             @if let Some(shadow) = canary.shadow_line() { p { (shadow) } }

@@ -18,10 +18,10 @@ const SINCE: [(&str, &str); 5] =
 const TABS: [&str; 7] = ["scheduled", "ready", "blocked", "running", "dead", "completed", "cancelled"];
 
 pub(super) fn form(list: &List) -> Markup {
-    let (since, group) = (list.value("since"), list.value("group"));
+    let since = list.value("since");
     html! {
         form.filters action=(link(list.path, &[])) aria-label="Filter" {
-            @for name in ["state", "group"] {
+            @for name in ["state", "group", "failed_on"] {
                 @if !list.value(name).is_empty() { input type="hidden" name=(name) value=(list.value(name)); }
             }
             @for (name, label) in [("kind", "Kind"), ("queue", "Queue")] {
@@ -40,14 +40,19 @@ pub(super) fn form(list: &List) -> Markup {
             @if list.visit.caller().payloads {
                 div { label for="f-error" { "Error contains" } input #f-error name="error" value=(list.value("error")); }
             }
+            @if list.visit.caller().queues.is_none() {
+                div { label for="f-runner" { "Runner" } input #f-runner name="runner" value=(list.value("runner")); }
+            }
             div {
                 label for="f-q" { "Text" }
                 input #f-q name="q" value=(list.value("q")) placeholder="id, metadata, payload";
             }
             button.main { "Filter" } " " a.button href=(link(list.path, &[])) { "Reset" }
         }
-        @if !group.is_empty() {
-            p { "Only jobs with this error: " b { (group) } " " a href=(list.link(&[("group", "")])) { "Show others too" } }
+        @for (name, words) in [("group", "with this error: "), ("failed_on", "with a failed attempt on ")] {
+            @if let Some(value) = list.given.text(name) {
+                p { "Only jobs " (words) b { (value) } " " a href=(list.link(&[(name, "")])) { "Show others too" } }
+            }
         }
     }
 }

@@ -17,7 +17,9 @@ const OFFERED_MAX: usize = 20;
 
 /// The parameters without spaces around names and around the text.
 pub(crate) fn trimmed(query: &Query) -> Query {
-    query.with(&["kind", "queue", "q"].map(|name| (name, query.text(name).unwrap_or_default().trim())))
+    query.with(
+        &["kind", "queue", "runner", "q"].map(|name| (name, query.text(name).unwrap_or_default().trim())),
+    )
 }
 
 /// The fields for kind and queue.

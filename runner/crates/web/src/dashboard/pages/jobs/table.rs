@@ -67,7 +67,7 @@ fn row(caller: &Caller, view: &JobView, may_change: bool, now_ms: u64) -> Markup
             th scope="row" { (cut_link(&job_link("/job", &place), id)) }
             td.rest {
                 @if caller.payloads && !job.payload.is_empty() { code.cut { (start_of(&job.payload)) } }
-                @if let Some(error) = last_error(view, caller) { span.cut.bad title=(error) { (error) } }
+                @if let Some(error) = last_error(view, caller) { span.two-lines.bad title=(error) { (error) } }
                 @if let Some(marks) = marks(view) { small.cut.dim title=(marks) { (marks) } }
             }
             td.when {

@@ -1,7 +1,8 @@
 //! The top of the overview: the verdict, as far as the viewer may see it.
 
 use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::verdict::{Problem, State, Verdict};
+use hourhand_admin::observe::events::Sort;
+use hourhand_admin::observe::verdict::{Problem, Retries, Retrying, State, Verdict};
 use hourhand_store::QueueCounts;
 use maud::{Markup, html};
 
@@ -12,12 +13,11 @@ use crate::dashboard::parts::text::{link, number};
 const OPEN_MAX: usize = 8;
 const PROBLEMS_MAX: usize = 100;
 
-const ON_TIME: &str = "All on time";
-
 /// The problems of one viewer, the worst first.
 pub(crate) struct Problems<'a> {
     all: Vec<&'a Problem>,
     caller: &'a Caller,
+    pub(super) retries: &'a Retries,
 }
 
 impl<'a> Problems<'a> {
@@ -30,7 +30,7 @@ impl<'a> Problems<'a> {
                     || [Delay::NoRunner, Delay::RefusingStore].contains(&problem.cause)
             }
         };
-        Self { all: verdict.problems.iter().filter(is_shown).collect(), caller }
+        Self { all: verdict.problems.iter().filter(is_shown).collect(), caller, retries: &verdict.retries }
     }
 
     /// The worst problem of a queue, or of one of its kinds that fails.
@@ -38,7 +38,7 @@ impl<'a> Problems<'a> {
         self.all.iter().copied().find(|problem| match &problem.queue {
             Some(queue) => *queue == counts.queue,
             None => {
-                problem.cause == Delay::Failing
+                matches!(problem.cause, Delay::Failing | Delay::Retrying | Delay::Expired)
                     && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
             }
         })
@@ -46,21 +46,28 @@ impl<'a> Problems<'a> {
 
     /// The problem for the headline.
     fn first(&self) -> Option<&Problem> {
-        self.all.iter().copied().find(|problem| !is_calm(problem))
+        self.all.iter().copied().find(|problem| !problem.is_calm())
+    }
+
+    fn retrying(&self) -> Retrying {
+        self.retries.count(|queue| self.caller.check_queue(queue).is_ok())
     }
 
     /// The title of the page.
     pub(crate) fn title(&self) -> String {
-        self.first().map_or_else(|| ON_TIME.to_owned(), sentence)
+        self.first().map_or_else(|| self.retrying().on_time(), sentence)
     }
 
     /// The headline, with the other problems below.
     pub(crate) fn markup(&self) -> Markup {
         let first = self.first();
         let others = self.all.iter().copied().filter(|one| Some(*one) != first);
-        let (calm, wrong): (Vec<_>, Vec<_>) = others.partition(|one| is_calm(one));
+        let (calm, wrong): (Vec<_>, Vec<_>) = others.partition(|one| one.is_calm());
+        let retrying = self.retrying();
+        let retries = link("/retries", &[]);
         // Without numbers, because it is read aloud when it changes.
-        let spoken = first.map_or(ON_TIME.to_owned(), |one| {
+        let on_time = if retrying.jobs > 0 { "All on time, but jobs are retrying" } else { "All on time" };
+        let spoken = first.map_or(on_time.to_owned(), |one| {
             format!(
                 "{}: {}",
                 one.state.as_str(),
@@ -73,9 +80,13 @@ impl<'a> Problems<'a> {
                 @if let Some(first) = first {
                     h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) { (summary(first)) }
                     p { (self.explanation(first)) }
-                    p.row { @for (path, text) in self.links(first) { a.button href=(path) { (text) } " " } }
+                    p.row {
+                        @for (path, text) in self.links(first) { a.button href=(path) { (text) } " " }
+                        @if let Some(text) = retrying.text() { a href=(retries) { (capital(&text)) } }
+                    }
                 } @else {
-                    h1 { (ON_TIME) }
+                    h1 { (retrying.on_time()) }
+                    @if retrying.jobs > 0 { p.row { a.button href=(retries) { "Show the retries" } } }
                 }
                 (self.list("Other problems", &wrong))
             }
@@ -124,11 +135,20 @@ impl<'a> Problems<'a> {
     }
 
     fn links(&self, problem: &Problem) -> Vec<(String, &'static str)> {
+        let mut links = self.links_of_cause(problem);
+        if problem.release.is_some() && self.caller.queues.is_none() {
+            links.push((link("/handlers", &[]), "Show the release"));
+        }
+        links
+    }
+
+    fn links_of_cause(&self, problem: &Problem) -> Vec<(String, &'static str)> {
         let (is_bound, name) = (self.caller.queues.is_some(), problem.name.as_deref().unwrap_or_default());
         let handlers = || (link("/handlers", &[]), "Show the handlers");
+        let events = |sort: Sort, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
         let Some(queue) = problem.queue.as_ref().map(|queue| ("queue", queue.as_str())) else {
             return match problem.cause {
-                Delay::Failing if !problem.kinds.is_empty() => vec![
+                Delay::Failing | Delay::Retrying if !problem.kinds.is_empty() => vec![
                     (link("/retries", &[("kind", name)]), "Show its retries"),
                     (link("/charts", &[("kind", name)]), "Show its charts"),
                 ],
@@ -138,8 +158,13 @@ impl<'a> Problems<'a> {
                 Delay::DeadLetters => {
                     vec![(link("/jobs", &[("state", "dead"), ("kind", name)]), "Show them")]
                 }
-                Delay::BrokenModule | Delay::Versions => vec![handlers()],
-                Delay::BrokenSchedule => vec![(link("/schedules", &[]), "Show the schedules")],
+                Delay::BrokenModule | Delay::Versions | Delay::NotGranted => vec![handlers()],
+                Delay::DataLost => events(Sort::DataLost, "Review and acknowledge"),
+                Delay::LostRunner => events(Sort::RunnerLost, "Review and acknowledge"),
+                Delay::RefusedEnqueues => events(Sort::EnqueuesRefused, "Show the events"),
+                Delay::BrokenSchedule | Delay::SkippedSchedule | Delay::UnservedSchedule => {
+                    vec![(link("/schedules", &[]), "Show the schedules")]
+                }
                 _ => Vec::new(),
             };
         };
@@ -165,15 +190,10 @@ impl<'a> Problems<'a> {
     }
 }
 
-/// Jobs that keep to a limit or wait for their turn are on time.
-fn is_calm(problem: &Problem) -> bool {
-    problem.state == State::Waiting && !problem.is_overdue()
-}
-
 /// The colour of a problem.
 pub(super) fn class(problem: &Problem) -> &'static str {
     match problem.state {
-        _ if is_calm(problem) => "calm",
+        _ if problem.is_calm() => "calm",
         State::Late | State::Broken | State::Waiting => "late",
         State::Failing if problem.cause == Delay::DeadLetters => "late",
         State::Unknown | State::Held | State::Failing => "bad",

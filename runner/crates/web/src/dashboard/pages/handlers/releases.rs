@@ -1,0 +1,53 @@
+//! The list of releases, and the names that they give to versions.
+
+use hourhand_admin::operate::releases::list::{ModuleOut, ReleaseOut};
+use hourhand_core::names::Name;
+use hourhand_util::units::instant_ms;
+use maud::{Markup, html};
+
+use crate::dashboard::parts::text::time;
+
+pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Markup {
+    html! {
+        section #releases {
+            h2 { "Releases" }
+            table.cards.history {
+                thead { tr { @for head in ["Release", "Time", "Change", "By"] { th scope="col" { (head) } } } }
+                tbody {
+                    @for release in releases {
+                        tr id={ "release-" (release.number) } {
+                            td.when data-label="release" { b { (release.number) } @if release.left { " " span.late { "rolled back" } } }
+                            td.when { (switched(release, now_ms)) }
+                            td.long { (what(release)) p.dim { (release.changes.in_short()) } }
+                            td.dim data-label="by" { span.name { (release.by) } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The time of the switch to a release.
+pub(super) fn switched(release: &ReleaseOut, now_ms: u64) -> Markup {
+    time(instant_ms(&release.at).unwrap_or_default(), now_ms)
+}
+
+/// How a release was made, with its message.
+pub(super) fn what(release: &ReleaseOut) -> Markup {
+    html! { (release.what) @if let Some(message) = &release.message { " “" (message) "”" } }
+}
+
+/// A version of a kind by the oldest release that has it, or else by its hashes. `hashes` may lack the manifest's.
+pub(super) fn version(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Markup {
+    let has_it = |module: &ModuleOut| {
+        let mut versions = module.candidate.iter().chain([&module.version]);
+        module.kinds.contains(kind) && versions.any(|version| version.starts_with(hashes))
+    };
+    match releases.iter().rfind(|release| release.modules.iter().any(has_it)) {
+        Some(ReleaseOut { number, .. }) => {
+            html! { a href={ "#release-" (number) } title=(hashes) { "release " (number) } }
+        }
+        None => html! { code { (hashes) } },
+    }
+}
