@@ -5,10 +5,13 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
 use hourhand_admin::observe::events::{self, Event, Sort};
+use hourhand_handlers::release::{FileHash, files};
 use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};
 
-use super::deploy_fleet::{LONG, ends, module, over_http, store_runner, write_set};
+use super::deploy_fleet::{
+    LONG, behind_proxy, ends, held_upload, module, over_http, store_runner, write_set,
+};
 use crate::guests;
 use crate::harness::backing::{Backing, SqliteFile, StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
@@ -169,14 +172,35 @@ fn only_the_long_help_has_the_older_ways() {
 }
 
 #[test]
-fn a_dry_run_drops_no_release_to_make_room() {
+fn a_rollback_does_not_wait_for_a_deploy() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &[]);
+    for mark in ["1", "2"] {
+        write_set(&here, "set", &[("shop.wasm", &version(mark))]);
+        run(&here, "deploy set", 0, &[]);
+    }
+    let (_runner, local) = store_runner(&here, "only");
+    let (links, api) = behind_proxy(&local.with_token(&here, "ci", &["--role", "deploy"]));
+    write_set(&here, "set", &[("shop.wasm", &module(&guests::echo(), "3", 800_000))]);
+    let deploy = held_upload(&here, links.link(0), over_http(&here, &api, &["set"]));
+    assert!(!run(&here, "deploy rollback", 0, &["release 3 serves"]).contains("waiting for the"));
+    links.link(0).hold(false, false);
+    ends(deploy, 4, &["has replaced", "no switch was made"]);
+}
+
+#[test]
+fn a_dry_run_drops_no_release_and_leaves_no_file() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
     fs::write(here.dir.path().join("hourhand.toml"), "deploy_bytes = '1MiB'").expect("a file");
     for (mark, line) in [("1", "set"), ("2", "set"), ("3", "set"), ("4", "set --dry-run")] {
         write_set(&here, "set", &[("shop.wasm", &module(&guests::echo(), mark, 300_000))]);
         run(&here, &format!("deploy {line}"), 0, &[]);
     }
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let stored = runtime.block_on(async { files::catalog(&*store.open()).await }).expect("the files");
+    let is_stored = |mark| stored.contains_key(&FileHash::of(&module(&guests::echo(), mark, 300_000)));
+    assert_eq!(["1", "4"].map(is_stored), [true, false]);
     let oldest = || here.json(&["deploy", "list"])["items"][2]["number"].take();
     assert_eq!(oldest(), 1);
     run(&here, "deploy set", 0, &[]);

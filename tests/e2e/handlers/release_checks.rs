@@ -16,6 +16,7 @@ use crate::guests;
 use crate::harness::backing::{Backing, StoreKind, on_both_stores};
 use crate::harness::hourhand::{Hourhand, Runner};
 use crate::harness::servers::database::{Database, DatabaseKind, on_each_database};
+use crate::harness::waiting::eventually;
 
 const GOOD: &str = "update orders set state = 'closed' where id = :id";
 const BAD: &str = "select 1;\nupdat orders sett x;";
@@ -242,7 +243,7 @@ async fn no_pattern_gets_the_kinds_of_a_manifest_that_is_lost() {
 
 fn commands_on_versions_follow_the_fleet(on: StoreKind) {
     let (store, db) = (on.start(), shop(DatabaseKind::Sqlite));
-    let (checkout, server) = (machine(&store, "handlers = 'handlers'"), machine(&store, &db.settings()));
+    let (checkout, server) = (machine(&store, ""), machine(&store, &db.settings()));
     for text in [GOOD, "select 1"] {
         scripts(&checkout, &[text]);
         checkout.ok(&["deploy", "handlers"]);
@@ -254,10 +255,16 @@ fn commands_on_versions_follow_the_fleet(on: StoreKind) {
     run(&checkout, "handler rollback h0", 0, &["release 3 serves"]);
     run(&checkout, "handler unpin h0", 0, &["release 4 serves"]);
     run(&checkout, "handler pin h0 --handlers handlers", 4, &["--handlers names a directory"]);
+    scripts(&server, &[GOOD]);
     let _of_directory = server.runner(&[]);
+    eventually("the runner keeps its version", LONG, || {
+        (server.json(&["handler", "versions", "h0"])["items"][0]["kept"] == true).then_some(())
+    });
+    run(&server, "handler pin h0", 0, &["h0 is pinned"]);
     run(&checkout, "handler pin h0", 4, &["and others a directory"]);
-    run(&checkout, "handler versions h0", 0, &["warning: this shows the directory"]);
+    run(&checkout, "handler versions h0", 0, &["warning: this uses the directory"]);
     assert!(!checkout.handlers().join("h0.pin").exists());
     run(&checkout, "handler pin h0 --handlers-from directory", 0, &[]);
     assert!(checkout.handlers().join("h0.pin").exists());
+    run(&checkout, "handler unpin h0 --handlers handlers", 0, &["warning: this uses the directory"]);
 }

@@ -67,8 +67,15 @@ impl World {
         let release = self.record.plan(change, self.now_ms, "test", &self.sets)?;
         let releases = &mut self.record.releases;
         let base = releases.current().map(|current| current.id);
-        releases.pending =
-            Some(Pending { release, base, until_ms: 0, since_ms: 0, verified: 0, loading: true });
+        releases.pending = Some(Pending {
+            release,
+            base,
+            until_ms: 0,
+            since_ms: 0,
+            verified: 0,
+            loading: true,
+            dry_run: false,
+        });
         Ok(())
     }
 

@@ -164,7 +164,7 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
     let request = Begin {
         beside_directories: args.beside_directories,
         message: args.message.clone().filter(|text| !text.trim().is_empty()),
-        keep_releases: args.review.dry_run,
+        dry_run: args.review.dry_run,
         ..Begin::new(change)?
     };
     let canaries = upload.set.modules.keys().filter_map(|name| Some((name.clone(), args.canary?))).collect();

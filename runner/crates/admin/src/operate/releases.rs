@@ -59,9 +59,9 @@ pub struct Begin {
     /// Describes the release, such as its commit. The first line is kept, up to 200 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Drop no old release to make room. For a dry run, which advances with `hold`.
+    /// Never switch, and drop no old release to make room. Giving up removes the uploaded files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub keep_releases: bool,
+    pub dry_run: bool,
 }
 
 /// The answer to beginning a deploy. It has one of these two keys.
@@ -120,14 +120,7 @@ impl Begin {
         let random =
             getrandom::u64().map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
         let id = IDS.start + random % (IDS.end - IDS.start);
-        Ok(Self {
-            id,
-            change,
-            beside_directories: false,
-            waited_for: None,
-            message: None,
-            keep_releases: false,
-        })
+        Ok(Self { id, change, beside_directories: false, waited_for: None, message: None, dry_run: false })
     }
 }
 
@@ -141,8 +134,8 @@ pub async fn begin(
     by: &str,
     settings: &DeploySettings,
 ) -> Result<Begun, CliError> {
-    let Begin { id, change, .. } = request;
-    if !IDS.contains(id) {
+    let &Begin { id, ref change, dry_run, .. } = request;
+    if !IDS.contains(&id) {
         return Err(CliError::usage(format!("id: expected a random number from 2^32 to 2^53 - 1, got {id}")));
     }
     let mut uploaded = Sets::new();
@@ -155,7 +148,7 @@ pub async fn begin(
     for _ in 0..TRIES {
         let mut record = Record::read(store).await?;
         let releases = &record.canaries.releases;
-        if releases.list.iter().any(|release| release.id == *id) {
+        if releases.list.iter().any(|release| release.id == id) {
             return Ok(Begun::Taken(Changes::default()));
         }
         if let Some(holder) = other_holder(releases, request, record.now_ms)? {
@@ -168,7 +161,7 @@ pub async fn begin(
         {
             continue;
         }
-        let mut release = record.canaries.plan(change, *id, &first_line(by), &sets)?;
+        let mut release = record.canaries.plan(change, id, &first_line(by), &sets)?;
         let of_canary = release.message.filter(|_| matches!(change, Change::Promote {}));
         release.message = request.message.as_deref().map(first_line).or(of_canary);
         let releases = &mut record.canaries.releases;
@@ -179,10 +172,10 @@ pub async fn begin(
         let (base, until_ms) = (releases.current().map(|current| current.id), record.now_ms + SLOT_LEASE_MS);
         // An unpin needs no file that the current release doesn't have, and the loss of another pin must not stop it.
         let (since_ms, loading) = (record.now_ms, matches!(change, Change::Unpin { .. }));
-        releases.pending = Some(Pending { release, base, until_ms, since_ms, verified: 0, loading });
+        releases.pending = Some(Pending { release, base, until_ms, since_ms, verified: 0, loading, dry_run });
         // Other changes add no file, and must work after the limit was lowered.
         if change.upload().is_some() {
-            let trimmed = if request.keep_releases { &mut releases.clone() } else { releases };
+            let trimmed = if dry_run { &mut releases.clone() } else { releases };
             make_room(trimmed, &sets, settings.bytes)?;
         }
         if !record.write(store).await? {
@@ -203,9 +196,13 @@ fn first_line(text: &str) -> String {
     line.chars().filter(|char| !char.is_control()).take(LINE_CHARS_MAX).collect()
 }
 
-/// The command to wait for, if there is one.
+/// The command to wait for, if there is one. A change that goes back takes the slot from a deploy.
 fn other_holder(releases: &Releases, request: &Begin, now_ms: u64) -> Result<Option<Holder>, CliError> {
-    let holder = releases.pending.as_ref().and_then(|pending| Holder::of(pending, now_ms));
+    use Change::{Abort, ModuleRollback, Pin, Rollback};
+    let goes_back = matches!(request.change, Rollback { .. } | Abort {} | ModuleRollback { .. } | Pin { .. });
+    let pending =
+        releases.pending.as_ref().filter(|pending| !(goes_back && pending.release.what.is_deploy()));
+    let holder = pending.and_then(|pending| Holder::of(pending, now_ms));
     let holder = holder.filter(|holder| holder.id != request.id);
     let Some(waited_for) = &request.waited_for else { return Ok(holder) };
     if let Some(won) = releases.list.iter().find(|release| release.id == waited_for.id) {
@@ -288,7 +285,7 @@ pub async fn put(
 /// When the store is unavailable. Then the lease ends by itself.
 pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, CliError> {
     // If this fails, the next change removes them.
-    let _ = verify::remove_unfinished(store, id).await;
+    let _ = verify::remove_upload(store, id).await;
     update(store, |Record { canaries, .. }| {
         canaries.releases.pending.take_if(|pending| pending.release.id == id);
         Ok(canaries.releases.list.iter().find(|release| release.id == id).map(|release| release.number))
@@ -355,13 +352,12 @@ fn slot(releases: &mut Releases, id: u64) -> Result<&mut Pending, CliError> {
     match releases.pending.as_mut() {
         Some(pending) if pending.release.id == id => Ok(pending),
         Some(Pending { release, .. }) => Err(CliError::conflict(format!(
-            "this command was silent for {} s, and the {} by {} has taken its place: run the command again",
-            SLOT_LEASE_MS / 1_000,
-            release.what,
-            release.by
+            "the {} by {} has replaced this change: check `hourhand deploy list` before you run the command again",
+            release.what, release.by
         ))),
         None => Err(CliError::conflict(
-            "the store no longer has this change: another one has replaced it, or the store has lost data. Run the command again",
+            "the store no longer has this change: another one has replaced it, or the store has lost data. \
+             Check `hourhand deploy list` before you run the command again",
         )),
     }
 }

@@ -164,6 +164,9 @@ pub struct Pending {
     pub verified: usize,
     /// Whether all are, so that runners load them.
     pub loading: bool,
+    /// Whether it never switches.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 impl Pending {

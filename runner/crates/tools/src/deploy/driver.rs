@@ -137,7 +137,7 @@ impl Driver<'_> {
                     let removals =
                         review::removals(&changes).filter(|it| asks && confirmed.as_ref() != Some(it));
                     let Some(removals) = removals else { break changes };
-                    // An open question must not block a rollback.
+                    // An open question must not block other deploys.
                     self.retried(async || steps.give_up(request.id).await).await?;
                     self.screen.clear();
                     review::confirm(&removals).await?;

@@ -19,7 +19,7 @@ use hourhand_handlers::which_serves::Source;
 use hourhand_store::{Store, StoreError};
 
 /// How long the store has for an answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How long runners have to follow a pin. Without file events, they scan their directory every 2 s.
 pub(super) const FOLLOW_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -34,7 +34,7 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Asks the store. Creates none.
     pub(super) async fn ask(context: &Context) -> Self {
-        Self::try_ask(context).await.unwrap_or_else(|why| {
+        Self::try_ask(context, ANSWER_WITHIN).await.unwrap_or_else(|why| {
             note(&plain(&format!(
                 "note: other runners and the latest promotions are unknown without the store: {why}"
             )));
@@ -42,19 +42,19 @@ impl Fleet {
         })
     }
 
-    pub(super) async fn try_ask(context: &Context) -> Result<Self, String> {
+    pub(super) async fn try_ask(context: &Context, within: Duration) -> Result<Self, String> {
         if StoreSettings::resolve(&context.layers).is_ok_and(|settings| settings.missing_file().is_some()) {
             return Ok(Self::default());
         }
         let store = context.store().map_err(|error| error.message)?;
-        let canaries = in_time(async { Canaries::read(&store.canaries().await?.record) }).await?;
+        let canaries = in_time(within, async { Canaries::read(&store.canaries().await?.record) }).await?;
         Ok(Self { store: Some(store), canaries: Some(Arc::new(canaries)) })
     }
 
     /// The live runners, as far as they are known.
-    pub(super) async fn runners(&self) -> Vec<LiveRunner> {
+    pub(super) async fn runners(&self, within: Duration) -> Vec<LiveRunner> {
         let Some(store) = &self.store else { return Vec::new() };
-        in_time(live(&**store)).await.unwrap_or_default()
+        in_time(within, live(&**store)).await.unwrap_or_default()
     }
 
     /// The versions of a kind that live runners serve because of a promotion, each with the name of a runner.
@@ -63,7 +63,7 @@ impl Fleet {
             let serving = runner.report?.versions.remove(kind).filter(|it| it.source == Source::Promoted)?;
             Some((serving.version, runner.info.name))
         };
-        self.runners().await.into_iter().filter_map(promoted).collect()
+        self.runners(ANSWER_WITHIN).await.into_iter().filter_map(promoted).collect()
     }
 
     /// Lines that name the live runners with other versions than these, once they have had `within` to follow.
@@ -71,7 +71,7 @@ impl Fleet {
         let Some(store) = &self.store else { return Vec::new() };
         let until = monotonic() + within;
         loop {
-            let lines = match in_time(live(&**store)).await {
+            let lines = match in_time(ANSWER_WITHIN, live(&**store)).await {
                 Ok(runners) => elsewhere(&runners, versions),
                 Err(why) => return vec![format!("the runners are unknown: {why}")],
             };
@@ -83,8 +83,11 @@ impl Fleet {
     }
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, StoreError>>) -> Result<T, String> {
-    let answer = tokio::time::timeout(ANSWER_WITHIN, call).await;
-    let answer = answer.map_err(|_| format!("it gave no answer within {} s", ANSWER_WITHIN.as_secs()))?;
+async fn in_time<T>(
+    within: Duration,
+    call: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, String> {
+    let answer = tokio::time::timeout(within, call).await;
+    let answer = answer.map_err(|_| format!("it gave no answer within {} s", within.as_secs()))?;
     answer.map_err(|error| error.to_string())
 }

@@ -15,11 +15,11 @@ use hourhand_core::names::Name;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::release::{Change, Module, Place, Release, Releases, Sets};
 use hourhand_handlers::versions::version::VersionKey;
-use hourhand_handlers::{PinStatus, Registry, RegistryConfig, Snapshot, Status};
+use hourhand_handlers::{PinStatus, Registry, RegistryConfig, Snapshot, Status, Versions};
 use hourhand_util::units::rfc3339;
 
 use super::HandlerCommand;
-use super::fleet::Fleet;
+use super::fleet::{ANSWER_WITHIN, Fleet};
 use super::pin::PinnedOut;
 use super::versions::{self, VersionOut};
 use crate::deploy;
@@ -79,10 +79,15 @@ async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, Cli
     if has_flag(context, "handlers_from") {
         return Ok(false);
     }
-    let fleet = Fleet::try_ask(context).await.unwrap_or_default();
-    let runners = fleet.runners().await;
+    let (dir, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+    let may_have_served = cache_dir.is_none_or(|cache| Versions::of_folder(&cache, &dir).dir().exists());
+    // A runner's directory may need a quick rollback. Elsewhere, a slow store must not pass for one without releases.
+    let within = if may_have_served { ANSWER_WITHIN } else { 5 * ANSWER_WITHIN };
+    let fleet = Fleet::try_ask(context, within).await.unwrap_or_default();
+    let runners = fleet.runners(within).await;
     let has_release = fleet.canaries.is_some_and(|it| it.releases.current().is_some());
-    let doubt = match runners.iter().filter(|runner| runner.has_releases()).count() {
+    let on_releases = runners.iter().filter(|runner| runner.has_releases()).count();
+    let doubt = match on_releases {
         0 if runners.is_empty() && has_release => "the store has releases, and no runner is live",
         0 => return Ok(false),
         some if some < runners.len() => "some runners serve releases, and others a directory",
@@ -90,10 +95,13 @@ async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, Cli
         _ => return Ok(true),
     };
     let choice = "choose with `--handlers-from store` or `--handlers-from directory`";
-    if !only_reads {
+    let may_serve = runners.is_empty() || on_releases < runners.len();
+    let is_meant = may_have_served || context.layers.find("handlers").is_some();
+    let uses_directory = only_reads || may_serve && is_meant;
+    if !uses_directory {
         return Err(CliError::conflict(format!("nothing was changed: {doubt}: {choice}")));
     }
-    note(&format!("warning: this shows the directory, but {doubt}: {choice}"));
+    note(&format!("warning: this uses the directory, but {doubt}: {choice}"));
     Ok(false)
 }
 

@@ -130,7 +130,7 @@ pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Prog
     }
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
     let warnings = warnings::of(store, &releases, &pending.release, &sets).await?;
-    if terms.hold {
+    if terms.hold || pending.dry_run {
         return Ok(Progress { stage: Stage::Ready, release: None, missing: Vec::new(), runners, warnings });
     }
     // After a loss of data, runners serve numbers that the store has forgotten.

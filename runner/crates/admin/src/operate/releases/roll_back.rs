@@ -26,6 +26,8 @@ pub async fn roll_back(
     by: &str,
     settings: &DeploySettings,
 ) -> Result<Vec<String>, CliError> {
+    // A request from an outdated page must not end a deploy.
+    check_current(store, from).await?;
     let request = Begin::new(Change::Rollback { to: None })?;
     if let Begun::Busy(Holder { what, by, .. }) = begin(store, &request, by, settings).await? {
         return Err(CliError::conflict(format!("the {what} by {by} is under way: nothing was done")));
@@ -37,14 +39,19 @@ pub async fn roll_back(
     switched
 }
 
-async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, CliError> {
-    // A release that comes after this check makes the switch fail.
+async fn check_current(store: &dyn Store, from: u64) -> Result<(), CliError> {
     let releases = Record::read(store).await?.canaries.releases;
     if releases.current().is_none_or(|current| current.number != from) {
         return Err(CliError::conflict(format!(
             "release {from} is no longer the current one: nothing was done"
         )));
     }
+    Ok(())
+}
+
+async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, CliError> {
+    // A release that comes after this check makes the switch fail.
+    check_current(store, from).await?;
     let until = monotonic() + WITHIN;
     loop {
         let Progress { stage, release, runners, .. } = advance(store, id, &Advance::default()).await?;

@@ -113,15 +113,17 @@ pub(super) async fn step(
     Ok(missing.into_iter().map(out).collect())
 }
 
-/// Removes the files whose upload has not been verified, unless a release uses them. It needs no room in the store.
-pub(super) async fn remove_unfinished(store: &dyn Store, id: u64) -> Result<(), CliError> {
-    let mut unfinished = files::catalog(store).await?;
-    unfinished.retain(|_, listed| !listed.is_whole);
+/// Removes the uploaded files that no release uses. It needs no room in the store.
+pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), CliError> {
+    let mut uploaded = files::catalog(store).await?;
     let mut releases = Record::read(store).await?.canaries.releases;
-    slot(&mut releases, id)?;
+    // A step that is still on its way may switch to verified files.
+    if !slot(&mut releases, id)?.dry_run {
+        uploaded.retain(|_, listed| !listed.is_whole);
+    }
     releases.pending = None;
     let used = releases.files(&files::read_sets(store, &Vec::from_iter(releases.all())).await?);
-    for (hash, listed) in unfinished.into_iter().filter(|(hash, _)| !used.contains_key(hash)) {
+    for (hash, listed) in uploaded.into_iter().filter(|(hash, _)| !used.contains_key(hash)) {
         slot(&mut Record::read(store).await?.canaries.releases, id)?;
         files::remove(store, &File { hash, bytes: listed.bytes }).await?;
     }
