@@ -3,8 +3,11 @@
 //! situations stay quiet.
 
 mod events;
+mod outages;
+mod redis_days;
 mod scene;
 mod table;
+mod uneven;
 mod views;
 
 use std::io::{BufRead, BufReader, Write};

@@ -16,6 +16,7 @@ use crate::harness::machine::fake_clock::FakeClock;
 use crate::harness::servers::web::{Reply, Web};
 
 const DATABASES: &str = "
+ceiling.allow.sql = { gone = 'read', shop = 'read' }
 databases.gone = { url = 'sqlite:gone.db' }
 databases.shop = { url = 'sqlite:shop.db', outbox = { kinds = ['greet'] } }
 databases.blog = { url = 'sqlite:blog.db', outbox = { kinds = ['greet'], hold = '0s' } }
@@ -71,6 +72,11 @@ impl Scene {
                     }
                 }
                 Step::Command(words) => drop(here.ok(&words.split(' ').collect::<Vec<_>>())),
+                Step::Running(kind) => {
+                    here.ok(&["enqueue", kind, "--id", kind]);
+                    here.job_in(kind, "running", LONG);
+                }
+                Step::Redis(_) => panic!("only the phase Ailing has a server for each situation"),
                 Step::OldDeadLetter(kind) => self.old_dead_letter(kind),
             }
         }

@@ -19,7 +19,12 @@ pub struct Shown {
 
 #[derive(Debug)]
 enum Facts {
-    Fields { about: String, size: u64 },
+    /// Metrics have no advice.
+    Fields {
+        about: String,
+        size: u64,
+        advice: Option<String>,
+    },
     Text(String),
 }
 
@@ -27,7 +32,11 @@ impl Shown {
     fn is(&self, wanted: &Wanted) -> bool {
         (&*self.state, &*self.cause) == (wanted.state, wanted.cause)
             && match &self.facts {
-                Facts::Fields { about, size } => about == wanted.about && wanted.sizes.contains(size),
+                Facts::Fields { about, size, advice } => {
+                    about == wanted.about
+                        && wanted.sizes.contains(size)
+                        && advice.as_ref().is_none_or(|advice| advice.contains(wanted.words))
+                }
                 Facts::Text(text) => {
                     let is_size = |word: &str| word.parse().is_ok_and(|size| wanted.sizes.contains(&size));
                     // The summary of a broken thing has no number: its size counts runners, which its detail names.
@@ -86,7 +95,8 @@ pub fn of_json(answer: &Value) -> Vec<Shown> {
         assert!(!text(&problem["summary"]).is_empty(), "{problem}");
         assert!(problem["state"] == "waiting" || !text(&problem["next_step"]).is_empty(), "{problem}");
         let about = text(&problem[if problem["queue"].is_null() { "name" } else { "queue" }]);
-        let facts = Facts::Fields { about, size: problem["size"].as_u64().expect("a size") };
+        let advice = Some(format!("{}\n{}", text(&problem["detail"]), text(&problem["next_step"])));
+        let facts = Facts::Fields { about, size: problem["size"].as_u64().expect("a size"), advice };
         Shown { state: text(&problem["state"]), cause: text(&problem["cause"]), facts }
     };
     answer["problems"]
@@ -134,8 +144,11 @@ pub fn series<'a>(page: &'a str, metric: &'a str) -> impl Iterator<Item = (&'a s
 pub fn of_metrics(page: &str) -> Vec<Shown> {
     let shown = |(labels, size): (&str, f64)| {
         let about = Some(quoted(labels, "queue")).filter(|queue| !queue.is_empty());
-        let facts =
-            Facts::Fields { about: about.unwrap_or_else(|| quoted(labels, "name")), size: size as u64 };
+        let facts = Facts::Fields {
+            about: about.unwrap_or_else(|| quoted(labels, "name")),
+            size: size as u64,
+            advice: None,
+        };
         Shown { state: quoted(labels, "state"), cause: quoted(labels, "cause"), facts }
     };
     let shown: Vec<Shown> = series(page, "hourhand_problem_size").map(shown).collect();

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// So many minutes, with the current one, show how a kind fares.
 pub const LATELY: u64 = 2;
+/// So many minutes, with the current one, count for expired jobs.
+pub const EXPIRED_LATELY: u64 = 10;
 /// Most kinds in each list of a heartbeat.
 const KINDS_MAX: usize = 5;
 
@@ -25,6 +27,9 @@ pub struct Work {
     /// The 5 kinds that use the most slots.
     #[schemars(with = "BTreeMap<String, SlotUse>")]
     pub slots: BTreeMap<Name, SlotUse>,
+    /// The 5 kinds with the most expired jobs in the last 10 minutes.
+    #[schemars(with = "BTreeMap<String, u64>")]
+    pub expired: BTreeMap<Name, u64>,
 }
 
 /// Attempts that have ended.
@@ -51,10 +56,19 @@ pub struct SlotUse {
 
 impl Work {
     /// Keeps the kinds that matter most.
-    pub fn new(kinds: BTreeMap<&str, Runs>, slots: BTreeMap<Name, SlotUse>) -> Self {
+    pub fn new(
+        kinds: BTreeMap<&str, Runs>,
+        slots: BTreeMap<Name, SlotUse>,
+        expired: BTreeMap<Name, u64>,
+    ) -> Self {
         let runs = Runs::sum(kinds.values().copied());
         let named = kinds.into_iter().filter_map(|(kind, runs)| Some((Name::new(kind).ok()?, runs)));
-        Self { runs, failing: largest(named, |runs| runs.failed), slots: largest(slots, |used| used.jobs) }
+        Self {
+            runs,
+            failing: largest(named, |runs| runs.failed),
+            slots: largest(slots, |used| used.jobs),
+            expired: largest(expired, |jobs| *jobs),
+        }
     }
 }
 

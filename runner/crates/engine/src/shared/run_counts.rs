@@ -8,10 +8,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use hourhand_admin::fleet::work::{LATELY, Runs, SlotUse, Work};
+use hourhand_admin::fleet::work::{EXPIRED_LATELY, LATELY, Runs, SlotUse, Work};
 use hourhand_admin::observe::run_history;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
+use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_store::records::minutes::{CanaryCount, MINUTES_KEPT, OTHERS};
 use hourhand_store::{KindMinute, MinuteCounts, SessionId, Settled, Settlement};
 use hourhand_util::loop_monitor::MonitoredLoop;
@@ -39,6 +40,8 @@ pub(crate) struct RunCounts {
     arrived: Notify,
     /// The reported counts of the last minutes, by minute and kind.
     reported: Mutex<BTreeMap<(u64, String), Runs>>,
+    /// The expired jobs, by minute and kind. The store counts them as cancelled.
+    expired: Mutex<BTreeMap<(u64, Name), u64>>,
     /// Runs that count for canaries too.
     pub(crate) of_canaries: CanaryRuns,
     /// Allows one report at a time.
@@ -74,6 +77,9 @@ impl RunCounts {
             if *answer != Settled::Stale {
                 let handler = settlement.run.as_ref().map_or("", |run| &run.handler);
                 waiting.of(minute, &kind, handler, |counts| counts.settled(settlement, *answer));
+                if matches!(settlement.outcome, Outcome::NotStarted { reason: Reason::Expired, .. }) {
+                    *self.expired.lock().entry((minute, Name::clone(&kind))).or_default() += 1;
+                }
             }
             if let Some((counted_as, ends)) = self.of_canaries.settled(settlement, *answer) {
                 for end in ends {
@@ -100,7 +106,13 @@ impl RunCounts {
         for ((_, kind), runs) in &*reported {
             kinds.entry(kind).or_default().add(*runs);
         }
-        Work::new(kinds, slots)
+        let mut by_minute = self.expired.lock();
+        by_minute.retain(|(then, _), _| then.abs_diff(minute) < EXPIRED_LATELY);
+        let mut expired = BTreeMap::new();
+        for ((_, kind), jobs) in &*by_minute {
+            *expired.entry(kind.clone()).or_default() += jobs;
+        }
+        Work::new(kinds, slots, expired)
     }
 
     /// Sends the unreported counts to the store.
@@ -204,7 +216,6 @@ pub(crate) async fn report_runs(
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::outcome::Outcome;
     use hourhand_store::{IdMemory, Lane, Lease, Retention, RunFacts};
 
     use super::*;

@@ -60,8 +60,8 @@ impl Queues {
         }
         let (board, mut found) = (outlet.board, self.late.look(problems, now));
         let is_dead = !seen.sessions.iter().any(|session| has_started(session, seen.counts.now_ms));
-        if is_dead && is_runner {
-            // This one is live. If its heartbeats fail, so do its claims.
+        if is_dead && (is_runner || problems.iter().any(|one| one.cause == Delay::FailingClaims)) {
+            // Runners look lost because their heartbeats fail. The claims or the store have an alert for that.
             return;
         }
         let was_dead = board.is_open(&outlet.key("runners"));
