@@ -127,6 +127,7 @@ impl Outside {
                 private: vec!["127.0.0.1/32".parse().expect("a network")],
                 ..HttpGrant::default()
             },
+            former_secrets: Default::default(),
             state: Some(StateGrant {
                 bucket: Name::new("b").expect("a name"),
                 entries_max: 9,

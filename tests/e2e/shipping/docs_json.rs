@@ -115,6 +115,7 @@ fn the_keys_of_json_answers_are_those_of_the_page() {
         "token add shop --role enqueue",
         "token list",
         "token revoke shop",
+        "events",
         "spool list",
         "handler list",
         "handler check handlers/echo.wasm",

@@ -1,6 +1,7 @@
-//! What others see of runners and their store: logs, status, metrics, traces and alerts.
+//! What others see of runners and their store: logs, status, metrics, traces, events and alerts.
 
 pub mod alerts;
+pub mod events;
 pub mod metrics;
 pub mod run_history;
 pub mod status;

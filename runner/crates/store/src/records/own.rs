@@ -41,11 +41,19 @@ pub enum Bucket {
     Alerts,
     /// See [`OutboxMark`] and [`OutboxTerms`].
     OutboxMarks,
+    /// See [`FleetEvent`].
+    Events,
 }
 
 impl Bucket {
-    const ALL: [Self; 5] =
-        [Self::ReleasePieces, Self::ReleaseCatalog, Self::Charts, Self::Alerts, Self::OutboxMarks];
+    const ALL: [Self; 6] = [
+        Self::ReleasePieces,
+        Self::ReleaseCatalog,
+        Self::Charts,
+        Self::Alerts,
+        Self::OutboxMarks,
+        Self::Events,
+    ];
 
     /// Its name, and what it holds in words for people.
     fn row(self) -> (&'static str, &'static str) {
@@ -55,6 +63,7 @@ impl Bucket {
             Self::Charts => ("hourhand.charts", "charts"),
             Self::Alerts => ("hourhand.alerts", "open alerts"),
             Self::OutboxMarks => ("hourhand.outbox", "the markers of outbox tables"),
+            Self::Events => ("hourhand.events", "events"),
         }
     }
 
@@ -74,7 +83,7 @@ impl Bucket {
     }
 
     /// Whether a copy of a store treats it like the state of handlers. The marks must follow the jobs, or all rows are sent
-    /// again. A copy brings only the files that its releases need. Charts and alerts stay with their store.
+    /// again. A copy brings only the files that its releases need. Charts, alerts and events stay with their store.
     pub fn is_copied(self) -> bool {
         self == Self::OutboxMarks
     }
@@ -118,6 +127,10 @@ pub struct OutboxMark<'a>(pub &'a Name, pub usize);
 /// The kinds that wait for a database's outbox table, and for how long.
 #[derive(Debug)]
 pub struct OutboxTerms<'a>(pub &'a Name);
+
+/// An entry of the fleet's list of events.
+#[derive(Debug)]
+pub struct FleetEvent<'a>(pub &'a str);
 
 impl Key for ReleasePiece<'_> {
     const BUCKET: Bucket = Bucket::ReleasePieces;
@@ -174,6 +187,14 @@ impl Key for OutboxTerms<'_> {
 
     fn text(&self) -> String {
         self.0.to_string()
+    }
+}
+
+impl Key for FleetEvent<'_> {
+    const BUCKET: Bucket = Bucket::Events;
+
+    fn text(&self) -> String {
+        self.0.to_owned()
     }
 }
 
@@ -261,6 +282,7 @@ mod tests {
         assert_eq!(place(&OutboxMark(&shop, 0)), "hourhand.outbox shop/a");
         assert_eq!(place(&OutboxMark(&shop, 1)), "hourhand.outbox shop/b");
         assert_eq!(place(&OutboxTerms(&shop)), "hourhand.outbox terms:shop");
+        assert_eq!(place(&FleetEvent("ab")), "hourhand.events ab");
     }
 
     #[test]

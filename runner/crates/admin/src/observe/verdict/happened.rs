@@ -41,9 +41,14 @@ pub(super) fn problems(
     problems
 }
 
+/// A time in a headline, to the second.
+fn moment(ms: u64) -> String {
+    rfc3339(ms - ms % 1_000).replace('T', " ").replace(".000Z", " UTC")
+}
+
 fn lost_data(Event { id, text, first_ms, last_ms, count, .. }: &Event) -> Problem {
-    let again = if *count > 1 { format!(", and last at {}", rfc3339(*last_ms)) } else { String::new() };
-    Problem::new(State::Failing, Delay::DataLost, format!("the store lost data at {}{again}", rfc3339(*first_ms)))
+    let again = if *count > 1 { format!(", and last at {}", moment(*last_ms)) } else { String::new() };
+    Problem::new(State::Failing, Delay::DataLost, format!("the store lost data at {}{again}", moment(*first_ms)))
         .about("store", *count as usize)
         .because(text)
         .next(format!(

@@ -27,7 +27,7 @@ impl<'a> Problems<'a> {
             None => {
                 caller.queues.is_none()
                     || problem.state == State::Unknown
-                    || [Delay::NoRunner, Delay::RefusingStore].contains(&problem.cause)
+                    || [Delay::NoRunner, Delay::RefusingStore, Delay::DataLost].contains(&problem.cause)
             }
         };
         Self { all: verdict.problems.iter().filter(is_shown).collect(), caller, retries: &verdict.retries }
