@@ -159,7 +159,7 @@ impl<'a> Problems<'a> {
                     vec![(link("/jobs", &[("state", "dead"), ("kind", name)]), "Show them")]
                 }
                 Delay::BrokenModule | Delay::Versions | Delay::NotGranted => vec![handlers()],
-                Delay::DataLost => events(Sort::DataLost, "Review and acknowledge"),
+                Delay::DataLost if !is_bound => events(Sort::DataLost, "Review and acknowledge"),
                 Delay::LostRunner => events(Sort::RunnerLost, "Review and acknowledge"),
                 Delay::RefusedEnqueues => events(Sort::EnqueuesRefused, "Show the events"),
                 Delay::BrokenSchedule | Delay::SkippedSchedule | Delay::UnservedSchedule => {
