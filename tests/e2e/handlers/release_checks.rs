@@ -131,6 +131,12 @@ fn a_syntax_error_stops_a_deploy_and_nothing_is_run(kind: DatabaseKind) {
         here.ok(&["enqueue", &kind, r#"{"id":7}"#, "--id", &kind]);
         here.job_in(&kind, "completed", LONG);
     }
+
+    scripts(&here, &[GOOD]);
+    here.manifest("h0", "allow.sql = { shop = 'write' }");
+    run(&here, "deploy handlers --strict --yes --dry-run", 0, &[]);
+    db.sql("drop table hourhand_receipts;");
+    run(&here, "deploy handlers --strict --yes", 1, &["cannot use the table hourhand_receipts"]);
 }
 
 #[test]

@@ -46,6 +46,14 @@ impl Preparer {
         }
     }
 
+    /// Checks that the server takes writes, and with `receipts` that their table is usable. Changes nothing.
+    ///
+    /// # Errors
+    /// The cause, and what to do.
+    pub async fn check_writes(&mut self, receipts: bool) -> Result<(), Error> {
+        self.connection.check(receipts).await
+    }
+
     /// Disconnects.
     pub async fn close(self) {
         self.connection.close().await;

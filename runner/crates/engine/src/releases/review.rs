@@ -85,6 +85,12 @@ async fn prepare(settings: &Settings, files: &Files<'_>, found: &mut Findings) -
             }
         }
     }
+    let access = files.values().filter(|file| file.is_wanted).map(|file| file.access).max();
+    if access > Some(Access::Read)
+        && let Err(error) = preparer.check_writes(settings.receipts && access == Some(Access::Write)).await
+    {
+        found.warnings.push(format!("jobs that write to database {} will wait: {error}", settings.name));
+    }
     preparer.close().await;
     Ok(())
 }
