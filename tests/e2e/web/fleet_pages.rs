@@ -43,7 +43,8 @@ fn retries_are_counted_and_lead_to_their_runner(on: StoreKind) {
         &format!("timeout = '1h'\nretry.base = '1h'\n[webhook]\nurl = '{url}'\nsecret = 'app'"),
     );
     let (_runner, local) = runner_with_api(&here, &["--name", "r1"]);
-    for (id, payload) in [("bad-1", "500"), ("good-1", "200"), ("busy-1", "null")] {
+    // Unless most jobs complete, a long retry soon becomes a problem.
+    for (id, payload) in [("bad-1", "500"), ("good-1", "200"), ("good-2", "200"), ("busy-1", "null")] {
         here.ok(&["enqueue", "pay", payload, "--id", id]);
     }
     let bound_to =
@@ -64,6 +65,13 @@ fn retries_are_counted_and_lead_to_their_runner(on: StoreKind) {
     for path in ["/runner?name=r1", "/jobs?runner=r1", "/jobs?failed_on=r1&all=cancel", "/events"] {
         assert_eq!(tenant.get(path).status, 403, "{path}");
     }
+
+    here.ok(&["enqueue", "pay", "422"]);
+    shows(&tenant, "/", &["<h1 data-state=\"failing\"", "1 new dead letter"]);
+    shows(&stranger, "/", &["<h1>All on time<"]);
+    // From now on, the numbers of the kind include the jobs of another tenant.
+    here.ok(&["enqueue", "pay", "--queue", "other", "--delay", "1h"]);
+    shows(&stranger, "/", &["<h1>All on time<", "queue-other"]);
     here.ok(&["job", "cancel", "busy-1"]);
     here.job_in("busy-1", "cancelled", SOON);
 }
@@ -93,7 +101,7 @@ fn lost_data_is_marked_and_raises_an_alert_until_it_is_acknowledged() {
     here.ok(&["enqueue", "own", "--delay", "1h"]);
     let tenant = Browser::sign_in(&local.with_token(&here, "own", &["--role", "admin", "--queues", "own"]));
     let reader = Browser::sign_in(&local.with_token(&here, "eve", &["--role", "read"]));
-    assert!(!tenant.get("/").text.contains("data_lost"));
+    assert!(!shows(&tenant, "/", &["data-cause=\"data_lost\""]).contains("events?"));
     assert!(!shows(&reader, "/events", &["lost writes"]).contains(">Acknowledge<"));
     assert_eq!([tenant, reader].map(|browser| browser.submit("/events", &field).status), [403; 2]);
     assert_eq!(admin.submit_from(&page, "/events", "", &["event"]).status, 303);

@@ -14,7 +14,7 @@ use hourhand_handlers::canary::State;
 use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{HandlerStatus, Snapshot, Status, Trial};
 use hourhand_store::KindMinute;
-use hourhand_store::store_view::LastHour;
+use hourhand_store::store_view::{LastHour, Seen};
 use maud::{Markup, html};
 
 use crate::api::Problem;
@@ -43,8 +43,6 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let (seen, now_ms) = (&seen, seen.counts.now_ms);
     let own = visit.dashboard.api.status.handlers();
     let live = live(&seen.sessions, &seen.reports, now_ms);
-    let kinds = by_kind(&live);
-    let runs = runs(&verdict.hour);
     let store = &*visit.store()?.store;
     let canaries = canaries::all(store).await?;
     let is_open = |canary: &&CanaryOut| match canary.state {
@@ -57,13 +55,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     // Without a readable list, the rest of the page is still of use.
     let listing = list::all(store).await.ok();
     let releases = listing.as_ref().map_or(&[][..], |listing| &listing.releases);
-    let broken = broken_modules(seen);
-    let serves = |runner: &str, kind: &str| {
-        live.iter()
-            .any(|it| it.info.name == runner && it.info.kinds.iter().any(|served| served.as_str() == kind))
-    };
     let notes: Vec<&HandlerStatus> = files(own.as_deref()).filter(|file| !file.notes.is_empty()).collect();
-    let more = kinds.len().saturating_sub(KINDS_MAX);
     let content = html! {
         h1 { "Handlers" }
         @if let Some(canary) = canaries.iter().find(|canary| visit.query.text("decided") == Some(canary.kind.as_str())) {
@@ -79,22 +71,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                 ul.problems { @for difference in &verdict.differences { li { span { (difference.message) } } } }
             }
         }
-        @if !broken.is_empty() {
-            section #broken {
-                h2 { "Not loaded" }
-                ul.problems {
-                    @for ((kind, error), runners) in &broken {
-                        li {
-                            div {
-                                b { (kind) } " on " (runners.join(", "))
-                                @if runners.iter().all(|runner| serves(runner, kind)) { ": another version serves this kind" }
-                                pre.box { (full_error(own.as_deref(), kind).map_or(*error, String::as_str)) }
-                            }
-                        }
-                    }
-                }
-            }
-        }
+        (not_loaded(seen, &live, own.as_deref()))
         @if !open.is_empty() || !idle.is_empty() {
             section #canaries {
                 h2 { "Canaries" }
@@ -112,36 +89,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                 }
             }
         }
-        section #handlers {
-            h2 { "Serving" }
-            @if kinds.is_empty() {
-                p.dim { "None. A runner serves each module in its handlers directory, or in the current release." }
-            } @else {
-                table.cards {
-                    thead {
-                        tr {
-                            th scope="col" { "Kind" } th scope="col" { "Version" }
-                            th scope="col" { "Runs in the last hour" } th scope="col" { "Limits" }
-                            th scope="col" { "May reach" } th scope="col" { "Runners" }
-                        }
-                    }
-                    tbody {
-                        @for (kind, sides) in kinds.iter().take(KINDS_MAX) {
-                            @let file = files(own.as_deref()).find(|file| file.kind == kind.as_str() && file.status == Status::Active);
-                            (row(kind, file, runs.get(kind.as_str()), (sides, &live), releases, now_ms))
-                        }
-                    }
-                }
-                @if more > 0 { p.dim { "And " (more) " more." } }
-                p.dim.more {
-                    @if releases.is_empty() {
-                        "A version is the hash of the module, “+”, and the hash of its manifest. “+none” means no manifest."
-                    } @else {
-                        "A version is named after the oldest listed release that has it."
-                    }
-                }
-            }
-        }
+        (serving(&live, own.as_deref(), &verdict.hour, releases, now_ms))
         @if !releases.is_empty() { (releases::table(releases, now_ms)) }
         @if !decided.is_empty() {
             section #earlier {
@@ -157,6 +105,75 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         }
     };
     Ok(Frame { title: "Handlers", place: "/handlers", ..Frame::default() }.around(&visit, &content))
+}
+
+fn not_loaded(seen: &Seen, live: &[LiveRunner], own: Option<&Snapshot>) -> Markup {
+    let broken = broken_modules(seen);
+    let serves = |runner: &str, kind: &str| {
+        live.iter()
+            .any(|it| it.info.name == runner && it.info.kinds.iter().any(|served| served.as_str() == kind))
+    };
+    html! {
+        @if !broken.is_empty() {
+            section #broken {
+                h2 { "Not loaded" }
+                ul.problems {
+                    @for ((kind, error), runners) in &broken {
+                        li {
+                            div {
+                                b { (kind) } " on " (runners.join(", "))
+                                @if runners.iter().all(|runner| serves(runner, kind)) { ": another version serves this kind" }
+                                pre.box { (full_error(own, kind).map_or(*error, String::as_str)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn serving(
+    live: &[LiveRunner],
+    own: Option<&Snapshot>,
+    hour: &LastHour,
+    releases: &[ReleaseOut],
+    now_ms: u64,
+) -> Markup {
+    let (kinds, runs) = (by_kind(live), runs(hour));
+    let more = kinds.len().saturating_sub(KINDS_MAX);
+    html! {
+        section #handlers {
+            h2 { "Serving" }
+            @if kinds.is_empty() {
+                p.dim { "None. A runner serves each module in its handlers directory, or in the current release." }
+            } @else {
+                table.cards {
+                    thead {
+                        tr {
+                            th scope="col" { "Kind" } th scope="col" { "Version" }
+                            th scope="col" { "Runs in the last hour" } th scope="col" { "Limits" }
+                            th scope="col" { "May reach" } th scope="col" { "Runners" }
+                        }
+                    }
+                    tbody {
+                        @for (kind, sides) in kinds.iter().take(KINDS_MAX) {
+                            @let file = files(own).find(|file| file.kind == kind.as_str() && file.status == Status::Active);
+                            (row(kind, file, runs.get(kind.as_str()), (sides, live), releases, now_ms))
+                        }
+                    }
+                }
+                @if more > 0 { p.dim { "And " (more) " more." } }
+                p.dim.more {
+                    @if releases.is_empty() {
+                        "A version is the hash of the module, “+”, and the hash of its manifest. “+none” means no manifest."
+                    } @else {
+                        "A version is named after the oldest listed release that has it."
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// The candidates of live runners that no canary is about, by module.

@@ -3,7 +3,7 @@
 use hourhand_admin::fleet::delay::Delay;
 use hourhand_admin::observe::events::Sort;
 use hourhand_admin::observe::verdict::{Problem, Retries, Retrying, State, Verdict};
-use hourhand_store::QueueCounts;
+use hourhand_store::{Counts, QueueCounts};
 use maud::{Markup, html};
 
 use crate::api::access::tokens::Caller;
@@ -28,6 +28,7 @@ impl<'a> Problems<'a> {
                 caller.queues.is_none()
                     || problem.state == State::Unknown
                     || [Delay::NoRunner, Delay::RefusingStore, Delay::DataLost].contains(&problem.cause)
+                    || verdict.seen.as_ref().is_some_and(|seen| is_of_own_kind(problem, &seen.counts, caller))
             }
         };
         Self { all: verdict.problems.iter().filter(is_shown).collect(), caller, retries: &verdict.retries }
@@ -145,13 +146,14 @@ impl<'a> Problems<'a> {
     fn links_of_cause(&self, problem: &Problem) -> Vec<(String, &'static str)> {
         let (is_bound, name) = (self.caller.queues.is_some(), problem.name.as_deref().unwrap_or_default());
         let handlers = || (link("/handlers", &[]), "Show the handlers");
+        let retries = || (link("/retries", &[("kind", name)]), "Show its retries");
         let events = |sort: Sort, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
         let Some(queue) = problem.queue.as_ref().map(|queue| ("queue", queue.as_str())) else {
             return match problem.cause {
-                Delay::Failing | Delay::Retrying if !problem.kinds.is_empty() => vec![
-                    (link("/retries", &[("kind", name)]), "Show its retries"),
-                    (link("/charts", &[("kind", name)]), "Show its charts"),
-                ],
+                Delay::Failing | Delay::Retrying if is_bound => vec![retries()],
+                Delay::Failing | Delay::Retrying if !problem.kinds.is_empty() => {
+                    vec![retries(), (link("/charts", &[("kind", name)]), "Show its charts")]
+                }
                 Delay::DeadLetters if self.caller.payloads => {
                     vec![(link("/dead", &[("kind", name)]), "Show them")]
                 }
@@ -188,6 +190,17 @@ impl<'a> Problems<'a> {
             _ => vec![due],
         }
     }
+}
+
+/// Whether it is about the failed jobs of a kind that only this caller's queues have. Its numbers cover all queues.
+fn is_of_own_kind(problem: &Problem, counts: &Counts, caller: &Caller) -> bool {
+    let [kind] = &problem.kinds[..] else { return false };
+    let mut queues = counts.queues.iter().filter(|of| of.kinds.contains(kind)).peekable();
+    matches!(problem.cause, Delay::Failing | Delay::Retrying | Delay::Expired | Delay::DeadLetters)
+        && caller.check_kind(kind).is_ok()
+        && !counts.left_out
+        && queues.peek().is_some()
+        && queues.all(|of| caller.check_queue(&of.queue).is_ok())
 }
 
 /// The colour of a problem.
