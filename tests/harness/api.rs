@@ -104,8 +104,12 @@ fn read_answer(stream: &mut TcpStream) -> Vec<u8> {
     let (mut answer, mut part) = (Vec::new(), [0; 65_536]);
     let mut end = None;
     while end.is_none_or(|end| answer.len() < end) {
-        let Ok(read @ 1..) = stream.read(&mut part) else { break };
-        answer.extend_from_slice(&part[..read]);
+        match stream.read(&mut part) {
+            Ok(read @ 1..) => answer.extend_from_slice(&part[..read]),
+            // A pause of this process interrupts a read that has a timeout.
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            _ => break,
+        }
         end = end.or_else(|| length(&answer));
     }
     answer

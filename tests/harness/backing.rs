@@ -14,6 +14,7 @@ use hourhand::queue::sqlite::{SqliteOptions, SqliteStore};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
+use super::disk::free_bytes;
 use super::servers::at_redis;
 use super::servers::redis_server::RedisServer;
 use super::size::small_or_full;
@@ -56,6 +57,8 @@ pub(crate) use on_one_store;
 
 /// Where a Redis keeps its append-only file, in its directory.
 const AOF_DIR: &str = "appendonlydir";
+/// A disk with less free space may count as nearly full before a test ends.
+const ROOM_BYTES: u64 = 12 << 30;
 
 fn copy_files(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).expect("a folder") {
@@ -86,6 +89,18 @@ impl StoreKind {
             Self::Redis => Backing::Redis(RedisServer::start()),
             Self::Sqlite => Backing::Sqlite(SqliteFile::new()),
         }
+    }
+
+    /// An empty store for a test that expects no other problem or alert. A nearly full disk is one, so the file then goes
+    /// into memory.
+    pub fn start_with_room(self) -> Backing {
+        if self == Self::Sqlite
+            && free_bytes(&std::env::temp_dir()) < ROOM_BYTES
+            && let Ok(dir) = tempfile::tempdir_in("/dev/shm")
+        {
+            return Backing::Sqlite(SqliteFile { dir, held: None });
+        }
+        self.start()
     }
 
     /// An empty store that [`Backing::take_away`] and [`Backing::bring_back`] work on.

@@ -12,6 +12,19 @@ use super::not_tried::not_tried;
 /// Set in the copy of a test that runs in a namespace where it may mount.
 const INSIDE: &str = "HOURHAND_TEST_NAMESPACE";
 
+/// The free space on the disk of a directory.
+#[allow(unsafe_code, reason = "the standard library has no statvfs")]
+pub(crate) fn free_bytes(dir: &Path) -> u64 {
+    let place = CString::new(dir.as_os_str().as_bytes()).expect("no zero byte");
+    // SAFETY: all of a statvfs may be zero, and the call fills it; the path is a terminated string.
+    let room = unsafe {
+        let mut room: libc::statvfs = std::mem::zeroed();
+        assert_eq!(libc::statvfs(place.as_ptr(), &raw mut room), 0);
+        room
+    };
+    room.f_bavail * room.f_frsize
+}
+
 /// A disk of 64 MiB.
 pub(crate) struct Disk(PathBuf);
 
@@ -34,14 +47,7 @@ impl Disk {
 
     /// Bytes that there is room for.
     pub(crate) fn free(&self) -> u64 {
-        let place = CString::new(self.0.as_os_str().as_bytes()).expect("no zero byte");
-        // SAFETY: all of a statvfs may be zero, and the call fills it; the path is a terminated string.
-        let room = unsafe {
-            let mut room: libc::statvfs = std::mem::zeroed();
-            assert_eq!(libc::statvfs(place.as_ptr(), &raw mut room), 0);
-            room
-        };
-        room.f_bavail * room.f_frsize
+        free_bytes(&self.0)
     }
 
     /// Takes so many bytes.

@@ -159,7 +159,7 @@ fn a_refusal_is_shown_without_secrets_and_wrong_settings_send_nothing() {
 
 #[test]
 fn an_alert_and_its_end_arrive_at_each_receiver_at_its_pace() {
-    let store = StoreKind::Sqlite.start();
+    let store = StoreKind::Sqlite.start_with_room();
     let here = named(&store.url());
     here.ok(&["enqueue", "k", "--id", "late"]);
     let watch = |flags: Vec<&str>| here.watch(&[&["--alert-after", "1s"], &flags[..]].concat());

@@ -45,7 +45,7 @@ fn an_alert_without_a_webhook_is_open_and_leaves_events(on: StoreKind) {
 
 #[test]
 fn each_member_of_a_cluster_gets_every_post_although_another_is_down() {
-    let store = StoreKind::Sqlite.start();
+    let store = StoreKind::Sqlite.start_with_room();
     let here = Hourhand::patient(&store.url(), &[]);
     let busy = Web::start(|_| Reply::Plain(503, vec![("retry-after", "300".to_owned())], Vec::new()));
     let members = [(); 2].map(|()| Web::start(|_| Reply::status(200)));

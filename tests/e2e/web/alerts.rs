@@ -48,7 +48,7 @@ fn message(web: &Web, about: &Value) -> Value {
 }
 
 fn a_dead_fleet_is_reported_by_watch_until_a_runner_is_live(on: StoreKind) {
-    let store = on.start();
+    let store = on.start_with_room();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let web = receiver();
     here.ok(&["enqueue", "echo", "\"s3cret-payload\"", "--id", "x"]);
@@ -183,7 +183,7 @@ fn dead_letters_are_summed_up_without_the_handler_s_words(on: StoreKind) {
 }
 
 fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
-    let store = on.start();
+    let store = on.start_with_room();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let web = Web::start(|seen| Reply::status(if said(seen)["queue"] == "typo" { 400 } else { 200 }));
     let url = web.url(SECRET);
@@ -211,7 +211,7 @@ fn one_of_several_runners_calls_the_webhook(on: StoreKind) {
 
 #[test]
 fn a_call_is_signed_tried_again_and_never_redirected() {
-    let store = StoreKind::Sqlite.start();
+    let store = StoreKind::Sqlite.start_with_room();
     let here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "k"]);
     let elsewhere = receiver();

@@ -373,7 +373,7 @@ fn first_line(mut process: std::process::Child) -> String {
 
 #[test]
 fn the_command_prints_a_link_on_a_terminal_only_and_serves_a_store_without_a_runner() {
-    let store = StoreKind::Sqlite.start();
+    let store = StoreKind::Sqlite.start_with_room();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (mut runner, local) = runner_with_api(&here, &[]);
     here.ok(&["enqueue", "echo", "x", "--id", "a", "--wait"]);

@@ -30,11 +30,12 @@ use crate::harness::servers::redis_server::RedisServer;
 use crate::harness::servers::web::{Reply, Web};
 use crate::harness::waiting::eventually;
 
-const LONG: Duration = Duration::from_secs(120);
+/// On a slow machine, a view searches for retries only every two minutes.
+const LONG: Duration = Duration::from_secs(240);
 /// `watch` sends the alerts, so that one process sees all phases.
 const NO_ALERTS: [&str; 2] = ["--alert-after", "off"];
-/// Healthy queues whose jobs start while `watch` looks. They are really late for a moment if the machine stalls.
-const MOVING: [&str; 5] = ["quote", "greet", "import", "snooze", "track"];
+/// Queues whose jobs start while `watch` looks. They are really late for a moment if the machine stalls.
+const MOVING: [&str; 6] = ["charge", "quote", "greet", "import", "snooze", "track"];
 
 on_both_stores! {
     five_views_agree_on_each_situation

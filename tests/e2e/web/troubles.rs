@@ -89,7 +89,7 @@ fn what_fails_once_at_the_start_is_a_problem_while_the_runner_lives() {
 
 #[test]
 fn a_webhook_that_refuses_alerts_is_a_problem_until_it_takes_them() {
-    let store = StoreKind::Sqlite.start();
+    let store = StoreKind::Sqlite.start_with_room();
     let here = Hourhand::patient(&store.url(), &[]);
     let module = here.handlers().join("invoice.wasm");
     fs::write(&module, "no module").unwrap();

@@ -86,7 +86,7 @@ fn a_copy_leaves_no_schedule_of_a_release_that_it_rejects(on: StoreKind) {
 }
 
 fn a_raised_limit_is_no_longer_the_cause_on_a_full_runner(on: StoreKind) {
-    let store = on.start();
+    let store = on.start_with_room();
     let here = machine(&store, "");
     deploy(&here, &[("nap.toml", b"[fleet]\nconcurrency = 1")], &[]);
     let _runner = runner(&here, &["--concurrency", "1"]);
@@ -100,7 +100,7 @@ fn a_raised_limit_is_no_longer_the_cause_on_a_full_runner(on: StoreKind) {
 }
 
 fn a_runner_needs_neither_the_modules_of_other_kinds_nor_candidates(on: StoreKind) {
-    let store = on.start();
+    let store = on.start_with_room();
     let (with_secret, without) = (machine(&store, ""), machine(&store, CEILING));
     let secret = with_secret.dir.path().join("secret");
     fs::write(&secret, "whsec_dGhlIGtleSBvZiBsYXN0IHllYXI").unwrap();

@@ -65,7 +65,7 @@ fn a_job_that_retries_beyond_its_attempts_is_a_problem(on: StoreKind) {
 }
 
 fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on: StoreKind) {
-    let store = on.start();
+    let store = on.start_with_room();
     let web = Web::start(|seen| {
         job_of(seen)["payload"]
             .as_u64()
@@ -76,7 +76,9 @@ fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on
     let _runner = here.runner(&["--concurrency", "2"]);
     enqueue(&here, [204, 204, 500].map(|status| json!({"kind": "notify", "payload": status})));
     eventually("one retry", LONG, || stats_with(&here, "\nAll on time, but 1 job is retrying\n"));
-    assert!(String::from_utf8_lossy(&here.run(&["doctor"]).stdout).contains("1 job is retrying"));
+    eventually("the doctor counts it", LONG, || {
+        String::from_utf8_lossy(&here.run(&["doctor"]).stdout).contains("1 job is retrying").then_some(())
+    });
 
     enqueue(&here, vec![json!({"kind": "close"}); 2]);
     web.wait_for_requests(5);

@@ -36,7 +36,7 @@ impl Scene {
             let job: Value = serde_json::from_slice(&seen.body).expect("a job");
             job["payload"].as_u64().map_or(Reply::Stall(Vec::new()), |status| Reply::status(status as u16))
         });
-        let store = on.start();
+        let store = on.start_with_room();
         store.make();
         let (here, elsewhere) = (machine(&store, DATABASES), machine(&store, ""));
         for name in ["shop.db", "blog.db"] {

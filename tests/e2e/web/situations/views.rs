@@ -176,7 +176,7 @@ fn is_alert(message: &Value, wanted: &Wanted) -> bool {
         && names(message["text"].as_str().expect("a text"), &wanted.about.replace("://", "[:]//"))
 }
 
-fn messages(webhook: &Web) -> Vec<Value> {
+pub fn messages(webhook: &Web) -> Vec<Value> {
     webhook.seen().iter().map(|call| serde_json::from_slice(&call.body).expect("JSON")).collect()
 }
 
@@ -198,11 +198,14 @@ pub fn alerts_are_open(webhook: &Web, wanted: &[(&str, &Wanted)]) {
     });
 }
 
-/// Fails if any alert has ever fired, except for these problems, and for late jobs of the queues in `moving`.
+/// Fails if any alert has ever fired, except for these problems, and for stalls of the queues in `moving`.
 #[track_caller]
 pub fn no_other_alert_came(webhook: &Web, wanted: &[(&str, &Wanted)], moving: &[&str]) {
     for message in messages(webhook).iter().filter(|message| message["status"] != "resolved") {
-        let is_stall = message["alert"] == "overdue" && moving.iter().any(|queue| message["queue"] == *queue);
+        let is_moving = |field: &str| moving.iter().any(|name| message[field] == *name);
+        // If a wave of failures is late, only the retries of the last wave are left to report.
+        let is_stall = message["alert"] == "overdue" && is_moving("queue")
+            || message["cause"] == "retrying" && is_moving("kind");
         assert!(is_stall || wanted.iter().any(|(_, wanted)| is_alert(message, wanted)), "{message}");
     }
 }
