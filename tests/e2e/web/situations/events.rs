@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 
 use super::scene::Scene;
 use super::table::{Phase, table};
-use super::views::{of_json, shows, wanted};
+use super::views::{messages, of_json, shows, wanted};
 use super::{LONG, NO_ALERTS, all_show, answer, four_show, of_phase, watch};
 use crate::harness::api::runner_with_api;
 use crate::harness::backing::{StoreKind, on_both_stores};
 use crate::harness::hourhand::Hourhand;
 use crate::harness::servers::redis_server::RedisServer;
+use crate::harness::servers::web::Web;
 use crate::harness::waiting::eventually;
 
 on_both_stores! {
@@ -79,13 +80,14 @@ fn lost_data_is_a_problem_until_it_is_acknowledged() {
     let mut second = here.runner(&NO_ALERTS);
     eventually("heartbeats", LONG, || answer(&here, "stats")["runners"].get(1).cloned());
     let (_watch, webhook) = watch(&here);
-    let mut empty = || {
+    let empty = |redis: &mut RedisServer| {
         redis.kill();
         redis.restart();
     };
 
-    empty();
+    empty(&mut redis);
     all_show(&here, &api, &webhook, &problems);
+    alerts_outlast_unreadable_events(&redis, &here, &webhook);
     here.ok(&["enqueue", "echo", "--delay", "1h"]);
     assert_eq!(here.run(&["events", "ack", "typo"]).status.code(), Some(3));
     here.ok(&["events", "ack", latest(&here, "data_lost")["id"].as_str().unwrap()]);
@@ -94,9 +96,26 @@ fn lost_data_is_a_problem_until_it_is_acknowledged() {
     // A reboot: no runner sees it happen.
     runner.stop();
     second.stop();
-    empty();
+    empty(&mut redis);
     let _runner = here.runner(&NO_ALERTS);
     shows("stats", &problems, || of_json(&answer(&here, "stats")));
+}
+
+fn alerts_outlast_unreadable_events(redis: &RedisServer, here: &Hourhand, webhook: &Web) {
+    let key = "hourhand:{0}:state:hourhand.events";
+    let damage = "redis.call('RENAME', KEYS[1], KEYS[2]) return redis.call('SET', KEYS[1], 'text')";
+    redis.ask(&["EVAL", damage, "2", key, "aside{0}"]);
+    assert_eq!(answer(here, "stats")["problems"][0]["name"], "events");
+    // Another alert comes and goes, which takes longer than the end of the first would.
+    let has = |alert: &str, status: &str| {
+        messages(webhook).iter().any(|it| it["alert"] == alert && it["status"] == status)
+    };
+    here.ok(&["enqueue", "typo", "--id", "late"]);
+    eventually("an alert", LONG, || has("overdue", "firing").then_some(()));
+    here.ok(&["job", "cancel", "late"]);
+    eventually("its end", LONG, || has("overdue", "resolved").then_some(()));
+    assert!(!has("data_lost", "resolved"));
+    redis.ask(&["RENAME", "aside{0}", key]);
 }
 
 fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
@@ -120,12 +139,14 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
     deploy("report", "select json('{');");
     here.ok(&["enqueue", "report", "--id", "bad", "--max-attempts", "1"]);
     here.job_in("bad", "dead", LONG);
-    let problem = dead_letters();
+    let since_release =
+        || eventually("release 2 is named", LONG, || Some(dead_letters()).filter(|it| it["release"] == 2));
+    let problem = since_release();
     assert_eq!(problem["summary"], "report: 1 new dead letter, since release 2");
     assert!(problem["next_step"].as_str().unwrap().ends_with("`hourhand deploy rollback` undoes it"));
 
     deploy("other", "select 2;");
-    assert_eq!(dead_letters()["release"], 2);
+    since_release();
     here.ok(&["deploy", "rollback", "--to", "1"]);
     assert_eq!(dead_letters()["release"], json!(null));
 }

@@ -28,15 +28,11 @@ fn play(situation: &Situation) {
     // The runner's own pages would add its failing claims, once it has tried one.
     let dashboard = here.dashboard();
     let api = api_of(&dashboard, &here);
-    let (_watch, webhook) = watch(&here);
-    // The first look of `watch` needs a write. An alert shows that this look is over.
-    here.ok(&["enqueue", "typo", "--id", "first"]);
-    eventually("an alert", LONG, || webhook.seen().pop());
-    here.ok(&["job", "delete", "first"]);
     for step in situation.steps {
         let Step::Redis(change) = step else { panic!("{}: expected a change of Redis", situation.name) };
         change(&mut redis, &here);
     }
+    let (_watch, webhook) = watch(&here);
     all_show(&here, &api, &webhook, &wanted([situation]));
     // Otherwise the last check of the harness would find the fault too.
     redis.kill();

@@ -74,6 +74,8 @@ pub struct Verdict {
     pub events: Vec<Event>,
     /// The jobs that wait for a retry; none if they can't be read.
     pub retries: Arc<Retries>,
+    /// The causes whose problems may be missing, because a part of the store can't be read.
+    pub(crate) unjudged: Vec<Delay>,
     late_ms: HashMap<Name, u64>,
 }
 
@@ -113,16 +115,13 @@ pub fn judge(known: &Known) -> Verdict {
     for problem in &mut problems {
         since_release::name_it(problem, &happened.events, &hour, &runners, seen.counts.now_ms);
     }
-    let unread = [
-        ("events", known.happened.as_ref().err()),
-        ("counts of runs", known.hour.as_ref().err()),
-        ("keys", known.held.as_ref().err()),
-        ("retries", known.retries.as_ref().err()),
-    ];
-    problems.extend(unread.into_iter().filter_map(|(what, error)| {
+    let mut unjudged = Vec::new();
+    for (what, error, causes) in parts(known) {
+        let Some(error) = error else { continue };
         let summary = format!("the store’s {what} can’t be read");
-        Some(Problem { summary, name: Some(what.to_owned()), ..unknown(error?) })
-    }));
+        problems.push(Problem { summary, name: Some(what.to_owned()), ..unknown(error) });
+        unjudged.extend(causes);
+    }
     // A store that refuses or loses jobs is the cause of much else. What fails now comes before what has failed.
     problems.sort_by_key(|one| {
         let state = if matches!(one.cause, Delay::RefusingStore | Delay::DataLost) {
@@ -139,8 +138,20 @@ pub fn judge(known: &Known) -> Verdict {
         differences,
         events: happened.events,
         retries,
+        unjudged,
         late_ms,
     }
+}
+
+/// The parts of a reading that can fail alone, each with its error and the causes that depend on it.
+fn parts(known: &Known) -> [(&str, Option<&StoreError>, &[Delay]); 4] {
+    let of_events = &[Delay::DataLost, Delay::LostRunner, Delay::SkippedSchedule, Delay::RefusedEnqueues];
+    [
+        ("events", known.happened.as_ref().err(), of_events),
+        ("counts of runs", known.hour.as_ref().err(), &[Delay::Failing]),
+        ("keys", known.held.as_ref().err(), &[Delay::HeldKey]),
+        ("retries", known.retries.as_ref().err(), &[Delay::Retrying]),
+    ]
 }
 
 pub fn unknown(error: &StoreError) -> Problem {
@@ -159,6 +170,7 @@ impl Verdict {
             differences: Vec::new(),
             events: Vec::new(),
             retries: Arc::default(),
+            unjudged: Delay::ALL.to_vec(),
             late_ms: HashMap::new(),
         }
     }

@@ -80,8 +80,14 @@ impl Lasting {
         self.known.values().all(|known| !known.told.is_empty())
     }
 
-    /// Takes in the problems of a new reading.
-    pub(super) fn look(&mut self, problems: &[Problem], now: Monotonic, outlet: &Outlet<'_>) {
+    /// Takes in the problems of a new reading. Alerts with an `unjudged` cause stay open.
+    pub(super) fn look(
+        &mut self,
+        problems: &[Problem],
+        unjudged: &[Delay],
+        now: Monotonic,
+        outlet: &Outlet<'_>,
+    ) {
         let mut alerts: BTreeMap<String, Vec<&Problem>> = BTreeMap::new();
         for (subject, problem) in problems.iter().filter_map(|one| Some((subject(one)?, one))) {
             let cause = problem.cause;
@@ -99,6 +105,9 @@ impl Lasting {
         }
         self.known.retain(|key, known| {
             let Some(problems) = alerts.get_mut(key) else {
+                if unjudged.contains(&known.cause) {
+                    known.seen = now;
+                }
                 let lasts = now.saturating_duration_since(known.seen) < quiet(known.subject, self.after);
                 if !lasts {
                     outlet.board.resolve(Message::new(
@@ -184,7 +193,7 @@ mod tests {
         };
         let look = |(second, queues): (u64, u64)| {
             let problems: Vec<Problem> = (0..queues).map(held).collect();
-            lasting.look(&problems, start + Duration::from_secs(second), &outlet);
+            lasting.look(&problems, &[], start + Duration::from_secs(second), &outlet);
             board.firing("s/more-held_key").and_then(|message| message.queue.clone())
         };
         let first = [(0, 11), (1, 11), (2, 12), (11, 12), (12, 10)].map(look);

@@ -22,7 +22,7 @@ use super::message::{Open, Subject};
 use super::outboxes::Outlet;
 use crate::config::alerts::{Format, Webhook};
 use crate::fleet::delay::Delay;
-use crate::observe::verdict::{Problem, State};
+use crate::observe::verdict::{Problem, State, Verdict};
 
 /// When a write that has failed is tried again.
 const RETRY: Duration = Duration::from_secs(10);
@@ -112,10 +112,12 @@ impl Ledger {
     }
 
     /// Ends the alerts of other processes that this one has not raised again, once their problem has been gone for a while.
-    pub(super) fn end_left(&mut self, problems: &[Problem], now: Monotonic, outlet: &Outlet<'_>) {
+    pub(super) fn end_left(&mut self, verdict: &Verdict, now: Monotonic, outlet: &Outlet<'_>) {
         let before = std::mem::take(&mut self.quiet_since);
         for (key, open) in outlet.board.left() {
-            if problems.iter().any(|problem| is_about(&key, &open, problem, self.after)) {
+            if verdict.unjudged.iter().any(|cause| open.cause.as_deref() == Some(cause.as_str()))
+                || verdict.problems.iter().any(|problem| is_about(&key, &open, problem, self.after))
+            {
                 continue;
             }
             let since = before.get(&key).copied().unwrap_or(now);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::Event;
-use hourhand_store::StoreError;
 use hourhand_store::store_view::{Seen, StoreView};
+use hourhand_store::{Store, StoreError};
 
 use super::board::Board;
 use super::canaries::{self, CanaryEvents};
@@ -169,7 +169,7 @@ impl Watcher {
         let (verdict, seen) =
             self.verdicts.read().await.inspect_err(|_| self.look_at_outboxes(board, None))?;
         if self.store.name.is_none() {
-            self.store.name = Some(self.view.store().identity().await?);
+            self.store.name = Some(name_of(&**self.view.store()).await?);
         }
         if let Some(ledger) = &self.ledger {
             ledger.inherit(board).await;
@@ -184,7 +184,7 @@ impl Watcher {
         let outlet =
             Outlet { board, context: &self.context, store: self.store.name.as_deref().unwrap_or_default() };
         self.store.versions.look(&verdict.differences, began, &outlet);
-        self.store.lasting.look(&verdict.problems, began, &outlet);
+        self.store.lasting.look(&verdict.problems, &verdict.unjudged, began, &outlet);
         self.store.dead.look(&**self.view.store(), &seen.counts).await?;
         for (kind, news) in self.store.dead.news(began) {
             report_dead(kind, &news, &outlet);
@@ -194,7 +194,7 @@ impl Watcher {
         }
         self.store.queues.look((&verdict.problems, &seen), self.runner.is_some(), began, &outlet);
         if let Some(ledger) = &mut self.ledger {
-            ledger.end_left(&verdict.problems, began, &outlet);
+            ledger.end_left(&verdict, began, &outlet);
         }
         // While nothing is late, looks that are as far apart as jobs may be late are early enough.
         let is_late = verdict.problems.iter().any(|one| one.is_overdue() || is_limited(one));
@@ -216,6 +216,16 @@ impl Watcher {
         if !runners.is_empty() {
             self.store.outboxes.forget_unreported(now, &outlet);
         }
+    }
+}
+
+/// [`Store::identity`] writes. A store that takes no writes may have its name already.
+async fn name_of(store: &dyn Store) -> Result<String, StoreError> {
+    match store.identity().await {
+        Err(error @ StoreError::NotReady(_)) => {
+            store.export_source().await.ok().and_then(|it| it.name).ok_or(error)
+        }
+        name => name,
     }
 }
 

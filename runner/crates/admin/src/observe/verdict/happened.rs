@@ -68,8 +68,11 @@ fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option
     let gone = events.iter().filter(|event| event.sort == Sort::RunnerLost && !is_back(event));
     starts.extend(gone.filter_map(|event| event.started_ms));
     starts.sort_unstable();
-    let crashing =
-        lost.iter().find(|event| event.takes_repeat(now_ms) && in_a_row(event, &lost) >= CRASHES_MIN);
+    // Acknowledging the last loss of a row ends the whole row.
+    let acknowledged = events.iter().filter(|event| event.acknowledged_by.is_some());
+    let since_ms = acknowledged.filter_map(|event| event.started_ms).max();
+    let mut recent = lost.iter().filter(|event| event.after_ms >= since_ms && event.takes_repeat(now_ms));
+    let crashing = recent.find(|event| in_a_row(event, &lost) >= CRASHES_MIN);
     let mut missed = Vec::new();
     for event in &lost {
         let is_replaced = is_back(event) || starts.pop_if(|ms| Some(*ms) > event.after_ms).is_some();
