@@ -147,13 +147,13 @@ enum Command {
     /// If you change an entry that a running job has read, the job runs again.
     #[command(subcommand)]
     State(StateCommand),
-    /// Create, run, test, check or list handlers, and manage their versions
+    /// Create, run, test, check, snapshot or list handlers; list, pin, unpin or roll back their versions; run a canary
     ///
     /// With `handlers_from = "store"`, the commands `list`, `versions`, `rollback`, `pin` and `unpin` use the releases, and
     /// a change applies to all runners.
     #[command(subcommand)]
     Handler(HandlerCommand),
-    /// Deploy a directory of handlers to all runners as a release or a canary, or roll back
+    /// Deploy a directory of handlers to all runners as a release or a canary; promote, abort or roll back; list releases; create a signing key
     ///
     /// The command returns when the runners serve the release. It exits with 1 if a runner can't load the release, if
     /// --strict finds a warning, or if --within has passed.
@@ -186,7 +186,7 @@ enum Command {
     ///
     /// Queues that need attention come first.
     Stats,
-    /// List what has happened in the fleet: lost data, releases, lost runners, alerts, and the actions of operators
+    /// List what has happened in the fleet: lost data, releases, alerts and the actions of operators; or ack an event
     Events(EventsArgs),
     /// Check the store, its server, the databases and their outbox tables, and with --smoke whether jobs run on time
     ///
@@ -355,6 +355,7 @@ pub fn definition() -> clap::Command {
 /// Hides the commands of `handler` that few users need beside `deploy`. clap has `hide_short_help` only for flags.
 fn with_short_help(handler: clap::Command) -> clap::Command {
     let rare = ["rollback", "pin", "unpin", "canary", "snapshot"];
+    let handler = handler.about("Create, run, test, check or list handlers, and list their versions");
     rare.into_iter().fold(handler, |handler, name| handler.mut_subcommand(name, |it| it.hide(true)))
 }
 

@@ -154,7 +154,7 @@ impl Month {
         runner
     }
 
-    /// The rows of each table, or the entries of each key. The charts are left out: these few steps never fill their ring.
+    /// The rows of each table, or the entries of each key. Charts and events are left out: these few steps never reach their bounds.
     fn entries(&self) -> BTreeMap<String, u64> {
         let mut all = BTreeMap::new();
         match &self.store {
@@ -163,7 +163,11 @@ impl Month {
                 let mut tables =
                     client.prepare("SELECT name FROM sqlite_master WHERE type = 'table'").unwrap();
                 for table in tables.query_map([], |row| row.get::<_, String>(0)).unwrap().flatten() {
-                    let only = if table == "state" { "WHERE bucket != 'hourhand.charts'" } else { "" };
+                    let only = if table == "state" {
+                        "WHERE bucket NOT IN ('hourhand.charts', 'hourhand.events')"
+                    } else {
+                        ""
+                    };
                     let rows = client
                         .query_row(&format!("SELECT count(*) FROM {table} {only}"), [], |row| row.get(0));
                     all.insert(table, rows.unwrap());
@@ -173,7 +177,9 @@ impl Month {
                 let mut client = server.client();
                 for key in client.keys::<_, Vec<String>>("*").unwrap() {
                     let count = match &*client.key_type::<_, String>(&key).unwrap() {
-                        _ if key.ends_with(":hourhand.charts") => "EXISTS",
+                        _ if key.ends_with(":hourhand.charts") || key.ends_with(":hourhand.events") => {
+                            "EXISTS"
+                        }
                         "hash" => "HLEN",
                         "zset" => "ZCARD",
                         "set" => "SCARD",

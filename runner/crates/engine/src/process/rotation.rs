@@ -10,7 +10,7 @@ use hourhand_core::troubles::Trouble;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_sandbox::grants::SecretText;
 use hourhand_sql::outbox::Table;
-use hourhand_sql::{Access, Settings, UrlSource};
+use hourhand_sql::{Access, Databases, Settings, UrlSource};
 use hourhand_util::file::is_open_for_writing;
 use hourhand_util::secret_source::SecretSource;
 
@@ -167,7 +167,11 @@ impl Rotation {
             let works =
                 in_use.find(|(old, access)| *old.name() == new.name && old.trouble(*access).is_none());
             let access = works.map_or(Access::Read, |(_, access)| access);
-            self.served.databases.get(&new).check(access).await.map_err(|trouble| trouble.message)?;
+            // No job gets this connection: in MySQL, it would lack the rights that are granted after a failed try.
+            let apart = Databases::default();
+            let checked = apart.get(&new).check(access).await;
+            apart.tidy();
+            checked.map_err(|trouble| trouble.message)?;
             if new.outbox.is_some()
                 && let Err(why) = check_outbox(&new).await
                 && check_outbox(old).await.is_ok()

@@ -158,7 +158,7 @@ impl ScheduleKeeper {
                 }
             }
             let answers = write(store, &changes).await?;
-            note_skipping(store, &updated, seen.now_ms).await?;
+            note_skipping(store, &updated, seen.now_ms).await;
             if count < BATCH_MAX || !answers.contains(&ScheduleChanged::Done) {
                 self.declared.served.report_schedules(true, stuck);
                 return Ok(updated);
@@ -185,23 +185,19 @@ async fn change_of(
     Ok((record, change))
 }
 
-async fn note_skipping(
-    store: &dyn Store,
-    schedules: &[(Name, Record)],
-    now_ms: u64,
-) -> Result<(), StoreError> {
+/// A job that can't be read must not stop the other schedules, so errors are left to the next update.
+async fn note_skipping(store: &dyn Store, schedules: &[(Name, Record)], now_ms: u64) {
     let mut noted = 0;
     for (name, record) in schedules {
         // The slot that has just come counts too: the next update can be a day later.
         let until_ms = now_ms + record.schedule.jitter_ms + 1;
         if noted < SKIPPING_MAX
-            && let Some(skipping) = Skipping::of(store, name, record, until_ms).await?
+            && let Ok(Some(skipping)) = Skipping::of(store, name, record, until_ms).await
         {
             events::note(store, skipping.event()).await;
             noted += 1;
         }
     }
-    Ok(())
 }
 
 async fn log_piles(store: &dyn Store, schedules: &[(Name, Record)]) {

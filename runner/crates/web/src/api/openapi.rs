@@ -150,7 +150,8 @@ mod tests {
         let names = document["components"]["schemas"].as_object().expect("schemas").keys();
         let expected = "Advance Batch BatchDeleted BatchName Batches BrokenSchedule Bulk Canaries Canary CanaryDecided \
             CanarySeen Changed DeployBegun DeployGivenUp DeployId DeployProgress DeployUnderWay Difference \
-            Document Duration Edit EnqueueAnswer Enqueued FileHash Handler Handlers Health Job JobId Jobs \
+            Document Duration Edit EnqueueAnswer Enqueued FileHash FleetEvent FleetEvents \
+            Handler Handlers Health Job JobId Jobs \
             Log Logs Name NewDeploy NewJob NewJobs NewSchedule Part PartWritten Paused Priority Problem \
             Queue Queues Release ReleaseChanges Releases Runner Runners Schedule ScheduleChanged \
             ScheduleListed Schedules SignInLink Slot State Time Unfinished WaitReason";

@@ -155,7 +155,7 @@ fn end(Known { cause, what, .. }: &Known) -> String {
     };
     match cause {
         Delay::HeldKey => format!("no dead letter holds jobs of queue {what} any more"),
-        Delay::DataLost => "an operator has acknowledged the loss of data".to_owned(),
+        Delay::DataLost => "the events have no unacknowledged loss of data any more".to_owned(),
         Delay::LostRunner => "lost runners are no longer reported".to_owned(),
         Delay::SkippedSchedule => format!("schedule {what} is no longer blocked, or that is acknowledged"),
         Delay::RefusedEnqueues => format!("enqueues are no longer refused with status {what}"),
