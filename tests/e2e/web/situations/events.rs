@@ -88,6 +88,7 @@ fn lost_data_is_a_problem_until_it_is_acknowledged() {
     empty(&mut redis);
     all_show(&here, &api, &webhook, &problems);
     alerts_outlast_unreadable_events(&redis, &here, &webhook);
+    assert!(!here.ok(&["doctor"]).contains("nothing is wrong"));
     here.ok(&["enqueue", "echo", "--delay", "1h"]);
     assert_eq!(here.run(&["events", "ack", "typo"]).status.code(), Some(3));
     here.ok(&["events", "ack", latest(&here, "data_lost")["id"].as_str().unwrap()]);

@@ -12,7 +12,8 @@ pub(super) fn event(message: &Message) -> Event {
     let Message { key, text, status, context, .. } = message;
     let event = match status {
         Status::Resolved => Event::new(Sort::Alert, end_of(key), format!("ended: {text}")),
-        Status::Firing | Status::Info => Event::new(Sort::Alert, key, format!("fired: {text}")),
+        Status::Info => Event::new(Sort::Alert, key, text),
+        Status::Firing => Event::new(Sort::Alert, key, format!("fired: {text}")),
     };
     let alert = (*status == Status::Firing).then(|| Box::new(Open::of(message)));
     Event { alert, ..event.by(&context.runner) }

@@ -1,5 +1,6 @@
 //! The doctor's answer as text.
 
+use hourhand_admin::fleet::delay::Delay;
 use hourhand_admin::observe::verdict::State;
 use hourhand_sql::Access;
 use hourhand_store::maintain::examination::Value;
@@ -25,8 +26,10 @@ pub(super) fn print(out: &mut Out, said: &DoctorOut) {
         [(problems, "problem"), (count(Severity::Warning), "warning")].into_iter().filter(|(n, _)| *n > 0);
     let counts: Vec<String> =
         counts.map(|(n, word)| format!("{n} {word}{}", if n == 1 { "" } else { "s" })).collect();
+    let has_lost_data = said.problems.problems.iter().any(|problem| problem.cause == Delay::DataLost);
     match count(Severity::Error) {
         0 if counts.is_empty() => out.line("nothing is wrong"),
+        0 if has_lost_data => out.line(&counts.join(", ")),
         0 if problems > 0 => out.line(&format!("{}; nothing is wrong with the data", counts.join(", "))),
         0 => out.line(&format!("nothing is wrong with the data; {}", counts.join(", "))),
         _ => {}
