@@ -222,8 +222,8 @@ async fn a_job_with_words_that_are_no_utf_8_runs_like_any_other() {
     let ids = enqueue_all(store, &[with_source("first"), with_source("Mueller"), with_source("last")]).await;
     let record = format!("{:0>14}", ids[1].as_str().split('-').next().expect("a number"));
     let text: Vec<u8> = fixture.client().hget(key("jobs"), &record).expect("a record");
-    let at = text.windows(2).position(|two| two == b"ue").expect("the name");
-    let latin = [&text[..at], b"\xfc", &text[at + 2..]].concat();
+    let at = text.windows(7).position(|word| word == b"Mueller").expect("the name");
+    let latin = [&text[..at], b"M\xfcller", &text[at + 7..]].concat();
     let _: () = fixture.client().hset(key("jobs"), &record, latin).expect("set");
     let seen = store.find(None, &ids[1]).await.expect("found");
     assert_eq!(seen[0].job.source, "M\u{fffd}ller");
