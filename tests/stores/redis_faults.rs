@@ -234,7 +234,7 @@ async fn what_is_no_job_no_lane_and_no_index_stops_none_of_the_others() {
     store.enqueue(&[job_with_id("a", "cut"), job_with_id("a", "good")]).await.expect("taken");
     let records: Vec<(String, Vec<u8>)> =
         redis::cmd("HGETALL").arg("faults:{0}:jobs").query(&mut client).expect("records");
-    let is_cut = |record: &[u8]| record.windows(3).any(|word| word == b"cut");
+    let is_cut = |record: &[u8]| record.windows(5).any(|field| field == b"\x1fcut\x1f");
     let (field, record) = records.iter().find(|(_, record)| is_cut(record)).expect("its record");
     let end = record.iter().rposition(|byte| *byte == 0x1f).expect("its last part");
     let _: () = redis::cmd("HSET")

@@ -13,7 +13,8 @@ use crate::conformance::random::Random;
 /// The times at which there are steps, in seconds since 1970.
 const TIMES: [u64; 6] =
     [1_796_000_000, 1_796_000_001, 1_796_000_002, 1_796_000_005, 1_796_000_060, 1_796_010_000];
-const STEPS: usize = 40;
+/// With 40 steps, one seed in 8,000 claims too few jobs.
+const STEPS: usize = 50;
 
 pub(crate) fn edit(file: &str, find: &str, replace: &str) -> ScriptEdit {
     ScriptEdit { file: file.to_owned(), find: find.to_owned(), replace: replace.to_owned() }
