@@ -1,7 +1,6 @@
 //! Handles SIGHUP: retries handlers that failed to load and rereads the settings file, while jobs keep running.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use hourhand_admin::config::machine::Machine;
 use hourhand_admin::config::{self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings};
@@ -14,9 +13,6 @@ use tokio::sync::watch;
 
 use super::rotation::Rotation;
 use crate::shared::served::Served;
-
-/// How often the files of secrets are read. Kubernetes replaces them without a signal.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The sources of a runner's settings, kept for rereading.
 pub struct Reread {
@@ -75,7 +71,7 @@ impl Reloader {
                     }
                     Trouble::Settings.set("SIGHUP", problems);
                 }
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(self.rotation.pause()) => {}
             }
             self.rotation.look().await;
         }

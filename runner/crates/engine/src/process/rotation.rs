@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hourhand_admin::config::{RunSettings, StoreSettings, StoreUrl};
 use hourhand_admin::setup;
@@ -17,6 +18,10 @@ use hourhand_util::secret_source::SecretSource;
 use crate::outbox::Drainers;
 use crate::shared::served::Served;
 
+/// How often the files are read. Kubernetes replaces them without a signal.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The same while a value is new or rejected. At this rate, an idle runner uses a fifth more CPU time.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const NEW_PIPE: &str = "expected a regular file, got a pipe: a runner reads those only when it starts";
 
 pub(crate) struct Rotation {
@@ -28,6 +33,8 @@ pub(crate) struct Rotation {
     accepted: String,
     sources: Arc<Sources>,
     last_read: Option<Values>,
+    /// Whether the last two looks found the same values.
+    is_steady: bool,
     /// Why a value is not in use, by the key of its setting.
     faults: BTreeMap<String, String>,
 }
@@ -101,7 +108,16 @@ impl Rotation {
         let store = settings.store.clone();
         let sources = Arc::new(Sources { store: store.url.clone(), operator: settings.operator.clone() });
         let accepted = store.url.expose().to_owned();
-        Self { served, drainers, store, accepted, sources, last_read: None, faults: BTreeMap::new() }
+        Self {
+            served,
+            drainers,
+            store,
+            accepted,
+            sources,
+            last_read: None,
+            is_steady: false,
+            faults: BTreeMap::new(),
+        }
     }
 
     /// Takes the settings of a SIGHUP. Returns whether the store is still the same one.
@@ -123,11 +139,17 @@ impl Rotation {
         Ok(is_same)
     }
 
+    /// The time until the next look.
+    pub(super) fn pause(&self) -> Duration {
+        if self.is_steady && self.faults.is_empty() { LOOK_EVERY } else { LOOK_AGAIN_AFTER }
+    }
+
     /// Reads all sources. A file may be half written, so their values count only if the last look found the same.
     pub(super) async fn look(&mut self) {
         let (sources, current) = (Arc::clone(&self.sources), self.served.registry.operator());
         let Ok(values) = tokio::task::spawn_blocking(move || sources.read(&current)).await else { return };
-        if self.last_read.replace(values.clone()).as_ref() == Some(&values) {
+        self.is_steady = self.last_read.replace(values.clone()).as_ref() == Some(&values);
+        if self.is_steady {
             let outcomes = self.take(values).await;
             self.report(outcomes);
         }
