@@ -4,6 +4,7 @@ import http.client
 import json
 import resource
 import shutil
+import signal
 import tempfile
 import time
 from collections.abc import Iterator
@@ -60,7 +61,7 @@ def commands_core_s() -> float:
 
 
 class Side:
-    """A new runner of one build, with its own store. All core time of both is booked, also that between its turns."""
+    """A new runner of one build, with its own store. The core time of both is booked, also that between its turns."""
 
     def __init__(self, stack: ExitStack, folder: Path, hourhand: Hourhand, job: Job, part: Part):
         self.part = part
@@ -89,9 +90,20 @@ class Side:
         self.book("run")
         self.spent_s = dict.fromkeys(self.spent_s, 0.0)
 
+    def switch_queue(self, action: str) -> None:
+        """Pauses or resumes the queue. Redis's time for that command and its event is not booked: it belongs to no job."""
+        if not isinstance(self.store, Redis):
+            self.ask("queue", action, self.hourhand.kind)
+            return
+        self.runner.child.send_signal(signal.SIGSTOP)
+        before_s = self.store.process.core_s()
+        self.ask("queue", action, self.hourhand.kind)
+        self.read_s += self.store.process.core_s() - before_s
+        self.runner.child.send_signal(signal.SIGCONT)
+
     def turn(self, count: int, first: int) -> None:
         """Enqueues jobs into the paused queue, and then lets the runner run them."""
-        self.ask("queue", "pause", self.hourhand.kind)
+        self.switch_queue("pause")
         self.book("run")
         if self.part.single:
             self.enqueue_singly(count)
@@ -101,7 +113,7 @@ class Side:
             self.spent_s["enqueue"] += commands_core_s() - before_s
         self.book("enqueue")
         self.jobs += count
-        self.ask("queue", "resume", self.hourhand.kind)
+        self.switch_queue("resume")
         self.until_completed()
 
     def enqueue_singly(self, count: int) -> None:
