@@ -39,6 +39,7 @@ const MOVING: [&str; 6] = ["charge", "quote", "greet", "import", "snooze", "trac
 
 on_both_stores! {
     five_views_agree_on_each_situation
+    five_views_agree_on_the_faults_of_a_release
 }
 
 fn of_phase(table: &[Situation], phase: Phase) -> impl Iterator<Item = &Situation> {
@@ -129,6 +130,19 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
     open.extend(left.iter().filter(|(_, problem)| problem.cause != "dead_letters"));
     alerts_are_open(&webhook, &open);
     four_show(here, &api, &left);
+}
+
+fn five_views_agree_on_the_faults_of_a_release(on: StoreKind) {
+    let (table, scene) = (table(), Scene::new(on));
+    scene.take(of_phase(&table, Phase::Released).flat_map(|one| one.steps));
+    let mut command = scene.here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
+    command.args(NO_ALERTS);
+    let runner = scene.here.spawned(command, |_| ());
+    let api = api_of(&runner, &scene.here);
+    let problems = wanted(of_phase(&table, Phase::Released));
+    shows("/metrics", &problems, || of_metrics(&api.get("/metrics").text));
+    let (_watch, webhook) = watch(&scene.here);
+    all_show(&scene.here, &api, &webhook, &problems);
 }
 
 /// The events of an open overview, from now on.

@@ -1,7 +1,7 @@
 //! The situations: how each comes about, and what all five views must show for it.
 
 use Alert::{Calm, Silent, Urgent};
-use Phase::{Ailing, Busy, Emptied, Eventful, Frozen, Idle, Killed, Stranded, Unattended, Uneven};
+use Phase::{Ailing, Busy, Emptied, Eventful, Frozen, Idle, Killed, Released, Stranded, Unattended, Uneven};
 use Step::{Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Redis, Running, Sql, Waves};
 
 use super::outages::outages;
@@ -23,6 +23,8 @@ pub enum Phase {
     Eventful,
     /// Three runners take different queues.
     Uneven,
+    /// The runner serves a release.
+    Released,
     /// Redis answers, but has a fault. Each of these situations has its own server.
     Ailing,
     /// Redis has restarted without its data.
@@ -246,6 +248,9 @@ fn own() -> Vec<Situation> {
         row(Busy, "a handler that writes, under a ceiling of reading",
             &[File("purge.toml", "allow.sql.shop = 'write'"), File("purge.sql", "delete from hourhand_outbox;")],
             [problem("broken not_granted purge", 1, Calm("broken")).saying("[ceiling.allow] sql")]),
+        row(Released, "a release calls a private host by its name, which the ceiling doesn't allow",
+            &[File("call.toml", "[webhook]\nurl = 'http://localhost:1'\nsecret = 'app'"), Command("deploy handlers")],
+            [problem("broken not_granted call", 1, Calm("broken")).saying("[ceiling] private")]),
         row(Busy, "runners on different versions",
             &[Handler("label", ""), Elsewhere("label", "weight = 2")],
             [problem("broken versions label", 2, Calm("versions"))]),
@@ -260,6 +265,11 @@ fn own() -> Vec<Situation> {
         row(Eventful, "a hanging job blocks its schedule",
             &[Handler("poll", ""), File("schedules.toml", "[poll]\ncron = '* * * * * *'\noverlap = 'skip'")],
             [Wanted { sizes: (3..=100).collect(), ..problem("failing skipped_schedule poll", 0, Calm("failing")) }]),
+        row(Released, "a job that waits for its retry blocks its schedule",
+            &[File("tally.toml", "allow.sql.shop = 'read'\nretry.base = '1h'"), File("tally.sql", "select * from missing;"),
+              File("schedules.toml", "[tally]\ncron = '* * * * * *'\noverlap = 'skip'"), Command("deploy handlers")],
+            [Wanted { sizes: (3..=100).collect(), ..problem("failing skipped_schedule tally", 0, Calm("failing")) },
+             problem("failing retrying tally", 1, Calm("failing"))]),
 
         // Unknown.
         row(Killed, "Redis is killed under an open overview", &[], [problem("unknown unavailable_store", 1, Urgent("store"))]),
@@ -270,6 +280,7 @@ fn own() -> Vec<Situation> {
         row(Idle, "an old dead letter", &[OldDeadLetter("legacy")], []),
         row(Busy, "jobs that are due later", &[Handler("expire", ""), Jobs(50, r#"{"kind":"expire","delay":"1h"}"#)], []),
         row(Busy, "a steady flow", &[Handler("track", ""), Waves(1, r#"{"kind":"track","payload":200}"#, (120, 1_000))], []),
+        row(Busy, "a burst that has passed", &[Handler("flood", ""), Jobs(200, r#"{"kind":"flood","payload":200}"#)], []),
         row(Busy, "one retry among many successes",
             &[Handler("sync", "retry.base = '1h'"), Jobs(9, r#"{"kind":"sync","payload":200}"#), Jobs(1, r#"{"kind":"sync","payload":503}"#)], []),
         row(Busy, "a few expired jobs", &[Handler("ping", ""), Jobs(5, r#"{"kind":"ping","expires_in":"1ms"}"#)], []),
