@@ -22,7 +22,7 @@ use crate::harness::waiting::eventually;
 
 const KEYS: [&str; 2] = ["the key of last year", "the key of this year"];
 
-/// Waits until the runner has taken so many new values of a setting.
+/// Waits until the runner has taken this many new values of a setting.
 #[track_caller]
 pub(crate) fn takes(runner: &Runner, setting: &str, times: usize) {
     let is_it = |line: &&str| line.contains("new value in use") && line.contains(setting);

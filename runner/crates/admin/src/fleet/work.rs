@@ -8,9 +8,9 @@ use hourhand_store::KindMinute;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// So many minutes, with the current one, show how a kind fares.
+/// The number of recent minutes by which a kind is judged, including the current one.
 pub const LATELY: u64 = 2;
-/// So many minutes, with the current one, count for expired jobs.
+/// The same for expired jobs.
 pub const EXPIRED_LATELY: u64 = 10;
 /// Most kinds in each list of a heartbeat.
 const KINDS_MAX: usize = 5;

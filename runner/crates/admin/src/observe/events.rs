@@ -26,7 +26,7 @@ mod tests;
 const KEPT: usize = 100;
 /// Most kinds that an event names.
 const KINDS_MAX: usize = 200;
-/// A repeat within so many milliseconds is counted in the same event.
+/// A repeat within this time is counted in the same event.
 const REPEATS_WITHIN_MS: u64 = 600_000;
 /// The same for refused enqueues, whose count decides about an alert: rare ones must not add up.
 const REFUSALS_WITHIN_MS: u64 = 120_000;

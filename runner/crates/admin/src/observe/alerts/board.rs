@@ -59,7 +59,7 @@ impl Board {
         Self { has_webhook, ..Self::default() }
     }
 
-    /// A board that posts to so many URLs.
+    /// A board that posts to `count` URLs.
     pub(super) fn for_urls(count: usize) -> Self {
         Self { members: (1..count).map(|_| Self::new(true)).collect(), ..Self::new(count > 0) }
     }

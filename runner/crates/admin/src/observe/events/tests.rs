@@ -10,7 +10,7 @@ fn store() -> (SqliteStore, TempDir) {
     (store.expect("a store"), dir)
 }
 
-/// Records the event so long after `NOW`, and returns the counts in the list.
+/// Records the event `later_ms` after `NOW`, and returns the counts in the list.
 async fn counts_with(store: &dyn Store, event: Event, later_ms: u64) -> Vec<u64> {
     record_at(store, event, NOW + later_ms).await.expect("recorded");
     list(store).await.expect("a list").iter().map(|event| event.count).collect()

@@ -13,15 +13,15 @@ use crate::fleet::delay::Delay;
 use crate::fleet::report::LiveRunner;
 use crate::fleet::work::{EXPIRED_LATELY, LATELY, Runs};
 
-/// Failures that are a problem at once: at least so many attempts, and more than this percentage.
+/// Failures that are a problem at once: at least this many attempts, and more than this percentage.
 const ACUTE: [(u64, u64); 2] = [(3, 50), (20, 10)];
 /// Expired jobs are a problem from this number on, if more expire than complete.
 const EXPIRED_MIN: u64 = 20;
 /// Up to this percentage, failures are occasional. A minute with more is bad.
 const OCCASIONAL_PERCENT: u64 = 1;
-/// Failures last if half of so many minutes with runs are bad, and so is their sum.
+/// Failures last if half of this many minutes with runs are bad, and so is their sum.
 const LASTING_MINUTES: usize = 10;
-/// Lasting failures are over after so many good minutes with runs.
+/// Lasting failures are over after this many good minutes with runs.
 const RECOVERY_MINUTES: usize = 3;
 /// Runners are the likely cause if their failure rate is this multiple of the rate of the others.
 const STANDS_OUT: u64 = 4;

@@ -12,11 +12,11 @@ use crate::fleet::report::LiveRunner;
 use crate::observe::events::{Event, Sort, open};
 use crate::operate::schedules::skipping::Skipping;
 
-/// For so many milliseconds, a lost runner is missed. After that the fleet is taken to be smaller on purpose.
+/// How long a lost runner is a problem. After that the fleet is taken to be smaller on purpose.
 const MISSED_FOR_MS: u64 = 3_600_000;
-/// A runner that was lost so often in a row is a problem, although it comes back.
+/// A runner that was lost this many times in a row is a problem, although it comes back.
 const CRASHES_MIN: u64 = 3;
-/// Refused enqueues are a problem from this number on, if they go on for so many milliseconds.
+/// Refused enqueues are a problem from this number on, if they go on for the time below.
 const REFUSED_MIN: u64 = 5;
 const REFUSED_FOR_MS: u64 = 8_000;
 

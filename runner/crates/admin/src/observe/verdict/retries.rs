@@ -17,7 +17,7 @@ pub(super) mod search;
 
 /// Retries are long if they delay a job by this many milliseconds. The default retries end earlier.
 const LONG_MS: u64 = 300_000;
-/// So many failures of one job are not occasional.
+/// From this number on, one job's failures are not occasional.
 const REPEATED: u32 = 3;
 /// After this many milliseconds, the counts of runs include the jobs that ran beside a failed one.
 const COUNTED_MS: u64 = 15_000;

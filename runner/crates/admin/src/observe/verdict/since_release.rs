@@ -9,11 +9,11 @@ use crate::fleet::delay::Delay;
 use crate::fleet::report::LiveRunner;
 use crate::observe::events::{Event, Sort};
 
-/// A release is suspected for so many milliseconds: a nightly job first meets it up to a day later.
+/// How long a release is suspected: a nightly job first meets it up to a day later.
 const SUSPECTED_FOR_MS: u64 = 36 * 3_600_000;
 /// The event is recorded a moment after the switch.
 const RECORDED_WITHIN_MS: u64 = 2_000;
-/// So many minutes before a release show whether a kind was failing already, and so many after it whether the release worked.
+/// The minutes before a release show whether a kind was failing already. Those after it show whether the release worked.
 const MINUTES_AROUND: u64 = 3;
 
 pub(super) fn name_it(

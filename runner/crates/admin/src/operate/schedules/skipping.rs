@@ -7,9 +7,9 @@ use hourhand_store::{Store, StoreError};
 use super::slot_jobs::job_of;
 use crate::observe::events::{Event, Sort};
 
-/// So many skipped times in a row are a problem.
+/// This many skipped times in a row are a problem.
 const SKIPPED_MIN: usize = 3;
-/// One is enough if the job is so many milliseconds old: a nightly schedule shouldn't miss three nights.
+/// One is enough if the job is this old: a nightly schedule shouldn't miss three nights.
 const LONG_MS: u64 = 6 * 3_600_000;
 
 /// A schedule that skips its times.

@@ -16,9 +16,9 @@ use crate::operate::search::{SEARCH_FOR, Wanted};
 const SMALL_MAX: u64 = 2_000;
 /// The first page of a search in a large queue. Its size bounds how long claims wait for Redis.
 const SMALL_PAGE: usize = 10;
-/// So many places get one page even after the deadline, so that a backlog can't hide the retries beside it.
+/// This many places get one page even after the deadline, so that a backlog can't hide the retries beside it.
 const PLACES_SURE: usize = 20;
-/// The search of a place ends after so many retries.
+/// The search of a place ends after this many retries.
 const FOUND_MAX: usize = 1_000;
 /// The pause after a search, as a multiple of its duration, and at most.
 const PAUSE: (u32, Duration) = (100, Duration::from_secs(120));
