@@ -68,16 +68,19 @@ fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option
     let gone = events.iter().filter(|event| event.sort == Sort::RunnerLost && !is_back(event));
     starts.extend(gone.filter_map(|event| event.started_ms));
     starts.sort_unstable();
-    // Acknowledging the last loss of a row ends the whole row.
+    // Acknowledging the last loss of a row ends the whole row. A runner that is back is in no other runner's row.
     let acknowledged = events.iter().filter(|event| event.acknowledged_by.is_some());
     let since_ms = acknowledged.filter_map(|event| event.started_ms).max();
-    let mut recent = lost.iter().filter(|event| event.after_ms >= since_ms && event.takes_repeat(now_ms));
-    let crashing = recent.find(|event| in_a_row(event, &lost) >= CRASHES_MIN);
+    let is_open =
+        |event: &Event| event.takes_repeat(now_ms) && (is_back(event) || event.after_ms >= since_ms);
+    let predecessors = Vec::from_iter(lost.iter().copied().filter(|event| !is_back(event)));
+    let crashing = lost.iter().find(|event| is_open(event) && in_a_row(event, &predecessors) >= CRASHES_MIN);
     let mut missed = Vec::new();
     for event in &lost {
         let is_replaced = is_back(event) || starts.pop_if(|ms| Some(*ms) > event.after_ms).is_some();
         if crashing == Some(event) {
-            missed.push(format!("{} is the last of {} losses in a row", event.name, in_a_row(event, &lost)));
+            let losses = in_a_row(event, &predecessors);
+            missed.push(format!("{} is the last of {losses} losses in a row", event.name));
         } else if !is_replaced && !runners.is_empty() {
             missed.push(format!("{} has not been replaced", event.name));
         }

@@ -27,9 +27,8 @@ pub(super) fn name_it(
         return;
     }
     let is_affected = |kind: &&Name| problem.kinds.contains(kind);
-    let found = events
-        .iter()
-        .filter(|event| event.sort == Sort::Release)
+    let current = runners.iter().filter_map(|runner| runner.report.as_ref()?.release.as_ref()?.current).max();
+    let found = latest_releases(events, current)
         // A rollback names no kinds, and may have undone any earlier release.
         .take_while(|event| !event.kinds.is_empty() && now_ms < event.last_ms + SUSPECTED_FOR_MS)
         .enumerate()
@@ -59,6 +58,17 @@ pub(super) fn name_it(
     problem.next_step += &format!(". Release {number} changed {kind}: {back}");
 }
 
+/// The events of releases, newest first, up to a release without one: a command of 0.3 records none.
+fn latest_releases(events: &[Event], current: Option<u64>) -> impl Iterator<Item = &Event> {
+    let releases = events.iter().filter(|event| event.sort == Sort::Release);
+    releases.scan(current.unwrap_or(0), |expected, event| {
+        // The first number can be higher, because heartbeats lag.
+        let number: u64 = event.name.parse().ok().filter(|number| *number >= *expected)?;
+        *expected = number.saturating_sub(1);
+        Some(event)
+    })
+}
+
 fn can_come_from_handlers(cause: Delay) -> bool {
     use Delay::{
         DeadLetters, Failing, HeldKey, Limit, NoHandler, Retrying, SkippedSchedule, UnavailableOrigin,
@@ -72,4 +82,17 @@ fn can_come_from_handlers(cause: Delay) -> bool {
 fn serves(handler: &str, kind: &Name, runners: &[LiveRunner]) -> bool {
     let mut versions = runners.iter().filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
     versions.any(|serving| serving.version.starts_with(handler))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_without_an_event_hides_the_earlier_ones() {
+        let events = ["5", "4", "2"].map(|number| Event::new(Sort::Release, number, ""));
+        let known =
+            [None, Some(4), Some(5), Some(6)].map(|current| latest_releases(&events, current).count());
+        assert_eq!(known, [2, 2, 2, 0]);
+    }
 }

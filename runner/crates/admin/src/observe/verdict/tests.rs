@@ -238,6 +238,13 @@ fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
         (vec![lost("h:1", 9, 2)], &[], ""),
         (vec![lost("h:1", 9, 2), restore], &[90], ""),
         (vec![acknowledged.clone(), lost("h:1", 9, 6).times(3)], &[1], ""),
+        // The live runner is host:7.
+        (
+            vec![acknowledged.clone(), lost("host:7", 9, 6).times(3)],
+            &[1],
+            "host:7 is the last of 3 losses in a row",
+        ),
+        (vec![lost("h:2", 5, 4), lost("host:7", 9, 6).times(2)], &[1], "h:2 has not been replaced"),
         (vec![acknowledged, lost("h:1", 9, 6)], &[90], ""),
         (
             vec![lost("h:3", 3, 2), lost("h:2", 5, 4), lost("h:1", 9, 6)],
