@@ -138,6 +138,7 @@ fn five_views_agree_on_the_faults_of_a_release(on: StoreKind) {
     let mut command = scene.here.command(&["run", "--handlers-from", "store", "--http", "127.0.0.1:0"]);
     command.args(NO_ALERTS);
     let runner = scene.here.spawned(command, |_| ());
+    runner.logs("the runner serves");
     let api = api_of(&runner, &scene.here);
     let problems = wanted(of_phase(&table, Phase::Released));
     shows("/metrics", &problems, || of_metrics(&api.get("/metrics").text));
