@@ -10,6 +10,7 @@ use crate::spelled;
 use crate::words;
 
 mod batch_scope;
+mod deadline;
 pub mod hidden;
 pub mod id_until;
 mod key;
@@ -36,7 +37,7 @@ pub const DELAY_MS_MAX: u64 = 3_155_760_000_000;
 pub const DUE_MS_MAX: u64 = (1 << 53) - 1;
 /// Largest age of a job that was accepted elsewhere (by a spool), in milliseconds: 30 days.
 pub const AGE_MS_MAX: u64 = 2_592_000_000;
-/// How the source of an enqueue or a change by an outbox row begins. A store keeps its due time even if that has passed.
+/// How the source of an enqueue or a change by an outbox row begins.
 pub const SOURCE_OUTBOX: &str = "outbox:";
 /// Attempts when neither the job nor its handler says otherwise.
 pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
@@ -119,7 +120,7 @@ impl FromStr for State {
 pub enum Due {
     /// So many milliseconds after the store accepted it.
     In(u64),
-    /// At this instant, in milliseconds since 1970; one in the past means now.
+    /// At this instant, in milliseconds since 1970. A job keeps one that has passed.
     At(u64),
 }
 
@@ -207,17 +208,15 @@ impl NewJob {
         }
     }
 
-    /// The job's acceptance time and due time, given the current time `now_ms`, all in milliseconds since 1970. The due time is
-    /// never before the acceptance.
+    /// The job's acceptance time and due time, given the current time `now_ms`, all in milliseconds since 1970.
     pub fn times(&self, now_ms: u64) -> (u64, u64) {
         let accepted_ms = now_ms.saturating_sub(self.age_ms);
         let due_ms = match self.due {
             Due::In(ms) => accepted_ms.saturating_add(ms),
-            // An age lacks the time that the call has taken.
-            Due::At(ms) if self.age_ms > 0 && self.source.starts_with(SOURCE_OUTBOX) => ms,
-            Due::At(ms) => ms.max(accepted_ms),
+            // Redis takes the due time 0 for damage.
+            Due::At(ms) => ms.max(1),
         };
-        (accepted_ms.min(due_ms), due_ms)
+        (accepted_ms, self.put_off_ms().map_or(due_ms, |ms| due_ms.min(accepted_ms.saturating_add(ms))))
     }
 
     /// The same job, which ends as cancelled if it has not started so many milliseconds after it was accepted. `now_ms`
@@ -231,8 +230,7 @@ impl NewJob {
         if ms > DELAY_MS_MAX || ms <= delay_ms {
             return Err("expected longer than until the job is due, and at most 100 years".to_owned());
         }
-        self.meta.retain(|(key, _)| key != META_EXPIRES);
-        self.meta.push((META_EXPIRES.to_owned(), ms.to_string()));
+        reserved::set(&mut self.meta, META_EXPIRES, ms.to_string());
         Ok(self)
     }
 
@@ -279,7 +277,7 @@ impl NewJob {
             return Err("empty meta key: expected a name before the value".to_owned());
         }
         self.check_key()?;
-        self.check_id_until()?;
+        reserved::check_stored(&self.meta)?;
         if crate::names::is_for_keys(&self.kind) {
             return Err(format!("invalid kind {}: no kind ends with .-", self.kind));
         }
@@ -323,11 +321,4 @@ pub struct Job {
     pub source: String,
     /// Opaque bytes for the handler.
     pub payload: Bytes,
-}
-
-impl Job {
-    /// Until when it may start, if it expires, in milliseconds since 1970.
-    pub fn expires_ms(&self) -> Option<u64> {
-        self.enqueued_ms.checked_add(reserved::value(&self.meta, META_EXPIRES)?.parse().ok()?)
-    }
 }

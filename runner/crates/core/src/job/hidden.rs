@@ -18,6 +18,9 @@ pub const META_COMPLETED: &str = "hourhand.completed_us";
 /// The time of the first requeue that found neither key, and a history that may have dropped a completion. That requeue
 /// writes this in place of [`META_COMPLETED`]: the job may never have completed, so a receipt must not go by it.
 pub const META_UNSURE: &str = "hourhand.unsure_us";
+/// The records of the earlier jobs of its id that had not ended when the job took that id, separated by spaces. Claims
+/// postpone the job until they have. The stores write it, even beyond [`META_BYTES_MAX`].
+pub const META_FOLLOWS: &str = "hourhand.follows";
 /// The time of a completion whose result was not kept, once for each. Only a view has it: the stored event has the fact.
 pub const META_UNKEPT: &str = "hourhand.unkept_us";
 
@@ -34,7 +37,7 @@ pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which 
 
 /// Whether a key of the metadata is one of these facts. Keep the stored ones in sync with lua/operate/edit.lua.
 pub fn is_hidden(key: &str) -> bool {
-    [META_AWAITED, META_REQUEST, META_COMPLETED, META_UNSURE, META_UNKEPT].contains(&key)
+    [META_AWAITED, META_REQUEST, META_COMPLETED, META_UNSURE, META_FOLLOWS, META_UNKEPT].contains(&key)
 }
 
 /// Whether a requeue has stored what it knew of the job's last completion.
@@ -70,6 +73,14 @@ impl Job {
     /// Its metadata for handlers and people.
     pub fn shown_meta(&self) -> impl Iterator<Item = &(String, String)> {
         self.meta.iter().filter(|(key, _)| !is_hidden(key))
+    }
+
+    /// The records in [`META_FOLLOWS`].
+    pub fn follows(&self) -> impl Iterator<Item = u64> {
+        value(&self.meta, META_FOLLOWS)
+            .unwrap_or_default()
+            .split(' ')
+            .filter_map(|record| record.parse().ok())
     }
 
     /// Whether a command waits for its end.

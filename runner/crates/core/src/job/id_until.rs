@@ -1,6 +1,6 @@
 //! How long a job's id stays taken, so that no other job can use it.
 
-use super::reserved::{META_AT_LATEST, META_ID_UNTIL, expect, milliseconds, value};
+use super::reserved::{META_AT_LATEST, META_ID_UNTIL, expect, set, value};
 use super::{Job, NewJob};
 
 /// How long a job's id stays taken.
@@ -22,9 +22,7 @@ impl IdUntil {
             _ => text.parse().ok().map(Self::For),
         }
     }
-}
 
-impl IdUntil {
     /// How long the id of a job that ends now stays taken, in milliseconds.
     pub fn stays_ms(self, enqueued_ms: u64, now_ms: u64) -> u64 {
         match self {
@@ -51,31 +49,20 @@ impl NewJob {
             IdUntil::Ended => "ended".to_owned(),
             IdUntil::For(ms) => ms.to_string(),
         };
-        self.meta.retain(|(key, _)| key != META_ID_UNTIL);
-        self.meta.push((META_ID_UNTIL.to_owned(), text));
+        set(&mut self.meta, META_ID_UNTIL, text);
         self
     }
 
-    /// The same job, with a limit on debouncing. If it replaces or reschedules a waiting job, that job is due at most `ms`
+    /// The same job, with a limit on debouncing. The job, or a waiting one that it replaces or reschedules, is due at most `ms`
     /// milliseconds after its first enqueue.
     pub fn at_latest(mut self, ms: u64) -> Self {
-        self.meta.retain(|(key, _)| key != META_AT_LATEST);
-        self.meta.push((META_AT_LATEST.to_owned(), ms.to_string()));
+        set(&mut self.meta, META_AT_LATEST, ms.to_string());
         self
     }
 
     /// The limit that `at_latest` set, in milliseconds.
     pub fn put_off_ms(&self) -> Option<u64> {
         value(&self.meta, META_AT_LATEST)?.parse().ok()
-    }
-
-    /// Validates the `id_until` and `at_latest` metadata.
-    pub(super) fn check_id_until(&self) -> Result<(), String> {
-        let checked = |name: &str, check: fn(&str) -> Result<(), String>| {
-            value(&self.meta, name).map_or(Ok(()), check).map_err(|error| format!("{name}: {error}"))
-        };
-        checked(META_ID_UNTIL, check)?;
-        checked(META_AT_LATEST, milliseconds)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Job keys, which group jobs that must run in order or share a limit.
 
-use super::reserved::{META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, value};
+use super::reserved::{META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, set, value};
 use super::{Job, NewJob};
 use crate::names::{JobId, NAME_BYTES_MAX, shortened};
 
@@ -71,8 +71,7 @@ impl NewJob {
 
     /// The same job in a batch.
     pub fn in_batch(mut self, batch: &str) -> Self {
-        self.meta.retain(|(name, _)| name != META_BATCH);
-        self.meta.push((META_BATCH.to_owned(), batch.to_owned()));
+        set(&mut self.meta, META_BATCH, batch.to_owned());
         self
     }
 

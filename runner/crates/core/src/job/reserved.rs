@@ -2,7 +2,7 @@
 //! user sees are in [`hidden`](super::hidden).
 
 use super::hidden::is_hidden;
-use super::{DELAY_MS_MAX, id_until, key};
+use super::{DELAY_MS_MAX, deadline, id_until, key};
 use crate::names::shortened;
 
 /// What all reserved keys begin with.
@@ -19,6 +19,8 @@ pub const META_BATCH: &str = "hourhand.batch";
 pub const META_AFTER_BATCH: &str = "hourhand.after_batch";
 /// Metadata key for a job's expiry, in milliseconds after it was accepted. A job that has not started by then ends as cancelled.
 pub const META_EXPIRES: &str = "hourhand.expires_in";
+/// Metadata key for the time after which no attempt starts: milliseconds after the job was accepted, or `@` and milliseconds since 1970.
+pub const META_DEADLINE: &str = "hourhand.deadline";
 /// Metadata key for how long the job's id is taken: `started`, `ended`, or a number of milliseconds.
 pub const META_ID_UNTIL: &str = "hourhand.id_until";
 /// Metadata key for the longest debounce, in milliseconds: how long enqueues with the same id may postpone the job.
@@ -52,12 +54,13 @@ enum SetBy {
     Hourhand,
 }
 
-const RESERVED: [(&str, SetBy); 16] = [
+const RESERVED: [(&str, SetBy); 17] = [
     (META_ORDERING_KEY, SetBy::Anyone(key::check)),
     (META_LIMIT_KEY, SetBy::Anyone(key::check)),
     (META_BATCH, SetBy::Anyone(key::check_batch)),
     (META_AFTER_BATCH, SetBy::Anyone(key::check_batch)),
     (META_EXPIRES, SetBy::Anyone(expiry)),
+    (META_DEADLINE, SetBy::Anyone(deadline::check)),
     (META_ID_UNTIL, SetBy::Anyone(id_until::check)),
     (META_AT_LATEST, SetBy::Anyone(milliseconds)),
     (META_DEPTH, SetBy::Anyone(depth)),
@@ -106,6 +109,14 @@ pub fn accept_given(meta: &mut Vec<(String, String)>, inherited: &[(String, Stri
     check_given(meta, inherited)
 }
 
+/// Checks the times that the stores themselves read.
+pub(super) fn check_stored(meta: &[(String, String)]) -> Result<(), String> {
+    let mut read = meta
+        .iter()
+        .filter(|(name, _)| [META_ID_UNTIL, META_AT_LATEST, META_DEADLINE].contains(&name.as_str()));
+    read.try_for_each(|pair| check_given(std::slice::from_ref(pair), &[]))
+}
+
 fn unknown(name: &str) -> String {
     let open = RESERVED.iter().filter(|(_, by)| matches!(by, SetBy::Anyone(_)));
     let open: Vec<&str> = open.map(|(name, _)| *name).collect();
@@ -121,11 +132,17 @@ pub fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
     meta.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
 }
 
+/// Sets a key, as the last pair.
+pub fn set(meta: &mut Vec<(String, String)>, name: &str, value: String) {
+    meta.retain(|(key, _)| key != name);
+    meta.push((name.to_owned(), value));
+}
+
 pub(super) fn expect(is_valid: bool, expected: &str, text: &str) -> Result<(), String> {
     if is_valid { Ok(()) } else { Err(format!("expected {expected}, got {}", shortened(text))) }
 }
 
-pub(super) fn milliseconds(text: &str) -> Result<(), String> {
+fn milliseconds(text: &str) -> Result<(), String> {
     expect(text.parse::<u64>().is_ok(), "milliseconds", text)
 }
 
@@ -157,6 +174,7 @@ mod tests {
             (META_BATCH, "import", "a\"b"),
             (META_AFTER_BATCH, "import", " import"),
             (META_EXPIRES, "600000", "10m"),
+            (META_DEADLINE, "@1800000000000", "+5"),
             (META_ID_UNTIL, "ended", "for ever"),
             (META_AT_LATEST, "0", "-1"),
             (META_DEPTH, "3", "deep"),
