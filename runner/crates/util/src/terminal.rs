@@ -1,5 +1,5 @@
 //! Escaping text for terminals. Text of a module, a job, a file name or a store may hold escape sequences. They could
-//! move the cursor, hide lines or change the window title.
+//! move the cursor, hide lines or change the window title. Bidirectional overrides could reverse the rest of a line.
 
 use std::borrow::Cow;
 
@@ -25,7 +25,8 @@ fn escape_with(text: &str, escape: impl Fn(char) -> String) -> Cow<'_, str> {
 }
 
 fn is_unsafe(c: char) -> bool {
-    c.is_control() && !matches!(c, '\n' | '\t')
+    matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || c.is_control() && !matches!(c, '\n' | '\t')
 }
 
 #[cfg(test)]
