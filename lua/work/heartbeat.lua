@@ -3,8 +3,8 @@
 --
 -- KEYS  the globals, then for each lane its due indexes: high, normal, low, suspects
 -- ARGV  session, the text about its runner (`name \31 JSON`), the highest beat that the session knows (0 for
---       none), the layout that its runner knows, after how many ms without a heartbeat runners count as away, for how many
---       ms they must be back before that counts as another time, then the queue of each lane
+--       none), the layout that its runner knows, after how many ms without a heartbeat runners count as away, then the
+--       queue of each lane
 -- Returns { now_us, beat, beat before this call or '', a number of the sequence, the store's name or '', {
 --       session, `beat beat_ms \31 info` or '', ... }, { record id, `token action`, ... }, the earliest due_ms in these
 --       lanes or '', how many leases there are, how many lanes are listed, when a schedule wants to be looked after or
@@ -22,7 +22,7 @@
 --- @include clock
 --- @include stage
 
-local ARGS, RECALLS_STEP = 6, 5000
+local ARGS, RECALLS_STEP = 5, 5000
 local session, info, told, layout = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 local meta = redis.call('HMGET', META, 'store_id', 'layout', 'schedules_ms', 'lived_ms', 'away', 'canaries_version')
 local laid_out = tonumber(meta[2] or '') or 0
@@ -47,8 +47,7 @@ if not lived and away == '' then
   away = '0 ' .. NOW_TEXT
   hset(META, 'away', away)
 elseif lived and NOW_MS - lived > tonumber(ARGV[5]) then
-  local from, to = string.match(away, '^(%d+) (%d+)$')
-  away = (to and lived - tonumber(to) < tonumber(ARGV[6]) and from or digits(lived)) .. ' ' .. NOW_TEXT
+  away = digits(lived) .. ' ' .. NOW_TEXT
   hset(META, 'away', away)
 end
 hset(META, 'lived_ms', NOW_TEXT)

@@ -238,8 +238,7 @@ pub(crate) async fn a_time_without_runners_is_known<B: Fixture>(fixture: B) {
     let before_ms = now_ms(store).await;
     let back = Hand::new(store, "other").beat().await;
     let away = back.away.expect("a time without runners");
-    // Runners had come only a moment ago, so both times are one.
-    assert_eq!(away.from_ms, 0);
+    assert!(away.from_ms >= ever.to_ms, "{away:?} is not merged with {ever:?}");
     assert!((before_ms..=now_ms(store).await).contains(&away.to_ms), "{away:?} {back:?}");
     assert_eq!(hand.beat().await.away, Some(away), "it stays known");
 }

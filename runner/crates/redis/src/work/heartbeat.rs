@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hourhand_store::checks::check_heartbeat;
-use hourhand_store::records::schedules::{AWAY_MS, BACK_MS};
+use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::work::session::said;
 use hourhand_store::{
     Away, Lane, Pulse, Recall, RecallAction, Registered, Reports, RunnerInfo, RunnerSessions, SessionId,
@@ -32,8 +32,7 @@ impl RunnerSessions for RedisStore {
         check_heartbeat(session, lanes)?;
         let json = said(info, report, self.lease)?;
         let text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
-        let numbers =
-            [known_beat, layout::known(&self.keys), AWAY_MS, BACK_MS].map(|number| number.to_string());
+        let numbers = [known_beat, layout::known(&self.keys), AWAY_MS].map(|number| number.to_string());
         let mut args = vec![&*session.0, &*text];
         args.extend(numbers.iter().map(String::as_str));
         let mut keys = self.keys.globals().to_vec();

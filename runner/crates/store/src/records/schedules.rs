@@ -12,8 +12,6 @@ pub const SCHEDULES_MAX: usize = 20_000;
 pub const SCHEDULE_BYTES_MAX: usize = 128 << 10;
 /// If no runner sends a heartbeat for longer than this, the slots in that gap count as missed. In milliseconds.
 pub const AWAY_MS: u64 = 5_000;
-/// Two gaps without a runner are merged if they are less than this far apart, in milliseconds.
-pub const BACK_MS: u64 = 60_000;
 
 /// A schedule as a store keeps it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,8 +92,7 @@ pub fn away_after(before: Option<Away>, lived_ms: Option<u64>, now_ms: u64) -> O
     match (before, lived_ms) {
         (None, None) => Some(Away { from_ms: 0, to_ms: now_ms }),
         (_, Some(lived_ms)) if now_ms.saturating_sub(lived_ms) > AWAY_MS => {
-            let joined = before.filter(|away| lived_ms.saturating_sub(away.to_ms) < BACK_MS);
-            Some(Away { from_ms: joined.map_or(lived_ms, |away| away.from_ms), to_ms: now_ms })
+            Some(Away { from_ms: lived_ms, to_ms: now_ms })
         }
         _ => before,
     }
@@ -139,11 +136,6 @@ mod tests {
         assert_eq!(away_after(None, Some(1_000), 6_000), None);
         assert_eq!(away_after(None, Some(1_000), 6_001), away(1_000, 6_001));
         assert_eq!(away_after(away(1, 2), Some(100_000), 101_000), away(1, 2));
-        assert_eq!(
-            away_after(away(1_000, 20_000), Some(30_000), 90_000),
-            away(1_000, 90_000),
-            "back for 10 s only"
-        );
-        assert_eq!(away_after(away(1_000, 20_000), Some(80_000), 90_000), away(80_000, 90_000));
+        assert_eq!(away_after(away(1_000, 20_000), Some(21_000), 90_000), away(21_000, 90_000));
     }
 }
