@@ -4,7 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
+use crate::spans::whole_milliseconds;
 use crate::{Context, Raw, Refused, host};
+
+pub(crate) const META_DEADLINE: &str = "hourhand.deadline";
 
 /// How urgent a job is among the jobs of its queue and kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -136,6 +139,15 @@ impl Enqueue {
         self
     }
 
+    /// Starts no attempt of it after this time. `Due::In(minutes(10))` counts from this job's completion.
+    pub fn deadline(mut self, deadline: Due) -> Self {
+        self.job.meta.retain(|(key, _)| key != META_DEADLINE);
+        match deadline {
+            Due::In(span) => self.meta(META_DEADLINE, whole_milliseconds(span).to_string()),
+            Due::At(time) => self.meta(META_DEADLINE, format!("@{}", since_1970_ms(time))),
+        }
+    }
+
     /// Chooses its id. If another job of the same queue has the id, or has ended with it within the last 12 hours, this one is not enqueued.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.job.id = Some(id.into());
@@ -227,18 +239,19 @@ impl Enqueue {
     }
 }
 
+/// A time before 1970 is in the past.
+fn since_1970_ms(time: SystemTime) -> u64 {
+    whole_milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
+}
+
 /// The job in the types of `wit/job.wit`.
 #[cfg(target_family = "wasm")]
 fn lowered(job: NewJob) -> host::jobs::NewJob {
     use crate::host::jobs;
-    use crate::spans::whole_milliseconds;
 
     let due = match job.due {
         Due::In(delay) => jobs::Due::In(whole_milliseconds(delay)),
-        // A time before 1970 is in the past.
-        Due::At(time) => {
-            jobs::Due::At(whole_milliseconds(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()))
-        }
+        Due::At(time) => jobs::Due::At(since_1970_ms(time)),
     };
     let priority = match job.priority {
         Priority::High => jobs::Priority::High,

@@ -53,10 +53,21 @@ export function checkDue(due) {
 }
 
 /**
- * The job may have the reserved metadata of `inherited`.
- * @type {(job: NewJob, inherited?: Record<string, string>) => void}
+ * Whether the job would wait until its deadline. Without `now`, only two durations are compared.
+ * @type {(job: NewJob, now?: number) => boolean}
  */
-export function checkJob(job, inherited = {}) {
+export function missesDeadline({ meta, due }, now = NaN) {
+  const text = Object.fromEntries(meta)["hourhand.deadline"];
+  const aheadMs = Number(due.val) - (due.tag === "at" ? now : 0);
+  const leftMs = text?.startsWith("@") ? Number(text.slice(1)) - now : Number(text);
+  return leftMs <= aheadMs && (aheadMs > 0 || text === "0");
+}
+
+/**
+ * The job may have the reserved metadata of `inherited`.
+ * @type {(job: NewJob, inherited?: Record<string, string>, now?: number) => void}
+ */
+export function checkJob(job, inherited = {}, now = NaN) {
   const { kind, queue, id, payload, due, maxAttempts = 1, timeoutMs = 1n } = job;
   checkName(kind);
   checkName(queue);
@@ -67,6 +78,7 @@ export function checkJob(job, inherited = {}) {
   expect(maxAttempts >= 1 && maxAttempts <= ATTEMPTS_MAX, `max_attempts of ${maxAttempts}: expected 1 to 1000`);
   expect(timeoutMs >= 1 && timeoutMs <= DAY_MS, `timeout of ${timeoutMs} ms: expected 1 ms to 24 h`);
   checkMeta(job, inherited);
+  expect(!missesDeadline(job, now), "deadline: expected later than the job's due time");
 }
 
 /** @type {(text: string) => boolean} */
@@ -97,6 +109,10 @@ const RESERVED = {
   "hourhand.after_batch": BATCH,
   "hourhand.depth": [(value) => /^\d{1,9}$/.test(value), "a whole number"],
   "hourhand.expires_in": [(value) => MS[0](value) && Number(value) <= DELAY_MS_MAX, "milliseconds, at most 100 years"],
+  "hourhand.deadline": [
+    (value) => /^@?\d{1,15}$/.test(value) && !(Number(value) > DELAY_MS_MAX),
+    "milliseconds, at most 100 years, or @ and milliseconds since 1970",
+  ],
   "hourhand.at_latest": MS,
   "hourhand.id_until": [(value) => /^(started|ended|\d{1,19})$/.test(value), "started, ended or milliseconds"],
   "hourhand.scheduled_for": [isTime, "a time such as 2026-12-01T09:00:00Z"],

@@ -12,6 +12,7 @@ const RESERVED = /** @type {const} */ ([
   ["afterBatch", "hourhand.after_batch"],
 ]);
 export const OPTIONS = ["delay", "at", "id", "idUntil", "queue", "priority", "maxAttempts", "timeout", "meta"].concat(
+  "deadline",
   RESERVED.map(([option]) => option),
 );
 
@@ -54,7 +55,7 @@ export function dueOf({ delay, at }) {
 
 /** @type {(options: EnqueueOptions) => [string, string][]} */
 function metaOf(options) {
-  const { meta = [], idUntil } = options;
+  const { meta = [], idUntil, deadline } = options;
   if (typeof meta !== "object" || meta === null) throw wrong("meta", "an object of strings", meta);
   /** @type {[string, string][]} */
   const pairs = [];
@@ -71,5 +72,9 @@ function metaOf(options) {
       isEvent ? idUntil : String(toMs(idUntil, 'idUntil, unless "started" or "ended"')),
     ]);
   }
-  return pairs;
+  if (deadline === undefined) return pairs;
+  const isTime = deadline instanceof Date;
+  const ms = toMs(isTime ? deadline.getTime() : deadline, "deadline, unless a valid Date");
+  if (typeof deadline === "number" && ms > 1e12) throw wrong("deadline", "a duration, or a time as a Date", deadline);
+  return [...pairs.filter(([key]) => key !== "hourhand.deadline"), ["hourhand.deadline", isTime ? `@${ms}` : `${ms}`]];
 }

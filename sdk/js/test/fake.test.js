@@ -48,7 +48,7 @@ test("a second enqueue follows onConflict", async () => {
   const modes = ["keep", "reject", "replace", "reschedule"];
   for (const [first, hasEnded, results, payloads] of [
     [{}, false, ["kept", "conflict", "replaced", "rescheduled"], [1, 1, 2, 1]],
-    [{ kind: "b" }, false, ["kept", "conflict", "conflict", "conflict"], [1, 1, 1, 1]],
+    [{ kind: "b" }, false, ["conflict", "conflict", "conflict", "conflict"], [1, 1, 1, 1]],
     [{}, true, ["kept", "conflict", "created", "created"], [1, 1, 2, 2]],
     [{ idUntil: "ended" }, true, ["created", "created", "created", "created"], [2, 2, 2, 2]],
   ]) {

@@ -78,7 +78,7 @@ export interface JobOptions extends Omit<EnqueueOptions, "id"> {
   onConflict?: "keep" | "reject" | "replace" | "reschedule" | undefined;
   /** With `"replace"` or `"reschedule"`: the longest that the waiting job can be put off in all. */
   atLatest?: Duration | undefined;
-  /** The job is cancelled if it has not started so long after its enqueue. */
+  /** Like `deadline`, but only for the first attempt. */
   expiresIn?: Duration | undefined;
   /** W3C trace context. */
   traceparent?: string | undefined;

@@ -154,6 +154,8 @@ export interface EnqueueOptions {
   delay?: Duration | undefined;
   /** In place of `delay`: a `Date`, or milliseconds since 1970. */
   at?: Date | number | undefined;
+  /** No attempt starts after this time. A duration counts from the same moment as `delay`. */
+  deadline?: Date | Duration | undefined;
   /** If another job of the queue has this id, nothing is enqueued. */
   id?: string | undefined;
   /** How long no other job may have the id: `"started"`, `"ended"`, or a duration. */

@@ -9,7 +9,7 @@ from ._failures import asked
 from ._log import Log, log
 from ._sql import Database
 from ._state import State
-from ._values import DURATION, Duration, duration_ms, instant, instant_ms, message, text, to_bytes, whole
+from ._values import DURATION, Duration, deadline_text, duration_ms, instant, instant_ms, message, text, to_bytes, whole
 from .http import Http
 from .http._response import parse_retry_after
 
@@ -138,6 +138,7 @@ class Job:
         *,
         delay: Duration | None = None,
         at: datetime | None = None,
+        deadline: datetime | Duration | None = None,
         id: str | None = None,
         id_until: Literal["started", "ended"] | Duration | None = None,
         queue: str | None = None,
@@ -156,6 +157,7 @@ class Job:
         job of the queue has the `id`, none is enqueued. `id_until` says how long the id stays taken. Jobs with one
         `ordering_key` run one at a time, in order. Jobs with one `limit_key` share the limits of a key. A job with
         `after_batch` starts when all jobs of that `batch` have ended, and has their numbers as its payload.
+        No attempt starts after the `deadline`: a time, or a duration from the completion.
         """
         jobs = _host.jobs
         if delay is not None and at is not None:
@@ -164,6 +166,8 @@ class Job:
             raise ValueError(f'priority: expected "high", "normal" or "low", got {priority!r}')
         if id_until not in (None, "started", "ended"):
             id_until = str(duration_ms('id_until, unless "started" or "ended"', id_until))
+        if deadline is not None:
+            meta = {**(meta or {}), "hourhand.deadline": deadline_text(deadline)}
         reserved = {
             "ordering_key": ordering_key,
             "limit_key": limit_key,

@@ -7,6 +7,7 @@ from datetime import date
 from ._settings import DAY_MS, NAME, NAME_RULE
 
 DELAY_MS_MAX = 36525 * DAY_MS
+DEADLINE_RULE = "deadline: expected later than the job's due time"
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 _KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
 _RUNNERS_OWN = ("depth", "parent", "receipt", "outbox_row")
@@ -30,6 +31,10 @@ def _is_time(text: str) -> bool:
 _VALUES: dict[str, tuple[Callable[[str], bool], str]] = {
     "id_until": (lambda text: text in ("started", "ended") or _is_ms(text), "started, ended or milliseconds"),
     "expires_in": (lambda text: _is_ms(text) and int(text) <= DELAY_MS_MAX, "milliseconds, at most 100 years"),
+    "deadline": (
+        lambda text: _is_ms(text.removeprefix("@")) and (text[0] == "@" or int(text) <= DELAY_MS_MAX),
+        "milliseconds, at most 100 years, or @ and milliseconds since 1970",
+    ),
     "at_latest": (_is_ms, "milliseconds"),
     "scheduled_for": (_is_time, "a time such as 2026-12-01T09:00:00Z"),
 }
@@ -61,6 +66,14 @@ def check_id(id: str) -> None:
 
 def check_due(ahead_ms: int) -> None:
     require(ahead_ms <= DELAY_MS_MAX, "due time: expected at most 100 years ahead")
+
+
+def meets_deadline(meta: Mapping[str, str], ahead_ms: int, now_ms: int = 0) -> bool:
+    """Whether the job doesn't wait until its deadline. Without `now_ms`, only a duration is compared."""
+    text = meta.get("hourhand.deadline")
+    if text and text[0] == "@":
+        return not now_ms or ahead_ms <= 0 or now_ms + ahead_ms < int(text[1:])
+    return not text or ahead_ms < int(text)
 
 
 def check_limits(attempts: int | None, timeout_ms: int | None) -> None:

@@ -73,6 +73,15 @@ def instant_ms(what: str, value: object) -> int:
     return duration_ms(what, value - _EPOCH)
 
 
+def deadline_text(value: object) -> str:
+    """The value of the metadata `hourhand.deadline`."""
+    if isinstance(value, datetime):
+        return f"@{instant_ms('deadline', value)}"
+    if isinstance(value, int | float) and value > 1e9:
+        raise ValueError(f"deadline: expected a duration, or a time as a datetime, got {value}")
+    return str(duration_ms("deadline, unless a datetime", value))
+
+
 def instant(ms: int) -> datetime:
     return _EPOCH + ms * _MILLISECOND
 

@@ -189,7 +189,7 @@ def test_the_fake_follows_the_rules_for_ids():
     assert fake.outbox.enqueue("a", {"n": 1}, id="x", delay="1h") == "x"
     assert fake.enqueue("a", id="x", delay=60, on_conflict="reschedule").state == "scheduled"
     assert [(job.payload, job.delay) for job in fake.jobs] == [({"n": 1}, timedelta(minutes=1))]
-    assert (results("b"), results()) == (["kept", "conflict", "conflict"], ["kept", "conflict", "replaced"])
+    assert (results("b"), results()) == (["conflict", "conflict", "conflict"], ["kept", "conflict", "replaced"])
     with pytest.raises(RequestError, match="taken"):
         fake.enqueue("a", id="x", on_conflict="reject")
     asyncio.run(fake.async_outbox.cancel("x"))

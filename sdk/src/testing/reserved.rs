@@ -1,7 +1,9 @@
 //! Reserved metadata of new jobs, by a runner's rules (`runner/crates/core/src/job/reserved.rs` and `key.rs`). A test of the runner
 //! compares the two.
 
-use crate::enqueue::NewJob;
+use super::jobs::DELAY_MS_MAX;
+use crate::enqueue::{Due, META_DEADLINE, NewJob};
+use crate::spans::whole_milliseconds;
 
 /// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
 pub(super) const RUNNERS_OWN: [&str; 4] =
@@ -25,6 +27,10 @@ pub(super) fn check(job: &NewJob, inherited: &[(String, String)]) -> Result<(), 
     if job.kind.ends_with(".-") {
         return Err(format!("invalid kind {}: no kind ends with .-", job.kind));
     }
+    let within_ms = job.meta.iter().find(|(key, _)| key == META_DEADLINE).map(|(_, ms)| ms.parse::<u64>());
+    if matches!((within_ms, job.due), (Some(Ok(ms)), Due::In(delay)) if ms <= whole_milliseconds(delay)) {
+        return Err("deadline: expected later than the job's due time".to_owned());
+    }
     check_key(job)
 }
 
@@ -39,8 +45,12 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
             is_text(BATCH_BYTES_MAX) && !value.contains(['"', '\\']) && value.trim() == value,
             "1 to 194 bytes without control characters, quotes and backslashes, and no white space at either end",
         ),
-        "expires_in" => {
-            (ms.is_some_and(|ms| ms <= super::jobs::DELAY_MS_MAX), "milliseconds, at most 100 years")
+        "expires_in" => (ms.is_some_and(|ms| ms <= DELAY_MS_MAX), "milliseconds, at most 100 years"),
+        "deadline" => {
+            let (digits, max) =
+                value.strip_prefix('@').map_or((value, DELAY_MS_MAX), |at| (at, (1 << 53) - 1));
+            let is_valid = !digits.starts_with('+') && digits.parse().is_ok_and(|ms: u64| ms <= max);
+            (is_valid, "milliseconds, at most 100 years, or @ and milliseconds since 1970")
         }
         "id_until" => {
             (ms.is_some() || matches!(value, "started" | "ended"), "started, ended or milliseconds")

@@ -170,11 +170,13 @@ def secret(name: str, job: Job) -> object:
 @handler
 def enqueue(children: list[dict[str, Any]], job: Job) -> object:
     def one(child: dict[str, Any]) -> str:
-        for option in ("delay", "timeout", "id_until"):
+        for option in ("delay", "timeout", "id_until", "deadline"):
             if f"{option}_ms" in child:
                 child[option] = child.pop(f"{option}_ms") * MS
         if "at_ms" in child:
             child["at"] = EPOCH + child.pop("at_ms") * MS
+        if "deadline_at_ms" in child:
+            child["deadline"] = EPOCH + child.pop("deadline_at_ms") * MS
         if "tenant" in child:
             child["meta"] = {"tenant": child.pop("tenant")}
         if "bytes" in child:

@@ -128,7 +128,7 @@ export const secret = handler("secret", (name: string, job) =>
 );
 
 type Texts = "id" | "queue" | "tenant" | "id_until" | "ordering_key" | "limit_key" | "batch" | "after_batch";
-type Numbers = "delay_ms" | "at_ms" | "max_attempts" | "timeout_ms" | "id_until_ms";
+type Numbers = "delay_ms" | "at_ms" | "max_attempts" | "timeout_ms" | "id_until_ms" | "deadline_ms" | "deadline_at_ms";
 type NewJob = { kind: string; payload?: unknown; bytes?: number[]; priority?: Priority } & Partial<
   Record<Texts, string> & Record<Numbers, number>
 >;
@@ -142,6 +142,7 @@ export const enqueue = handler("enqueue", (children: NewJob[], job) =>
         priority: child.priority,
         delay: child.delay_ms,
         at: child.at_ms ? new Date(child.at_ms) : undefined,
+        deadline: child.deadline_at_ms ? new Date(child.deadline_at_ms) : child.deadline_ms,
         maxAttempts: child.max_attempts,
         timeout: child.timeout_ms,
         meta: { tenant: child.tenant },

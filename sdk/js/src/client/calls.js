@@ -12,7 +12,7 @@ import { asBytes, checkKeys, toMs, toText, wrong } from "../values.js";
 
 const JOB_OPTIONS = [...OPTIONS, "onConflict", "expiresIn", "atLatest", "traceparent"];
 /** The metadata that has a key of its own in the JSON. */
-const LIFTED = /^hourhand\.(ordering_key|limit_key|batch|after_batch|(id_until|expires_in|at_latest))$/;
+const LIFTED = /^hourhand\.(ordering_key|limit_key|batch|after_batch|(id_until|deadline|expires_in|at_latest))$/;
 
 /**
  * `more` names the options that the caller reads itself.
@@ -32,7 +32,7 @@ export function checkedJob(kind, payload, options, more = []) {
   if (expiresIn !== undefined) job.meta.push(["hourhand.expires_in", String(toMs(expiresIn, "expiresIn"))]);
   if (atLatest !== undefined) job.meta.push(["hourhand.at_latest", String(toMs(atLatest, "atLatest"))]);
   refusable(() => {
-    checkJob(job);
+    checkJob(job, {}, Date.now());
     const delayMs = Math.max(0, Number(job.due.val) - (job.due.tag === "at" ? Date.now() : 0));
     const expiresMs = Number(Object.fromEntries(job.meta)["hourhand.expires_in"] ?? Infinity);
     expect(expiresMs > delayMs, `expiresIn of ${expiresMs} ms: expected longer than until the job is due`);
@@ -63,6 +63,7 @@ function jsonOf(job, options, isBytes) {
   for (const [key, value] of job.meta) {
     const [, name, isDuration] = LIFTED.exec(key) ?? [];
     if (name) keys[name] = isDuration && /^\d+$/.test(value) ? `${value}ms` : value;
+    if (name === "deadline" && value.startsWith("@")) keys[name] = new Date(Number(value.slice(1))).toISOString();
   }
   const payload = Buffer.from(job.payload);
   if (isBytes) keys.payload_base64 = payload.toString("base64");

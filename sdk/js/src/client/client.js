@@ -122,7 +122,8 @@ export class Client {
    */
   #isUnsafe({ onConflict, meta }) {
     const isShort = meta.some(([key, value]) => key === "hourhand.id_until" && !(+value > 2 * this.#http.timeoutMs));
-    return isShort || onConflict === "replace" || onConflict === "reschedule";
+    const expires = meta.some(([key, value]) => key === "hourhand.deadline" && +value <= 2 * this.#http.timeoutMs);
+    return isShort || expires || onConflict === "replace" || onConflict === "reschedule";
   }
 }
 

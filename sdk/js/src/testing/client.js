@@ -4,6 +4,7 @@
 /** @import { Handler } from "../../types/index.js" */
 /** @import { FakeClientOptions, FakeJob } from "../../types/testing.js" */
 /** @import { Change, CheckedJob } from "../client/calls.js" */
+import { missesDeadline } from "../checks.js";
 import { checkedJob, checkedJobs, checkedReschedule, checkedTarget } from "../client/calls.js";
 import { Client } from "../client/client.js";
 import { JobFailed, RequestError, ResultTimeout } from "../client/errors.js";
@@ -116,15 +117,17 @@ export class FakeClient extends Client {
     const isWaiting = entry?.state === "waiting";
     const isFreed = entry?.job.meta.some(([key, value]) => key === "hourhand.id_until" && !(+value > 0));
     /** @type {Enqueued["result"]} */
-    let result = onConflict === "keep" ? "kept" : "conflict";
+    let result = onConflict === "keep" && entry?.job.kind === job.kind ? "kept" : "conflict";
     const changes = onConflict === "replace" || onConflict === "reschedule";
     if (!entry || (!isWaiting && (changes || isFreed))) {
       entry = { job, state: "waiting" };
       this.#entries.push(entry);
       result = "created";
     } else if (changes && entry.job.kind === job.kind) {
-      entry.job = onConflict === "replace" ? job : { ...entry.job, due };
-      result = onConflict === "replace" ? "replaced" : "rescheduled";
+      const taken = job.meta.filter(([key]) => key === "hourhand.deadline" || key === "hourhand.batch");
+      const moved = { ...entry.job, due, meta: [...new Map([...entry.job.meta, ...taken])] };
+      if (onConflict === "replace") [entry.job, result] = [job, "replaced"];
+      else if (!missesDeadline(moved, Date.now())) [entry.job, result] = [moved, "rescheduled"];
     }
     if (result !== "kept" && result !== "conflict") entry.isRow ||= isRow;
     const { tag, val } = entry.job.due;

@@ -138,8 +138,9 @@ class Client:
 
     def _is_safe_to_repeat(self, job: Checked) -> bool:
         """Whether the job's id certainly drops a repeat, even if the job has ended since the first try."""
-        until = job.meta.get("hourhand.id_until")
-        is_taken = until is None or until.isdecimal() and int(until) / 1000 > 2 * self._timeout_s
+        ends = [job.meta[key] for key in ("hourhand.id_until", "hourhand.deadline") if key in job.meta]
+        # After a deadline that is a time, the repeat has expired too.
+        is_taken = all(end[0] == "@" or end.isdecimal() and int(end) / 1000 > 2 * self._timeout_s for end in ends)
         return is_taken and not changes_another(job)
 
     def _cancel(self, job: Checked) -> Cancelled:

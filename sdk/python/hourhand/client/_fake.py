@@ -99,7 +99,7 @@ class FakeClient(Client):
     def _add(self, checked: Checked, is_row: bool = False) -> Enqueued:
         new, on_conflict = _fake_job(checked), checked.keys.get("on_conflict", "keep")
         job = self._find(new.id, new.queue)
-        result: Result = "kept" if on_conflict == "keep" else "conflict"
+        result: Result = "kept" if on_conflict == "keep" and job and job.kind == new.kind else "conflict"
         is_free = job and (changes_another(checked) or job.meta.get("hourhand.id_until") in ("started", "ended"))
         if job is None or (job.state != "waiting" and is_free):
             job, result = new, "created"
@@ -107,8 +107,9 @@ class FakeClient(Client):
         elif on_conflict == "replace" and job.kind == new.kind:
             result = "replaced"
             vars(job).update(vars(new), is_row=job.is_row)
-        elif on_conflict == "reschedule" and job.kind == new.kind:
+        elif on_conflict == "reschedule" and job.kind == new.kind and checked.is_due_in_time(job.meta | new.meta):
             job.delay, job.at, result = new.delay, new.at, "rescheduled"
+            job.meta |= {key: new.meta[key] for key in ("hourhand.deadline", "hourhand.batch") if key in new.meta}
         job.is_row |= is_row and result not in ("kept", "conflict")
         now = datetime.now(timezone.utc)
         due_at = job.at or now + (job.delay or timedelta())
@@ -149,8 +150,7 @@ def outbox_jobs(connection: object) -> list[FakeJob]:
     for row in Driver(connection).execute(query, read=lambda cursor: cursor.fetchall()):
         action, job = row.values() if hasattr(row, "values") else row
         keys = from_json(job.encode())
-        if "at" in keys:
-            keys["at"] = parse_time(keys["at"])
+        keys |= {name: parse_time(keys[name]) for name in ("at", "deadline") if "-" in (keys.get(name) or "")}
         if "payload_base64" in keys:
             keys["payload"] = base64.b64decode(keys.pop("payload_base64"))
         getattr(fake.outbox, action)(**keys)

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypedDict
 from .. import _host, _rules
 from .._job import Priority
 from .._rules import require
-from .._values import Duration, duration_ms, instant, instant_ms, text, to_bytes, to_json, whole
+from .._values import Duration, deadline_text, duration_ms, instant, instant_ms, text, to_bytes, to_json, whole
 
 _JOBS_AT_ONCE = 250
 _BYTES_AT_ONCE = 256 << 10
@@ -26,8 +26,10 @@ class JobOptions(TypedDict, total=False):
     delay: Duration | None
     at: datetime | None
     """The due time, instead of `delay`. It needs a time zone."""
+    deadline: datetime | Duration | None
+    """No attempt starts after this time. A duration counts from the enqueue."""
     expires_in: Duration | None
-    """The job is cancelled if it has not started by then."""
+    """Like `deadline`, but only for the first attempt."""
     on_conflict: Literal["keep", "reject", "replace", "reschedule"] | None
     """What happens if another job has the id. By default, "keep"."""
     id_until: Literal["started", "ended"] | Duration | None
@@ -63,7 +65,7 @@ class NewJob(_Kind, JobOptions, total=False):
 _WORDS = {"priority": ("high", "normal", "low"), "on_conflict": ("keep", "reject", "replace", "reschedule")}
 _DURATIONS = ("delay", "expires_in", "at_latest", "timeout", "id_until")
 # The runner keeps these as metadata.
-_RESERVED = ("ordering_key", "limit_key", "batch", "after_batch", "id_until", "expires_in", "at_latest")
+_RESERVED = ("ordering_key", "limit_key", "batch", "after_batch", "id_until", "deadline", "expires_in", "at_latest")
 
 
 @dataclass
@@ -89,8 +91,13 @@ class Checked:
         """The settings as the runner reads them."""
         keys = self.keys | {name: f"{ms}ms" for name in _DURATIONS if isinstance(ms := self.keys.get(name), int)}
         if "at" in keys:
-            keys["at"] = instant(self.keys["at"]).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+            keys["at"] = _time(keys["at"])
+        if deadline := self.keys.get("deadline"):
+            keys["deadline"] = _time(deadline[1:]) if deadline[0] == "@" else f"{deadline}ms"
         return keys
+
+    def is_due_in_time(self, meta: Mapping[str, str]) -> bool:
+        return _rules.meets_deadline(meta, _ahead_ms(self.keys), _host.now_ns() // 1_000_000)
 
     @cached_property
     def json(self) -> bytes:
@@ -99,6 +106,10 @@ class Checked:
         if self.is_json:
             return b'%s,"payload":%s}' % (to_json(self.written())[:-1], self.payload)
         return to_json(self.written() | {"payload_base64": base64.b64encode(self.payload).decode()})
+
+
+def _time(ms: int | str) -> str:
+    return instant(int(ms)).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _value(name: str, value: Any) -> object:
@@ -111,6 +122,8 @@ def _value(name: str, value: Any) -> object:
         return value if value in ("started", "ended") else duration_ms('id_until, unless "started" or "ended"', value)
     if name in _DURATIONS:
         return duration_ms(name, value)
+    if name == "deadline":
+        return deadline_text(value)
     if name == "at":
         return instant_ms(name, value)
     if name == "max_attempts":
@@ -168,6 +181,7 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     require(re.fullmatch("[0-9]{1,9}", depth), f"hourhand.depth: expected a whole number, got {depth!r}")
     if "traceparent" in keys:
         _rules.check_text("traceparent", keys["traceparent"], 128)
+    require(job.is_due_in_time(job.meta), _rules.DEADLINE_RULE)
     if expires_in := job.meta.get("hourhand.expires_in"):
         require(max(_ahead_ms(keys), 0) < int(expires_in), "expires_in: expected longer than until the job is due")
     return job

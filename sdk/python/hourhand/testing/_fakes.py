@@ -83,6 +83,7 @@ class FakeJobs(_host.Jobs):
             _rules.check_due(job.due.value - (0 if is_delay else _host.now_ns() // 1_000_000))
             _rules.check_limits(job.max_attempts, job.timeout_ms)
             _rules.check_contents(job.payload, new.meta, self.inherited)
+            _rules.require(not is_delay or _rules.meets_deadline(new.meta, job.due.value), _rules.DEADLINE_RULE)
         jobs = [*self.enqueued, new]
         _within(len(jobs), 2000, "jobs that an attempt enqueues")
         _within(sum(len(job.payload_bytes) for job in jobs), 4 << 20, "bytes of payload that an attempt enqueues")
