@@ -17,6 +17,7 @@ use parking_lot::RwLock;
 
 use self::deliver::{EnqueueStore, ReplyTime, deliver, pending};
 
+pub mod conflict;
 mod deliver;
 mod drain;
 #[cfg(test)]

@@ -64,6 +64,18 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
         let ms = parsed("expires_in", raw, units::rounded_ms)?;
         job = job.expiring_in(ms, now_ms).map_err(|e| format!("expires_in: {e}, got {}", shown(raw)))?;
     }
+    job = with_keys(job, given)?;
+    if let Some(raw) = given("deadline") {
+        let deadline = parsed("deadline", raw, |text| when(text, now_ms))?;
+        job = job.with_deadline(deadline, now_ms).map_err(|e| format!("deadline {}: {e}", shown(raw)))?;
+    }
+    job.payload = payload(field("payload"), given("payload_base64"))?;
+    job.validate()?;
+    Ok(job)
+}
+
+/// Adds the job's key, its batch, and the settings of its id.
+fn with_keys<'a>(mut job: NewJob, given: impl Fn(&str) -> Option<&'a str>) -> Result<NewJob, String> {
     if let Some(raw) = given("ordering_key") {
         job = job.with_key(JobKey::Ordering(&label("ordering_key", raw)?));
     }
@@ -93,8 +105,6 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
     if let Some(raw) = given("at_latest") {
         job = job.at_latest(parsed("at_latest", raw, units::rounded_ms)?);
     }
-    job.payload = payload(field("payload"), given("payload_base64"))?;
-    job.validate()?;
     Ok(job)
 }
 
@@ -161,6 +171,14 @@ pub fn id_until(text: &str) -> Result<IdUntil, String> {
         _ => units::rounded_ms(text)
             .map(IdUntil::For)
             .map_err(|error| format!("expected started, ended or a duration: {error}")),
+    }
+}
+
+/// Parses a time if the text begins with a year, and else a duration.
+pub fn when(text: &str, now_ms: u64) -> Result<Due, String> {
+    match text.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok()) {
+        true => units::due_instant_ms(text, now_ms).map(Due::At),
+        false => units::delay_ms(text, now_ms).map(Due::In),
     }
 }
 

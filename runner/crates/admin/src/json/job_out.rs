@@ -55,7 +55,10 @@ pub struct JobOut<'a> {
     /// When the next attempt is due, or when the last one was.
     #[schemars(with = "schema::Time")]
     due_at: String,
-    /// The latest time at which the job may start.
+    /// No attempt starts after this time.
+    #[schemars(with = "Option<schema::Time>")]
+    deadline: Option<String>,
+    /// The time that `expires_in` has set for the first attempt.
     #[schemars(with = "Option<schema::Time>")]
     expires_at: Option<String>,
     /// Everything that a scheduled, ready or blocked job waits for. Show the single job to get it: lists have `null`.
@@ -85,7 +88,7 @@ pub struct JobOut<'a> {
     payload: PayloadOut<'a>,
     #[serde(flatten)]
     result: ResultOut<'a>,
-    /// An explanation, if the handler's result was too large to keep.
+    /// An explanation, if the handler's result was too large to keep, or a webhook's response broke off.
     result_not_kept: Option<&'a str>,
     /// How many warnings of a database or a webhook the log of a completed job has.
     warnings: u64,
@@ -178,6 +181,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             crashes: view.crashes,
             enqueued_at: rfc3339(job.enqueued_ms),
             due_at: rfc3339(view.due_ms),
+            deadline: job.deadline_ms().map(rfc3339),
             expires_at: job.expires_ms().map(rfc3339),
             waits_for: None,
             started_at: view.started_us.map(rfc3339_us),
@@ -283,7 +287,7 @@ pub struct EnqueuedOut<'a> {
     #[schemars(with = "schema::Time")]
     due_at: String,
     /// `kept` means that another job has the id, and nothing was enqueued. `spooled` means that the job waits in the spool
-    /// until the store is available.
+    /// until the store is available. A `conflict` under `keep` means that a job of another kind has the id: choose another id.
     #[schemars(extend("enum" = ["created", "kept", "replaced", "rescheduled", "conflict", "spooled"]))]
     pub result: &'static str,
 }

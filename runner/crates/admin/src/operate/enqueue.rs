@@ -6,7 +6,6 @@ use hourhand_core::names::JobId;
 use hourhand_store::{Enqueued, FindJobs, StoreError};
 
 use super::exit::CliError;
-use super::find::state_word;
 
 /// The error of a failed call, with what it means for the job.
 pub fn unsure(error: EnqueueError, job: &NewJob) -> CliError {
@@ -32,24 +31,8 @@ pub fn unsure(error: EnqueueError, job: &NewJob) -> CliError {
 
 /// The error for a job whose id another one has.
 pub async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> CliError {
-    let there = conflict_text(store, job, answer).await;
-    let refused = match job.on_conflict {
-        OnConflict::Reject => "nothing was enqueued".to_owned(),
-        other => format!("cannot {} it", other.as_str()),
-    };
-    CliError::conflict(format!("{there}: {refused}"))
-}
-
-/// Describes the job that already has the id. It may be of another kind: then no new job replaces it.
-pub async fn conflict_text(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> String {
     let found = store.find(Some(&job.queue), &answer.id).await.unwrap_or_default();
-    let other = found.first().map(|view| &view.job.kind).filter(|kind| **kind != job.kind);
-    let state = state_word(store, &job.queue, &answer.id, answer.state).await;
-    let there = format!("{} exists in queue {} and is {state}", answer.id, job.queue);
-    match other {
-        Some(kind) => format!("{there}, of kind {kind} and not {}", job.kind),
-        None => there,
-    }
+    CliError::conflict(hourhand_client::conflict::text(job, answer, found.first()))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
-use hourhand_admin::json::job_in::id_until;
+use hourhand_admin::json::job_in::{id_until, when};
 use hourhand_admin::json::job_out::{EnqueuedOut, JobOut};
 use hourhand_admin::observe::traces::TraceContext;
 use hourhand_admin::operate::enqueue::{conflict, unsure};
@@ -54,10 +54,13 @@ pub struct EnqueueArgs {
     /// Time until the job is due, such as 30m or 1h30m: at most 100 years
     #[arg(long, value_name = "DURATION", allow_hyphen_values = true, conflicts_with = "at")]
     delay: Option<String>,
-    /// Time at which the job is due, in RFC 3339; one in the past means now
+    /// Time at which the job is due, in RFC 3339; it may be in the past
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// Cancel the job if it has not started within this duration
+    /// Start no attempt after this time: a duration from now, or a time in RFC 3339
+    #[arg(long, value_name = "WHEN")]
+    deadline: Option<String>,
+    /// Like --deadline, but only for the first attempt
     #[arg(long, value_name = "DURATION")]
     expires_in: Option<String>,
     /// Id of the job, unique within its queue [default: a new id]
@@ -137,12 +140,13 @@ struct WithLast<'a, T> {
 }
 
 /// Arguments of a single job. In NDJSON each line has its own.
-const SINGLE: [&str; 17] = [
+const SINGLE: [&str; 18] = [
     "kind",
     "payload",
     "payload_file",
     "delay",
     "at",
+    "deadline",
     "expires_in",
     "id",
     "id_until",
@@ -182,9 +186,7 @@ pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, 
         [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, args.wait),
         _ => return Err(CliError::failed("the store returned no answer for the job")),
     };
-    if answer.disposition == Disposition::Conflict {
-        return Err(conflict(&*store, &job, answer).await);
-    }
+    check_conflicts(&*store, &jobs, &answers).await?;
     let waits = args.wait && context.out.json();
     if !waits {
         context.out.answer(&WithLast { answer: EnqueuedOut::from(answer), then }, answer.id.as_str());
@@ -204,6 +206,20 @@ pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, 
         warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
     }
     if args.wait { wait(context, &*store, &job, answer).await } else { Ok(ExitCode::Done) }
+}
+
+/// Fails at the first answer that is a conflict.
+async fn check_conflicts(
+    store: &dyn FindJobs,
+    jobs: &[NewJob],
+    answers: &[Accepted],
+) -> Result<(), CliError> {
+    for (job, answer) in jobs.iter().zip(answers) {
+        if let Accepted::Stored(answer @ Enqueued { disposition: Disposition::Conflict, .. }) = answer {
+            return Err(conflict(store, job, answer).await);
+        }
+    }
+    Ok(())
 }
 
 /// Prints the answer for a job in the spool.
@@ -250,17 +266,20 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
         on_conflict: args.on_conflict.unwrap_or_default(),
         ..NewJob::new(kind)
     };
+    let now_ms = clock::wall_ms();
     if let Some(text) = &args.expires_in {
         let ms = units::rounded_ms(text).map_err(|e| flag("--expires-in", &e))?;
-        job = job
-            .expiring_in(ms, clock::wall_ms())
-            .map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
+        job = job.expiring_in(ms, now_ms).map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
     }
     if let Some(until) = args.id_until {
         job = job.id_until(until);
     }
     if let Some(text) = &args.at_latest {
         job = job.at_latest(units::rounded_ms(text).map_err(|e| flag("--at-latest", &e))?);
+    }
+    if let Some(text) = &args.deadline {
+        let deadline = when(text, now_ms).map_err(|e| flag("--deadline", &e))?;
+        job = job.with_deadline(deadline, now_ms).map_err(|e| flag(&format!("--deadline {text}"), &e))?;
     }
     let ordering = args.ordering_key.as_deref().map(Key::Ordering);
     if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {

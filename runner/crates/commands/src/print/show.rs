@@ -70,6 +70,7 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], now_ms: u64) {
     }
     fields.push(("enqueued", format!("{} by {}", ago(job.enqueued_ms), plain(&job.source))));
     fields.push(("due", ago(view.due_ms)));
+    fields.extend(job.deadline_ms().map(|ms| ("deadline", ago(ms))));
     fields.extend(job.expires_ms().map(|ms| ("expires", ago(ms))));
     if let Some(Key::Ordering(key)) = job.key().filter(|_| !view.state.is_finished()) {
         fields.push((

@@ -54,7 +54,9 @@ keys! {
         meta: Option<BTreeMap<String, String>>,
         /// W3C trace context. If it is missing or invalid, the job gets the request's header of this name.
         traceparent: Option<String>,
-        /// The job is cancelled if it has not started this long after the request.
+        /// No attempt starts after this time: a timestamp, or a duration from the request.
+        deadline: Option<String>,
+        /// Like `deadline`, but only for the first attempt.
         expires_in: Option<Duration>,
         /// Jobs of a queue with the same key run one at a time, in order. No limit in `[fleet.key]` applies to them.
         #[schemars(length(min = 1, max = KEY_BYTES_MAX))]

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::operate;
-use hourhand_admin::operate::enqueue::conflict_text;
+use hourhand_admin::operate::enqueue::conflict;
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_client::{Accepted, Client, EnqueueError};
 use hourhand_core::clock;
@@ -107,7 +107,10 @@ pub(super) async fn run(
     {
         // Last, so that it does not start before all jobs of the file are there.
         match client.enqueue(std::slice::from_ref(&last)).await {
-            Ok(mut answers) => then = answers.pop(),
+            Ok(mut answers) => {
+                ended = super::check_conflicts(&*store, &[last], &answers).await;
+                then = answers.pop();
+            }
             Err(error) => ended = Err(operate::enqueue::unsure(error, &last)),
         }
     }
@@ -228,7 +231,7 @@ async fn enqueue(
             ));
         }
         for (job, answer) in tally.count(&batch, &answers) {
-            note(&format!("conflict: {}", conflict_text(store, job, answer).await));
+            note(&format!("conflict: {}", conflict(store, job, answer).await.message));
         }
         bar.inc(batch.jobs.len() as u64);
     }

@@ -89,7 +89,7 @@ pub(crate) async fn taken(
         let found = store.find(Some(queue), id).await.unwrap_or_default();
         if !found.iter().any(|view| caller.reaches(queue, &view.job.kind)) {
             return CliError::conflict(format!(
-                "the id {id} is taken in queue {queue}: nothing was enqueued"
+                "the id {id} is taken in queue {queue}: nothing was enqueued. Choose another id"
             ));
         }
     }

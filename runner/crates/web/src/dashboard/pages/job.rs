@@ -239,6 +239,7 @@ fn facts(view: &JobView, now_ms: u64) -> Markup {
                     dt { "Order" } dd { "by key " a href=(related::key_link(&job.queue, None, key)) { code { (key) } } ", one job at a time" }
                 }
                 dt { "Due" } dd { (full_time(view.due_ms)) " " span.dim { (from_now(view.due_ms, now_ms)) } }
+                @if let Some(ms) = job.deadline_ms() { dt { "Deadline" } dd { (full_time(ms)) " " span.dim { (from_now(ms, now_ms)) } } }
                 dt { "Enqueued" } dd { (full_time(job.enqueued_ms)) }
                 @if !job.source.is_empty() { dt { "Enqueued by" } dd { code { (job.source) } } }
                 @if job.shown_meta().next().is_some() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_admin::json::job_in::when;
 use hourhand_admin::json::stats_out::serving;
 use hourhand_core::clock;
 use hourhand_core::job::Due;
@@ -169,18 +170,11 @@ pub(crate) fn payload(visit: &Visit) -> String {
 /// A delay, or a time with its offset. A page shows times in the browser's zone or in UTC, so a time without one is wrong.
 pub(crate) fn due(visit: &Visit) -> Result<Option<Due>, Wrong> {
     let (Some(text), now_ms) = (typed(visit, "due"), clock::wall_ms()) else { return Ok(None) };
-    let is_time =
-        text.split_once('-').is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
-    let due = if is_time {
-        // The error has the format of the hint.
-        let as_hinted = |error: String| {
-            error.replacen("2026-12-01T09:00:00Z", "2026-12-01 09:00 UTC", 1).replace("Z for UTC", "UTC")
-        };
-        units::due_instant_ms(text, now_ms).map(Due::At).map_err(as_hinted)
-    } else {
-        units::delay_ms(text, now_ms).map(Due::In)
+    // The error has the format of the hint.
+    let as_hinted = |error: String| {
+        error.replacen("2026-12-01T09:00:00Z", "2026-12-01 09:00 UTC", 1).replace("Z for UTC", "UTC")
     };
-    due.map(Some).map_err(|error| Wrong::input("due", error))
+    when(text, now_ms).map(Some).map_err(|error| Wrong::input("due", as_hinted(error)))
 }
 
 /// Checks the fields `queue` and `kind` against the viewer's bounds.
