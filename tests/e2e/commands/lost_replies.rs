@@ -62,7 +62,7 @@ pub fn run_at(here: &Hourhand, port: u16, args: &[&str]) -> Output {
 #[test]
 fn an_enqueue_without_a_reply_may_have_been_taken() {
     let (without_id, with_id) =
-        ("the job may or may not have been enqueued", "x may or may not have been enqueued: its id makes");
+        ("the job may or may not have been enqueued", "x may or may not have been enqueued: repeat the");
     for (script, flags, message) in [
         ("-- enqueue_lane: ", &[][..], without_id),
         ("-- enqueue_lane: ", &["--id", "x"], with_id),

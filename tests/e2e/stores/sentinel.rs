@@ -189,7 +189,7 @@ fn what_a_fail_over_loses_was_not_acknowledged_where_replicas_were_waited_for() 
     let unsafe_one = waiting("unsafe");
     let message = stderr(&unsafe_one);
     assert_eq!(unsafe_one.status.code(), Some(5), "{message}");
-    for part in ["has taken it, but only 0 of 1 replicas have it", "its id makes it safe to repeat", MASTER] {
+    for part in ["has taken it, but only 0 of 1 replicas have it", "writes twice only if", MASTER] {
         assert!(message.contains(part), "{message}");
     }
     here.ok(&["enqueue", "nonce", "null", "--id", "lost0", "--wait"]);

@@ -138,6 +138,10 @@ impl SharedConnection {
         &self.place
     }
 
+    pub(super) fn has_sentinels(&self) -> bool {
+        matches!(&self.target, Target::Found(finder) if finder.may_be_behind())
+    }
+
     /// Changes after each reconnect. The server may be another one then, so separate connections should reconnect too.
     pub(super) fn renewals(&self) -> watch::Receiver<u64> {
         self.renewals.subscribe()

@@ -1,32 +1,37 @@
 //! Why a job was not enqueued, or may not have been.
 
 use hourhand_client::EnqueueError;
-use hourhand_core::job::{NewJob, OnConflict};
+use hourhand_core::job::{IdUntil, NewJob, OnConflict, id_until};
 use hourhand_core::names::JobId;
-use hourhand_store::{Enqueued, FindJobs, StoreError};
+use hourhand_store::{Enqueued, FindJobs, IdMemory};
 
 use super::exit::CliError;
 
 /// The error of a failed call, with what it means for the job.
 pub fn unsure(error: EnqueueError, job: &NewJob) -> CliError {
     let what = job.id.as_ref().map_or("the job", JobId::as_str);
-    // `Unreplicated` itself says that the job was enqueued.
-    let (unsure, taken) =
-        (error.is_unsure(), matches!(error, EnqueueError::Store(StoreError::Unreplicated(_))));
-    let mut error = CliError::from(error);
-    if unsure && !taken {
-        error = error.and(&format!("{what} may or may not have been enqueued"));
+    unsure_of_all(error, what, std::slice::from_ref(job))
+}
+
+/// The same for all jobs of a call, which `what` names.
+pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliError {
+    if !error.is_unsure() {
+        return error.into();
     }
-    if unsure && job.id.is_some() {
-        error.message += match job.on_conflict {
-            OnConflict::Keep | OnConflict::Reject => ": its id makes it safe to repeat",
-            // A repeat runs again if the job has finished by then.
-            OnConflict::Replace | OnConflict::Reschedule => {
-                ": check with `hourhand job show` before you repeat it"
-            }
-        };
-    }
-    error
+    let advice = if jobs.iter().any(|job| job.id.is_none() || frees_its_id(job)) {
+        "a repeat can run a job twice, so check with `hourhand job list` first"
+    } else {
+        "repeat the same call. A job then writes twice only if the store loses it after its start; in a Redis failover, \
+         wait_replicas on the runners prevents that"
+    };
+    CliError::from(error).and(&format!("{what} may or may not have been enqueued: {advice}"))
+}
+
+/// Whether a repeat can create a second job as soon as this one has ended.
+pub fn frees_its_id(job: &NewJob) -> bool {
+    let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
+    matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
+        || !id_until(&job.meta).is_none_or(lasts)
 }
 
 /// The error for a job whose id another one has.
@@ -37,27 +42,26 @@ pub async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> 
 
 #[cfg(test)]
 mod tests {
+    use hourhand_core::job::reserved::META_ID_UNTIL;
+    use hourhand_store::StoreError;
+
     use super::*;
 
     #[test]
-    fn a_repeat_is_called_safe_if_it_cannot_run_a_second_time() {
-        let job = |on_conflict| NewJob {
-            id: Some(JobId::new("x").expect("an id")),
-            on_conflict,
-            ..NewJob::new("a".parse().expect("a name"))
-        };
-        for error in [StoreError::Unreachable, StoreError::Unreplicated] {
-            let told = |on_conflict| unsure(error("away".to_owned()).into(), &job(on_conflict)).message;
-            for safe in [OnConflict::Keep, OnConflict::Reject] {
-                assert!(told(safe).ends_with(": its id makes it safe to repeat"), "{}", told(safe));
-            }
-            for other in [OnConflict::Replace, OnConflict::Reschedule] {
-                assert!(
-                    told(other).ends_with(": check with `hourhand job show` before you repeat it"),
-                    "{}",
-                    told(other)
-                );
-            }
+    fn a_repeat_is_advised_only_if_each_id_stays_taken() {
+        let plain = NewJob { id: JobId::new("x").ok(), ..NewJob::new("a".parse().expect("a name")) };
+        let with = |on_conflict| NewJob { on_conflict, ..plain.clone() };
+        let until_ended = vec![(META_ID_UNTIL.to_owned(), "ended".to_owned())];
+        for (job, advice) in [
+            (with(OnConflict::Reject), "repeat the same call"),
+            (with(OnConflict::Replace), "can run a job twice"),
+            (with(OnConflict::Reschedule), "can run a job twice"),
+            (NewJob { id: None, ..plain.clone() }, "can run a job twice"),
+            (NewJob { meta: until_ended, ..plain.clone() }, "can run a job twice"),
+        ] {
+            let error = StoreError::Unreachable("away".to_owned()).into();
+            let message = unsure_of_all(error, "both", &[plain.clone(), job]).message;
+            assert!(message.contains(advice), "{message}");
         }
     }
 }

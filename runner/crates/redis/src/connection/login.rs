@@ -80,13 +80,14 @@ async fn log_in_as(
         auth.into_iter().chain(select).chain(names).chain(questions.iter().cloned()).collect();
 
     let traffic = Traffic::within(opening);
-    let stream = stream::open(server, &traffic).await.map_err(|error| error.error(place))?;
+    let failed = |error: NoConnection| error.error(place, !server.url_hosts.is_empty());
+    let stream = stream::open(server, &traffic).await.map_err(failed)?;
     let (stream, answers) = match exchange(stream, &commands).await {
         Ok(done) => done,
         Err(NoConnection::Closed(_)) if stream::speaks_tls(&server.info).await => {
-            return Err(NoConnection::WantsTls.error(place));
+            return Err(failed(NoConnection::WantsTls));
         }
-        Err(error) => return Err(error.error(place)),
+        Err(error) => return Err(failed(error)),
     };
     let mut answers = answers.into_iter();
     if logs_in && let Some(Err(reason)) = answers.next() {

@@ -33,19 +33,28 @@ const WRITE_TLS: &str = "it expects TLS: begin its URL with rediss instead of re
 const WRITE_PLAIN: &str = "the server answers without TLS: begin its URL with redis instead of rediss";
 
 impl NoConnection {
-    /// The error for the caller. `place` is host, port and database, never the password.
-    pub(crate) fn error(&self, place: &str) -> StoreError {
+    /// The error for the caller. `place` is host, port and database, never the password. `is_announced` is true if the
+    /// address came from a sentinel or a cluster node.
+    pub(crate) fn error(&self, place: &str, is_announced: bool) -> StoreError {
         use StoreError::{NotReady, Refused};
+        let correct = match is_announced {
+            true => "wait for the failover; if the server is up, correct the address that it announces",
+            false => "correct host and port in the store's URL",
+        };
         match self {
             Self::Unknown(error) => {
                 let error = error.to_string();
                 let why = error.strip_prefix("failed to lookup address information: ").unwrap_or(&error);
                 NotReady(format!(
-                    "{place}: the host name has no address here ({why}): correct it in the store's URL, or look at this \
-                     machine's DNS"
+                    "{place}: the host name has no address here ({why}): look at this machine's DNS, or {correct}"
                 ))
             }
-            Self::Refused(error) => NotReady(format!("{place}: {}", refused(error))),
+            Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => NotReady(format!(
+                "{place}: no server listens there (connection refused): start it, or {correct}"
+            )),
+            Self::Refused(error) => NotReady(format!(
+                "{place}: no way to the server ({error}): look at the network and firewalls, or {correct}"
+            )),
             Self::Tls(error) => tls(error, place),
             Self::Unverifiable(why) => StoreError::caused_by(Cause::Login, Refused, &tls_failed(place, why)),
             Self::Closed(error) => NotReady(format!(
@@ -55,10 +64,9 @@ impl NoConnection {
             Self::Dismissed(reason) => refusal(reason, place),
             Self::WantsTls => Refused(format!("{place}: {WRITE_TLS}")),
             // Not a permanent error: the peer may be a proxy whose server is restarting.
-            Self::Foreign(bytes) => NotReady(format!(
-                "{place} is no Redis server: {}; correct host and port in the store's URL",
-                kind_of(bytes)
-            )),
+            Self::Foreign(bytes) => {
+                NotReady(format!("{place} is no Redis server: {}; {correct}", kind_of(bytes)))
+            }
         }
     }
 
@@ -76,19 +84,6 @@ impl NoConnection {
             cause(error),
             Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
         )
-    }
-}
-
-fn refused(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => {
-            "no server listens there (connection refused): start it, or correct host and \
-             port in the store's URL"
-                .to_owned()
-        }
-        _ => format!(
-            "no way to the server ({error}): look at the host in the store's URL, the network and firewalls"
-        ),
     }
 }
 
@@ -151,7 +146,7 @@ mod tests {
     use super::*;
 
     fn said(error: &NoConnection) -> StoreError {
-        error.error("redis://h:6379/0")
+        error.error("redis://h:6379/0", false)
     }
 
     #[test]

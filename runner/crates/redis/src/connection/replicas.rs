@@ -1,25 +1,28 @@
-//! Enqueues that wait for replicas. After the script, WAIT on the same connection returns how many replicas have its
-//! writes.
+//! Enqueues and claims that wait for replicas. After the script, WAIT on the same connection returns how many replicas
+//! have its writes.
 //!
-//! WAIT blocks all later calls on its connection, so these enqueues have a connection of their own.
+//! WAIT blocks all later calls on its connection, so enqueues, of which many can wait at once, have a connection of their own.
 
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_store::{Cause, StoreError};
-use redis::Value;
+use redis::{FromRedisValue, Pipeline, Value};
 use tokio::time::timeout;
 
 use super::calls::{Sent, words};
 use super::errors::store_error;
-use super::{OnceCall, Repeat, SharedConnection, left};
+use super::{OnceCall, Repeat, SharedConnection};
 use crate::RedisStore;
+use crate::format::scripts::Script;
 use crate::shards::Guard;
 
 /// How long replicas may take to acknowledge, in milliseconds. A healthy replica needs less.
 const PATIENCE_MS: u64 = 1_000;
 /// Extra time for the reply to WAIT to cross the network.
 const REPLY_PATIENCE: Duration = Duration::from_millis(500);
+/// The items before the jobs in the reply of lua/work/claim.lua.
+const BEFORE_JOBS: usize = 4;
 
 /// The number of replicas that must have an enqueue, and the connection.
 pub(crate) struct Replicas {
@@ -89,46 +92,80 @@ impl RedisStore {
             // Nothing was written.
             return Ok(sent.value);
         }
-        // On a slow network the script may have used all of the time.
-        let left = left(deadline).max(Duration::from_millis(PATIENCE_MS) + REPLY_PATIENCE);
-        replicas.wait(&sent, once, left).await?;
+        replicas.wait(&sent, once).await?;
         Ok(sent.value)
+    }
+
+    /// Runs a script that claims. If enqueues wait for replicas, its jobs start only once a replica has them. Otherwise a
+    /// failover could lose a job that has written, and free its id for a repeated enqueue.
+    pub(crate) async fn run_claim(
+        &self,
+        script: &Script,
+        keys: &[String],
+        args: &[String],
+    ) -> Result<Value, StoreError> {
+        let connection = &self.connection;
+        let sent = connection
+            .run(script, words(keys), &words(args), Repeat::Never, connection.deadline(), false)
+            .await?;
+        let has_jobs = matches!(&sent.value, Value::Array(items) if items.len() > BEFORE_JOBS);
+        if self.replicas.is_none() || !has_jobs || connection.works_alone(&sent).await {
+            return Ok(sent.value);
+        }
+        // A failover promotes the replica with the most data. Waiting for more would stop all jobs while one is down.
+        let why = match connection.after(&sent, redis::pipe().cmd("WAIT").arg(1).arg(PATIENCE_MS)).await {
+            Ok(0_u32) => format!("{}: look at the replicas (INFO replication)", connection.place()),
+            // The user of a runner that enqueues nothing may lack the permission, which the doctor reports.
+            Err(error) if !error.is_caused_by(Cause::Permission) => error.text().to_owned(),
+            _ => return Ok(sent.value),
+        };
+        // The runner releases the jobs, as after a lost reply.
+        Err(StoreError::Unreplicated(format!(
+            "with wait_replicas, jobs start only once a replica confirms them: {why}"
+        )))
+    }
+}
+
+impl SharedConnection {
+    /// Sends commands on the connection of a script, so that they reach the same server. Only one has a reply.
+    async fn after<T: FromRedisValue>(&self, sent: &Sent, pipe: &Pipeline) -> Result<T, StoreError> {
+        let (mut connection, unanswered) = (sent.connection.clone(), self.unanswered(sent.number));
+        let patience = Duration::from_millis(PATIENCE_MS) + REPLY_PATIENCE;
+        let reply = match timeout(patience, pipe.query_async::<(T,)>(&mut connection)).await {
+            Ok(reply) => reply.map_err(|error| store_error(&error, self.place())),
+            Err(_) => Err(StoreError::Unreachable("no answer in time".to_owned())),
+        };
+        unanswered.over();
+        if reply.as_ref().is_err_and(StoreError::is_passing) {
+            self.forget(sent.number).await;
+        }
+        Ok(reply?.0)
+    }
+
+    /// Whether the primary has no replica, and no `min-replicas-to-write` that asks for one.
+    async fn works_alone(&self, sent: &Sent) -> bool {
+        let info = self.after::<String>(sent, redis::pipe().cmd("INFO").arg("replication")).await;
+        info.is_ok_and(|info| {
+            !["state=online", "min_slaves_good_slaves:", "role:slave"].iter().any(|it| info.contains(it))
+        })
     }
 }
 
 impl Replicas {
-    async fn wait(&self, sent: &Sent, once: &str, left: Duration) -> Result<(), StoreError> {
-        let patience_ms = PATIENCE_MS.min(left.saturating_sub(REPLY_PATIENCE).as_millis() as u64).max(1);
-        let mut pipe = redis::pipe();
+    async fn wait(&self, sent: &Sent, once: &str) -> Result<(), StoreError> {
+        let (mut pipe, wanted) = (redis::pipe(), self.wanted);
         // WAIT covers only the writes of its own connection. A retried script may write nothing, because the first call
         // wrote the jobs on an earlier connection. So always write once more here: WAIT then covers the jobs too.
         pipe.cmd("EXPIRE").arg(once).arg(crate::work::enqueue::ONCE_SECONDS).ignore();
-        pipe.cmd("WAIT").arg(self.wanted).arg(patience_ms);
-        let mut connection = sent.connection.clone();
-        let call = pipe.query_async::<(u32,)>(&mut connection);
-        let unanswered = self.connection.unanswered(sent.number);
-        let waited = timeout(Duration::from_millis(patience_ms) + REPLY_PATIENCE, call).await;
-        unanswered.over();
-        let why = match waited {
-            Ok(Ok((have,))) if have >= self.wanted => return Ok(()),
-            Ok(Ok((have,))) => {
-                return Err(self.too_few(&format!(
-                    "only {have} of {} replicas have it after {patience_ms} ms",
-                    self.wanted
-                )));
-            }
-            Ok(Err(error)) => {
-                let error = store_error(&error, self.connection.place());
-                if matches!(error, StoreError::Refused(_)) {
-                    self.connection.forget(sent.number).await;
-                    return Err(self.never_known(error.text()));
-                }
-                error.text().to_owned()
-            }
-            Err(_) => "no answer in time".to_owned(),
+        pipe.cmd("WAIT").arg(wanted).arg(PATIENCE_MS);
+        let how = match self.connection.after::<u32>(sent, &pipe).await {
+            Ok(have) if have >= wanted => return Ok(()),
+            Ok(have) => format!("only {have} of {wanted} replicas have it after {PATIENCE_MS} ms"),
+            Err(error @ StoreError::Refused(_)) => return Err(self.never_known(error.text())),
+            Err(error) => format!("whether {wanted} replicas have it is not known: {}", error.text()),
         };
-        self.connection.forget(sent.number).await;
-        Err(self.too_few(&format!("whether {} replicas have it is not known: {why}", self.wanted)))
+        let place = self.connection.place();
+        Err(StoreError::Unreplicated(format!("{place} has taken it, but {how}: a failover may lose it")))
     }
 
     /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission, or turn off waiting for
@@ -141,12 +178,5 @@ impl Replicas {
             self.wanted
         );
         StoreError::caused_by(Cause::AfterWrite, StoreError::Refused, &message)
-    }
-
-    fn too_few(&self, how: &str) -> StoreError {
-        StoreError::Unreplicated(format!(
-            "{} has taken it, but {how}: a failover may lose it",
-            self.connection.place()
-        ))
     }
 }

@@ -42,7 +42,12 @@ impl ExamineStore for RedisStore {
     /// each start.
     async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
         let server = self.look_at_server().await?;
-        let found = judge::set_up(&server, self.connection.place(), self.replicas_wanted());
+        let found = judge::set_up(
+            &server,
+            self.connection.place(),
+            self.replicas_wanted(),
+            self.connection.has_sentinels(),
+        );
         Ok(found.into_iter().filter(|finding| finding.check != "access").collect())
     }
 
@@ -59,7 +64,8 @@ impl ExamineStore for RedisStore {
             facts.add("slow_scripts", slow);
             facts.add("slowest_script_ms", slowest_ms);
         }
-        examination.findings = judge::set_up(&server, place, self.replicas_wanted());
+        examination.findings =
+            judge::set_up(&server, place, self.replicas_wanted(), self.connection.has_sentinels());
         examination.findings.extend(self.refusals(&server).await?);
         match self.measure().await {
             Ok(measures) => {

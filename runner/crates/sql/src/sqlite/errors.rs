@@ -50,7 +50,9 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
         }
         ffi::SQLITE_FULL => return trouble(access, "free space on its disk"),
         ffi::SQLITE_READONLY | ffi::SQLITE_PERM | ffi::SQLITE_CANTOPEN => {
-            return trouble(access, "let the runner's user write the file and its directory");
+            let advice = "let the runner's user write the file, its -wal and -shm, and its directory; two users need a \
+                          shared group and a setgid directory (chmod g+ws)";
+            return trouble(access, advice);
         }
         ffi::SQLITE_IOERR => return trouble(access, "check its disk, and the space on it"),
         // A statement can cause this in an intact file, as by deleting from a full-text index what is not in it.

@@ -1,6 +1,6 @@
 //! The open file and its transaction. Every call blocks.
 
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +78,13 @@ impl Session {
         if OWN_FILES.contains(&&id.to_be_bytes()) {
             return Err(cannot(&"it is a store or a spool of Hourhand: name the application's database"));
         }
-        let log = file.with_file_name(format!("{}-wal", file.file_name().unwrap_or_default().display()));
+        let name = file.file_name().unwrap_or_default().display();
+        let [log, index] = ["wal", "shm"].map(|end| file.with_file_name(format!("{name}-{end}")));
+        // SQLite creates both with this user's group, which locks out the application. Where this fails, as under the
+        // systemd unit, only a setgid directory helps, which the doctor checks.
+        for companion in [&log, &index] {
+            let _ = file.metadata().and_then(|file| lchown(companion, None, Some(file.gid())));
+        }
         files.extend(identity(&log).map(|id| (log, Some(id))));
         Ok(Self { connection, guard, path: path.into(), files, is_in_session: false, end: None })
     }

@@ -9,9 +9,9 @@ use std::time::Duration;
 use hourhand_client::{ANSWER_WITHIN, Accepted};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::hex;
-use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, hidden, id_until};
+use hourhand_core::job::{Due, NewJob, hidden};
 use hourhand_core::names::JobId;
-use hourhand_store::{Disposition, FindJobs, IdMemory, StoreError};
+use hourhand_store::{Disposition, FindJobs, StoreError};
 use http::header::WARNING;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use parking_lot::Mutex;
@@ -61,13 +61,6 @@ pub(super) fn warned(headers: &HeaderMap, mut answer: Answer) -> Answer {
         matches!(key_of(headers), Ok(Some(_)) | Err(_)).then_some((WARNING, HeaderValue::from_static(TEXT))),
     );
     answer
-}
-
-/// Whether a repeat can create a second job as soon as this one has ended.
-pub(super) fn frees_its_id(job: &NewJob) -> bool {
-    let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
-    matches!(job.on_conflict, OnConflict::Replace | OnConflict::Reschedule)
-        || !id_until(&job.meta).is_none_or(lasts)
 }
 
 fn reused(done: &str) -> Problem {

@@ -52,7 +52,7 @@ fn lost_data(Event { id, text, first_ms, last_ms, count, .. }: &Event) -> Proble
         .about("store", *count as usize)
         .because(text)
         .next(format!(
-            "enqueue the lost jobs again, and check tokens, schedules, pauses and cancels; then run `hourhand events ack {id}`"
+            "enqueue the lost jobs again unless their work is done, and check tokens, schedules, pauses and cancels; then run `hourhand events ack {id}`"
         ))
 }
 

@@ -17,7 +17,7 @@ use hourhand_client::{Accepted, Client, EnqueueError};
 use hourhand_core::clock;
 use hourhand_core::job::NewJob;
 use hourhand_core::names::Name;
-use hourhand_store::{Disposition, Enqueued, FindJobs, StoreError};
+use hourhand_store::{Disposition, Enqueued, FindJobs};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -276,20 +276,10 @@ impl Tally {
 fn unsure(error: EnqueueError, batch: &Batch) -> CliError {
     let unit = batch.unit;
     let lines = format!("{unit}s {} to {}", batch.first_line, batch.last_line);
-    let fate = match &error {
-        EnqueueError::Store(StoreError::Unreplicated(_)) => {
-            format!(
-                "{lines} are enqueued on too few replicas: {unit}s with an id are safe to repeat, unless they replace or reschedule"
-            )
-        }
-        error if error.is_unsure() => {
-            format!(
-                "{lines} may or may not have been enqueued: {unit}s with an id are safe to repeat, unless they replace or reschedule"
-            )
-        }
-        _ => format!("{lines} were not enqueued"),
-    };
-    CliError::from(error).and(&fate)
+    match error.is_unsure() {
+        true => operate::enqueue::unsure_of_all(error, &lines, &batch.jobs),
+        false => CliError::from(error).and(&format!("{lines} were not enqueued")),
+    }
 }
 
 fn with_last_line(error: CliError, tally: &Tally) -> CliError {

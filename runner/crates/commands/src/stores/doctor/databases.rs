@@ -1,6 +1,7 @@
 //! The application's databases: whether this machine can use each one.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use hourhand_admin::config::DeploySettings;
@@ -8,7 +9,7 @@ use hourhand_admin::observe::verdict::words::listed;
 use hourhand_admin::{config, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Operator};
-use hourhand_sql::{Access, Databases, Settings, UrlSource};
+use hourhand_sql::{Access, Address, Databases, Settings, UrlSource};
 use hourhand_store::{Finding, Severity};
 use hourhand_util::{file, text};
 use serde::Serialize;
@@ -52,7 +53,7 @@ pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding
 async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Vec<Finding>) {
     let databases = Databases::default();
     let (out, found) = check_access(&databases, &settings, granted).await;
-    let mut found = Vec::from_iter(found);
+    let mut found = Vec::from_iter(found.into_iter().chain(check_sharing(&settings)));
     // The outbox table doesn't depend on the zone.
     let has_jobs = granted.is_some() || settings.outbox.is_none();
     if let Some(caveat) = databases.get(&settings).caveat().filter(|_| has_jobs) {
@@ -70,6 +71,21 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
         found.extend(outboxes::check(settings).await);
     }
     (out, found)
+}
+
+/// SQLite gives `-wal` and `-shm` the mode of the database, but the group of the user who opens it first.
+fn check_sharing(settings: &Settings) -> Option<Finding> {
+    let Address::Sqlite(path) = settings.address().ok()? else { return None };
+    let path = path.canonicalize().ok()?;
+    let (file, dir) = (path.metadata().ok()?, path.parent()?.metadata().ok()?);
+    let group_writes = file.mode() & libc::S_IWGRP != 0;
+    // SAFETY: geteuid has no preconditions and cannot fail.
+    let is_other_user = ![0, file.uid()].contains(&unsafe { libc::geteuid() });
+    let is_shared = dir.mode() & libc::S_IWGRP != 0 && (group_writes || is_other_user);
+    let is_safe = group_writes && dir.mode() & libc::S_ISGID != 0 && dir.gid() == file.gid();
+    let message = format!("one user's -wal and -shm files can lock other users out of {}", path.display());
+    let fix = "give the database's files and their directory one group, with chmod g+w for the files and g+ws for the directory";
+    (is_shared && !is_safe).then(|| finding(CONNECTS, Severity::Warning, &settings.name, message, Some(fix)))
 }
 
 /// `granted` is the most access that a manifest has. Without any, the doctor cannot know whether writes matter, unless

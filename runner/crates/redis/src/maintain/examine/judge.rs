@@ -15,15 +15,8 @@ const REWRITES_MIN: u64 = 10;
 const LAG_S: u64 = 10;
 
 /// The findings about the server at `place`. Enqueues wait for `waited_for` replicas.
-pub(super) fn set_up(server: &Server, place: &str, waited_for: u32) -> Vec<Finding> {
+pub(super) fn set_up(server: &Server, place: &str, waited_for: u32, has_sentinels: bool) -> Vec<Finding> {
     let mut found = Found { place, list: Vec::new() };
-    if let Some(there) = server.number("connected_slaves").filter(|there| *there < u64::from(waited_for)) {
-        found.error(
-            "replication",
-            format!("enqueues wait for {waited_for} replicas, and it has {there}: none is acknowledged"),
-            "bring the replicas back, or let enqueues wait for fewer",
-        );
-    }
     if let Some(rules) = server.denied() {
         found.warning(
             "access",
@@ -32,6 +25,7 @@ pub(super) fn set_up(server: &Server, place: &str, waited_for: u32) -> Vec<Findi
         );
     }
     roles(server, &mut found);
+    replicas(server, waited_for.into(), has_sentinels, &mut found);
     persistence(server, &mut found);
     failures(server, &mut found);
     memory(server, &mut found);
@@ -66,6 +60,13 @@ fn roles(server: &Server, found: &mut Found<'_>) {
             format!("name the primary in --store: redis://{primary}"),
         );
     }
+}
+
+fn replicas(server: &Server, waited_for: u64, has_sentinels: bool, found: &mut Found<'_>) {
+    let Some(there) = server.number("connected_slaves") else { return };
+    // A cluster may be meant to have no replicas. The offset is -1 unless the node was promoted.
+    let was_replicated = there > 0 || server.number("second_repl_offset").is_some();
+    let fails_over = has_sentinels || (server.number("cluster_enabled") == Some(1) && was_replicated);
     let wanted = server.setting_number("min-replicas-to-write").unwrap_or(0);
     let good = server.number("min_slaves_good_slaves").unwrap_or(wanted);
     if good < wanted {
@@ -74,11 +75,23 @@ fn roles(server: &Server, found: &mut Found<'_>) {
             format!("it refuses writes: it needs {wanted} replicas that are up to date, and has {good}"),
             format!("bring the replicas back; or {}", server.set("min-replicas-to-write", "<fewer>")),
         );
+    } else if there < waited_for {
+        found.error(
+            "replication",
+            format!("enqueues wait for {waited_for} replicas, and it has {there}: none is acknowledged"),
+            "bring the replicas back, or lower wait_replicas",
+        );
     } else if let Some(lag_s) = server.replica_lag_s().filter(|lag| *lag > LAG_S) {
         found.warning(
             "replication",
             format!("a replica has been silent for {lag_s} s: a failover to it would lose newer jobs"),
             "look at the replica and at the network to it (INFO replication)",
+        );
+    } else if fails_over && there == waited_for.max(wanted) {
+        found.warning(
+            "replication",
+            format!("it has no replica to spare ({there} connected): enqueues stop if one more server fails"),
+            "bring back or add a replica: keep more of them than wait_replicas and min-replicas-to-write",
         );
     }
 }
@@ -257,7 +270,7 @@ mod tests {
     }
 
     fn words(server: &Server) -> Vec<(&'static str, &'static str)> {
-        let all = set_up(server, "there", 1);
+        let all = set_up(server, "there", 1, false);
         assert!(all.iter().all(|f| f.fix.as_ref().is_some_and(|fix| !fix.is_empty())), "{all:?}");
         let severity = |finding: &Finding| match finding.severity {
             Severity::Error => "error",
@@ -331,7 +344,7 @@ mod tests {
     fn the_advice_on_persistence_fits_who_runs_the_server() {
         let fixes = |info: &str, settings| {
             let server = Server::read(Looked::There(format!("{INFO}aof_enabled:0\r\n{info}")), settings);
-            let found = set_up(&server, "there", 0);
+            let found = set_up(&server, "there", 0, false);
             assert!(found.iter().all(|f| f.message.contains("since its last snapshot, or all")), "{found:?}");
             found.into_iter().filter_map(|f| f.fix).collect::<String>()
         };

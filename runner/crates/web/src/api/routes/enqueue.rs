@@ -4,7 +4,7 @@ use hourhand_admin::json::fields::cause;
 use hourhand_admin::json::job_in;
 use hourhand_admin::json::job_out::{EnqueuedOut, List};
 use hourhand_admin::observe::traces::TraceContext;
-use hourhand_admin::operate::enqueue::{conflict, unsure};
+use hourhand_admin::operate::enqueue::{conflict, frees_its_id, unsure, unsure_of_all};
 use hourhand_admin::operate::exit::CliError;
 use hourhand_admin::operate::follow::{Followed, make_awaited};
 use hourhand_client::Accepted;
@@ -32,7 +32,7 @@ pub(crate) async fn enqueue(mut call: Call) -> Result<Answer, Problem> {
             ));
         }
     }
-    let is_unsafe = jobs.iter().any(idempotency::frees_its_id);
+    let is_unsafe = jobs.iter().any(frees_its_id);
     let answer = answer(&mut call, jobs, is_list, until).await?;
     Ok(if is_unsafe { idempotency::warned(&call.headers, answer) } else { answer })
 }
@@ -129,7 +129,7 @@ pub(crate) async fn store(
     let mut answers = match (opened.client.enqueue_checked(&jobs).await, &jobs[..]) {
         (Ok(answers), _) => answers,
         (Err(error), [job]) => return Err(unsure(error, job).into()),
-        (Err(error), _) => return Err(error.into()),
+        (Err(error), _) => return Err(unsure_of_all(error, "the jobs", &jobs).into()),
     };
     if let Some(keyed) = keyed {
         keyed.confirm(&api.keys, &*opened.store, &jobs, &mut answers).await?;
